@@ -1,8 +1,8 @@
-//! Which records a replica may have acknowledged alone (`acks=1`), as far as that outlasts its process. A new
-//! leader may lack them, and their truncation is then a loss that `doctor` reports.
+//! Remembers across restarts which records a replica may have acknowledged without replication (`acks=1`). A
+//! new leader may lack those records, and their truncation is then a loss that `doctor` reports.
 //!
-//! A checkpoint for each batch would cost too much, so a running log notes only the batches' leader epoch,
-//! and after a crash that whole epoch counts. A clean stop adds the exact end.
+//! A checkpoint for each batch would cost too much. So a running log records only the batches' leader epoch,
+//! and after a crash all records of that epoch count. A clean stop adds the exact end offset.
 
 use std::sync::atomic::{AtomicI32, AtomicI64, Ordering};
 
@@ -39,8 +39,8 @@ impl AcksOneMarks {
 }
 
 impl LogRecord {
-    /// Whether a producer may have been told of the records from `offset` on, which a leader lacks: with
-    /// `acks=1`, or before the unclean election of `unclean_epoch`.
+    /// Whether the records from `offset` on, which the leader lacks, may have been acknowledged to a
+    /// producer: either with `acks=1`, or before the unclean election of `unclean_epoch`.
     pub(super) fn was_acknowledged(&self, offset: Offset, unclean_epoch: Option<LeaderEpoch>) -> bool {
         let epoch = self.epochs.iter().rfind(|(_, first)| *first <= offset).map(|(epoch, _)| *epoch);
         let is_in_acks_one_epoch = self.acks_one_epoch.is_some() && epoch <= self.acks_one_epoch;
@@ -51,8 +51,8 @@ impl LogRecord {
 }
 
 impl Log {
-    /// Notes that a batch with `acks=1` was appended in `epoch`. The first of an epoch, or of a process, has
-    /// a checkpoint record that soon, so that it is still known after a crash.
+    /// Records that a batch with `acks=1` was appended in `epoch`. The first such batch of an epoch, or since
+    /// the broker started, requests a checkpoint, so that the epoch is still known after a crash.
     pub fn note_acks_one(&self, epoch: LeaderEpoch) {
         let marks = &self.core.acks_one;
         if marks.epoch() >= Some(epoch) && marks.end().is_none() {
@@ -60,13 +60,14 @@ impl Log {
         }
         marks.set(marks.epoch().max(Some(epoch)), None);
 
-        // A checkpoint may have taken the batch already, and would skip an unchanged log.
+        // Mark the log as changed: a checkpoint may have captured the batch already, and the next checkpoint
+        // would skip an unchanged log.
         self.write_isolated(|| self.writer.lock().changes += 1);
         self.commit.want_checkpoint();
     }
 
-    /// Notes for the next checkpoint that no record from `end` on was acknowledged alone. That holds until
-    /// the next [`Log::note_acks_one`].
+    /// Records for the next checkpoint that no record from `end` on was acknowledged with `acks=1`. That
+    /// holds until the next [`Log::note_acks_one`].
     pub fn note_acks_one_end(&self, end: Offset) {
         let marks = &self.core.acks_one;
         if marks.epoch().is_none() || marks.end() == Some(end) {
@@ -77,7 +78,7 @@ impl Log {
         self.write_isolated(|| self.writer.lock().changes += 1);
     }
 
-    /// The end of the records that this replica may have acknowledged alone.
+    /// The end offset of the records that this replica may have acknowledged with `acks=1`.
     pub fn acks_one_end(&self) -> Offset {
         let marks = &self.core.acks_one;
         let Some((_, epoch_end)) = marks.epoch().and_then(|epoch| self.epoch_end(epoch)) else {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use loggos_sync::{Condvar, Mutex};
 
+/// A flag that writers set to wake the log directory's maintenance thread.
 #[derive(Default)]
 pub(super) struct Activity {
     is_noted: AtomicBool,
@@ -13,7 +14,7 @@ pub(super) struct Activity {
 }
 
 impl Activity {
-    /// Under load this is one read of a flag.
+    /// Wakes the maintenance thread. Under load the flag is already set, so this costs one atomic read.
     #[inline]
     pub(super) fn note(&self) {
         if !self.is_noted.load(Ordering::Acquire) {

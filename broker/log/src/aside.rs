@@ -1,10 +1,11 @@
-//! Keeps a copy of truncated records that the leader lacks, in `<log
-//! directory>/aside/<topic>-<partition>/<first offset>-<next offset>-<time>/<offset>.log`. The files have the
-//! format of segments. The broker reads them again only to put them back, after a run on an older registry.
+//! Keeps a copy of truncated records that the leader lacks, in
+//! `<log directory>/aside/<topic>-<partition>/<first offset>-<next offset>-<time>/<offset>.log`. The files
+//! have the format of segments. The broker reads a copy only to restore its records, after the broker has run
+//! with an outdated registry.
 //!
-//! The truncation proceeds from the end, a segment at a time: each copy is durable before the log drops it,
-//! and needs no more space than one segment. A crash leaves each record in the log, in the copy, or in both.
-//! Corrupt bytes that recovery or a repair discards go there too.
+//! The truncation proceeds from the log end, one segment at a time: each segment's copy is durable before the
+//! log drops the segment, and needs no more space than one segment. A crash leaves each record in the log, in
+//! the copy, or in both. Corrupt bytes that recovery or a repair discards are kept in `aside/` too.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -22,19 +23,21 @@ use crate::segment_list::TruncationPoint;
 use crate::stray::{EPOCH_GAP, Note, Stray, StrayKind};
 use crate::{Log, LogError, LogId, replica_dir};
 
-/// The subdirectory of the log directory.
+/// The subdirectory of the log directory that holds the copies of truncated records.
 const ASIDE_DIR: &str = "aside";
-/// The most truncations of one partition that are kept: the latest, and the largest of the others.
+/// The most truncated copies that are kept per partition: the latest copy, and the largest of the others.
 const COPIES_MAX: usize = 16;
 /// Bytes that are copied at once.
 const PIECE: u64 = 1 << 20;
 
 impl Log {
-    /// Like [`Log::truncate_to`], but keeps a copy, whose directory it returns. Waits for the disk.
+    /// Like [`Log::truncate_to`], but keeps a copy of the truncated records, and returns the copy's
+    /// directory. Waits for the disk.
     ///
     /// # Errors
-    /// `Full` if there is no space for a copy, and `Corrupt` for unreadable bytes outside the known holes:
-    /// then the rest is still in the log. Errors that take the directory offline.
+    /// `Full` if there is no space for a copy, and `Corrupt` for unreadable bytes outside the known holes. In
+    /// both cases the records that were not copied are still in the log. Also errors that take the directory
+    /// offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {
         self.move_aside_for(LeaderEpoch::NONE, offset, false, now)
     }
@@ -53,7 +56,8 @@ impl Log {
         let failed = |error| LogError::io("put records aside in", &target, error);
         let disk = self.core.disk();
 
-        // The gap shows a change of the registry between these records and that leader, also after a restart.
+        // A large gap between the records' epoch and the leader's shows that the registry was restored or
+        // replaced in between. The gap still shows that after a restart.
         let is_before_gap = |own: LeaderEpoch| leader_epoch.raw().saturating_sub(own.raw()) >= EPOCH_GAP;
         let origin = Origin {
             incarnation: self.commit.keeping.origin.lock().incarnation.clone(),
@@ -63,7 +67,7 @@ impl Log {
             .map_err(failed)?;
 
         while self.log_end() > offset {
-            // No swap may replace the segment between the lookup of the position and the copy.
+            // Compaction must not replace the segment between the lookup of the position and the copy.
             self.compaction.cancel_cleaning(&mut self.writer.lock())?;
             let last = self.segments.read().iter().rfind(|segment| segment.len() > 0).cloned();
             let Some(last) = last else { break };
@@ -78,7 +82,8 @@ impl Log {
 
             let is_intact = copy(&last, position..last.len(), &target, end).map_err(failed)?;
             if !is_intact && last.holes().is_empty() {
-                // The disk may only be out of reach for a moment. A survey finds out.
+                // The read error may be transient, so keep the records. The scan that the report schedules
+                // finds out.
                 let error = LogError::Corrupt { path: last.path().to_owned(), position };
                 self.integrity.report(&error);
                 return Err(error);
@@ -96,8 +101,8 @@ impl Log {
         Ok(disk.real_path(&target).unwrap_or(target))
     }
 
-    /// Appends what the log lacks of the truncation in `copy`, if that continues it. Returns whether the log
-    /// has all of it now. Waits for the disk.
+    /// Appends the records of the truncated copy in `copy` that the log lacks, if they continue the log.
+    /// Returns whether the log now has all of the copy's records. Waits for the disk.
     pub(crate) fn append_aside(&self, copy: &Path, now: Timestamp) -> Result<bool, LogError> {
         let failed = |error| LogError::io("read", copy, error);
         let entries = self.core.disk().list(copy).map_err(failed)?;
@@ -112,7 +117,8 @@ impl Log {
                 position += batch.len() as u64;
                 next = batch.header.next_offset();
 
-                // What was written since the truncation has later epochs.
+                // Records that were written since the truncation have later epochs, so an equal epoch means
+                // that the log has this very batch.
                 let epoch = batch.header.leader_epoch;
                 let end = self.log_end();
                 if next <= end && self.epoch_before(next) == Some(epoch) {
@@ -132,15 +138,15 @@ impl Log {
     }
 }
 
-/// Creates the directory of a truncation, with the files that say whose it is.
+/// Creates the directory of a truncated copy, with the files that identify its replica and its origin.
 fn create_copy(disk: &dyn Disk, target: &Path, id: &LogId, note: &Note) -> io::Result<()> {
     disk.create_dir_all(target)?;
     replica_dir::create_identity(disk, target, id)?;
     note.write(disk, target)
 }
 
-/// Keeps the end of a stray replica as a truncation: its `segments`, from a position and its offset on.
-/// Returns the copy's directory.
+/// Keeps the last records of a stray replica as a truncated copy: segment `head` from `position`, which has
+/// offset `first`, and all segments in `rest`. Returns the copy's directory.
 pub(super) fn keep_end(
     log_dir: &Path,
     id: &LogId,
@@ -162,7 +168,8 @@ pub(super) fn keep_end(
     Ok(target)
 }
 
-/// The truncations that name their replica, which the copies of earlier versions don't.
+/// Lists the truncated copies that identify their replica. Copies made by earlier versions don't, and are
+/// left out.
 pub(super) fn list(disk: &dyn Disk, log_dir: &Path) -> Vec<Stray> {
     let children = |parent: PathBuf| {
         let entries = disk.list_measuring(&parent, |_| false).unwrap_or_default();
@@ -171,7 +178,7 @@ pub(super) fn list(disk: &dyn Disk, log_dir: &Path) -> Vec<Stray> {
     children(log_dir.join(ASIDE_DIR)).flat_map(children).filter_map(|path| read(disk, path)).collect()
 }
 
-/// The truncation at `path`, if it is there and names its replica.
+/// The truncated copy at `path`, if the copy exists and identifies its replica.
 pub(super) fn read(disk: &dyn Disk, path: PathBuf) -> Option<Stray> {
     let time = path.file_name()?.to_str()?.rsplit_once('-')?.1.parse().ok()?;
     Stray::read(disk, path, StrayKind::Truncation, Timestamp::new(time)).filter(|stray| stray.id.is_some())
@@ -182,8 +189,8 @@ fn aside_of(dir: &Path) -> PathBuf {
     dir.parent().unwrap_or(dir).join(ASIDE_DIR).join(dir.file_name().unwrap_or_default())
 }
 
-/// Keeps a copy of a hole's bytes, from a segment of the replica `id` in `dir`. Returns its directory, if the
-/// hole has any.
+/// Keeps a copy of a hole's corrupt bytes, from a segment of the replica `id` in `dir`. Returns the copy's
+/// directory, or `None` if the hole has no bytes.
 pub(super) fn keep_hole(
     (id, dir): (&LogId, &Path),
     segment: &Segment,
@@ -194,7 +201,7 @@ pub(super) fn keep_hole(
         return Ok(None);
     }
 
-    // Without an origin it is never put back, and goes with its topic.
+    // The copy gets no origin, so it is never restored, and is deleted with its topic.
     let target = aside_of(dir).join(format!("{}-{}-{now}", hole.offsets.start, hole.offsets.end));
     let made = create_copy(segment.disk(), &target, id, &Note::default());
     let copied = made.and_then(|()| copy(segment, hole.bytes.clone(), &target, hole.offsets.start));
@@ -202,8 +209,8 @@ pub(super) fn keep_hole(
     Ok(Some(target))
 }
 
-/// Copies bytes durably into the file of `target` that is named after `first`. Returns false if zeros stand
-/// in for some that the disk couldn't read.
+/// Copies bytes durably into the file in `target` that is named after offset `first`. Returns false if some
+/// bytes were unreadable, and were replaced by zeros.
 fn copy(from: &Segment, bytes: Range<u64>, target: &Path, first: Offset) -> io::Result<bool> {
     let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
     let copy = from.disk().open(&target.join(file_name(first, LOG_SUFFIX)), mode)?;
@@ -218,15 +225,15 @@ fn copy(from: &Segment, bytes: Range<u64>, target: &Path, first: Offset) -> io::
     Ok(!scanner.has_failed_read())
 }
 
-/// Makes the names of the directory's files durable, and its own.
+/// Makes the directory entries durable for `target` and the files in it.
 fn sync_names(disk: &dyn Disk, target: &Path) -> io::Result<()> {
-    // This directory, the partition's, `aside`, and the log directory.
+    // The four directories are the copy's, the partition's, `aside/`, and the log directory.
     target.ancestors().take(4).try_for_each(|target| disk.sync_dir(target))
 }
 
-/// Removes the smallest copies beyond the limit: a crash loop leaves many small ones. The `latest` stays,
-/// because the operator is about to be told where it is. So do those that `doctor` reports.
-/// Returns the removed ones.
+/// Removes the smallest copies beyond the limit, since a crash loop leaves many small copies. The `latest`
+/// copy stays, because the operator is about to be told its path. The copies that `doctor` reports stay too.
+/// Returns the paths of the removed copies.
 fn remove_excess(disk: &dyn Disk, all: &Path, latest: &Path) -> io::Result<Vec<PathBuf>> {
     let mut copies = Vec::new();
     for entry in disk.list(all)?.into_iter().filter(|entry| entry.is_dir) {

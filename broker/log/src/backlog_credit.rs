@@ -1,17 +1,19 @@
-//! Whether a log counts as backlogged, and so is worth a sync while bandwidth is scarce (write-path.md).
-//! Pure.
+//! Decides whether a log counts as backlogged, and so is worth its own sync while disk bandwidth is scarce
+//! (write-path.md). Pure.
 //!
-//! Each response empties a backlog, and the next requests refill it. So a backlog counts for some more bytes,
-//! but only briefly: a lone record after a burst would wait for a round of syncs that no other log joins.
+//! Each produce response empties a log's backlog, and the next requests refill it. So a log keeps counting as
+//! backlogged for some more bytes, but only briefly: otherwise a lone record after a burst would wait for a
+//! round of syncs that no other log joins.
 
 use std::time::Duration;
 
-/// The least backlog that is worth a sync: three of Java's default batches.
+/// The smallest backlog that is worth a sync: three of the Java producer's default batches.
 pub(super) const BACKLOGGED_FROM: usize = 44 << 10;
 const CREDIT_BYTES: usize = 256 << 10;
 const CREDIT_TIME: Duration = Duration::from_millis(50);
 
-/// Times count from any fixed moment. They are read only when needed, so that a quiet log reads no clock.
+/// For how many more bytes, and until when, a log counts as backlogged. Times are measured from any fixed
+/// moment, and are read only when needed, so that a quiet log reads no clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct BacklogCredit {
     bytes: usize,
@@ -24,7 +26,7 @@ impl BacklogCredit {
         self.bytes > 0
     }
 
-    /// `backlog` includes the appended `bytes`.
+    /// Renews or spends the credit at an append. `backlog` includes the appended `bytes`.
     pub(super) fn note_append(&mut self, bytes: usize, backlog: usize, now: impl FnOnce() -> Duration) {
         if backlog >= BACKLOGGED_FROM {
             self.bytes = CREDIT_BYTES;
@@ -36,7 +38,8 @@ impl BacklogCredit {
         }
     }
 
-    /// Notes that a `backlog` has lasted until its sync returned. Its producers can refill it only now.
+    /// Extends the credit if a large `backlog` has lasted until its sync returned, because the log's
+    /// producers can refill the backlog only after their responses.
     pub(super) fn note_sync(&mut self, backlog: usize, now: impl FnOnce() -> Duration) {
         if backlog >= BACKLOGGED_FROM {
             self.expires_at = now() + CREDIT_TIME;

@@ -1,8 +1,8 @@
-//! A local copy of a part of the tier. It is a segment without a log, so its slices are sent like any other.
-//! Its file is never synced, and its index is only in memory.
+//! Local copies of parts from tiered storage. A copy is a segment without a log, so its slices are sent like
+//! those of any segment. The file is never synced, and the index is only in memory.
 //!
-//! A part is a run of one partition's batches in tiered storage. The tier keeps the original, so a lost or
-//! bad copy costs only a download. A file whose removal fails goes at the next start.
+//! A part is a run of one partition's batches in tiered storage. The object store keeps the original, so a
+//! lost or corrupt copy costs only a download. A file that can't be removed is removed at the next start.
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -25,15 +25,16 @@ use crate::segment::{BatchPosition, EmptyPairs, Indexed, Segment};
 use crate::times::record_at;
 use crate::{AbortedTransaction, LogDir, LogError, LogSlice, TimedOffset};
 
-/// In the log directory. No replica has this name, since it has no partition number.
+/// The cache's subdirectory of the log directory. No replica can have this name, since it has no partition
+/// number.
 const DIRECTORY: &str = "cache";
-/// The index of 4 GiB then takes 4 MiB, and a lookup one read.
+/// With this interval, the index of 4 GiB of batches takes 4 MiB, and a lookup takes one read.
 const INDEX_INTERVAL: u64 = 16 << 10;
 /// Writes end at multiples of this, so that the kernel takes large pages and clears none of them.
 const WRITE_ALIGNMENT: u64 = 128 << 10;
 const VERIFY_BYTES: u64 = 256 << 10;
 
-/// The directory of the cached parts, which exists only once there is one.
+/// Creates the files of cached parts. The cache directory is created with the first part.
 pub struct PartFiles {
     files: Arc<OpenFiles>,
     dir: PathBuf,
@@ -45,7 +46,7 @@ fn is_cache_file(name: &str) -> bool {
 }
 
 impl PartFiles {
-    /// Removes what an earlier process has left. Waits for the disk.
+    /// Opens the cache, and removes the files that an earlier process has left. Waits for the disk.
     pub fn new(log_dir: &LogDir) -> Self {
         let files = Arc::clone(log_dir.files());
         let dir = log_dir.path().join(DIRECTORY);
@@ -65,7 +66,7 @@ impl PartFiles {
     /// Begins a part with `len` bytes of batches. Waits for the disk, unless it is kept `in_memory`.
     ///
     /// # Errors
-    /// The disk's.
+    /// Any error of the disk.
     pub fn create(&self, len: u64, in_memory: bool) -> io::Result<PartWriter> {
         let path = self.dir.join(format!("{}.part", self.next_number.fetch_add(1, Ordering::Relaxed)));
         let mut writer = PartWriter {
@@ -90,35 +91,37 @@ impl PartFiles {
             disk.create_dir_all(&self.dir)?;
             let file =
                 disk.open(&writer.path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-            // A write that found the disk full later would fail the logs' sync of the file system.
+            // Preallocate the file: a writeback that found the disk full later would fail the sync of the
+            // file system, on which the logs depend.
             writer.file.insert(file).reserve(0, len)?;
         }
         Ok(writer)
     }
 }
 
-/// Writes and indexes batches as they arrive. An unfinished file is removed.
+/// Writes and indexes a part's batches as they are downloaded. Dropping an unfinished writer removes the
+/// file.
 pub struct PartWriter {
     files: Arc<OpenFiles>,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
-    /// The bytes that are in no file yet.
+    /// The bytes that are not written to the file yet, or the whole part if it is kept in memory.
     memory: Vec<u8>,
     len: u64,
     written: u64,
     next_batch: u64,
-    /// What has arrived of the next batch's header.
+    /// The bytes of the next batch's header that have arrived so far.
     header: Vec<u8>,
     offsets: Option<Range<Offset>>,
     indexed: Indexed,
     empty_pairs: EmptyPairs,
-    /// Whether the headers have the batches' greatest timestamps.
+    /// Whether every batch header so far has the batch's maximum timestamp.
     has_times: bool,
 }
 
 impl PartWriter {
     /// # Errors
-    /// The disk's.
+    /// Any error of the disk.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
         let end = self.written + bytes.len() as u64;
         let mut unwritten = bytes;
@@ -172,7 +175,8 @@ impl PartWriter {
         self.header.clear();
     }
 
-    /// `crc` is the CRC-32 of what was written. `None` unless that is whole batches that end at `end`.
+    /// Completes the part. `crc` is the CRC-32 of the written bytes. Returns `None` unless those bytes are
+    /// whole batches that end at offset `end`.
     pub fn finish(
         mut self,
         crc: u32,
@@ -211,7 +215,7 @@ impl Drop for PartWriter {
     }
 }
 
-/// A complete local copy of a part. Each error of a read makes it [bad](CachedPart::is_bad).
+/// A complete local copy of a tiered part. Any read error marks the copy as [bad](CachedPart::is_bad).
 #[derive(Debug)]
 pub struct CachedPart {
     segment: Arc<Segment>,
@@ -224,12 +228,12 @@ pub struct CachedPart {
 }
 
 impl CachedPart {
-    /// Whether its file is missing, unreadable or corrupt, so that it has to be downloaded again.
+    /// Whether the file is missing, unreadable or corrupt, so that the part has to be downloaded again.
     pub fn is_bad(&self) -> bool {
         self.is_bad.load(Ordering::Relaxed)
     }
 
-    /// Removes its file; slices stay readable. Waits for the disk.
+    /// Removes the part's file. Existing slices stay readable. Waits for the disk.
     pub fn remove(&self) {
         if self.is_on_disk {
             let _ = removal::remove_records(self.segment.disk(), self.segment.path(), Evidence::HeldByTier);
@@ -241,7 +245,7 @@ impl CachedPart {
         let device = self.segment.device();
         let len = self.segment.len();
         let mut position = 0;
-        // No acknowledgement waits for a part, so its steps count among the reads.
+        // No acknowledgement waits for a part, so these writes are throttled as bulk reads are.
         while self.is_on_disk && position < len && device.limits(Bulk::Read) {
             // The cache may just have removed the file.
             let Ok(file) = self.segment.file() else { return };
@@ -254,7 +258,7 @@ impl CachedPart {
         }
     }
 
-    /// The first offset from `from` on whose batch has a record from there on.
+    /// The first offset from `from` on whose batch still has a record at or after that offset.
     ///
     /// # Errors
     /// `Io`.
@@ -263,8 +267,8 @@ impl CachedPart {
         Ok(found.map(|found| found.header.base_offset.max(from)))
     }
 
-    /// Reads `offsets`, as [`crate::Log::read`] does. Also returns whether the slice has all of those offsets
-    /// that this part has. Records are taken to follow the part.
+    /// Reads `offsets`, as [`crate::Log::read`] does. Also returns whether the slice has all requested
+    /// offsets that lie in this part. The slice always reports that more records follow.
     ///
     /// # Errors
     /// `Io`.
@@ -320,7 +324,8 @@ impl CachedPart {
         Ok(Some((slice, end >= readable)))
     }
 
-    /// The aborted transactions that overlap one of its slices, which was read from `from`.
+    /// The aborted transactions that overlap `slice`, which was read from this part starting at offset
+    /// `from`.
     pub fn aborted_in(&self, slice: &LogSlice, from: Offset) -> Vec<AbortedTransaction> {
         if self.aborted.is_empty() {
             return Vec::new();
@@ -329,10 +334,10 @@ impl CachedPart {
         self.aborted.iter().filter(|aborted| aborted.overlaps(&offsets)).copied().collect()
     }
 
-    /// The first record from `start` on at or after `time`. Waits for the disk.
+    /// The first record from offset `start` on whose timestamp is at or after `time`. Waits for the disk.
     ///
     /// # Errors
-    /// `Io`; and `Corrupt` for records that can't be decoded, which a download doesn't mend.
+    /// `Io`, and `Corrupt` for records that can't be decoded, which another download wouldn't fix.
     pub fn offset_at(&self, time: Timestamp, start: Offset) -> Result<Option<TimedOffset>, LogError> {
         let segment = &self.segment;
         let mut from = 0;
@@ -348,7 +353,7 @@ impl CachedPart {
         Ok(None)
     }
 
-    /// The greatest time of the records in `offsets`, or `NONE`. Waits for the disk.
+    /// The maximum timestamp of the records in `offsets`, or `NONE`. Waits for the disk.
     ///
     /// # Errors
     /// `Io`.
@@ -358,7 +363,8 @@ impl CachedPart {
             .map_err(|error| self.failed(error))
     }
 
-    /// Checks the whole file, which has left the page cache and so is read ahead too. Waits for the disk.
+    /// Verifies the checksum of the whole file after the file has left the page cache. That also serves as a
+    /// read-ahead. Waits for the disk.
     pub(super) fn verify(&self) -> Result<(), LogError> {
         let len = self.segment.len();
         let failed = |error| self.failed(error);
@@ -388,7 +394,7 @@ impl CachedPart {
     }
 }
 
-/// A part's batches while the disk takes none.
+/// Holds a part's batches in memory while the disk can't take them.
 struct MemoryFile(Vec<u8>);
 
 impl fmt::Debug for MemoryFile {

@@ -1,6 +1,6 @@
-//! The checkpoint of a log directory: the position from which the journal is still needed, and each log's
-//! state there. It is one file for all logs, replaced atomically: a line of JSON and a line with its
-//! checksum.
+//! The checkpoint file of a log directory: the position from which the journal is still needed, and each
+//! log's state at that position. One file covers all logs, and is replaced atomically. The file has a line of
+//! JSON and a line with the checksum.
 
 use std::io;
 use std::ops::Range;
@@ -19,10 +19,10 @@ use crate::producers::{FileId, InlineProducer};
 pub(super) const FILE: &str = "checkpoint";
 pub(super) const TEMPORARY_FILE: &str = "checkpoint.new";
 const VERSION: u32 = 1;
-/// The version in a directory with [`SHARED_FILE`]. Only the number differs.
-/// It makes older releases refuse the directory, which they would take for all of the broker's data.
+/// The version in a directory that has [`SHARED_FILE`]. The format is the same. The higher number makes older
+/// releases refuse the directory, which they would mistake for all of the broker's data.
 const SHARED_VERSION: u32 = 2;
-/// An empty file in a directory that is or was one of several.
+/// An empty file that marks a log directory which is, or was, one of a broker's several log directories.
 const SHARED_FILE: &str = "shared";
 /// The last line: eight hexadecimal digits and a line feed.
 const CRC_LINE_BYTES: usize = 9;
@@ -34,14 +34,14 @@ const PIECE_BYTES: usize = 1 << 20;
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Checkpoint {
     version: u32,
-    /// Where replay begins.
+    /// The journal position at which replay begins.
     #[serde(with = "hex_lsn")]
     pub lsn: Lsn,
     /// Must stay the last field: `write` streams the records in before the closing brackets.
     pub logs: Vec<LogRecord>,
 }
 
-/// What the checkpoints of all versions have.
+/// The field that the checkpoints of all versions have, for recognising a newer format.
 #[derive(Deserialize)]
 struct Versioned {
     version: u32,
@@ -51,7 +51,7 @@ struct Versioned {
 #[error("the checkpoint has a newer version")]
 pub(super) struct NewerVersion;
 
-/// One log's state: everything before `end` is durable in its segments.
+/// One log's state in a checkpoint. All records below `end` are durable in the log's segments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct LogRecord {
     pub topic: String,
@@ -60,26 +60,28 @@ pub(super) struct LogRecord {
     pub incarnation: u64,
     pub start: Offset,
     pub end: Offset,
-    /// This record includes the log's journal entries before this position, if that is after the start of
-    /// replay. Replay must not repeat a truncation among them, nor look for what it removed.
+    /// This state already includes the log's journal entries before this position, which may lie after the
+    /// checkpoint's `lsn`. Replay must not repeat a truncation among those entries, nor look for the batches
+    /// that the truncation removed.
     #[serde(with = "hex_lsn", default, skip_serializing_if = "is_unset")]
     pub since: Lsn,
-    /// The active segment's base, and its length with everything before `end`.
+    /// The active segment's base offset. `active_len` is that segment's length up to offset `end`.
     pub active: Offset,
     pub active_len: u64,
     #[serde(default, skip_serializing_if = "Progress::is_initial")]
     pub compaction: Progress,
-    /// Times of the segments' records: base, first, greatest.
+    /// For each segment: the base offset, the first timestamp and the maximum timestamp.
     pub times: Vec<(Offset, Option<Timestamp>, Timestamp)>,
-    /// The segments among them whose times an older version took from the batches' headers alone, and whose
-    /// records were not scanned yet. Absent in a checkpoint of that version: all of them.
+    /// The segments whose timestamps an older version took from the batch headers alone, and whose records
+    /// were not scanned yet. That version doesn't write this field, so its absence means all segments.
     #[serde(default)]
     pub untimed: Option<Vec<Offset>>,
     /// The length of each segment in `times`. Absent in a checkpoint of an earlier version.
     #[serde(default)]
     pub lengths: Vec<u64>,
     pub epochs: Vec<(LeaderEpoch, Offset)>,
-    /// From where each batch has exactly the epoch that `epochs` gives. Absent: from `end`.
+    /// The offset from which each batch has exactly the leader epoch that `epochs` gives. If absent, that
+    /// offset is `end`.
     #[serde(default)]
     pub exact_epochs_from: Option<Offset>,
     #[serde(default, skip_serializing_if = "Integrity::is_sound")]
@@ -88,20 +90,21 @@ pub(super) struct LogRecord {
     pub producers: Vec<(ProducerId, InlineProducer)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub producer_snapshot: Option<FileId>,
-    /// The producer state lacks the batches before it.
+    /// The producer state lacks the batches before this offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub producers_from: Option<Offset>,
     /// The last leader epoch in which this replica was given a batch with `acks=1`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acks_one_epoch: Option<LeaderEpoch>,
-    /// This replica has acknowledged no record from here on alone. Only a clean stop knows that.
+    /// This replica has acknowledged no record with `acks=1` from this offset on. Only a clean stop records
+    /// the offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub acks_one_end: Option<Offset>,
 }
 
 impl LogRecord {
-    /// The first and the greatest time of the segment that covers `offsets`, and whether they are its
-    /// records'. Compaction may have merged it from several since this checkpoint.
+    /// The first and the maximum timestamp of the segment that covers `offsets`, and whether those come from
+    /// the records. Compaction may have merged several segments into that segment since this checkpoint.
     pub(super) fn times_of(&self, offsets: Range<Offset>) -> (Option<Timestamp>, Timestamp, bool) {
         let index = |offset| self.times.partition_point(|(base, ..)| *base < offset);
         let parts = &self.times[index(offsets.start)..index(offsets.end)];
@@ -146,7 +149,7 @@ mod hex_lsn {
 }
 
 impl Checkpoint {
-    /// Writes a checkpoint, so that a crash leaves either this one or the one before.
+    /// Writes a checkpoint atomically: a crash leaves either the new checkpoint or the previous checkpoint.
     pub(super) fn write<'a>(
         disk: &dyn Disk,
         dir: &Path,
@@ -191,7 +194,7 @@ impl Checkpoint {
         })
     }
 
-    /// Raises the version of all later checkpoints.
+    /// Marks the log directory as one of several, which raises the version of all later checkpoints.
     pub(super) fn mark_shared(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         disk.open(&dir.join(SHARED_FILE), OpenMode { create: true, ..OpenMode::default() })?;
         disk.sync_dir(dir)
@@ -199,12 +202,13 @@ impl Checkpoint {
 
     /// Writes the last checkpoint again, with the current version.
     pub(super) fn rewrite(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        // An empty checkpoint has the whole journal replayed, as none does.
+        // Without a checkpoint, write an empty one. Both make recovery replay the whole journal.
         let last = Self::read(disk, dir)?.unwrap_or_default();
         Self::write(disk, dir, last.lsn, &last.logs)
     }
 
-    /// Whether the checkpoint is intact, and from before `position`. Only then is all of it read.
+    /// Whether the checkpoint is intact and older than the journal position `position`. The whole file is
+    /// read only if its first bytes say that it is older.
     pub(super) fn is_before(disk: &dyn Disk, dir: &Path, position: Lsn) -> bool {
         let claimed = || {
             let file =
@@ -220,8 +224,8 @@ impl Checkpoint {
                 .is_ok_and(|read| read.is_some_and(|checkpoint| checkpoint.lsn < position))
     }
 
-    /// Reads the checkpoint; `None` if there is none. `InvalidData` if it is corrupt, and [`NewerVersion`]
-    /// inside the error if it is intact but of a later format.
+    /// Reads the checkpoint, or returns `None` if there is no file. A corrupt file is `InvalidData`. An
+    /// intact file of a later format gives an error that wraps [`NewerVersion`].
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(FILE);
         if !disk.exists(&path)? {

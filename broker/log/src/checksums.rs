@@ -1,4 +1,4 @@
-//! Compares the batches in a range of a file with their checksums, in steps that fit the CPU's cache.
+//! Verifies the checksums of the batches in a range of a file, reading in steps that fit the CPU's cache.
 
 use std::io;
 use std::ops::Range;
@@ -10,6 +10,7 @@ use loggos_storage::disk::{self, DiskFile};
 
 const STEP_BYTES: usize = 256 << 10;
 
+/// The result of verifying the next batch in a range of a file.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Checked {
     Intact(BatchHeader),
@@ -27,7 +28,7 @@ pub(super) struct Checksums<'a> {
 }
 
 impl<'a> Checksums<'a> {
-    /// `range` starts with a batch.
+    /// Verifies `range`, which must start at a batch boundary.
     pub(super) fn new(file: &'a dyn DiskFile, path: &'a Path, range: Range<u64>) -> Self {
         let buffer = vec![0; STEP_BYTES.min((range.end - range.start) as usize)];
         Self { file, path, buffered: range.start..range.start, left: range, buffer }
@@ -59,8 +60,8 @@ impl<'a> Checksums<'a> {
         Ok(if crc.finalize() as u32 == header.crc { Checked::Intact(header) } else { Checked::Corrupt })
     }
 
-    /// At least `len` bytes, unless the range ends first. What the disk can't read is zeros, which then fail
-    /// their checksum.
+    /// At least `len` bytes from `position` on, unless the range ends first. Unreadable bytes are returned as
+    /// zeros, which then fail their checksum.
     ///
     /// `position` never decreases from call to call, so only the buffer's end needs a check.
     fn bytes_from(&mut self, position: u64, len: usize) -> io::Result<&[u8]> {
@@ -100,7 +101,7 @@ mod tests {
             let mut rng = SmallRng::seed_from_u64(seed);
             let mut bytes = Vec::new();
             for _ in 0..4 {
-                // Headers and payloads cross the ends of steps.
+                // These lengths make headers and payloads cross the boundaries between read steps.
                 let len = rng.random_range(0..3) * (STEP_BYTES - 150) + rng.random_range(0..100);
                 let mut builder = BatchBuilder::new(BatchOptions::default());
                 let value = vec![7; len];

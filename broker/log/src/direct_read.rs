@@ -1,7 +1,9 @@
-//! The first consumer of a backlog that is not cached reads it by direct I/O into reused memory, which costs
-//! less than filling the page cache and evicts nothing (decision 0043). Later consumers fill the cache.
+//! Direct I/O for consumers that lag. The first consumer of a backlog that is not in the page cache reads by
+//! direct I/O into reused memory, which costs less than filling the cache and evicts nothing (decision 0043).
+//! Later consumers fill the cache.
 //!
-//! It is only a read-ahead. After any failure the fetch takes the ordinary path, which reports corruption.
+//! A direct read is only a read-ahead. After any failure the fetch takes the ordinary path, which reports
+//! corruption.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,11 +17,11 @@ use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode};
 use crate::reader::LARGE_BATCH_BYTES;
 use crate::{LogSlice, ReadAhead};
 
-/// The most memory for all direct reads of the process, until their bytes are sent.
+/// The most memory that all direct reads of the process may hold, from the read until the bytes are sent.
 const MEMORY_BYTES_MAX: usize = 12 << 20;
 /// For smaller slices, the kernel's read-ahead makes fewer requests to the disk.
 const SLICE_BYTES_MIN: usize = 256 << 10;
-/// The page cache is probed so far ahead, which is beyond the kernel's read-ahead.
+/// The page cache is probed this far ahead of the consumer, which is beyond the kernel's read-ahead.
 const PROBE_DISTANCE: u64 = 8 << 20;
 
 static MEMORY_BYTES: AtomicUsize = AtomicUsize::new(0);
@@ -53,11 +55,12 @@ impl AsRef<[u8]> for Filled {
     }
 }
 
-/// A read-ahead whose memory is reserved.
+/// A read-ahead by direct I/O, whose memory is reserved.
 #[derive(Debug)]
 pub struct DirectRead(LogSlice, Reservation);
 
-/// Checked batches, for the slice that begins with the first of them.
+/// Verified batches from a direct read, kept for the next fetch's slice, which begins with the first of these
+/// batches.
 #[derive(Debug)]
 pub struct Prefetched {
     slice: LogSlice,
@@ -71,7 +74,7 @@ impl ReadAhead {
         self.0.segment.device()
     }
 
-    /// This read-ahead as a direct read, if that is better and there is memory for it.
+    /// Turns this read-ahead into a direct read, if the bytes are many and uncached, and memory is available.
     pub fn direct(&self, previous: &LogSlice) -> Option<DirectRead> {
         let LogSlice { segment, file, position, len, .. } = &self.0;
         let probe = position + PROBE_DISTANCE;
@@ -83,7 +86,7 @@ impl ReadAhead {
             return None;
         }
 
-        // Only the first consumer to get this far reads around the page cache.
+        // Only the first consumer to get this far uses direct I/O. Later consumers fill the page cache.
         let furthest = segment.read_directly_at.fetch_max(*position, Ordering::Relaxed);
         if furthest >= *position {
             return None;
@@ -97,12 +100,13 @@ impl DirectRead {
         self.0.segment.device()
     }
 
-    /// A direct read of these bytes, if there is memory for it.
+    /// A direct read of the slice's bytes, if memory is available.
     pub fn of(slice: &LogSlice) -> Option<Self> {
         Reservation::new(slice.len).map(|memory| Self(slice.clone(), memory))
     }
 
-    /// Waits for the disk. After a failure, as without support for direct I/O, it fills the page cache.
+    /// Performs the read, and waits for the disk. If the read fails, for example without support for direct
+    /// I/O, the bytes are read into the page cache instead.
     pub fn run(self) -> Option<Prefetched> {
         let fallback = ReadAhead(self.0.clone());
         let prefetched = self.read();
@@ -117,7 +121,7 @@ impl DirectRead {
         let log = log.upgrade()?;
         let truncations = segment.index.lock().truncations;
 
-        // These lookups also cache the pages that those of the fetch need.
+        // These lookups also bring the pages into the cache that the fetch's own lookups will need.
         let first = segment.find_ending_at(position + 1, log.core.index_interval()).ok()??;
         let mut slice = log.read(first.header.base_offset, upto, (len, false)).ok()??;
         if slice.first_len >= LARGE_BATCH_BYTES {
@@ -126,7 +130,7 @@ impl DirectRead {
 
         let mode = OpenMode { read_only: true, direct: true, ..OpenMode::default() };
         let file = segment.disk().open(segment.path(), mode).ok()?;
-        // The path of a replaced segment names the file that has taken its place.
+        // If compaction has replaced the segment, the path that was just opened is the replacement's file.
         let is_current = Arc::ptr_eq(&slice.segment, &segment) && segment.index.lock().detached.is_none();
         if !is_current || !segment.is_synced_at(slice.position + slice.len as u64 - 1) {
             return None;
@@ -140,7 +144,8 @@ impl DirectRead {
         let mut next = slice.base;
         let mut end = start;
         for view in batch::scan(buffer.get(start..read.min(start + slice.len))?).map_while(Result::ok) {
-            // The ordinary check notes empty batches, of which some clients can't take two in a row.
+            // Empty batches are left to the ordinary check, which tracks them because some clients can't
+            // parse two in a row.
             let is_usual = view.header.base_offset == next && view.header.record_count > 0;
             if !is_usual || view.check_crc().is_err() || !epochs.admits(&view.header) {
                 break;
@@ -155,7 +160,8 @@ impl DirectRead {
 }
 
 impl LogSlice {
-    /// Takes its bytes from `prefetched` if they are its own, and then ends no later than they do.
+    /// Takes the slice's bytes from a direct read, if that read was for this position and is still current.
+    /// The slice then ends no later than the prefetched bytes.
     pub fn adopt(&mut self, Prefetched { slice, bytes, truncations }: Prefetched) {
         if Arc::ptr_eq(&self.segment, &slice.segment)
             && self.position == slice.position

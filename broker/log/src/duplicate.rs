@@ -1,4 +1,4 @@
-//! Compares two local logs of one partition, so that one of them may be deleted.
+//! Compares two local logs of the same partition, to prove that deleting one of them loses nothing.
 
 use std::io;
 use std::sync::Arc;
@@ -8,14 +8,15 @@ use crate::segment::{Scanner, Segment};
 use crate::{Log, LogError};
 
 impl Evidence {
-    /// For a `duplicate` whose batches the `kept` log holds, as after an interrupted move. Neither may take
-    /// appends. Waits for the disks.
+    /// The reason to delete `duplicate` if the `kept` log holds all its batches, as after an interrupted move
+    /// between log directories. Neither log may take appends meanwhile. Waits for the disks.
     ///
-    /// A log that has a batch has the same history before it. So it is enough that the segments have the same
-    /// offsets and lengths, and the last ones the same batch headers, which include the checksums.
+    /// Two logs that have the same batch have the same history before that batch. So it is enough that the
+    /// segments have the same offsets and lengths, and that the last segments have the same batch headers,
+    /// which include the checksums.
     ///
     /// # Errors
-    /// The disks'.
+    /// Any error of either disk.
     pub fn of_duplicate(duplicate: &Log, kept: &Log) -> Result<Option<Self>, LogError> {
         assert!(!std::ptr::eq(duplicate, kept), "a log is compared with itself");
 

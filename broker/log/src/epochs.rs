@@ -1,5 +1,5 @@
 //! The leader epoch cache (KIP-101): the start offset of each leader epoch, from which a follower finds where
-//! its log diverged. It is stored in the checkpoint. Pure.
+//! its log diverged. The cache is stored in the checkpoint. Pure.
 //!
 //! The cache also checks batches after corruption. A *hole* is a range of offsets that corruption has taken
 //! from the log, and that `repair` fills from another replica.
@@ -7,17 +7,17 @@
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
-/// Epochs with their first offsets, both strictly increasing.
+/// A log's leader epochs with their start offsets. Both epochs and offsets strictly increase.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Epochs {
     starts: Vec<(LeaderEpoch, Offset)>,
-    /// From here on each batch has exactly the epoch that `starts` gives. Earlier ones can have a lower one
-    /// after a restore of the registry, and a hole can hide where an epoch began.
+    /// From this offset on, each batch has exactly the epoch that `starts` gives. Earlier batches can have a
+    /// lower epoch after a restore of the registry, and a hole can hide where an epoch began.
     exact_from: Offset,
 }
 
 impl Epochs {
-    /// Builds the cache from a checkpoint's pairs; those that are out of order are dropped.
+    /// Builds the cache from a checkpoint's pairs. Pairs that are out of order are dropped.
     pub fn new(pairs: impl IntoIterator<Item = (LeaderEpoch, Offset)>) -> Self {
         let mut epochs = Self::default();
         for (epoch, start) in pairs {
@@ -40,15 +40,15 @@ impl Epochs {
             return;
         }
 
-        // An epoch that got no record before the next one began is removed.
+        // Remove a previous epoch that got no record before this epoch began.
         self.starts.pop_if(|(_, last)| *last >= start);
         self.starts.push((epoch, start));
         debug_assert!(self.starts.is_sorted_by(|a, b| a.0 < b.0), "leader epochs ascend");
     }
 
     pub(super) fn appended(&mut self, header: &BatchHeader) {
-        // A checkpoint can hold an epoch in which this replica led without an append, and then followed an
-        // older one.
+        // A checkpoint can hold an epoch in which this replica was the leader but appended nothing, and then
+        // followed the leader of an older epoch. Remove such an empty epoch.
         self.starts.pop_if(|(epoch, start)| *epoch > header.leader_epoch && *start >= header.base_offset);
         self.assign(header.leader_epoch, header.base_offset);
         if self.latest() != Some(header.leader_epoch) {
@@ -70,7 +70,8 @@ impl Epochs {
         self.exact_from = self.exact_from.max(offset);
     }
 
-    /// Whether a stored batch can have the epoch in its header, which its checksum leaves out.
+    /// Whether the leader epoch in a stored batch's header is plausible. The batch's checksum doesn't cover
+    /// that field.
     pub(super) fn admits(&self, header: &BatchHeader) -> bool {
         self.of(header.last_offset()).is_none_or(|known| {
             header.leader_epoch == known
@@ -78,17 +79,18 @@ impl Epochs {
         })
     }
 
-    /// Whether another replica's batch is the one that this log had in a hole that ends at `hole_end`. One
-    /// leader writes each offset once, so it is if the epochs are the same.
+    /// Whether another replica's batch is the batch that this log had in a hole that ends at `hole_end`. A
+    /// leader writes each offset only once, so the batches are the same if their epochs are.
     pub(super) fn identifies(&self, header: &BatchHeader, hole_end: Offset) -> bool {
         let epoch = Some(header.leader_epoch);
         let is_exact = header.base_offset >= self.exact_from;
-        // Where the start of an epoch may be hidden, the same epoch after the hole shows that none began in
-        // it.
+        // Where a hole may hide the start of an epoch, finding the same epoch after the hole shows that no
+        // epoch began inside the hole.
         self.of(header.base_offset) == epoch && (is_exact || self.of(hole_end) == epoch)
     }
 
-    /// Whether all records from `offset` on have one epoch, as does the record before them if there is one.
+    /// Whether all records from `offset` on have the same leader epoch, as does the record before them, if
+    /// any.
     ///
     /// A log that may have lost a truncation at or after `offset` keeps such records: one leader writes each
     /// offset once, so they can't be a mix of two histories.
@@ -100,8 +102,8 @@ impl Epochs {
             && last.is_some_and(|(_, start)| *start < offset || (is_only && *start == offset))
     }
 
-    /// The largest epoch not above `epoch`, and where it ends: at the next one's start, or at the log's end.
-    /// `None` when all known epochs are above it.
+    /// The largest known epoch not above `epoch`, and its end offset: the next epoch's start, or the log end.
+    /// `None` if all known epochs are above `epoch`.
     pub fn end_of(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<(LeaderEpoch, Offset)> {
         let after = self.starts.partition_point(|(known, _)| *known <= epoch);
         let (known, _) = self.starts.get(after.checked_sub(1)?)?;
@@ -122,7 +124,8 @@ impl Epochs {
         while self.starts.pop_if(|(_, start)| *start >= end).is_some() {}
     }
 
-    /// Removes the epochs that end before `start`; the one that contains it begins there now.
+    /// Removes the epochs that end before the new log start offset `start`. The epoch that contains `start`
+    /// now begins at `start`.
     pub fn start_from(&mut self, start: Offset) {
         let holding = self.starts.partition_point(|(_, first)| *first <= start);
         if let Some(gone) = holding.checked_sub(1) {

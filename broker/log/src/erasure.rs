@@ -1,4 +1,5 @@
-//! Erases deleted records from a first segment that starts before the log does.
+//! Erases deleted records from the disk, by rewriting a first segment that begins before the log start
+//! offset.
 
 use std::ops::Range;
 use std::sync::atomic::Ordering;
@@ -11,16 +12,16 @@ use crate::segment::{Scanner, Segment};
 use crate::segment_list::scan_error;
 use crate::{Cleaner, LogError};
 
-/// The throttle is called once for so many bytes.
+/// The throttle is called once per this many bytes.
 const THROTTLED_BYTES: u64 = 256 << 10;
 
 impl Cleaner<'_> {
-    /// Rewrites the first segment without the records before the log start; `throttle` gets the size of each
-    /// read. Returns false if it has to be called again after a checkpoint, which it requests. Waits for the
-    /// disk.
+    /// Rewrites the first segment without the records before the log start offset. `throttle` gets the size
+    /// of each read. Returns false if the call has to be repeated, for example after the checkpoint that it
+    /// requests. Waits for the disk.
     ///
     /// # Errors
-    /// The disk's, and `Closed` after a truncation. The log stays usable.
+    /// Disk errors, and `Closed` after a truncation. The log stays usable.
     pub fn erase_deleted(&self, throttle: &mut dyn FnMut(usize)) -> Result<bool, LogError> {
         let log = self.log;
         log.core.check()?;
@@ -49,8 +50,8 @@ impl Cleaner<'_> {
         }
 
         let truncated_at = match log.compaction.allow_swap_before(end) {
-            // No checkpoint has the segment as sealed yet, and the next one records only the logs that
-            // changed.
+            // No checkpoint has recorded the segment as sealed yet. Mark the log as changed, because the next
+            // checkpoint records only changed logs.
             Err(LogError::Closed) => {
                 log.writer.lock().changes += 1;
                 log.commit.want_checkpoint();
@@ -95,8 +96,8 @@ impl Cleaner<'_> {
                 output.remove(&BatchHeader { last_offset_delta, ..header });
                 output.keep(&rest).map_err(failed)?;
             } else {
-                // Also a batch across the log start that can't be decoded: it stays whole for the sake of its
-                // later records.
+                // This branch also keeps an undecodable batch that spans the log start. Such a batch stays
+                // whole, so that its later records are not lost.
                 output.keep(&batch).map_err(failed)?;
             }
 

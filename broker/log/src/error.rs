@@ -14,14 +14,14 @@ use crate::producers::SequenceError;
 
 #[derive(Clone, Debug, Error)]
 pub enum LogError {
-    /// There is no space. Nothing was appended; try again when there is.
+    /// The disk is full. Nothing was appended, and the caller may retry when there is space.
     #[error("no space left for {}", path.display())]
     Full {
         /// The file that could not grow.
         path: PathBuf,
     },
-    /// The disk failed, and the log directory is offline until its next recovery; or no file descriptor was
-    /// left.
+    /// An I/O error. The log directory is offline until its next recovery, unless the process only ran out of
+    /// file descriptors.
     #[error("can't {what} {}: {source}", path.display())]
     Io {
         what: &'static str,
@@ -41,7 +41,7 @@ pub enum LogError {
     /// An intact checkpoint or journal entry that this version can't read.
     #[error("{} was written by a newer version of Loggos; start that version or a later one", path.display())]
     NewerFormat { path: PathBuf },
-    /// The journal at `path` is on a volume that isn't there. It may have acknowledged records.
+    /// The journal at `path` is on a volume that isn't mounted. The journal may hold acknowledged records.
     #[error(
         "the journal of {} is missing at {}: mount its volume, or give its new path with --journal-dir; \
          if it is lost for good, see \"A volume for the journal\" in docs/guides/disks.md",
@@ -53,31 +53,32 @@ pub enum LogError {
     Missing {
         /// The first missing offset.
         first: Offset,
-        /// The offset after the last.
+        /// The offset after the last missing offset.
         next: Offset,
     },
     /// The offset is before the log start or after the log end.
     #[error("offset {offset} is outside {start} to {end}")]
     OutOfRange {
         offset: Offset,
-        /// The first offset that there is.
+        /// The log start offset.
         start: Offset,
-        /// The offset that comes next.
+        /// The log end offset.
         end: Offset,
     },
-    /// The batch's sequence number doesn't fit.
+    /// The batch's sequence number or producer epoch doesn't match the producer's state.
     #[error(transparent)]
     Sequence(#[from] SequenceError),
     /// A replicated batch doesn't follow the log's end.
     #[error("a batch at {found} doesn't follow the log's end at {expected}")]
     Gap { expected: Offset, found: Offset },
-    /// With `loggos.append.offsets=given`, a produced batch has no given offset.
+    /// The topic has `loggos.append.offsets=given`, but a produced batch doesn't bring its own offset.
     #[error("the topic is a mirror's copy")]
     OffsetNotGiven,
-    /// A batch's given offset is not the log end, or the topic assigns offsets.
+    /// A batch brings its own offset, but that offset is not the log end, or the topic assigns offsets
+    /// itself.
     #[error("a batch for offset {given} can't go to {next}")]
     NotNext { next: Offset, given: Offset },
-    /// The log is being deleted or the broker stops.
+    /// The log is being deleted, or the broker is stopping.
     #[error("the log is closed")]
     Closed,
 }

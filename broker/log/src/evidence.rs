@@ -1,10 +1,11 @@
-//! Why records may be deleted.
+//! The reasons for which records may be deleted. Every deletion of a file with records must name a reason.
 //!
-//! Only the code that has checked a fact constructs its [`Evidence`]. Other crates can name no variant, and
-//! get one from a function that does the check. Within this crate, `tidy` lists the files that may name each.
+//! Only the code that has checked a fact constructs the matching [`Evidence`]. Other crates can't name a
+//! variant, and get a value from a function that does the check. Within this crate, `tidy` lists the files
+//! that may name each variant.
 //!
-//! These are no evidence: absence from the registry or from a checkpoint, a directory's name, and a later
-//! leader epoch. Records about which no more is known are kept as [strays](crate::Stray).
+//! These facts don't justify a deletion: absence from the registry or from a checkpoint, a directory's name,
+//! and a later leader epoch. Records about which no more is known are kept as [strays](crate::Stray).
 
 use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::kafka::strays::StrayFacts;
@@ -12,83 +13,87 @@ use loggos_protocol::registry::deletion::Deletion;
 
 use crate::{Log, LogId, Stray};
 
-/// Why records may be deleted.
+/// A checked fact that makes it safe to delete records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Evidence {
-    /// A user has deleted their topic.
+    /// A user has deleted the records' topic.
     #[non_exhaustive]
     TopicDeleted,
-    /// They lie before a durable log start, which only retention, DeleteRecords and the tier's eviction move.
+    /// The records lie before a durable log start offset, which only retention, DeleteRecords and eviction to
+    /// tiered storage move.
     #[non_exhaustive]
     BeforeLogStart,
-    /// A cleaned segment, which is durable, takes their place.
+    /// A compacted segment is durable, and replaces the records.
     #[non_exhaustive]
     Compacted,
-    /// A reassignment has ended, so the other replicas in sync have all committed records.
+    /// A reassignment has completed, so the other in-sync replicas have all committed records.
     #[non_exhaustive]
     Reassigned,
-    /// The replicas in sync hold these very batches.
+    /// The in-sync replicas hold exactly these batches.
     #[non_exhaustive]
     HeldByReplicas,
-    /// Another durable file of this broker holds these very batches.
+    /// Another durable file of this broker holds exactly these batches.
     #[non_exhaustive]
     HeldLocally,
-    /// They are a cached copy of what the tier holds.
+    /// The records are a cached copy of data in tiered storage.
     #[non_exhaustive]
     HeldByTier,
-    /// They are an unfinished copy, whose source is intact.
+    /// The records are an unfinished copy, whose source is intact.
     #[non_exhaustive]
     UnfinishedCopy,
-    /// They are truncated, and a copy is in `aside/` as far as decision 0015 asks for one.
+    /// The records are truncated, and are copied to `aside/` wherever decision 0015 requires a copy.
     #[non_exhaustive]
     Truncated,
-    /// They follow the flushed end after a crash, and don't continue the log.
+    /// The records lie after the flushed end after a crash, and don't continue the log.
     #[non_exhaustive]
     NeverFlushed,
     /// The files have no record.
     #[non_exhaustive]
     Empty,
-    /// The deletion was begun with other evidence, as a journal entry or a mark in the directory shows.
+    /// An earlier run began the deletion for another reason, as a journal entry or a marker file in the
+    /// directory shows.
     #[non_exhaustive]
     Decided,
-    /// An operator has named them, and has asked for their deletion.
+    /// An operator has named the records, and has asked for their deletion.
     #[non_exhaustive]
     Operator,
 }
 
-/// A replica that its broker has seen leave a partition's assignment, without a reconnect in between.
+/// A replica's removal from a partition's assignment, which its broker has observed without a reconnect in
+/// between.
 pub struct Unassignment<'a> {
     pub broker: BrokerId,
     /// The replica's high watermark, if it was being served.
     pub high_watermark: Option<Offset>,
-    /// The partition's ISR afterwards.
+    /// The partition's ISR after the removal.
     pub isr: &'a [BrokerId],
 }
 
 impl Evidence {
-    /// For a log or a stray of the very topic that is deleted.
+    /// The reason to delete a log or a stray, if `deletion` is that of the same topic id.
     pub fn of_deletion(log: &LogId, deletion: Deletion) -> Option<Self> {
         (deletion.topic_id() == log.topic_id).then_some(Self::TopicDeleted)
     }
 
-    /// For a log whose replica a reassignment has removed.
+    /// The reason to delete a log whose replica a reassignment has removed, if that is safe.
     ///
-    /// A reassignment removes a replica from the assignment and the ISR at once, and only when the others are
-    /// in sync. They then have all committed records of the leader's history. The log has that history if it
-    /// has led, or a leader has confirmed its records.
+    /// A reassignment removes a replica from the assignment and the ISR at once, and only when the other
+    /// replicas are in sync. Those replicas then have all committed records of the leader's history. The log
+    /// shares that history if it has been the leader, or a leader has confirmed its records.
     pub fn of_reassignment(log: &Log, after: &Unassignment<'_>) -> Option<Self> {
         let is_left_to_others = !after.isr.is_empty() && !after.isr.contains(&after.broker);
         let is_confirmed = after.high_watermark.is_some_and(|confirmed| confirmed > log.log_start());
         (is_left_to_others && (is_confirmed || log.size() == 0)).then_some(Self::Reassigned)
     }
 
-    /// For a stray without records. Under another registry even that is missed, because it shows that
-    /// nothing is lost.
+    /// The reason to delete a stray that has no records. An empty stray that an outdated registry has caused
+    /// is kept, because it shows that no records are lost.
     pub fn of_empty_stray(stray: &Stray) -> Option<Self> {
         (stray.bytes == 0 && !stray.origin.is_registry_behind).then_some(Self::Empty)
     }
 
-    /// For a stray that is `found` just as an operator's request has `listed` it.
+    /// The reason to delete a stray at an operator's request, if the stray as `found` now is exactly what the
+    /// request has `listed`.
     pub fn of_request(listed: &StrayFacts, found: &StrayFacts) -> Option<Self> {
         (listed == found).then_some(Self::Operator)
     }

@@ -1,4 +1,5 @@
-//! The names of the files in a replica's directory. No file with another name is ours. Pure.
+//! The names of the files in a replica's directory. A file with any other name doesn't belong to Loggos.
+//! Pure.
 
 pub(crate) const LOG_SUFFIX: &str = ".log";
 pub(crate) const INDEX_SUFFIX: &str = ".index";
@@ -13,7 +14,7 @@ pub(crate) const COPY_EXTENSION: &str = "copy";
 pub(crate) const REPLICA_FILE: &str = "replica.json";
 /// The name of `replica.json` once the replica's deletion is in the journal.
 pub(crate) const DELETED_FILE: &str = "deleted.json";
-/// What is known of a stray.
+/// The file that records why and when a replica became a stray.
 pub(crate) const STRAY_FILE: &str = "stray.json";
 
 const OFFSET_DIGITS: usize = 20;
@@ -33,14 +34,14 @@ pub(crate) fn is_replica_file(name: &str) -> bool {
         || name.strip_suffix(FENCE_SUFFIX).is_some_and(is_position)
 }
 
-/// Whether this is a segment, or a swap that is about to become one.
+/// Whether `name` is a segment file, or a `.swap` file that is about to become a segment.
 pub(crate) fn has_records(name: &str) -> bool {
     let swapped = name.strip_suffix(SWAP_SUFFIX).and_then(|offsets| offsets.split_once('-'));
     name.strip_suffix(LOG_SUFFIX).is_some_and(is_offset)
         || swapped.is_some_and(|(base, end)| is_offset(base) && is_offset(end))
 }
 
-/// Whether this file says what its directory is.
+/// Whether `name` is one of the JSON files that identify a replica's directory.
 pub(crate) fn is_description(name: &str) -> bool {
     // A crash can leave the temporary file of a replacement.
     let name = name.trim_suffix(".new");

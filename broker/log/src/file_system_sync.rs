@@ -1,8 +1,8 @@
-//! Syncs of the log directory's whole file system, which replace those of thousands of files
-//! (write-path.md). They are numbered, so that one serves all who wait for it.
+//! Syncs of the log directory's whole file system, each of which replaces the syncs of thousands of files
+//! (write-path.md). The syncs are numbered, so that one sync serves all callers that wait for it.
 //!
-//! The kernel reports a failed write once, and not of which file. So after a failure none is trusted again,
-//! and files are synced one by one.
+//! The kernel reports a failed write only once, and doesn't say which file was affected. So after a failure
+//! no sync of the file system is trusted again, and files are synced one by one.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -42,16 +42,18 @@ impl FileSystemSync {
         self.running.is_locked()
     }
 
-    /// The number of the first sync that covers all that is written by now.
+    /// The number of the first sync that covers everything written so far.
     ///
-    /// One that is running may have missed the latest writes, so it does not count.
+    /// A sync that is already running may have missed the latest writes, and so doesn't count.
     pub(super) fn next(&self) -> u64 {
         self.begun.load(Ordering::SeqCst) + 1
     }
 
-    /// Runs the sync of this number, unless it is complete. False if the writes before it may be lost.
+    /// Runs the sync with this number, unless that sync is already complete. Returns false if the writes
+    /// before the sync may be lost.
     ///
-    /// `number` comes from `next`, so any sync that begins here reaches it. Number 0 is always complete.
+    /// `number` comes from `next`, so any sync that begins in this call has at least that number. Number 0 is
+    /// always complete.
     pub(super) fn complete(&self, number: u64) -> bool {
         let is_complete = || self.completed.load(Ordering::SeqCst) >= number;
         if is_complete() {

@@ -1,13 +1,14 @@
-//! A segment's sparse index: one entry per so many bytes of log, from offsets to positions and from times to
-//! offsets. It is a hint that can always be rebuilt from the segment, and its file is checked before use.
+//! A segment's sparse index, with one entry per `index.interval.bytes` of log. The index maps offsets and
+//! timestamps to file positions. It is only a hint that can always be rebuilt from the segment, and its file
+//! is checked before use.
 //!
 //! ```text
 //! entry (16 bytes)   offset minus base u32 | position u32 | greatest time of what lies before i64
 //! seal  (16 bytes)   magic u32 | entries u32 | crc32 of the entries u32 | length of the segment u32
 //! ```
-//! An active segment's file grows with each checkpoint by plain writes; a sealed one is compared with its
-//! seal at its first use. Both are searched in place by reads: unlike a mapped page, a failed read is an
-//! error that can be handled, by rebuilding the index.
+//! An active segment's index file grows at each checkpoint, by writes without a sync. A sealed segment's file
+//! is compared with its seal at first use. Both kinds are searched by reads instead of a memory mapping,
+//! because a failed read is an error that can be handled by rebuilding the index.
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -18,9 +19,9 @@ use loggos_protocol::ids::Timestamp;
 use loggos_storage::contention;
 use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 
-/// Bytes of an entry, and of the seal.
+/// The size of an index entry in bytes, which is also the size of the seal.
 pub(super) const ENTRY: usize = 16;
-/// A search reads the last so many candidates at once.
+/// Once a binary search has narrowed the candidates down to this many entries, it reads them all at once.
 const ENTRIES_PER_READ: usize = 256;
 const SEAL_MAGIC: u32 = 0x4c47_4958;
 
@@ -31,7 +32,7 @@ pub(super) struct IndexEntry {
     pub relative: u32,
     /// Where that batch begins in the file.
     pub position: u32,
-    /// The greatest time of all batches before it, or `i64::MIN`.
+    /// The maximum timestamp of all earlier batches in the segment, or `i64::MIN`.
     pub max_before: i64,
 }
 
@@ -56,12 +57,12 @@ pub(super) struct NotCached;
 #[derive(Debug)]
 pub(super) struct Index {
     path: PathBuf,
-    /// How many entries the file holds. It is opened for each use, and never kept open.
+    /// How many entries the index file holds. The file is opened for each use, and never kept open.
     stored: usize,
     sealed: bool,
-    /// Whether a sealed file was compared with its seal since the start.
+    /// Whether a sealed file was compared with its seal since the broker started.
     checked: bool,
-    /// Entries after the stored ones.
+    /// The entries that follow those in the file, and are only in memory.
     tail: Vec<IndexEntry>,
 }
 
@@ -105,11 +106,11 @@ impl Index {
         disk.open(&self.path, OpenMode::default())
     }
 
-    /// The last entry for which `before` holds; it holds for a prefix of the entries. `len` is the segment's
-    /// length, which a seal must match.
+    /// The last entry for which `before` is true. `before` must be true for a prefix of the entries. `len` is
+    /// the segment's length, which a seal must match.
     ///
     /// # Errors
-    /// The disk's, and `InvalidData` if the seal doesn't match: the index must be rebuilt.
+    /// Disk errors, and `InvalidData` if the seal doesn't match. The index must then be rebuilt.
     pub(super) fn last_where(
         &mut self,
         disk: &dyn Disk,
@@ -187,7 +188,7 @@ impl Index {
         Ok(entries[..count].last().map(IndexEntry::decode))
     }
 
-    /// Writes what isn't in the file yet; whether it survives a crash doesn't matter.
+    /// Writes the in-memory entries to the file, without a sync: an index that a crash loses is rebuilt.
     pub(super) fn store(&mut self, disk: &dyn Disk) -> io::Result<()> {
         if self.sealed || self.tail.is_empty() {
             return Ok(());
@@ -220,7 +221,7 @@ impl Index {
             SEAL_MAGIC.to_be_bytes(),
             u32::try_from(self.stored).unwrap_or(u32::MAX).to_be_bytes(),
             crc32fast::hash(&bytes).to_be_bytes(),
-            // So that a seal from before a truncation doesn't match.
+            // The segment's length is included, so that a seal from before a truncation doesn't match.
             (len as u32).to_be_bytes(),
         ]
         .concat();
@@ -232,7 +233,8 @@ impl Index {
         Ok(())
     }
 
-    /// Moves the entries into memory, so that the file is not used again. Unreadable ones are left out.
+    /// Moves the file's entries into memory, so that the file is not used again. If the file is unreadable,
+    /// its entries are left out.
     pub(super) fn detach(&mut self, disk: &dyn Disk, len: u64) {
         let read = |file: Arc<dyn DiskFile>| {
             let stored = if self.needs_check() { sealed_entries(file.as_ref(), len)? } else { self.stored };
@@ -261,7 +263,8 @@ impl Index {
     }
 }
 
-/// Reads many entries. Requests wait for the index's lock meanwhile, so the read waits for no other reader.
+/// Reads many index entries. Requests wait for the index's lock meanwhile, so this read is never throttled as
+/// background I/O.
 fn read_from_start(file: &dyn DiskFile, bytes: &mut [u8]) -> io::Result<()> {
     contention::in_foreground(|| file.read_exact_at(bytes, 0))
 }
@@ -272,7 +275,8 @@ fn stored_entry(file: &dyn DiskFile, at: usize) -> io::Result<IndexEntry> {
     Ok(IndexEntry::decode(&bytes))
 }
 
-/// The number of entries, if the seal matches them and a segment of `len` bytes.
+/// The number of entries in a sealed index file, if the seal matches the entries and a segment of `len`
+/// bytes.
 fn sealed_entries(file: &dyn DiskFile, len: u64) -> io::Result<usize> {
     let mut bytes = vec![0; file.len()? as usize];
     read_from_start(file, &mut bytes)?;
@@ -302,7 +306,7 @@ fn is_ascending(entries: &[u8], len: u64) -> bool {
     true
 }
 
-/// For looking up a time: entries before which only older records lie.
+/// The search predicate for a timestamp: true for an entry whose earlier batches are all older than `time`.
 pub(super) fn is_before(time: Timestamp) -> impl Fn(&IndexEntry) -> bool {
     move |entry| entry.max_before < time.raw()
 }

@@ -1,4 +1,4 @@
-//! What is known of a log's corruption (decision 0028).
+//! Tracks the known corruption of a log (decision 0028).
 //!
 //! | State | Means | Ends with |
 //! |---|---|---|
@@ -25,17 +25,18 @@ use crate::segment_list::Segments;
 use crate::{Core, LogError, LogId};
 use schedule::RereadSchedule;
 
-/// A log's integrity. Its lock is taken last.
+/// The known corruption of one log, as the checkpoint stores it. No other lock is taken while this state is
+/// locked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Integrity {
-    /// An offset in each segment that has to be surveyed.
+    /// An offset in each segment that has to be scanned for holes.
     pub reported: BTreeSet<Offset>,
-    /// The base offsets of the segments in which a survey found holes.
+    /// The base offsets of the segments in which a scan has found holes.
     pub with_holes: BTreeSet<Offset>,
-    /// In a suspect log, the offset up to which its history is certain.
+    /// Set if the log may have lost its last records: the offset up to which the log's history is certain.
     pub certain_end: Option<Offset>,
-    /// Whether the log start was taken from the first segment, although earlier ones may be lost.
+    /// Whether the log start offset was taken from the first segment, although earlier segments may be lost.
     pub is_start_unknown: bool,
     /// Whether the producer state lacks the batches of a hole.
     pub is_producer_state_partial: bool,
@@ -58,9 +59,10 @@ pub struct LogIntegrity {
     segments: Arc<Segments>,
     commit: Arc<Commit>,
     known: Mutex<Integrity>,
-    /// Held during a survey, so that readers that hit the same corruption share one.
+    /// Held during a scan for holes, so that readers that hit the same corruption share one scan.
     pub(super) surveying: Mutex<()>,
-    /// For each segment with holes, by its base offset. No other lock is taken under this one.
+    /// When to reread each segment that has holes, by base offset. No other lock is taken while this lock is
+    /// held.
     schedules: Mutex<BTreeMap<Offset, RereadSchedule>>,
 }
 
@@ -84,18 +86,19 @@ impl LogIntegrity {
         self.known.lock()
     }
 
-    /// Whether the log is suspect, has holes, or has a segment to survey.
+    /// Whether the log may have lost its last records, has holes, or has a segment that must be scanned for
+    /// holes.
     pub fn needs_repair(&self) -> bool {
         !self.lock().is_sound()
     }
 
-    /// Whether the log is known to lack records, or may. Its replica must not be elected while there is
+    /// Whether the log lacks records, or may lack some. Its replica must not be elected leader while there is
     /// another candidate.
     pub fn is_corrupt(&self) -> bool {
         self.is_suspect() || !self.holes().is_empty()
     }
 
-    /// Whether the log may have lost its end.
+    /// Whether the log may have lost its last records, because the journal or the checkpoint was corrupt.
     #[inline]
     pub fn is_suspect(&self) -> bool {
         self.lock().certain_end.is_some()
@@ -129,7 +132,7 @@ impl LogIntegrity {
         found.filter(|segment| !segment.holes().is_empty()).collect()
     }
 
-    /// Calls `work` with the schedule for the holes that `segment` has now.
+    /// Calls `work` with the reread schedule for the current holes of `segment`.
     pub(super) fn with_schedule<T>(
         &self,
         segment: &Segment,
@@ -142,13 +145,13 @@ impl LogIntegrity {
         work(schedule)
     }
 
-    /// Drops the schedules of all segments but those with these base offsets.
+    /// Drops the reread schedules of all segments whose base offset is not in `bases`.
     pub(super) fn retain_schedules(&self, bases: &BTreeSet<Offset>) {
         self.schedules.lock().retain(|base, _| bases.contains(base));
     }
 
-    /// Schedules a survey of a segment if `error` may mean that it is corrupt. Truncation and retention cause
-    /// such errors too.
+    /// Schedules a scan for holes if `error` may mean that a segment is corrupt. Only the scan can tell,
+    /// because truncation and retention cause such errors too.
     pub(super) fn report(&self, error: &LogError) {
         use io::ErrorKind::{NotFound, UnexpectedEof};
         let path = match error {
@@ -166,7 +169,8 @@ impl LogIntegrity {
         self.request_repair();
     }
 
-    /// Must follow each change that can make a sound log need a repair.
+    /// Queues the log for repair if it needs one. Must be called after each change that can make an intact
+    /// log need a repair.
     pub(super) fn request_repair(&self) {
         if self.needs_repair() {
             self.commit.to_repair.lock().insert(self.core.id.replica());

@@ -1,7 +1,9 @@
-//! Lists the replicas of a stopped log directory as a start would find them, and changes no log.
+//! Lists the replicas in a stopped broker's log directory as recovery would find them, without changing any
+//! log.
 //!
-//! A replica's offsets come from the checkpoint, the journal after it, and the batches that follow in its
-//! segments. For one that the checkpoint doesn't describe, such as a stray, the last segment is read.
+//! A replica's offsets come from the checkpoint, the journal after the checkpoint, and the batches that
+//! follow in the segments. For a replica that the checkpoint doesn't describe, such as a stray, the last
+//! segment is read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -23,17 +25,19 @@ use crate::replica_dir::{self, ReplicaFile};
 use crate::segment::{LOG_SUFFIX, Scanner, Segment, is_corruption};
 use crate::{LogError, producer_store, replay_fence, swap};
 
-/// The registry allocates producer ids below this one. Higher ones are drawn at random by their writers.
+/// The registry allocates producer ids below this value. Higher ids are drawn at random by their producers.
 const ALLOCATED_PRODUCER_IDS: ProducerId = ProducerId::new(1 << 53);
-/// The names of the journal, or of the link to it. The second counts while a move has taken the first away.
+/// The names of the journal's directory, or of the link to it. The second name is used while a move of the
+/// journal has removed the first.
 const JOURNAL_NAMES: [&str; 2] = ["journal", "journal.moving-in"];
 const LINK_BYTES_MAX: u64 = 64 << 10;
 const OPEN_FILES_MAX: usize = 16;
 
+/// The replicas in a stopped broker's log directory.
 #[derive(Debug, Default)]
 pub struct Inventory {
     pub replicas: Vec<FoundReplica>,
-    /// The directories that have records, but nothing that tells their topic's id.
+    /// The directories that have records, but no file that gives their topic id.
     pub unidentified: Vec<PathBuf>,
 }
 
@@ -42,7 +46,7 @@ pub struct FoundReplica {
     pub topic: TopicName,
     pub topic_id: String,
     pub partition: PartitionId,
-    /// Grows with the time at which the replica was created.
+    /// The replica's incarnation, which is higher for a replica that was created later.
     pub incarnation: u64,
     pub start: Offset,
     pub end: Offset,
@@ -52,15 +56,15 @@ pub struct FoundReplica {
     pub highest_epoch: LeaderEpoch,
     /// The highest of the known producer ids that a registry has allocated.
     pub highest_producer_id: ProducerId,
-    /// Whether it is in `stray/`, and not among the directory's logs.
+    /// Whether the replica is a stray, and not one of the logs that the directory serves.
     pub is_stray: bool,
-    /// Whether it may lack records before `end`, or have lost later ones.
+    /// Whether the replica may lack records before `end`, or may have lost later records.
     pub is_corrupt: bool,
-    /// Whether the checkpoint shows that it was compacted.
+    /// Whether the checkpoint shows that the log was compacted.
     pub is_compacted: bool,
 }
 
-/// Lists the log directory at `log_dir`. `journal_dir` is needed only if that volume has a new path.
+/// Lists the replicas in `log_dir`. `journal_dir` is needed only if the journal's volume has a new path.
 ///
 /// # Errors
 /// `JournalMissing`, `NewerFormat`, and `Io`, with `WouldBlock` inside if a process holds the directory.
@@ -79,11 +83,12 @@ pub fn read(disk: &Arc<dyn Disk>, log_dir: &Path, journal_dir: Option<&Path>) ->
         Err(error) => return Err(failed(error)),
     };
 
-    // A journal that has seen a later checkpoint may have entries for a later state of the directory. They
-    // would make an old copy look complete.
+    // If the journal has seen a later checkpoint, the directory is an old copy, and the journal may have
+    // entries for a later state. Those entries would make the old copy look complete.
     let is_journal_ahead = checkpoint.take_if(|checkpoint| Some(checkpoint.lsn) < fence).is_some();
 
-    // Each checkpoint leaves a fence, so without either there has never been one.
+    // Each checkpoint leaves a replay fence. If both are missing, no checkpoint was ever written, and replay
+    // starts at the beginning.
     let from = match &checkpoint {
         Some(checkpoint) => Some(checkpoint.lsn),
         None if fence.is_none() => Some(Lsn::default()),
@@ -111,7 +116,7 @@ pub fn read(disk: &Arc<dyn Disk>, log_dir: &Path, journal_dir: Option<&Path>) ->
     reader.finish()
 }
 
-/// The part of a link that leads to a journal below `--journal-dir`.
+/// The fields of a journal link that locate a journal below `--journal-dir`.
 #[derive(Deserialize)]
 struct Link {
     journal_dir: PathBuf,
@@ -183,8 +188,8 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// Adds the directories that the checkpoint lacks. Beside a checkpoint they are strays, unless the
-    /// journal turns out to create them.
+    /// Adds the replica directories that the checkpoint doesn't list. If there is a checkpoint, those
+    /// replicas are strays, unless the journal turns out to create them.
     fn add_undescribed(&mut self, has_checkpoint: bool) -> Result<(), LogError> {
         let described = BTreeSet::from_iter(self.logs.values().map(|log| log.dir.clone()));
         let entries = self.disk().list(self.log_dir);
@@ -201,14 +206,14 @@ impl Reader<'_> {
         Ok(())
     }
 
-    /// The replica in `dir`, from its files alone; `None` if the directory is no replica's.
+    /// Reads the replica in `dir` from its files alone. `None` if the directory doesn't hold a replica.
     fn read_directory(&mut self, dir: PathBuf) -> Result<Option<(Replica, Tracked)>, LogError> {
         if replica_dir::is_marked_deleted(self.disk(), &dir) {
             return Ok(None);
         }
 
         let identity = match ReplicaFile::read(self.disk(), &dir) {
-            // It isn't ours, like the `lost+found` of a file system.
+            // An unreadable directory doesn't belong to Loggos, like a file system's `lost+found`.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
             read => read.map_err(|error| LogError::io("read", &dir, error))?,
         };
@@ -221,7 +226,7 @@ impl Reader<'_> {
             return Ok(None);
         };
 
-        // A copy under another name isn't the replica.
+        // A directory whose name doesn't match its `replica.json` is only a copy of the replica.
         if !dir.ends_with(format!("{}-{}", identity.topic, identity.partition)) {
             return Ok(None);
         }
@@ -231,13 +236,14 @@ impl Reader<'_> {
         Ok(Some((replica, log)))
     }
 
-    /// Follows the journal's entries after `from`. The segments have the effect of those up to `fence`.
+    /// Applies the journal's entries after `from` to the tracked offsets. Entries up to `fence` are skipped,
+    /// because the segments already reflect them.
     fn replay(&mut self, journal: &Path, from: Option<Lsn>, fence: Lsn) -> Result<(), LogError> {
         let disk = Arc::clone(self.files.disk());
         let options = JournalOptions { direct: false, ..JournalOptions::default() };
         let mut is_newer = false;
 
-        // Dropping the second half of the replay keeps the journal from being resumed.
+        // The replay's result is dropped, so that the journal is only read and never reopened for writing.
         let replayed = Journal::replay(disk, journal, options, from, &mut |replayed| match replayed {
             Replayed::Corruption { .. } => self.is_suspect = true,
             Replayed::Group { end, .. } if end <= fence => {}
@@ -301,7 +307,7 @@ impl Reader<'_> {
     }
 }
 
-/// A replica while its end is being followed.
+/// A replica whose log end is being followed through the checkpoint, the journal and the segments.
 struct Tracked {
     found: FoundReplica,
     dir: PathBuf,
@@ -352,7 +358,8 @@ impl Tracked {
             }
         }
 
-        // The checkpoint must not make a replica without files pass for a complete one.
+        // Compare with the segment files, so that the checkpoint doesn't make a replica without files look
+        // complete.
         let segments = self.segments(disk).map_err(|error| LogError::io("list", &self.dir, error))?;
         let active_len = segments.iter().find(|(base, _)| *base == record.active).map_or(0, |(_, len)| *len);
         self.found.is_corrupt |= record.start < record.end && active_len < record.active_len;
@@ -408,7 +415,7 @@ impl Tracked {
     /// The base offsets and lengths of the segments, in order.
     fn segments(&self, disk: &dyn Disk) -> io::Result<Vec<(Offset, u64)>> {
         let entries = match disk.list(&self.dir) {
-            // A power cut may have taken a directory whose records the journal has.
+            // A power cut may have lost a new directory whose records are in the journal.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             listed => listed?,
         };
@@ -430,8 +437,8 @@ impl Tracked {
         self.scan(files, true)
     }
 
-    /// Follows the intact batches after the known end. Anything else is a torn tail, unless the scan
-    /// `skips_corruption` as the recovery of a suspect log does.
+    /// Advances the end over the intact batches that follow the known end. The first other bytes are a torn
+    /// write and end the scan, unless the scan `skips_corruption`, as the recovery of a suspect log does.
     fn scan(&mut self, files: &Arc<OpenFiles>, skips_corruption: bool) -> io::Result<()> {
         for (base, len) in self.segments(files.disk().as_ref())? {
             if base < self.location.0 {

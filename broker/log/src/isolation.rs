@@ -1,15 +1,19 @@
-//! Keeps a hung disk from blocking the threads that also serve a broker's other log directories
-//! (decision 0078). A broker's only directory is not isolated, and runs everything in place.
+//! Keeps a hung disk from blocking the threads that also serve a broker's other log directories (decision
+//! 0078). If a broker has only one log directory, the isolation is off, and work runs on the calling thread.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use crate::{Log, LogSlice};
 
-/// With so many threads in its writes, a directory is crowded. This bounds the threads that a hang takes.
+/// A directory with this many threads in writes is crowded, and further writers wait without a thread. This
+/// bounds the threads that a hung disk can block.
 const WRITERS_MAX: usize = 16;
-/// With so many calls waiting for its disk, a directory is saturated: a quarter of tokio's blocking pool.
+/// A directory with this many calls waiting for its disk is saturated. The value is a quarter of tokio's
+/// blocking pool.
 const BLOCKED_MAX: usize = 128;
 
+/// Counts the threads that wait for one log directory's disk, so that callers can keep a hung disk from
+/// taking more threads.
 #[derive(Default)]
 pub struct Isolation {
     is_enabled: AtomicBool,
@@ -32,20 +36,20 @@ impl Isolation {
         self.is_hung.store(is_hung && self.is_enabled(), Ordering::Relaxed);
     }
 
-    /// Whether requests and shared tasks must keep out of the directory's logs.
+    /// Whether the disk hangs, so that requests and shared tasks must not touch the directory's logs.
     #[inline]
     pub fn is_hung(&self) -> bool {
         self.is_hung.load(Ordering::Relaxed)
     }
 
-    /// Whether further writers should wait without a thread.
+    /// Whether so many threads are writing that further writers should wait without occupying a thread.
     #[inline]
     pub fn is_crowded(&self) -> bool {
         self.writers.load(Ordering::Relaxed) >= WRITERS_MAX
     }
 
-    /// Whether consumers' reads are rejected. Each connection could otherwise leave a thread in the disk
-    /// before the watchdog's timeout.
+    /// Whether so many calls wait for the disk that consumers' reads are rejected. Otherwise each connection
+    /// could block a thread on the disk before the watchdog's timeout.
     #[inline]
     pub fn is_saturated(&self) -> bool {
         self.blocked.load(Ordering::Relaxed) >= BLOCKED_MAX
@@ -56,7 +60,7 @@ impl Isolation {
     }
 }
 
-/// Counts a call until it returns or panics.
+/// Counts a call as in progress until the call returns or panics.
 pub(super) struct Counted<'a>(&'a AtomicUsize);
 
 impl<'a> Counted<'a> {
@@ -73,13 +77,14 @@ impl Drop for Counted<'_> {
 }
 
 impl Log {
-    /// That of its log directory.
+    /// The hung-disk isolation of this log's directory.
     #[inline]
     pub fn isolation(&self) -> &Isolation {
         &self.core.files.isolation
     }
 
-    /// Runs a write to this log. In an isolated directory, the calling thread's other tasks go on elsewhere.
+    /// Runs a write to this log. In an isolated directory, the calling thread's other tasks move to another
+    /// thread meanwhile.
     #[inline]
     pub fn write_isolated<T>(&self, write: impl FnOnce() -> T) -> T {
         let isolation = self.isolation();

@@ -1,6 +1,6 @@
-//! Erases deleted records from the journal, whose ring only new writes would overwrite: the journal moves to
-//! a new file, a checkpoint releases the older ones, and the next write removes them. No step waits for the
-//! journal, because the maintenance thread must never do so.
+//! Erases deleted records from the journal, where only new writes would otherwise overwrite them. The journal
+//! moves to a new file, a checkpoint releases the older files, and the next write removes those files. No
+//! step waits for the journal, because the maintenance thread must never do so.
 
 use std::sync::Arc;
 
@@ -21,12 +21,12 @@ enum Step {
     #[default]
     Idle,
     Moving,
-    /// The first group of the new file ends here.
+    /// The journal has moved to a new file, whose first group of entries ends at this position.
     Moved(Lsn),
 }
 
 impl JournalErasure {
-    /// Notes that records were removed from the segments.
+    /// Requests an erasure, because records were removed from the segments.
     pub(super) fn request(&self) {
         self.0.lock().is_requested = true;
     }
@@ -51,7 +51,8 @@ impl JournalErasure {
         true
     }
 
-    /// Ends an erasure whose files are released; returns whether it waits for a checkpoint.
+    /// Ends an erasure whose old journal files are released. Returns whether the erasure still waits for a
+    /// checkpoint.
     pub(super) fn finish(&self, journal: &Journal) -> bool {
         let Step::Moved(end) = self.0.lock().step else { return false };
         if journal.released() < end {
@@ -59,7 +60,7 @@ impl JournalErasure {
         }
 
         self.0.lock().step = Step::Idle;
-        // Any write removes the released files, so an empty one does.
+        // Any journal write removes the released files, so an empty append is enough.
         let _ = journal.append(Vec::new(), Box::new(drop));
         false
     }

@@ -1,4 +1,5 @@
-//! What the logs of a directory share for keeping strays: the broker's run, and who is to hear of it.
+//! The state that a directory's logs share for tracking strays: the broker's current incarnation, and the
+//! listener that is told of new strays.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -6,20 +7,22 @@ use std::sync::OnceLock;
 use loggos_sync::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// The run of the broker in which records became strays.
+/// The broker incarnation in which records became strays, and whether an outdated registry was the cause.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Origin {
-    /// The broker's incarnation. Empty if that is unknown, or the records were no replica's current copy.
+    /// The broker's incarnation. Empty if the incarnation is unknown, or the records were not a replica's
+    /// current copy.
     pub incarnation: String,
     /// Whether a registry that was older than the logs is the cause.
     pub is_registry_behind: bool,
 }
 
+/// Gives new strays their origin, and tells a listener when strays or truncated copies change.
 #[derive(Default)]
 pub(crate) struct Keeping {
     pub origin: Mutex<Origin>,
     pub listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// The truncations that were made or removed since the listener last looked.
+    /// The truncated copies that were created or removed since the listener last looked.
     pub changed_truncations: Mutex<Vec<PathBuf>>,
 }
 

@@ -3,13 +3,15 @@
 use loggos_sync::Mutex;
 use loggos_sync::thread::{self, Scope};
 
-/// The stack of a thread that only waits for the disk. A limited address space has to hold dozens of them.
+/// The stack size of a thread that only waits for the disk. Dozens of such threads must fit in a limited
+/// address space.
 pub(super) const WAITING_STACK_BYTES: usize = 256 << 10;
-/// The items that a thread takes at once. Fewer than this get no thread.
+/// How many items a thread takes at once. With no more items than this, no thread is started.
 const CHUNK: usize = 256;
 const THREADS: usize = 8;
 
-/// Calls `work` on each item. With `inline`, that happens in order and in the caller's thread.
+/// Calls `work` on each item, on several threads. With `inline`, the calls are made in order on the caller's
+/// thread.
 pub(super) fn for_each<T: Send>(items: &mut [T], inline: bool, work: impl Fn(&mut T) + Sync) {
     let threads = if inline { 1 } else { items.len().div_ceil(CHUNK).min(THREADS) };
     let chunks = Mutex::new(items.chunks_mut(CHUNK));
@@ -23,7 +25,7 @@ pub(super) fn for_each<T: Send>(items: &mut [T], inline: bool, work: impl Fn(&mu
     });
 }
 
-/// The results of `work`, in the order of the items.
+/// Calls `work` on each item as [`for_each`] does, and returns the results in the order of the items.
 pub(super) fn map<T: Send, R: Send>(
     items: impl IntoIterator<Item = T>,
     inline: bool,
@@ -34,8 +36,9 @@ pub(super) fn map<T: Send, R: Send>(
     slots.into_iter().filter_map(|(_, result)| result)
 }
 
-/// Repeats `step` on up to `depth()` threads, each until it returns false. The caller's thread is the first.
-/// Each step that ends adds one more, so short work starts few threads, and a rising depth takes effect.
+/// Repeats `step` on up to `depth()` threads, each until `step` returns false. The caller's thread is the
+/// first. Each finished step adds one more thread, so short work starts few threads, and a rising depth takes
+/// effect.
 pub(super) fn overlap(depth: impl Fn() -> usize + Sync, step: impl Fn() -> bool + Sync) {
     let overlap = Overlap { depth: &depth, step: &step, threads: Mutex::new(1) };
     thread::scope(|scope| overlap.run(scope));

@@ -7,13 +7,14 @@ use loggos_protocol::ids::{Offset, Timestamp};
 
 /// When a topic's configs make a flush due.
 pub(super) trait FlushPolicy {
-    /// Whether `records` that have `waited` so long are to be flushed now.
+    /// Whether a flush is due for this many unflushed `records`, the oldest of which has `waited` this long.
     fn flush_due(&self, records: u64, waited: Duration) -> bool;
     /// Whether flushing is left to the checkpoints.
     fn never_flushes(&self) -> bool;
-    /// Whether each append is flushed at once, and is not exposed before.
+    /// Whether each append is flushed at once, and is not visible to readers before its flush.
     fn flushes_each_append(&self) -> bool;
-    /// Whether records may stay hidden until a count or a time makes their flush due.
+    /// Whether records may stay invisible to readers until `flush.messages` or `flush.ms` makes their flush
+    /// due.
     fn postpones_exposure(&self) -> bool;
 }
 
@@ -29,7 +30,8 @@ impl FlushPolicy for TopicConfig {
     }
 
     fn flushes_each_append(&self) -> bool {
-        // With a count and no time, the last records with `acks=0` could stay hidden for ever.
+        // `flush.messages` without `flush.ms` also flushes each append. Otherwise the last records with
+        // `acks=0` could stay invisible for ever.
         (self.flush_messages <= 1 || matches!(self.flush_ms, 0 | i64::MAX)) && !self.exposes_appended()
     }
 
@@ -43,18 +45,19 @@ pub(super) struct SegmentFacts {
     pub base: Offset,
     /// The segment's length in bytes.
     pub len: u64,
-    /// The time of its first batch that has one.
+    /// The maximum timestamp of the segment's first batch that has a timestamp.
     pub first_timestamp: Option<Timestamp>,
-    /// The greatest time of its records; `NONE` where none has a time, and `None` while it isn't known.
+    /// The maximum timestamp of the segment's records. `NONE` if no record has a timestamp, and `None` while
+    /// the maximum isn't known.
     pub max_timestamp: Option<Timestamp>,
-    /// When its first batch was appended, as far as the file shows.
+    /// When the segment's first batch was appended, as far as the file shows.
     pub begun: Timestamp,
-    /// When its last batch was appended, as far as the file shows.
+    /// When the segment's last batch was appended, as far as the file shows.
     pub changed: Timestamp,
 }
 
 impl SegmentFacts {
-    /// The time that retention goes by. Records without any are as old as the file.
+    /// The timestamp that retention uses. If no record has a timestamp, that is the time of the last append.
     pub(super) fn newest(&self) -> Option<Timestamp> {
         self.max_timestamp.map(|max| if max.raw() >= 0 { max } else { self.changed })
     }
@@ -67,7 +70,7 @@ pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicC
     }
 
     let age = match active.first_timestamp {
-        // A batch without a time says nothing of how long ago the first one was made.
+        // A batch without a timestamp says nothing about the age of the segment's first batch.
         Some(_) if batch.timestamp.raw() < 0 => 0,
         Some(first) => batch.timestamp.raw().saturating_sub(first.raw()),
         None => batch.now.raw().saturating_sub(active.begun.raw()),
@@ -79,22 +82,23 @@ pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicC
         || relative > i64::from(u32::MAX)
 }
 
-/// The properties of a batch that the rules use.
+/// The properties of a batch that decide whether the active segment must roll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct BatchFacts {
     /// The batch's length in bytes.
     pub len: u64,
     pub last_offset: Offset,
-    /// The greatest time of its records, or `NONE`.
+    /// The maximum timestamp of the batch's records, or `NONE`.
     pub timestamp: Timestamp,
     /// The time of the append.
     pub now: Timestamp,
 }
 
-/// How many of the oldest segments have expired. The active one, the last, counts only if it has bytes; an
-/// empty one then replaces it.
+/// How many of the oldest segments have expired. The active segment, which is the last, counts only if it is
+/// not empty. An empty segment then replaces it.
 ///
-/// The active one's end is unknown here: `Retention::expired_before` compares it with `upto`.
+/// The active segment's end offset is unknown here, so `Retention::expired_before` compares that offset with
+/// `upto`.
 pub(super) fn expired(
     segments: &[SegmentFacts],
     upto: Offset,
@@ -111,14 +115,15 @@ pub(super) fn expired(
     };
     let mut count = 0;
     for (index, segment) in segments.iter().enumerate() {
-        // Nothing expires that consumers have not been able to see.
+        // A segment doesn't expire before consumers have been able to read all its records.
         let end = segments.get(index + 1).map_or(Offset::new(i64::MAX), |next| next.base);
         let is_active = index + 1 == segments.len();
         if !is_active && end > upto {
             break;
         }
         if segment.len == 0 {
-            // The age of lost records is unknown: their segment goes with the next one.
+            // An empty segment's records are lost and their age is unknown, so the segment expires together
+            // with the next segment.
             continue;
         }
 
@@ -135,18 +140,19 @@ pub(super) fn expired(
     count
 }
 
-/// What a tiered log keeps on the disk; `None` is unlimited.
+/// How much of a tiered log stays on the local disk. `None` is unlimited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalRetention {
     pub ms: Option<i64>,
     pub bytes: Option<u64>,
 }
 
-/// Local retention closes no smaller or younger segment, so that low limits cost few syncs.
+/// The least size in bytes and age in milliseconds at which local retention rolls a segment, so that low
+/// limits cause few syncs.
 const EVICTED_MIN: (u64, i64) = (1 << 20, 1_000);
 
 impl LocalRetention {
-    /// A topic's local retention. In its configs, -2 stands for the topic's whole retention.
+    /// A topic's local retention. In the topic configs, -2 stands for `retention.ms` or `retention.bytes`.
     pub fn of(config: &TopicConfig) -> Self {
         let ms = config.local_retention_ms;
         let bytes = config.local_retention_bytes;
@@ -156,8 +162,8 @@ impl LocalRetention {
         }
     }
 
-    /// Whether to close the active segment, so that the limits hold whatever `segment.bytes` is. Replicas
-    /// roll at different offsets, so a follower's may have offsets before its `start`.
+    /// Whether to roll the active segment, so that the local limits hold whatever `segment.bytes` is.
+    /// Replicas roll at different offsets, so a follower's active segment may begin before its log `start`.
     pub(super) fn must_roll(&self, active: &SegmentFacts, start: Offset, now: Timestamp) -> bool {
         let age = now.raw().saturating_sub(active.begun.raw());
         let is_old = self.ms.is_some_and(|limit| age > limit) || active.base < start;
@@ -177,7 +183,8 @@ impl LocalRetention {
         for pair in segments.windows(2) {
             let segment = &pair[0];
             let end = pair[1].base;
-            // A timestamp in the future must not keep a segment that the tier has.
+            // A record timestamp in the future must not keep a segment on disk that tiered storage already
+            // has.
             let newest = segment.newest().map_or(segment.changed, |newest| newest.min(segment.changed));
             let is_old = self.ms.is_some_and(|limit| now.raw().saturating_sub(newest.raw()) > limit);
             let is_excess = self.bytes.is_some_and(|limit| bytes > limit);

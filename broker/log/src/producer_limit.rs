@@ -1,7 +1,8 @@
-//! Bounds the producer state of all logs of a directory, by evicting the longest idle.
+//! Bounds the producer state of all logs in a log directory, by evicting the producers that have been idle
+//! longest.
 //!
-//! The retry of an evicted producer is appended twice. So the states that a retry can still need have a
-//! higher limit of their own, and beyond that a flood of short-lived producers evicts none that keeps
+//! An evicted producer's retry is appended as a duplicate. So the states that a retry can still need have
+//! their own, higher limit. Beyond that limit, a flood of short-lived producers evicts no producer that keeps
 //! writing.
 
 use std::cmp::Reverse;
@@ -17,12 +18,13 @@ use crate::{Log, ProducerState};
 
 /// How long a producer retries a batch: Java's `delivery.timeout.ms`.
 const RETRY_MS: i64 = 120_000;
-/// A marker must be remembered for longer than the verification of a late batch can take.
+/// How long a transaction marker is remembered, which must exceed the time that the verification of a late
+/// batch can take.
 const MARKER_MS: i64 = 10_000;
-/// The limit of the states that a retry can still need, as a multiple of the others'.
+/// The limit on the states that a retry can still need, as a multiple of the limit on the other states.
 const RECENT_FACTOR: usize = 4;
 
-/// Counts new producer states for one waiting task.
+/// Counts new producer states, and wakes the task that waits to enforce the limit.
 #[derive(Default)]
 pub struct ProducerGrowth {
     added: AtomicUsize,
@@ -58,32 +60,34 @@ pub struct ProducerCensus {
     pub has_evicted_recent: bool,
 }
 
-/// What a log's replica knows of its replication.
+/// The replication state of a log's replica, which decides which producer states may be evicted.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplicaProgress {
     pub high_watermark: Offset,
     pub is_in_sync: bool,
 }
 
-/// Among the recent states, and among the others, the greater is evicted first.
+/// A producer state's order of eviction. Recent states and other states are ranked separately, and the
+/// greater rank is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     /// Whether the producer may still retry.
     is_recent: bool,
-    /// Whether the state is recent, and of a producer that has written only once: most of those have ended.
+    /// Whether the state is recent and its producer has written only once. Most such producers have already
+    /// exited.
     is_short_lived: bool,
     idle_ms: i64,
-    /// After a rebuild all states are equally old.
+    /// Breaks ties in favour of later writers, because all states are equally old after a rebuild.
     last_offset: Reverse<Offset>,
-    /// One request may write to many logs at once.
+    /// The log's index, which breaks the remaining ties: one request may write to many logs at once.
     log: u32,
 }
 
 impl Rank {
-    /// `None` if the state must stay.
+    /// The rank of `state`, or `None` if the state must not be evicted.
     fn of(state: &ProducerState, log: usize, replica: ReplicaProgress, now: Timestamp) -> Option<Self> {
         let idle_ms = now.raw().saturating_sub(state.seen.raw());
-        // A state from a clock that was ahead must not outlast all others.
+        // A state that was stamped by a clock far ahead must not outlast all other states.
         let idle_ms = if idle_ms < -RETRY_MS { idle_ms.saturating_neg() } else { idle_ms };
 
         let batch = state.batches.back();
@@ -96,7 +100,8 @@ impl Rank {
             return None;
         }
 
-        // A replica that catches up has just seen long-gone producers, which must evict no live ones.
+        // A replica that is catching up has only just copied the batches of long-gone producers. Age those
+        // states, so that they don't evict live producers.
         let idle_ms = if replica.is_in_sync { idle_ms } else { idle_ms.saturating_add(RETRY_MS) };
         let is_recent = idle_ms < RETRY_MS;
         // A last batch that begins after sequence 0 shows that the producer has written more than once.

@@ -1,9 +1,9 @@
-//! A log's producer state and its files: `<number>.producers`, a snapshot, and `<number>.aborted`, parts of
-//! the aborted index.
+//! Stores a log's producer state in files: `<number>.producers` is a snapshot, and each `<number>.aborted` is
+//! a part of the index of aborted transactions.
 //!
-//! Files are never changed. The checkpoint names a snapshot by number and checksum, and the snapshot names
-//! the index files. A file is durable before the checkpoint that needs it, and is removed after a checkpoint
-//! that does not. If one is lost, the state is rebuilt from the segments.
+//! The files are never changed. The checkpoint names a snapshot by number and checksum, and the snapshot
+//! names the index files. A file is durable before the checkpoint that needs it, and is removed after a
+//! checkpoint that no longer does. If a file is lost, the state is rebuilt from the segments.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
@@ -26,10 +26,10 @@ use crate::removal::remove_metadata;
 use crate::segment::{Segment, is_corruption};
 use crate::{Core, LogError};
 
-/// What a checkpoint records of a log's producers: their inline form, or a snapshot.
+/// A log's producer state as a checkpoint records it: either inline, or as the id of a snapshot file.
 pub(super) type Stored = (Vec<(ProducerId, InlineProducer)>, Option<FileId>);
 
-/// A snapshot of this size waits for its write in a mapping of its own.
+/// A snapshot of at least this size waits for its write in a separate memory mapping, outside the heap.
 const MAPPED_BYTES_MIN: usize = 1 << 20;
 
 /// Moves a large snapshot into memory that returns to the kernel when it is dropped. A checkpoint holds the
@@ -44,7 +44,7 @@ fn outside_heap(snapshot: Vec<u8>) -> Bytes {
     Bytes::from_owner(mapping)
 }
 
-/// A log's files as of the running checkpoint, or else the last one.
+/// A log's producer files as of the running checkpoint, or else the last checkpoint.
 #[derive(Default)]
 struct ProducerFiles {
     last_number: u64,
@@ -53,7 +53,8 @@ struct ProducerFiles {
     unwritten: Option<Bytes>,
     /// The index files that the snapshot names.
     aborted: Vec<FileId>,
-    /// The start of the aborted index in the snapshot, and in the last completed checkpoint.
+    /// The start offset of the aborted index in the snapshot. `durable_aborted_start` is the same for the
+    /// last completed checkpoint.
     aborted_start: Offset,
     durable_aborted_start: Offset,
 }
@@ -90,7 +91,7 @@ impl ProducerFiles {
         (inline.unwrap_or_default(), self.snapshot)
     }
 
-    /// Notes that other markers may come to lie at the offsets from `end` on.
+    /// Handles a truncation to `end`, after which the offsets from `end` on may get other markers.
     fn truncate(&mut self, end: Offset) {
         self.aborted_start = self.aborted_start.min(end);
         self.durable_aborted_start = self.durable_aborted_start.min(end);
@@ -109,11 +110,12 @@ impl ProducerFiles {
     }
 }
 
-/// A log's producer state. It is locked apart from the writer, so that readers never wait for the disk.
+/// A log's producer state and its files. The state has its own lock, apart from the writer's, so that readers
+/// never wait for the disk.
 pub struct ProducerStore {
     core: Arc<Core>,
     commit: Arc<Commit>,
-    /// Locked last.
+    /// No other lock is taken while this lock is held.
     state: Mutex<Producers>,
     /// The state lacks the batches before this offset. Changed under the writer's lock.
     from: AtomicI64,
@@ -155,7 +157,8 @@ impl ProducerStore {
         self.replace(Producers::default(), offset);
     }
 
-    /// Completes the state by `other`, from before `end`; false if that doesn't reach to where it began.
+    /// Fills in the missing early producer state from `other`, which covers the batches before `end`. Returns
+    /// false if this state lacks nothing, or `end` doesn't reach the offset at which this state began.
     pub(super) fn inherit(&self, other: &Producers, end: Offset) -> bool {
         let Some(from) = self.producers_from().filter(|from| *from <= end) else { return false };
         self.lock().inherit(other, from);
@@ -177,15 +180,16 @@ impl ProducerStore {
         *self.lock() = producers;
     }
 
-    /// The offset at which the producer state began, if it lacks earlier batches: this replica never had
-    /// them, or has rebuilt the state without them.
+    /// The offset at which the producer state began, if the state lacks earlier batches: this replica never
+    /// had those batches, or has rebuilt the state without them.
     #[inline]
     pub fn producers_from(&self) -> Option<Offset> {
         let from = Offset::new(self.from.load(Ordering::Acquire));
         (from > Offset::ZERO).then_some(from)
     }
 
-    /// What the batches before `end` have left of the producer state, for the tier; `None` if nothing.
+    /// The encoded producer state of the batches before `end`, for upload to tiered storage. `None` if there
+    /// is no such state.
     pub fn copy_producers_before(&self, end: Offset) -> Option<Vec<u8>> {
         self.lock().copy_before(end)
     }
@@ -227,8 +231,8 @@ impl ProducerStore {
         Ok(found)
     }
 
-    /// The last offsets of each producer's last batch and last marker, from which a new replica learns its
-    /// state.
+    /// The last offsets of each producer's last batch and last marker. A new replica can learn the producer
+    /// state from those batches.
     pub fn last_batches(&self) -> BTreeSet<Offset> {
         let offsets = |state: &ProducerState| {
             [
@@ -239,8 +243,9 @@ impl ProducerStore {
         self.lock().states().flat_map(|(_, state)| offsets(state)).flatten().collect()
     }
 
-    /// The abort markers before this offset have no index entry, even after a crash. An entry without its
-    /// marker would make consumers drop the producer's later transactions.
+    /// The offset below which compaction may remove abort markers, because they have no entry in the aborted
+    /// index, even after a crash. An entry without its marker would make consumers drop the producer's later
+    /// transactions.
     pub fn abort_markers_removable_before(&self) -> Offset {
         self.files.lock().durable_aborted_start
     }
@@ -260,7 +265,8 @@ impl ProducerStore {
         }
     }
 
-    /// Makes the snapshot of the running checkpoint durable, with the names of its index files.
+    /// Makes the running checkpoint's snapshot durable, together with the directory entries of its index
+    /// files.
     pub(super) fn write_snapshot(&self) -> io::Result<()> {
         let Some((id, content)) = self.unwritten_snapshot() else { return Ok(()) };
         self.write_file(&file_name(id, SNAPSHOT_SUFFIX), &content)?;
@@ -286,10 +292,11 @@ impl ProducerStore {
         self.files.lock().unwritten = None;
     }
 
-    /// After a checkpoint: removes the files that it does not need. A later one retries what fails.
+    /// Removes the producer files that the finished checkpoint doesn't need. If a removal fails, a later
+    /// checkpoint retries it.
     ///
-    /// Checkpoints run one at a time, and only they write these files, so `files` is what the durable one
-    /// names.
+    /// This is safe because checkpoints run one at a time, and only checkpoints write these files. So `files`
+    /// holds exactly what the durable checkpoint names.
     pub(super) fn release_files(&self) {
         let mut files = self.files.lock();
         files.durable_aborted_start = files.aborted_start;
@@ -303,7 +310,7 @@ impl ProducerStore {
         }
     }
 
-    /// Reads a file of the aborted index. The next checkpoint replaces a lost one.
+    /// Reads a file of the aborted index. If the file is lost, the next checkpoint rebuilds the index.
     pub(super) fn read_aborted_file(&self, id: FileId) -> Result<Vec<AbortedTransaction>, LogError> {
         let path = self.core.dir.join(file_name(id, ABORTED_SUFFIX));
         let content = read_file(self.core.disk(), &path, id)?;
@@ -319,7 +326,7 @@ impl ProducerStore {
         Err(LogError::io("read", &path, io::ErrorKind::InvalidData.into()))
     }
 
-    /// Writes the state's files to a future log's directory, and returns the snapshot.
+    /// Writes the producer state's files to a future log's directory, and returns the snapshot's id.
     pub(super) fn copy_to(&self, disk: &dyn Disk, dir: &Path) -> Result<FileId, LogError> {
         let write = |id, suffix, content: &[u8]| {
             let path = dir.join(file_name(id, suffix));
@@ -377,7 +384,8 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path, producers: &mut Producers) -> 
     Ok(recorded)
 }
 
-/// Loads the snapshot that a checkpoint names. If it is lost, the result needs a rebuild.
+/// Loads the snapshot that a checkpoint names. If the file is lost, the returned state is marked as needing a
+/// rebuild.
 pub(super) fn load(disk: &dyn Disk, dir: &Path, id: FileId) -> Result<Producers, LogError> {
     let content = read_file(disk, &dir.join(file_name(id, SNAPSHOT_SUFFIX)), id)?;
     Ok(content.as_deref().and_then(Producers::from_snapshot).unwrap_or_else(|| {
@@ -387,8 +395,8 @@ pub(super) fn load(disk: &dyn Disk, dir: &Path, id: FileId) -> Result<Producers,
     }))
 }
 
-/// Builds producer state from the headers and markers in `segments`, from `start` on. The segments of which
-/// it had to leave batches out are added to `corrupt`.
+/// Builds producer state from the batch headers and markers in `segments`, from offset `start` on. The base
+/// offset of each segment with unreadable batches is added to `corrupt`.
 pub(super) fn rebuild(
     segments: &[Arc<Segment>],
     start: Offset,
