@@ -1,4 +1,5 @@
-//! One listener's checks of certificates, passwords and tokens, and of whether an earlier result still holds.
+//! Authenticates one listener's clients by certificate, password or token, and checks whether an earlier
+//! authentication is still valid.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -28,9 +29,9 @@ use crate::listeners::Protocol;
 use crate::rejection_log::{self, Kind, Reason};
 use crate::security::{Principal, Security};
 
-/// The shortest session, which a token gets that is valid only by the allowed clock skew.
+/// The shortest session. A token that is valid only thanks to the allowed clock skew gets this lifetime.
 const SESSION_MIN_MS: i64 = 1000;
-/// The longest session. Clients overflow on much longer ones.
+/// The longest session. Much longer lifetimes overflow in clients.
 const SESSION_MAX_MS: i64 = i32::MAX as i64;
 
 pub(super) struct Shared {
@@ -47,15 +48,15 @@ pub struct Authenticator {
 }
 
 impl Authenticator {
-    /// Performs the TLS handshake of a client that has begun one, and checks its certificate. A failure is
-    /// logged.
+    /// Performs the TLS handshake with a client, and checks the client's certificate. A failure is logged.
     #[boxed]
     pub async fn accept_tls(&self, tcp: TcpStream, peer: SocketAddr) -> Option<(Stream, Option<Grant>)> {
         let (stream, is_internal) =
             self.handshake(tcp).await.inspect_err(|reason| rejection_log::report(peer, None, reason)).ok()?;
 
         match self.check_certificate(stream.peer_certificates(), is_internal).await {
-            // On SASL_SSL a certificate only admits to the login.
+            // On SASL_SSL a certificate only lets the client proceed to the SASL login, and gives it no
+            // principal.
             Ok(_) if !is_internal && self.settings.protocol == Some(Protocol::SaslSsl) => {
                 Some((stream, None))
             }
@@ -67,8 +68,8 @@ impl Authenticator {
         }
     }
 
-    /// Also returns whether the client requested, by ALPN, the cluster's internal TLS, which every listener
-    /// serves.
+    /// Performs the TLS handshake. Also returns whether the client requested, by ALPN, the cluster's internal
+    /// TLS, which every listener serves.
     async fn handshake(&self, tcp: TcpStream) -> Result<(Stream, bool), Reason> {
         let credentials = self.shared.trust.credentials();
         let public = self.settings.tls.as_ref().and_then(|tls| tls.config(credentials.as_ref()));
@@ -88,7 +89,7 @@ impl Authenticator {
         }));
 
         match accepting.await {
-            // The internal config has only stood in for the handshake: this listener has no TLS for clients.
+            // This listener has no TLS for clients. The internal config served only to read the ClientHello.
             (_, false) if public.is_none() => Err(self.no_tls()),
             (Ok(stream), is_internal) => Ok((stream, is_internal)),
             (Err(error), _) => Err(handshake_failure(&error)),
@@ -110,10 +111,12 @@ impl Authenticator {
         )
     }
 
-    /// The principal of a chain that the handshake has verified; `None` if it names nobody here.
+    /// Maps a certificate chain that the handshake has verified to a principal; `None` if the chain names no
+    /// principal on this listener.
     ///
-    /// Internal TLS admits only servers. Elsewhere, a certificate of the cluster's own authority counts only
-    /// as a server's or an unrevoked user's, and only other certificates reach the mapping rules.
+    /// Internal TLS admits only servers. On other connections, a certificate from the cluster's own authority
+    /// is accepted only for a server or an unrevoked user. Only certificates from other authorities go
+    /// through `ssl.principal.mapping.rules`.
     async fn check_certificate(
         &self,
         chain: Vec<CertificateDer<'static>>,
@@ -145,14 +148,16 @@ impl Authenticator {
         Ok(Some(Grant::by_certificate(principal, chain)))
     }
 
-    /// The holder of a chain; `None` unless it is valid now and from the cluster's own authority.
+    /// The subject of a certificate chain; `None` unless the chain is valid now and from the cluster's own
+    /// authority.
     fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         self.shared.security.identify(chain)
     }
 
-    /// The user of a certificate from the truststore's authorities.
+    /// Maps a certificate from one of the truststore's authorities to a user.
     fn map_subject(&self, leaf: &[u8]) -> Result<Principal, Failure> {
-        // A resumed TLS session skips the verification, and may outlive the certificate.
+        // Check the dates again: a resumed TLS session skips the verification, and may outlive the
+        // certificate.
         let is_valid = self.settings.tls.as_ref().is_some_and(Tls::has_truststore)
             && principal::validity(leaf)
                 .is_some_and(|seconds| seconds.contains(&(clock::now().raw() / 1000)));
@@ -208,7 +213,8 @@ impl Authenticator {
         &self.shared.users
     }
 
-    /// Every failed check must end here: it logs and audits the failure, and waits for the address's delay.
+    /// Logs and audits a failed authentication, then waits for the client address's backoff. Every failed
+    /// check must call this method.
     #[boxed]
     pub async fn reject(
         &self,
@@ -227,7 +233,7 @@ impl Authenticator {
         tokio::time::sleep(delay).await;
     }
 
-    /// Why a grant no longer holds.
+    /// Why a client's earlier authentication is no longer valid; `None` if it still is.
     pub fn withdrawal(&self, grant: &Grant) -> Option<&'static str> {
         match &grant.basis {
             Basis::Fixed => None,
@@ -257,7 +263,8 @@ impl Authenticator {
         (self.shared.trust.mode() == Mode::Required).then_some("the cluster now requires TLS and a login")
     }
 
-    /// What admits a client of a listener that requires a certificate besides the login.
+    /// On a SASL_SSL listener that also requires a client certificate: the grant for that certificate, so
+    /// that the connection can be closed when the certificate becomes invalid.
     pub fn admission(&self, stream: &Stream) -> Option<Grant> {
         let is_required = self.settings.protocol == Some(Protocol::SaslSsl)
             && self.settings.tls.as_ref().is_some_and(Tls::requires_certificate);
@@ -284,7 +291,7 @@ impl Authenticator {
         }
     }
 
-    /// Waits until a connection with this grant may not go on, and says why.
+    /// Waits until a connection with this grant must be closed, and returns the reason.
     #[boxed]
     pub async fn withdrawn(&self, grant: &Grant, is_encrypted: bool) -> &'static str {
         let Shared { trust, security, revocations, .. } = &*self.shared;
@@ -305,7 +312,7 @@ impl Authenticator {
                 return why;
             }
 
-            // `self` keeps all senders alive.
+            // No channel can close, because `self` keeps all senders alive.
             tokio::select! {
                 _ = modes.changed() => {}
                 _ = users.changed(), if matches!(grant.basis, Basis::Credential(..)) => {}

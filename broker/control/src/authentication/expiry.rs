@@ -1,4 +1,4 @@
-//! Reports the end of the keystores' certificates: in metrics, in the log, and as facts for `loggos doctor`.
+//! Reports when the keystores' certificates expire: in metrics, in the log, and to `loggos doctor`.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
@@ -14,22 +14,24 @@ loggos_metrics::declare! {
         "How long before that expiry the warnings begin: a fifth of the certificate's life, at most 30 days";
 }
 
-/// The label `listener` of the certificate for an external coordinator.
+/// The value of the metric label `listener` for the client certificate towards an external coordinator.
 const COORDINATOR_LABEL: &str = "coordinator";
 /// A warning is repeated when the time left has shrunk by this factor: at 30 days, about 7, about 2, and so
 /// on.
 const REPEAT_FACTOR: u32 = 4;
 
-/// A certificate from a keystore. Those of the cluster's own authority renew themselves.
+/// A keystore's certificate whose expiry is monitored. Certificates from the cluster's own authority renew
+/// themselves, and need no monitoring.
 pub(super) struct Certificate {
-    /// `None` if the broker logs in to an external coordinator with it.
+    /// The listener that serves the certificate; `None` for the client certificate towards an external
+    /// coordinator.
     pub listener: Option<String>,
     pub subject: String,
     pub lifetime: Lifetime,
 }
 
 impl Certificate {
-    /// `None` unless it needs its renewal.
+    /// The report for `loggos doctor`; `None` unless the certificate is due for renewal.
     pub fn into_fact(self, now: SystemTime) -> Option<ExpiringCertificate> {
         if !self.lifetime.needs_renewal(now) {
             return None;
@@ -43,7 +45,8 @@ impl Certificate {
     }
 }
 
-/// The last warning for each keystore: the lifetime of its certificate, and the time that was left.
+/// Warns of expiring certificates. Remembers for each keystore the certificate's lifetime, and the time that
+/// was left at the last warning.
 #[derive(Default)]
 pub(super) struct Reporter(BTreeMap<Option<String>, (Lifetime, Duration)>);
 

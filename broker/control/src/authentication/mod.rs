@@ -3,11 +3,11 @@
 //! | file | job |
 //! |---|---|
 //! | `authenticator` | one listener's checks of certificates, passwords and tokens |
-//! | `settings`, `tls` | its configs; its certificates and their reload |
-//! | `expiry` | reports the end of the keystores' certificates |
+//! | `settings`, `tls` | a listener's configs; its certificates and their reload |
+//! | `expiry` | reports when the keystores' certificates expire |
 //! | `reloadable` | store passwords and contents that follow their `@FILE` |
 //! | `users`, `revocations` | credentials and revoked certificates in the registry |
-//! | `outcome` | grants and failures |
+//! | `outcome` | the results of an authentication |
 
 mod authenticator;
 mod expiry;
@@ -46,13 +46,14 @@ pub struct Authentication {
     /// The authenticators of the listeners in order, and then the HTTP port's.
     all: Vec<Arc<Authenticator>>,
     shared: Arc<Shared>,
-    /// Its session may have a keystore too, for an external coordinator.
+    /// The registry, whose session may have a keystore too if the coordinator is external.
     registry: Registry,
     reload: Notify,
 }
 
 impl Authentication {
-    /// `settings` come from `Settings::read_all`, so the last ones are always the HTTP port's.
+    /// Creates the authenticators. `settings` must come from `Settings::read_all`, which puts the HTTP port
+    /// last.
     pub fn new(settings: Vec<Settings>, trust: Trust, security: Arc<Security>, registry: Registry) -> Self {
         let shared = Arc::new(Shared {
             users: users::Users::new(security.store.clone(), registry.clone(), trust.clone()),
@@ -86,7 +87,7 @@ impl Authentication {
         self.reload.notify_one();
     }
 
-    /// The certificates in its keystores that expire soon, or have expired.
+    /// The keystores' certificates that expire soon, or have expired.
     pub fn expiring_certificates(&self) -> Vec<ExpiringCertificate> {
         let now = SystemTime::now();
         self.certificates().into_iter().filter_map(|certificate| certificate.into_fact(now)).collect()
@@ -99,8 +100,8 @@ impl Authentication {
         let issuers = join_all(issuers.collect::<Vec<_>>());
 
         let revocations = async {
-            // Only certificates of the cluster's authority are revoked here, and none is recognized before
-            // this server has the cluster's secret.
+            // Wait for the cluster's secret first. Revocations apply only to certificates of the cluster's
+            // authority, which this server can't recognize without the secret.
             let mut changes = self.shared.trust.changes();
             while self.shared.trust.credentials().is_none() && changes.changed().await.is_ok() {}
             self.shared.revocations.follow(&self.registry).await;
@@ -118,7 +119,8 @@ impl Authentication {
         loop {
             let this = Arc::clone(self);
             let mut reloading = tokio::task::spawn_blocking(move || this.reload_stores());
-            // A certificate also expires while the mount of its renewal hangs.
+            // Keep reporting while the reload hangs, for example on a stuck mount: the certificate still
+            // expires.
             while tokio::time::timeout(RELOAD_INTERVAL, &mut reloading).await.is_err() {
                 self.report_expiry(&mut reporter);
             }
@@ -128,7 +130,7 @@ impl Authentication {
         }
     }
 
-    /// Blocks.
+    /// Reloads the keystores and truststores. Does blocking I/O.
     fn reload_stores(&self) {
         self.with_stores().for_each(tls::Tls::reload);
         self.registry.session().reload_certificates();

@@ -11,24 +11,24 @@ use rustls::pki_types::CertificateDer;
 use crate::client_text::printable;
 use crate::security::Principal;
 
-/// An accepted client.
+/// The result of a successful authentication.
 #[derive(Clone, Debug)]
 pub struct Grant {
-    /// Whom its requests are authorized as.
+    /// The principal that the client's requests are authorized as.
     pub principal: Principal,
     pub(crate) basis: Basis,
-    /// When it must have logged in again.
+    /// When the session expires unless the client re-authenticates.
     pub expires: Option<Instant>,
 }
 
-/// What a grant rests on. When that changes, the connection is closed.
+/// What a client's authentication depends on. When that basis becomes invalid, the connection is closed.
 #[derive(Clone, Debug)]
 pub enum Basis {
-    /// Nothing that changes while the broker runs.
+    /// The authentication depends on nothing that can change while the broker runs.
     Fixed,
-    /// The cluster not requiring security.
+    /// The client is admitted only as long as the cluster doesn't require security.
     OpenMode,
-    /// A credential in the registry.
+    /// A SCRAM credential in the registry.
     Credential(Hash, Credential),
     /// A certificate chain from the cluster's authority.
     Certificate(Vec<CertificateDer<'static>>),
@@ -41,12 +41,12 @@ impl Grant {
         Self { principal, basis, expires: None }
     }
 
-    /// For a client without a login, until the cluster requires one.
+    /// The grant for a client without a login, valid until the cluster requires logins.
     pub const fn guest() -> Self {
         Self::new(Principal::Guest, Basis::OpenMode)
     }
 
-    /// For a verified chain of the cluster's authority.
+    /// The grant for a verified certificate chain from the cluster's authority.
     pub const fn by_certificate(principal: Principal, chain: Vec<CertificateDer<'static>>) -> Self {
         Self::new(principal, Basis::Certificate(chain))
     }
@@ -60,7 +60,7 @@ impl Grant {
     }
 }
 
-/// A rejected client. The details are for the log; the response says nothing that depends on the user.
+/// A failed authentication. The details are only for the log: the response reveals nothing about the user.
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub what: String,

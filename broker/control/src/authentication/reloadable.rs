@@ -1,5 +1,5 @@
-//! The static configs, with the values of TLS stores read again from their `@FILE`. A store that is replaced
-//! together with its password can then be opened.
+//! The static configs, with the passwords and contents of TLS stores read again from their `@FILE`. So a
+//! keystore or truststore can be replaced together with its password.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,8 +9,8 @@ use loggos_trust::keystore::{Problem, StoreError, read_text};
 use loggos_config::keys::listener;
 use loggos_config::{Configs, Key};
 
-/// The configs that hold a store's password or content. The JAAS config has those of the OAuth issuer's
-/// truststore.
+/// The configs that hold a store's password or content. The JAAS config has the same settings for the OAuth
+/// issuer's truststore.
 const FOLLOWED: [&Key; 7] = [
     listener::ssl_keystore_password,
     listener::ssl_key_password,
@@ -22,7 +22,7 @@ const FOLLOWED: [&Key; 7] = [
 ];
 
 pub struct Reloadable {
-    /// The values at the start.
+    /// The configs' values when the broker started.
     pub start: Configs,
     files: BTreeMap<String, PathBuf>,
 }
@@ -38,10 +38,11 @@ impl Reloadable {
         self.files.values().cloned()
     }
 
-    /// The configs as their files have them now. Blocks.
+    /// The configs, with the current contents of their files. Does blocking I/O.
     pub fn current(&self) -> Result<Configs, StoreError> {
         let mut configs = self.start.clone();
-        // A pipe can't be read twice, and a file may be deleted once the server is up.
+        // Reread only regular files: a pipe can't be read twice, and a file may be deleted once the server is
+        // up.
         for (name, path) in self.files.iter().filter(|(_, path)| path.is_file()) {
             let value = read_text(path).map_err(|error| StoreError::Unusable {
                 origin: format!("{name}=@{}", path.display()),

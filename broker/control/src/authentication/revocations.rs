@@ -1,5 +1,5 @@
-//! Revokes the client certificates of the cluster's authority by user: those issued before a time no longer
-//! count.
+//! Revocation of client certificates from the cluster's authority. The registry stores a time per user, and
+//! the user's certificates issued before that time are invalid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,17 +13,17 @@ use tokio::sync::watch;
 const ROOT: &str = "/cluster/security/users";
 const NOT_BEFORE: &str = "not_before_ms";
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a client with a certificate waits for the first read.
+/// How long a client with a certificate waits until the revocations are first read from the registry.
 const LOAD_DEADLINE: Duration = Duration::from_secs(10);
 
-/// The times by the paths of their nodes; `None` until they have been read.
+/// Each user's revocation time, keyed by the path of the user's node; `None` until the times have been read.
 type Times = Option<BTreeMap<String, i64>>;
 
 #[derive(Default)]
 pub(super) struct Revocations(watch::Sender<Times>);
 
 impl Revocations {
-    /// Whether a certificate issued at this second is known to be in force.
+    /// Whether a user's certificate issued at `issued_at`, in seconds, is known not to be revoked.
     pub fn allows(&self, user: &str, issued_at: i64) -> bool {
         let is_later = |not_before: &i64| issued_at.saturating_mul(1000) >= *not_before;
         self.0.borrow().as_ref().is_some_and(|times| times.get(&path(user)).is_none_or(is_later))
@@ -37,7 +37,7 @@ impl Revocations {
         self.0.subscribe()
     }
 
-    /// Follows the registry. Never returns.
+    /// Keeps the revocations up to date with the registry. Never returns.
     #[boxed]
     pub async fn follow(&self, registry: &Registry) {
         loop {
@@ -49,7 +49,7 @@ impl Revocations {
     }
 
     async fn watch(&self, registry: &Registry) -> Result<(), RegistryError> {
-        // A server that lags must not seem to have no revocations.
+        // Sync first, or a lagging coordination server could hide revocations.
         let connection = registry.session().connection();
         registry.session().sync().await?;
 
@@ -67,7 +67,8 @@ impl Revocations {
                 };
             }
 
-            // The checks above say nothing about the server of a later connection.
+            // After a reconnection, start over: the sync above says nothing about the new connection's
+            // server.
             if registry.session().connection() != connection {
                 return Err(RegistryError::Lost);
             }
@@ -83,10 +84,10 @@ impl Revocations {
     }
 }
 
-/// Revokes the certificates that a user has been issued so far. Certificates count in whole seconds, so one
-/// that is issued within the returned time is revoked too.
+/// Revokes all certificates issued to a user so far. Certificates record whole seconds, so a certificate
+/// issued within the returned duration is revoked too.
 pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Duration, RegistryError> {
-    // Certificates carry the time of the machine that issued them.
+    // Certificates carry the time of the machine that issued them, so use the later of the two clocks.
     let path = path(user);
     let now = clock::now().max(clock::local()).raw();
     let rest_of_second = 1000 - now.rem_euclid(1000);
@@ -101,7 +102,8 @@ pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Dura
     Ok(Duration::from_millis(rest_of_second.unsigned_abs()))
 }
 
-/// The time before which a node revokes certificates. An unreadable node may have named any time.
+/// The time before which a user's certificates are revoked. An unreadable node may have held any time, so it
+/// revokes all certificates.
 fn revoked_before(path: &str, data: &[u8]) -> Option<i64> {
     // A node is created empty, before its first revocation is written.
     if data.is_empty() {

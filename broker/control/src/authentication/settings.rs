@@ -70,12 +70,12 @@ pub enum SettingsError {
 
 pub struct Settings {
     pub name: Arc<str>,
-    /// `None` follows the cluster's mode.
+    /// The listener's security protocol; `None` if the listener follows the cluster's security mode.
     pub protocol: Option<Protocol>,
     pub is_inter_broker: bool,
-    /// The enabled mechanisms, each with the time that a login lasts.
+    /// The enabled SASL mechanisms, each with its session lifetime (`connections.max.reauth.ms`).
     pub mechanisms: BTreeMap<Mechanism, Option<Duration>>,
-    /// The largest frame before a login.
+    /// The largest request that is accepted before authentication.
     pub frame_limit: usize,
     /// The listener's own limits, which apply besides the broker's.
     pub max_connections: Option<usize>,
@@ -84,7 +84,7 @@ pub struct Settings {
     pub(super) tls: Option<Tls>,
     pub(super) mapping: MappingRules,
     pub(super) fixed_users: BTreeMap<String, Password>,
-    /// Whether PLAIN refuses the SCRAM users, as in Kafka.
+    /// Whether PLAIN accepts only the users of the JAAS config, as in Kafka, and not the SCRAM users.
     pub(super) has_only_fixed_users: bool,
     pub(super) issuer: Option<Issuer>,
 }
@@ -117,8 +117,8 @@ impl Settings {
                 |error: SettingsError| AuthenticationConfigError::Listener(spec.name.clone(), error.into());
             let settings = Self::read(spec, configs, audience_is_optional).map_err(of_listener)?;
 
-            // The cluster's secret brings a certificate, and a listener without a fixed protocol can serve
-            // without TLS.
+            // A keystore is optional if the cluster's secret will provide a certificate, or if the listener
+            // has no fixed protocol and so can serve without TLS.
             let lacks_certificates = settings.tls.as_ref().is_some_and(|tls| tls.config(None).is_none());
             if lacks_certificates && spec.protocol.is_some() && !expects_secret {
                 return Err(of_listener(SettingsError::NoCertificates));
@@ -128,8 +128,8 @@ impl Settings {
         Ok(read)
     }
 
-    /// The HTTP port takes tokens without an audience by default only if `audience_is_optional` on a Kafka
-    /// listener.
+    /// Reads one listener's settings. `audience_is_optional` says that a Kafka listener accepts OAuth tokens
+    /// without an audience; only then does the HTTP port do so by default.
     fn read(
         spec: &ListenerSpec,
         configs: &Arc<Reloadable>,
@@ -138,7 +138,7 @@ impl Settings {
         let scope = Scope::new(&configs.start, &spec.name);
         let config = scope.config();
 
-        // The general setting doesn't apply where clients have another way to log in (KIP-684).
+        // The broker-wide `ssl.client.auth` doesn't apply where clients have another way to log in (KIP-684).
         let own_client_auth = scope.listener_override(key::ssl_client_auth);
         let client_auth = match spec.protocol {
             Some(Protocol::SaslSsl) => own_client_auth.unwrap_or(ClientAuth::None),
@@ -197,7 +197,7 @@ impl Settings {
         self.tls.as_ref()?.server_certificate()
     }
 
-    /// Whether its configs let clients in that neither log in nor have a certificate.
+    /// Whether the listener admits clients that neither log in nor have a certificate.
     pub fn admits_anonymous(&self) -> bool {
         match self.protocol {
             None | Some(Protocol::Plaintext) => true,
@@ -230,7 +230,7 @@ fn fixed_users(scope: Scope<'_>) -> Result<BTreeMap<String, Password>, JaasError
         .collect())
 }
 
-/// The truststore among the options of the OAUTHBEARER module, where Kafka has the issuer's.
+/// The truststore for the OAuth issuer. As in Kafka, it is set in the OAUTHBEARER module's JAAS options.
 fn issuer_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreError> {
     let options = jaas_options(scope).map_err(|error| StoreError::Unusable {
         origin: JAAS.to_owned(),
@@ -243,8 +243,8 @@ fn listener_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreErro
     TrustStore::from_config(&|name| scope.store_setting(name).map(str::to_owned))
 }
 
-/// The issuer's own truststore, or none for the system's authorities. Never the listener's truststore: an
-/// authority there also admits its client certificates.
+/// The root certificates for connecting to the OAuth issuer; empty to use the system's roots. Never uses the
+/// listener's truststore, because an authority listed there is also trusted for client certificates.
 fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateDer<'static>>, StoreError> {
     let configs = configs.current()?;
     let scope = Scope::new(&configs, listener).for_mechanism(Mechanism::OAuthBearer.name());

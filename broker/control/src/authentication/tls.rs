@@ -1,5 +1,6 @@
-//! One listener's TLS: its keystore and truststore, reloaded when their files or their passwords' change,
-//! with the cluster's authority beside them. Open connections keep the certificate that they began with.
+//! One listener's TLS: its keystore and truststore, together with the cluster's own authority. The stores are
+//! reloaded when their files or password files change. Open connections keep the certificate that they began
+//! with.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -34,7 +35,7 @@ pub(super) struct Tls {
     listener: String,
     configs: Arc<Reloadable>,
     pub has_keystore: bool,
-    /// The truststore's setting and file.
+    /// The truststore's config name and file, for messages.
     truststore: Option<String>,
     crl_file: Option<PathBuf>,
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
@@ -51,14 +52,15 @@ struct Loaded {
     revocations: Option<Arc<RevocationLists>>,
     /// Verifies against `trusted` alone, without the cluster's authority.
     verifier: Option<Arc<ClientVerifier>>,
-    /// Built on demand, for `credentials`.
+    /// The rustls config, built on demand for the current `credentials`.
     config: Option<Arc<ServerConfig>>,
     credentials: Option<Arc<Credentials>>,
 }
 
 struct Reloads {
     files: FileWatch,
-    /// A failed reload is repeated, as a certificate may only be not valid yet, but logged once.
+    /// The last reload's error. A failed reload is retried, since a certificate may merely not be valid yet,
+    /// but the same error is logged only once.
     failure: Option<StoreError>,
 }
 
@@ -110,8 +112,8 @@ impl Tls {
         self.changes.subscribe()
     }
 
-    /// The config for a new connection; `None` without a certificate, or without an authority for required
-    /// ones.
+    /// The rustls config for a new connection. `None` if the listener has no certificate, or requires client
+    /// certificates and trusts no authority.
     pub fn config(&self, credentials: Option<&Arc<Credentials>>) -> Option<Arc<ServerConfig>> {
         let mut current = self.current.lock();
         if current.config.is_none()
@@ -148,7 +150,8 @@ impl Tls {
         Arc::new(verifier.with_revocations(loaded.revocations.clone()))
     }
 
-    /// Takes each store that is usable, so that a broken keystore does not keep a removed authority trusted.
+    /// Reads the stores, and applies each usable store even if another fails. So a broken keystore does not
+    /// keep a removed authority trusted.
     fn read_stores(&self) -> Result<(), StoreError> {
         let (keystore, truststore) = stores(&self.configs.current()?, &self.listener)?;
 
@@ -204,7 +207,7 @@ impl Tls {
         self.changes.send_replace(());
     }
 
-    /// Reads the stores again if their files have changed. Blocks.
+    /// Reads the stores again if their files have changed. Does blocking I/O.
     pub fn reload(&self) {
         let mut reloads = self.reloads.lock();
         let listener = &self.listener;
@@ -221,7 +224,7 @@ impl Tls {
         }
     }
 
-    /// The keystore's own certificate, for questions about its names.
+    /// The keystore's own certificate, so that callers can check its host names.
     pub fn server_certificate(&self) -> Option<ServerCertificate> {
         let current = self.current.lock();
         current.pair.as_ref()?.certified.cert.first().cloned().map(ServerCertificate)

@@ -21,14 +21,15 @@ use crate::security::Store;
 use loggos_config::Configs;
 
 pub const NAME_BYTES_MAX: usize = 1024;
-/// How long a login waits for the registry. After that, this broker's copy decides.
+/// How long a login waits for the registry. After that, this broker's cached credentials decide.
 const SYNC_DEADLINE: Duration = Duration::from_millis(500);
 /// The most logins that read the registry at the same time. More would delay the broker's own session.
 const SYNCS_MAX: usize = 16;
 /// The most users whose last correct password is cached.
 const VERIFIED_MAX: usize = 10_000;
 
-/// Keys the hashes of verified passwords, and the decoys of a broker without the cluster secret.
+/// A random key for the hashes of verified passwords. A broker without the cluster secret also derives its
+/// decoy credentials from this key.
 static PROCESS_KEY: LazyLock<String> = LazyLock::new(nonce);
 
 pub fn credential_in(configs: &Configs, hash: Hash) -> Option<Credential> {
@@ -40,12 +41,12 @@ pub struct Users {
     registry: Registry,
     trust: Trust,
     syncs: Semaphore,
-    /// PBKDF2 gets one core at most.
+    /// A single permit, so that PBKDF2 uses one core at most.
     hashing: Arc<Semaphore>,
     verified: Mutex<HashMap<String, Verified>>,
 }
 
-/// A password that matched a credential.
+/// A cache entry for a password that matched a credential.
 #[derive(Clone)]
 struct Verified {
     hash: Hash,
@@ -60,12 +61,12 @@ impl Users {
         Self { store, registry, trust, syncs, hashing, verified: Mutex::default() }
     }
 
-    /// The credential in this broker's copy.
+    /// A user's SCRAM credential, from this broker's copy of the registry.
     pub fn credential(&self, user: &str, hash: Hash) -> Option<Credential> {
         credential_in(&self.store.user_config(user)?, hash)
     }
 
-    /// What stands in for a missing credential.
+    /// A fake credential for an unknown user, so that a login doesn't reveal whether the user exists.
     pub fn decoy(&self, user: &str, hash: Hash) -> Credential {
         let shared = self.trust.credentials().map(|credentials| credentials.secret().salt_key());
         Credential::decoy(
@@ -76,8 +77,9 @@ impl Users {
         )
     }
 
-    /// Brings this broker's copy of a user up to date. SCRAM sends the salt before it sees the proof, so this
-    /// can't wait for a failure. It takes as long for a user that doesn't exist.
+    /// Brings this broker's copy of a user's credentials up to date. SCRAM sends the salt before it sees the
+    /// proof, so the sync can't be deferred until a login fails. The sync takes equally long for a user that
+    /// doesn't exist.
     #[boxed]
     pub async fn sync(&self, user: &str) {
         if user.len() > NAME_BYTES_MAX {
@@ -105,7 +107,8 @@ impl Users {
 
         self.sync(user).await;
         let turn = Arc::clone(&self.hashing).acquire_owned().await;
-        // Many clients of one user tend to arrive together.
+        // Check the cache again: clients of one user tend to arrive together, and another may have just been
+        // verified.
         if let Some(grant) = self.cached_grant(user, &keyed_hash) {
             return Ok(grant);
         }

@@ -12,12 +12,12 @@ use super::delays::Omission;
 use super::event::Event;
 use super::machine::Machine;
 
-/// Departures that are remembered.
+/// How many of a group's most recently departed members are remembered.
 const DEPARTURES_MAX: usize = 5;
-/// Characters of a client's reason that are kept, as in Kafka.
+/// How many characters of a client's reason for leaving are kept, as in Kafka.
 const REASON_MAX: usize = 255;
 
-/// What happened to a group since this broker claimed it.
+/// A group's rebalances and departed members since this broker claimed the group.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     rebalances: u64,
@@ -90,7 +90,8 @@ impl Activity {
         self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
     }
 
-    /// The facts about the group's members. `now` and `at` are the same moment on the two clocks.
+    /// Reports the group's rebalances and departures to the console. `now` and `at` are the same moment on
+    /// the monotonic clock and the wall clock.
     pub(super) fn facts(&self, machine: &Machine, now: Instant, at: Timestamp) -> GroupFacts {
         let delay = machine.delays(now).into_iter().min_by_key(|delay| delay.until);
         let awaited = delay.zip(self.waiting_since).map(|(delay, since)| Awaited {

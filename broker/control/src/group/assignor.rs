@@ -1,5 +1,5 @@
-//! The server-side assignors (KIP-848). `uniform` spreads all partitions evenly and moves as few as it can;
-//! `range` gives each member the same consecutive range of each topic. Pure.
+//! The server-side assignors (KIP-848). `uniform` spreads all partitions evenly and moves as few partitions
+//! as possible; `range` gives each member the same consecutive range of each topic. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +13,8 @@ pub type TopicIdPartition = (TopicId, PartitionId);
 /// The partitions that a member owns or is assigned.
 pub type PartitionSet = BTreeSet<TopicIdPartition>;
 
-/// The most balancing rounds when subscriptions differ; each shrinks some member's share.
+/// The most balancing rounds when subscriptions differ. Each round takes partitions from an overloaded
+/// member.
 const BALANCE_ROUNDS: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -77,13 +78,13 @@ impl Topics {
     }
 }
 
-/// The assignors that Kafka has.
+/// The server-side assignors, which are the same as Kafka's.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Assignor {
-    /// Even, and sticky.
+    /// Spreads all partitions evenly, and keeps them with their previous owners where possible.
     #[default]
     Uniform,
-    /// A range of each topic.
+    /// Gives each member a consecutive range of each topic's partitions.
     Range,
 }
 
@@ -176,7 +177,7 @@ fn uniform(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Partit
     assignment
 }
 
-/// For equal subscriptions: shares differ by one at most.
+/// The uniform assignment for equal subscriptions: the members' partition counts differ by at most one.
 fn homogeneous(count: usize, assignment: &mut BTreeMap<MemberId, PartitionSet>, mut free: PartitionSet) {
     if count == 0 {
         return;
@@ -209,8 +210,8 @@ fn homogeneous(count: usize, assignment: &mut BTreeMap<MemberId, PartitionSet>, 
     }
 }
 
-/// For differing subscriptions: each partition goes to its least loaded subscriber, and moves while that
-/// improves the balance.
+/// The uniform assignment for differing subscriptions: each partition goes to its least loaded subscriber,
+/// and is then moved as long as moving improves the balance.
 fn heterogeneous(
     members: &[Subscriber],
     assignment: &mut BTreeMap<MemberId, PartitionSet>,
@@ -222,7 +223,8 @@ fn heterogeneous(
     };
 
     let mut order: Vec<TopicIdPartition> = free.into_iter().collect();
-    // Partitions with the fewest subscribers go first, so that those with a choice can even out the load.
+    // Assign partitions with the fewest subscribers first, so that the remaining partitions can even out the
+    // load.
     order.sort_by_key(|topic_partition| (subscribers(topic_partition.0).count(), *topic_partition));
     for topic_partition in order {
         if let Some(id) = least_loaded(topic_partition.0, assignment) {

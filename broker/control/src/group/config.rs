@@ -1,4 +1,4 @@
-//! The broker's configs, as the group state machines take them.
+//! The configs that the group state machines need, extracted from the broker's and the group's configs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,16 +42,16 @@ pub struct StreamsLimits {
     pub members: usize,
 }
 
-/// Which conversions are made: `group.consumer.migration.policy`.
+/// Which online conversions between group protocols are allowed: `group.consumer.migration.policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Migration {
-    /// From classic to consumer.
+    /// Whether a classic group may become a consumer group (KIP-848).
     pub upgrade: bool,
-    /// From consumer to classic.
+    /// Whether a consumer group (KIP-848) may become a classic group.
     pub downgrade: bool,
 }
 
-/// The broker's configs and topics, as the machines take them.
+/// The configs and topics that a group's state machine receives with each event.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
     pub classic: Limits,
@@ -67,7 +67,7 @@ pub struct GroupConfig {
     pub is_paused: bool,
 }
 
-/// Builds the machines' config from the broker's and the group's own.
+/// Builds a state machine's config from the broker's configs and the group's own configs.
 pub(super) fn config_of(
     configs: &BrokerConfig,
     own: &loggos_config::GroupConfig,

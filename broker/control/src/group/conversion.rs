@@ -102,7 +102,8 @@ impl ConsumerState {
         })
     }
 
-    /// The classic members must share a strategy, or the group could not become a classic one again.
+    /// Whether a classic member may join this consumer group. The classic members must share an assignment
+    /// strategy, or the group could not be downgraded again.
     fn admits_classic(&self, join: &Join, id: Option<&MemberId>, migration: Migration) -> bool {
         let is_rejoining =
             id.and_then(|id| self.members.get(id)).is_some_and(|member| member.classic.is_some());
@@ -130,8 +131,8 @@ impl ConsumerState {
         if !is_same_protocol || sync.protocol.0.as_ref().is_some_and(|kind| kind != CONSUMER) {
             return Reply::NotSynced(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
-        // A revoking member must get its reduced assignment: it reaches the new epoch only after it has
-        // released the rest.
+        // A revoking member must get its reduced assignment despite its old epoch: it reaches the new epoch
+        // only after releasing the revoked partitions.
         if epoch > member.epoch && member.progress != Progress::Revoking {
             return Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS);
         }
@@ -143,7 +144,8 @@ impl ConsumerState {
         Reply::Synced(CONSUMER.to_owned(), protocol_of(member), classic_assignment(member, &self.topics))
     }
 
-    /// Handles a classic member's Heartbeat, which makes it rejoin if it has partitions to revoke or to take.
+    /// Handles a classic member's Heartbeat. The response makes the member rejoin if it has partitions to
+    /// revoke or to receive.
     pub(super) fn classic_heartbeat(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
         let code = self.check_classic(caller);
         if code != ErrorCode::NONE {
@@ -202,7 +204,7 @@ impl ConsumerState {
         Reply::Left(results)
     }
 
-    /// Converts to a classic group once only classic members are left. They must rejoin.
+    /// Converts the group to a classic group once only classic members are left. The members must rejoin.
     pub(super) fn downgraded(&self, now: Instant, limits: &Limits) -> Option<ClassicState> {
         if self.members.is_empty() || self.members.len() > limits.members {
             return None;
@@ -238,15 +240,15 @@ impl ConsumerState {
             return None;
         }
 
-        // The members that have just left are among these, and their nodes must be deleted.
+        // The dirty members include members that have just left, whose registry nodes must be deleted.
         state.dirty.extend(self.members.dirty.iter().cloned());
         // No member of the new state has a waiting request, so there are no actions to perform.
         state.begin_rebalance(now, &mut Vec::new());
         Some(state)
     }
 
-    /// Converts a classic group; `None` unless all its members are consumers. Members that waited for a
-    /// rebalance must rejoin.
+    /// Converts a classic group to a consumer group; `None` unless all its members are consumers. Members
+    /// that waited for a rebalance must rejoin.
     pub(super) fn upgraded(
         state: &mut ClassicState,
         limits: ConsumerLimits,
@@ -265,13 +267,15 @@ impl ConsumerState {
             let mut current =
                 ConsumerMember::new(member.id.clone(), profile(&member.info, &subscription), now);
             let assignment = if state.pause == PauseStage::Withholding {
-                // Its assignment is empty, and it has yet to give up these.
+                // The pause has emptied the member's assignment, but the member has yet to give up its owned
+                // partitions.
                 subscription.owned
             } else {
                 consumer_protocol::assignment(&member.assignment).unwrap_or_default()
             };
 
-            // A classic leader may have assigned a partition twice; here it gets one owner.
+            // A classic leader may have assigned a partition twice. Only the first member keeps the
+            // partition.
             current.assigned = by_topic_id(&assignment, &group.topics)
                 .into_iter()
                 .filter(|topic_partition| assigned.insert(*topic_partition))
@@ -288,8 +292,8 @@ impl ConsumerState {
 
         group.members.dirty.extend(state.dirty.iter().cloned());
         group.members.is_head_dirty = true;
-        // The classic assignments may be incomplete, and a static member that only changes its protocol
-        // begins no epoch.
+        // Recompute the target now: the classic assignments may be incomplete, and a static member that only
+        // changes its protocol doesn't bump the epoch.
         group.refresh_target();
 
         let code = ErrorCode::REBALANCE_IN_PROGRESS;
@@ -321,7 +325,7 @@ pub(super) fn check_upgrade(state: &ClassicState, migration: Migration) -> Resul
     }
 }
 
-/// A classic member's assignment, in the version of its subscription.
+/// Encodes a classic member's assignment, in the same consumer protocol version as its subscription.
 fn classic_assignment(member: &ConsumerMember, topics: &Topics) -> Bytes {
     let offered = member.classic.as_ref().and_then(|classic| classic.protocols.first());
     let version =
@@ -349,7 +353,7 @@ fn by_topic_id(partitions: &Partitions, topics: &Topics) -> PartitionSet {
     known.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
 }
 
-/// Partitions by topic name, without those of unknown topics.
+/// Groups partitions by topic name, and leaves out partitions of unknown topics.
 pub(super) fn by_topic_name(held: &PartitionSet, topics: &Topics) -> Partitions {
     let mut found: BTreeMap<TopicName, Vec<PartitionId>> = BTreeMap::new();
     for (id, partition) in held {

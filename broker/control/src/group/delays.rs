@@ -12,7 +12,7 @@ use super::event::MemberInfo;
 use super::machine::Machine;
 use super::roster::Expiring;
 
-/// The step that a member has missed.
+/// The step of the group protocol that a late member has missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Omission {
     Heartbeat,
@@ -41,12 +41,12 @@ impl fmt::Display for Omission {
     }
 }
 
-/// A member that is late.
+/// A member that delays a rebalance, or whose session has expired.
 pub(super) struct Delay<'a> {
     pub member: &'a MemberId,
     pub info: &'a MemberInfo,
     pub omission: Omission,
-    /// When the group removes it, unless it responds.
+    /// When the group removes the member, unless the member responds first.
     pub until: Instant,
 }
 

@@ -1,4 +1,4 @@
-//! What a group's client is told when the registry fails.
+//! Maps registry failures to the error codes that a group's clients receive.
 
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::RegistryError;

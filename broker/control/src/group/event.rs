@@ -1,4 +1,4 @@
-//! The events, actions and replies of both group state machines. Pure.
+//! The events, actions and replies that all group state machines share. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,10 +20,11 @@ pub const JOINING: i32 = 0;
 pub const LEAVING: i32 = -1;
 /// The epoch with which a static member leaves temporarily.
 pub const LEAVING_STATIC: i32 = -2;
-/// A new group's epoch. It differs from [`JOINING`], since a member without topics is given it.
+/// A new group's epoch. It differs from [`JOINING`], since a member without topics gets it as its member
+/// epoch.
 pub(super) const INITIAL_EPOCH: i32 = 1;
 
-/// The epoch of a group's next assignment. As in Kafka, the first has epoch 2.
+/// The epoch of a group's next assignment. As in Kafka, the first assignment has epoch 2.
 pub(super) fn next_epoch(epoch: i32) -> i32 {
     epoch.max(INITIAL_EPOCH).checked_add(1).unwrap_or(INITIAL_EPOCH)
 }
@@ -58,7 +59,7 @@ pub struct MemberInfo {
 }
 
 impl MemberInfo {
-    /// A dynamic member that joins by a heartbeat, which then sets its timeouts.
+    /// The details of a dynamic member that joins by a heartbeat. The caller sets the timeouts afterwards.
     pub(super) fn new(client_id: &str, client_host: &str, since: Timestamp) -> Self {
         Self {
             client_id: client_id.to_owned(),
@@ -109,9 +110,10 @@ impl MemberInfo {
 
 #[derive(Clone, Debug)]
 pub struct Join {
-    /// The member's id; `None` for one that has none yet.
+    /// The member's id; `None` for a new member.
     pub member: Option<MemberId>,
-    /// The id to assign if it has none. It is random, so the caller generates it.
+    /// The id to assign to a new member. The caller generates the id, because the state machine must not use
+    /// randomness.
     pub new_member_id: MemberId,
     /// The member's details.
     pub info: MemberInfo,
@@ -150,7 +152,7 @@ pub struct MemberIdentity {
 }
 
 impl MemberIdentity {
-    /// The id of the member that is meant, given the group's static members.
+    /// The id of the member that the request names, looked up in `static_members` if it has an instance id.
     pub(super) fn resolve(&self, static_members: &BTreeMap<String, MemberId>) -> Result<MemberId, ErrorCode> {
         let Some(instance) = &self.instance else { return Ok(MemberId::new(self.member.as_str())) };
         match static_members.get(instance) {
@@ -171,7 +173,7 @@ pub enum Event {
     StreamsHeartbeat(Box<StreamsHeartbeat>, RequestId),
     /// Topics were created, deleted or given more partitions.
     Topics(Arc<Topics>),
-    /// Time has passed.
+    /// A timer event, which makes the group check its deadlines.
     Tick,
 }
 
@@ -197,10 +199,10 @@ impl Event {
     }
 }
 
-/// An effect for the caller to perform, in order.
+/// An effect of a group's state machine. The caller must perform the actions in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Action {
-    /// Write this to the registry before performing any later action.
+    /// Write this change to the registry before performing any later action.
     Persist(Change),
     Reply(RequestId, Reply),
 }
@@ -208,16 +210,16 @@ pub enum Action {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     Joined(Joined),
-    /// To JoinGroup: an error, with the id that the member should use.
+    /// A JoinGroup error, with the id that the member should use.
     NotJoined(ErrorCode, Option<MemberId>),
-    /// The classic group stays one, and so refuses a ConsumerGroupHeartbeat.
+    /// The classic group can't be upgraded, and so rejects a ConsumerGroupHeartbeat.
     NotUpgraded(UpgradeError),
-    /// To SyncGroup: protocol type, protocol name, assignment.
+    /// A SyncGroup response: protocol type, protocol name, assignment.
     Synced(String, String, Bytes),
-    /// To SyncGroup: an error.
+    /// A SyncGroup error.
     NotSynced(ErrorCode),
     Heartbeat(ErrorCode),
-    /// To LeaveGroup: an error code for each member.
+    /// A LeaveGroup response: an error code for each member.
     Left(Vec<(MemberIdentity, ErrorCode)>),
     ConsumerHeartbeat(Result<HeartbeatReply, Rejection>),
     StreamsHeartbeat(Result<StreamsReply, Rejection>),
@@ -226,9 +228,9 @@ pub enum Reply {
 #[derive(Clone, Debug, PartialEq)]
 pub struct Joined {
     pub generation: Generation,
-    /// The recipient.
+    /// The member that receives this response.
     pub member: MemberId,
-    /// The member that assigns.
+    /// The group's leader, which computes the assignments.
     pub leader: MemberId,
     pub protocol_type: String,
     pub protocol: String,
@@ -238,7 +240,7 @@ pub struct Joined {
     pub skip_assignment: bool,
 }
 
-/// Says which topics a member may describe.
+/// A predicate for the topics that a member is authorized to describe.
 #[derive(Clone)]
 pub struct TopicFilter(pub Arc<dyn Fn(&TopicName) -> bool + Send + std::marker::Sync>);
 
@@ -251,23 +253,23 @@ impl std::fmt::Debug for TopicFilter {
 #[derive(Clone, Debug)]
 pub struct ConsumerHeartbeat {
     pub member: MemberId,
-    /// The member's current epoch, or the one for joining or leaving.
+    /// The member's current epoch, or the special epoch for joining or leaving.
     pub epoch: i32,
     /// The member's instance id.
     pub instance: Option<String>,
     /// The member's rack; `None` if unchanged.
     pub rack: Option<String>,
-    /// How long it may take to revoke partitions; `None` if unchanged.
+    /// How long the member may take to revoke partitions; `None` if unchanged.
     pub rebalance_timeout: Option<Duration>,
     /// The subscribed topic names; `None` if unchanged.
     pub names: Option<BTreeSet<TopicName>>,
     /// The subscribed pattern; `None` if unchanged, empty to remove it.
     pub regex: Option<String>,
-    /// The topics that its pattern may match, if not all.
+    /// Restricts the member's regex to the topics that its ACLs allow; `None` if all topics are allowed.
     pub authorized: Option<TopicFilter>,
     /// The member's preferred assignor; `None` if unchanged.
     pub assignor: Option<String>,
-    /// The partitions that it owns, if it lists them.
+    /// The partitions that the member owns, if the request lists them.
     pub owned: Option<PartitionSet>,
     /// The member's `client.id`.
     pub client_id: String,
@@ -288,11 +290,11 @@ impl ConsumerHeartbeat {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HeartbeatReply {
-    /// The recipient.
+    /// The member that receives this response.
     pub member: MemberId,
     pub epoch: i32,
     pub interval: Duration,
-    /// The member's assignment, if that changed or the request was a full one.
+    /// The member's assignment, if it has changed or the heartbeat was a full request.
     pub assignment: Option<PartitionSet>,
 }
 
@@ -300,7 +302,7 @@ pub(super) fn unknown(member: &MemberId) -> Rejection {
     (ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {member} is not in the group."))
 }
 
-/// The rejection of a member whose epoch isn't the `known` one.
+/// The `FENCED_MEMBER_EPOCH` error for a member whose epoch differs from the coordinator's `known` epoch.
 pub(super) fn fenced(group_type: &str, epoch: i32, known: i32) -> Rejection {
     let relation = if epoch > known { "greater" } else { "smaller" };
     let message = format!(

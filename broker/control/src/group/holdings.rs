@@ -1,4 +1,5 @@
-//! How many offsets or share partitions the groups of each user hold. That decides who is refused first.
+//! Counts the committed offsets or share partitions in each user's groups. At the broker's limit, the user
+//! with the highest count is rejected first.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -50,7 +51,7 @@ impl fmt::Display for User {
     }
 }
 
-/// A count for each user that holds anything. Pure.
+/// The number of committed offsets, or of share partitions, for each user that has any. Pure.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Holdings {
     total: usize,
@@ -86,7 +87,7 @@ impl Holdings {
         self.total -= count;
     }
 
-    /// The sums of both.
+    /// Adds two sets of counts, user by user.
     pub fn plus(&self, other: &Self) -> Self {
         let mut sums = self.clone();
         for (user, count) in &other.by_user {
@@ -95,7 +96,7 @@ impl Holdings {
         sums
     }
 
-    /// The user who holds most. A tie goes against `requester`.
+    /// The user with the highest count. In a tie with `requester`, returns `requester`.
     pub fn largest<'a>(&'a self, requester: &'a User) -> &'a User {
         match self.by_user.iter().max_by_key(|(_, count)| **count) {
             Some((user, count)) if *count > self.of(requester) => user,
@@ -104,7 +105,7 @@ impl Holdings {
     }
 }
 
-/// One loaded group's part of some [`Holdings`]. It counts until it is dropped.
+/// One loaded group's contribution to a [`Holdings`]. Dropping the value subtracts the contribution.
 #[derive(Debug, Default)]
 pub(crate) struct Holding {
     holdings: Arc<Mutex<Holdings>>,

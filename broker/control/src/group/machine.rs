@@ -1,5 +1,5 @@
-//! One state machine for a group of either protocol, classic or consumer (KIP-848). A group converts between
-//! the two while its members keep consuming. Pure.
+//! The state machine of a group of any type: classic, consumer (KIP-848), share or streams. A group converts
+//! between classic and consumer while its members keep consuming. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,16 +21,16 @@ use super::share_membership::state::{SHARE, ShareState};
 use super::streams::{STREAMS, StreamsState};
 use crate::group::TopicNamePartition;
 
-/// A group of either protocol.
+/// The state machine of a group of any type.
 #[derive(Clone, Debug)]
 pub enum Machine {
-    /// Members assign.
+    /// A classic group: the leader among the members assigns the partitions.
     Classic(ClassicState),
-    /// The broker assigns.
+    /// A consumer group (KIP-848): the broker assigns the partitions.
     Consumer(ConsumerState),
-    /// The broker assigns each partition to several members.
+    /// A share group (KIP-932): the broker assigns each partition to several members.
     Share(ShareState),
-    /// The broker assigns the tasks of Kafka Streams.
+    /// A streams group (KIP-1071): the broker assigns the tasks of Kafka Streams.
     Streams(StreamsState),
 }
 
@@ -41,7 +41,8 @@ impl Machine {
 
     pub fn restore(config: &GroupConfig, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         match head.kind {
-            // With its topology, `StreamsState::restore` restores a streams group. Without, members rejoin.
+            // `StreamsState::restore` restores a streams group that has a stored topology. Without a
+            // topology, the group starts as a classic group, and its members rejoin.
             Kind::Classic | Kind::Streams => {
                 Self::Classic(ClassicState::restore(config.classic.clone(), head, members, now))
             }
@@ -83,7 +84,7 @@ impl Machine {
                     actions.push(Action::Persist(consumer::record::change(state)));
                 }
 
-                // Replies follow the write to the registry.
+                // Queue the replies last, so that they are sent only after the write to the registry.
                 actions.extend(replies);
             }
         }
@@ -130,7 +131,8 @@ impl Machine {
         }
     }
 
-    /// When new members get their responses, if any wait. That is sooner than any session expires.
+    /// When the waiting new members of a consumer group get their responses. This deadline is sooner than any
+    /// session timeout.
     pub fn new_members_due(&self) -> Option<Instant> {
         match self {
             Self::Classic(_) => None,
@@ -260,7 +262,7 @@ impl Machine {
         state.members.get(id).is_some_and(|member| member.classic.is_none())
     }
 
-    /// Whether a commit by `caller` is current.
+    /// Validates the member and the generation or epoch of an offset commit.
     pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
         match self {
             Self::Classic(state) => state.may_commit(now, caller),
@@ -270,8 +272,8 @@ impl Machine {
         }
     }
 
-    /// Whether a caller with a stale epoch may still commit this partition: it has owned it ever since, so
-    /// its commit has merely raced with a heartbeat (KIP-1251).
+    /// Whether a caller with a stale epoch may still commit this partition. If the member has owned the
+    /// partition ever since that epoch, the commit has merely raced with a heartbeat (KIP-1251).
     pub fn has_held(&self, caller: &Caller, (topic, partition): &TopicNamePartition) -> bool {
         let state = match self {
             Self::Consumer(state) => state,

@@ -1,4 +1,4 @@
-//! A read-only view of a member-run group, from the registry, for Kafka's tools.
+//! Presents a member-run group to Kafka's tools, as a read-only view of its registry nodes.
 //!
 //! Such a group has no coordinator. Like Kafka's old ZooKeeper consumers, its members register, claim
 //! partitions and commit in the registry themselves. The records built here are only shown, so the generation
@@ -20,7 +20,7 @@ use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
 /// The assignment strategy that tools are shown.
 const STRATEGY: &str = "registry";
 
-/// Presents the group as a classic one.
+/// Presents a member-run group as a classic group.
 pub(super) fn as_classic(config: &GroupConfig, stored: &SeenGroup, now: Instant) -> Machine {
     let (head, members) = records(stored);
     Machine::restore(config, head, members, now)
@@ -33,7 +33,7 @@ pub(super) fn records(stored: &SeenGroup) -> (HeadRecord, Vec<MemberRecord>) {
     head.protocol = Some(STRATEGY.to_owned());
 
     let members = stored.members.iter().map(|(id, bytes)| {
-        // An owner is a stream of a member: the member's id and the stream's number.
+        // An owner node names a consumer thread: the member's id, followed by the thread's number.
         let is_member = |owner: &[u8]| {
             let rest = owner.strip_prefix(id.as_str().as_bytes());
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"-"))
@@ -43,7 +43,8 @@ pub(super) fn records(stored: &SeenGroup) -> (HeadRecord, Vec<MemberRecord>) {
             owned.entry(topic.clone()).or_default().push(*partition);
         }
 
-        // Clients name these nodes, and an assignment can't hold a name of any length.
+        // Clients choose these node names, and the assignment format can't encode arbitrarily long topic
+        // names.
         owned.retain(|topic, _| TopicName::is_valid(topic.as_str()));
         member(id, bytes, &owned)
     });

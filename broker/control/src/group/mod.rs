@@ -1,10 +1,9 @@
-//! The group coordinator. A group's state is in the registry, so that any broker can
-//! take it over.
+//! The group coordinator. A group's state is in the registry, so that any broker can take it over.
 //!
 //! | file | job |
 //! |---|---|
-//! | `event`, `rejection` | events, actions, replies and refusals of the machines |
-//! | `machine` | `step` for a group of either protocol |
+//! | `event`, `rejection` | events, actions, replies and refusals of the state machines |
+//! | `machine` | `step` for a group of any type |
 //! | `classic` | the machine of the classic protocol |
 //! | `consumer`, `assignor` | the machine of the consumer protocol (KIP-848), and its assignors |
 //! | `streams` | the machine of streams groups (KIP-1071) |
@@ -14,11 +13,11 @@
 //! | `pause` | how the machines follow a pause, and which groups can't be paused |
 //! | `static_members` | who has an instance id in a consumer or streams group, and who may take it over |
 //! | `delays` | the members that a group waits for, and why |
-//! | `activity` | its recent rebalances and departures |
+//! | `activity` | a group's recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |
 //! | `holdings` | how many offsets and share partitions each user's groups hold |
 //! | `offsets` | committed offsets |
-//! | `offsets_topic` | their copy in `__consumer_offsets` |
+//! | `offsets_topic` | the offsets' copy in `__consumer_offsets` |
 //! | `ownership` | the groups that this broker coordinates: claims, I/O, timers |
 //! | `errors` | the error codes for failures of the registry |
 //! | `member_run` | a member-run group, as Kafka's tools show it |

@@ -1,8 +1,8 @@
-//! How the machines follow a pause (decision 0085): its members are assigned nothing, and so give up
-//! their partitions. Pure.
+//! How the group state machines carry out a pause (decision 0085): a paused group's members get empty
+//! assignments, and so give up their partitions. Pure.
 //!
-//! Each step first compares the machine with the config. Members learn of a change only by their heartbeats,
-//! which are steps, so neither the beginning of a pause nor its end needs a timer.
+//! Before each event, the state machine is compared with the pause config. Members learn of a change only
+//! through their heartbeats, which are events, so neither pausing nor resuming needs a timer.
 
 use std::time::Instant;
 
@@ -20,7 +20,8 @@ use super::record::{CONSUMER, HeadRecord, Kind, PauseStage};
 const STREAMS_STRATEGY: &str = "stream";
 /// Faust's assignment strategy.
 const FAUST_STRATEGY: &str = "faust";
-/// Part of the name of each sticky strategy. Its user data is only a hint for the next assignment.
+/// Part of the name of each sticky strategy. A sticky strategy's user data is only a hint for the next
+/// assignment, so a pause may drop it.
 const STICKY: &str = "sticky";
 
 /// Why a group can't be paused.
@@ -126,7 +127,7 @@ impl Machine {
     }
 
     /// Whether a member has a pause's empty assignment, even if the pause has just ended. Any position that
-    /// it commits is from before the pause.
+    /// such a member commits is from before the pause.
     pub fn is_withheld(&self, member: &MemberId) -> bool {
         if !self.may_withhold() {
             return false;
@@ -157,20 +158,21 @@ impl ClassicState {
 
         let needs_rebalance = match self.pause {
             PauseStage::Running | PauseStage::Resuming => self.is_paused,
-            // Members confirm by another JoinGroup that they have given up their partitions. Cooperative ones
-            // send it by themselves, but an eager one that merely reports its last assignment would not.
+            // Force another rebalance, in which members confirm by JoinGroup that they have given up their
+            // partitions. Cooperative members rejoin by themselves, but an eager member that merely reports
+            // its last assignment would not.
             PauseStage::Withholding => !self.is_paused || self.members().all(|member| member.synced),
             PauseStage::Released => !self.is_paused,
         };
-        // A rebalance that is under way ends in `withhold_if_paused` anyway.
+        // A rebalance that is already under way applies the pause when it ends, in `withhold_if_paused`.
         if needs_rebalance && self.phase == Phase::Stable {
             self.begin_rebalance(now, actions);
         }
     }
 
-    /// Replaces the leader's assignments with empty ones, while the group is paused.
+    /// Replaces the leader's assignments with empty assignments, while the group is paused.
     pub(super) fn withhold_if_paused(&mut self) {
-        // An assignor's data may show only in these assignments.
+        // Check again, because these assignments may be the first to reveal the assignor's user data.
         self.is_paused = self.is_paused && self.can_pause();
         if !self.is_paused {
             self.pause = PauseStage::Running;
@@ -182,8 +184,8 @@ impl ClassicState {
             member.assignment = nothing.clone();
         }
 
-        // A released group stays so, because its offsets may have been reset. A member that claims partitions
-        // now was removed before that, and must not commit them.
+        // Once released, the group stays released, because its offsets may have been reset. A member that
+        // still claims partitions was removed before the release, and must not commit for them.
         if self.pause != PauseStage::Released {
             let is_revoking = self.members().any(|member| self.claims_partitions(member));
             self.pause = if is_revoking { PauseStage::Withholding } else { PauseStage::Released };
@@ -233,8 +235,8 @@ impl ConsumerState {
         self.pause == PauseStage::Withholding && self.owners.is_empty()
     }
 
-    /// Takes the partitions of the static members that have left temporarily. Their processes have ended, and
-    /// a pause would otherwise wait for their sessions to expire.
+    /// In a paused group, releases the partitions of the static members that have left temporarily. Their
+    /// processes have ended, and a pause would otherwise wait for their sessions to expire.
     pub(super) fn release_absent_if_paused(&mut self) {
         if self.pause != PauseStage::Withholding {
             return;

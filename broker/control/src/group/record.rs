@@ -1,5 +1,6 @@
-//! The registry's records of a broker-run group, from which another broker takes it over: a head in the
-//! group's node, and one node for each member, which Kafka 0.8's tools read too.
+//! The registry's records of a broker-run group, from which another broker can take the group over. The
+//! group's node holds the *head* record. Each member has a node of its own, which Kafka 0.8's tools can read
+//! too.
 
 use std::collections::BTreeMap;
 
@@ -13,17 +14,18 @@ use super::holdings::User;
 
 pub use loggos_protocol::kafka::group_names::GroupKind as Kind;
 
-/// How far a group has followed a pause. It is stored, so that the next coordinator guards its resets too.
+/// How far a group has carried out a pause. The stage is persisted, so that the next group coordinator also
+/// protects the resets made during the pause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PauseStage {
-    /// Members are assigned their partitions.
+    /// The group is not paused: members are assigned their partitions.
     #[default]
     Running,
     /// Members are assigned nothing. They may still be giving up their partitions.
     Withholding,
-    /// Only in a classic group: members are assigned nothing, and all have given up their partitions. The
-    /// other kinds of groups see that from their members.
+    /// Only in a classic group: members are assigned nothing, and all have given up their partitions. Other
+    /// group types derive this stage from their members' state.
     Released,
     /// Only in a consumer group: the pause has ended, and some member still has its empty assignment.
     Resuming,
@@ -44,7 +46,7 @@ pub struct HeadRecord {
     pub kind: Kind,
     /// The generation, or the group epoch.
     pub generation: Generation,
-    /// Whether that generation has no assignments yet, so that its members must rejoin.
+    /// Whether this generation has no assignments yet, so that the members must rejoin after a takeover.
     #[serde(default)]
     pub rebalancing: bool,
     /// The members' protocol type, such as `consumer` or `connect`.
@@ -53,23 +55,24 @@ pub struct HeadRecord {
     /// The chosen assignment strategy; none in an empty group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub protocol: Option<String>,
-    /// The member that assigned.
+    /// The classic group's leader, which computed the assignments.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub leader: Option<MemberId>,
-    /// When it became empty, in milliseconds since 1970; its offsets expire from then.
+    /// When the group became empty, in milliseconds since 1970. The retention of its offsets counts from
+    /// then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub empty_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "PauseStage::is_running")]
     pub pause: PauseStage,
-    /// When the last pause has ended or is to end, as far as a coordinator has seen. No offset expires until
-    /// a retention period after that.
+    /// When the last pause ended or will end, as far as a group coordinator has seen. No offset expires until
+    /// a retention period after this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_end: Option<Timestamp>,
-    /// Whether a classic group's last assignments have data of the assignor beside the partitions.
+    /// Whether a classic group's last assignments carry the assignor's user data besides the partitions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_user_data: bool,
-    /// The user who created it. Its offsets and share partitions count as that user's. A coordinator of 0.7.0
-    /// ignores this field, and drops it with its next write.
+    /// The user who created the group, to whom its offsets and share partitions are attributed. A group
+    /// coordinator of release 0.7.0 ignores this field, and drops it with its next write.
     #[serde(default, skip_serializing_if = "User::is_unnamed")]
     pub creator: User,
 }
@@ -137,7 +140,7 @@ pub(crate) type StoredPartitions = BTreeMap<String, Vec<PartitionId>>;
 pub struct ConsumerPart {
     pub(super) epoch: i32,
     pub(super) previous_epoch: i32,
-    /// Whether it speaks the classic protocol.
+    /// Whether the member speaks the classic protocol.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) classic: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -1,4 +1,4 @@
-//! How a group's state machine refuses a request. Pure.
+//! The error with which a group's state machine rejects a request. Pure.
 
 use loggos_protocol::kafka::ErrorCode;
 

@@ -1,5 +1,5 @@
-//! The members of a consumer, share or streams group: who expires when, and whose record must be written.
-//! Pure.
+//! The member table of a consumer, share or streams group. It tracks when members expire, and which members'
+//! records must be written. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -13,15 +13,17 @@ pub trait Expiring {
     fn first_deadline(&self) -> Instant;
 }
 
-/// A group's members, readable as a map. They leave only through `remove`, so that no removal goes unwritten.
+/// A group's members, readable as a map. Members can be removed only through `remove`, so that every removal
+/// is written to the registry.
 #[derive(Clone, Debug)]
 pub struct Roster<M> {
     members: BTreeMap<MemberId, M>,
     /// Members with changes that aren't in the registry yet.
     ///
-    /// `insert` and `get_mut` leave this to the caller, as some changes (a renewed session) need no write.
+    /// `insert` and `get_mut` leave it to the caller to mark a member, as some changes (a renewed session)
+    /// need no write.
     pub(crate) dirty: BTreeSet<MemberId>,
-    /// Whether the group's own record has such changes.
+    /// Whether the group's own record has changes that aren't in the registry yet.
     pub(crate) is_head_dirty: bool,
 }
 

@@ -1,7 +1,7 @@
 //! The rules for static members (KIP-345) that consumer groups and streams groups share. Pure.
 //!
 //! An instance id belongs to one member at a time. A member that leaves with `LEAVING_STATIC` keeps its
-//! assignment until its session expires, and the next member with its instance id takes that over.
+//! assignment until its session expires, and the next member with its instance id takes the assignment over.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,8 @@ pub(super) fn check_instance(
     Err((ErrorCode::FENCED_INSTANCE_ID, format!("Instance id {instance} is another member's now.")))
 }
 
-/// The member that a joining one replaces, if any. The join is refused while that member `is_present`.
+/// The member that a joining static member replaces, if any. The join is rejected while that member
+/// `is_present`.
 pub(super) fn predecessor(
     static_members: &StaticMembers,
     joining: &MemberId,

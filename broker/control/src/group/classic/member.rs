@@ -21,7 +21,7 @@ pub struct Member {
     pub joining: Option<RequestId>,
     /// The SyncGroup that waits for the leader's assignment.
     pub syncing: Option<RequestId>,
-    /// Whether it has sent SyncGroup in this generation.
+    /// Whether the member has sent SyncGroup in this generation.
     pub synced: bool,
     pub deadline: Instant,
 }
@@ -41,7 +41,8 @@ impl Member {
         self.deadline = now + self.info.session_timeout;
     }
 
-    /// Whether its session has expired. It never does while the member waits in JoinGroup or SyncGroup.
+    /// Whether the member's session has expired. A session never expires while the member waits in JoinGroup
+    /// or SyncGroup.
     pub fn is_expired(&self, now: Instant) -> bool {
         self.joining.is_none() && self.syncing.is_none() && self.deadline <= now
     }
@@ -54,15 +55,15 @@ impl Member {
             .map_or_else(Bytes::new, |offered| offered.metadata.clone())
     }
 
-    /// Whether its assignment has more than the partitions.
+    /// Whether the member's assignment carries the assignor's user data besides the partitions.
     pub(crate) fn has_user_data(&self) -> bool {
-        // `write_assignment` writes no user data, so any further bytes are that.
+        // `write_assignment` writes no user data, so any further bytes must be user data.
         consumer_protocol::assignment(&self.assignment).is_some_and(|partitions| {
             consumer_protocol::write_assignment(&partitions).len() < self.assignment.len()
         })
     }
 
-    /// The first of its protocols that all members share.
+    /// The member's vote for the group's protocol: its most preferred protocol that all members support.
     pub fn vote(&self, shared: &[String]) -> Option<&str> {
         self.info
             .protocols

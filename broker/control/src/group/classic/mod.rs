@@ -1,4 +1,4 @@
-//! The classic protocol, in which one member assigns. Pure.
+//! Kafka's classic group protocol, in which the group's leader, a client, assigns the partitions. Pure.
 //!
 //! | file | job |
 //! |---|---|

@@ -13,8 +13,8 @@ use super::state::{ClassicState, Phase};
 use crate::group::event::{Action, Join, Joined, MemberInfo, Reply, RequestId, Sync};
 use crate::group::record::{CONSUMER, Change};
 
-/// How long a rebalance waits for a pending member id. A client rejoins with it within a round trip, or has
-/// dropped it; the id stays valid for a whole session.
+/// How long a rebalance waits for a client that has received `MEMBER_ID_REQUIRED`. The client rejoins with
+/// its new id within a round trip, or has discarded the id. The id itself stays valid for a whole session.
 const PENDING_WAIT: Duration = Duration::from_secs(3);
 
 impl ClassicState {
@@ -67,7 +67,8 @@ impl ClassicState {
         request: RequestId,
         actions: &mut Vec<Action>,
     ) {
-        // Only dynamic members get a pending id. With an instance id, one could take a static member's.
+        // Only dynamic members get a pending member id. Accepting such an id together with an instance id
+        // would let the client steal a static member's instance id.
         if join.info.instance.is_none() && self.pending.contains_key(&id) {
             self.pending.remove(&id);
             self.add_member(now, id, join, request, actions);
@@ -82,8 +83,8 @@ impl ClassicState {
 
         let unchanged = self.members.get(&id).is_some_and(|member| same_protocols(&member.info, &join.info));
         let is_leader = self.leader.as_ref() == Some(&id);
-        // A lost response is repeated if the member's protocols are unchanged. A leader that rejoins wants a
-        // new assignment.
+        // If the member's protocols are unchanged, assume that the last response was lost, and repeat it. But
+        // a leader that rejoins a stable group wants a new assignment.
         match self.phase {
             Phase::CompletingRebalance if unchanged => self.repeat_join(now, &id, request, false, actions),
             Phase::Stable if unchanged && !is_leader => self.repeat_join(now, &id, request, false, actions),
@@ -106,7 +107,7 @@ impl ClassicState {
         }
         self.dirty.insert(id.clone());
         self.members.insert(id, member);
-        // It equals the other members' type, or the group was empty and may have had another.
+        // The protocol type equals that of the other members, or the group was empty and may change its type.
         self.protocol_type = Some(join.protocol_type);
 
         self.begin_rebalance(now, actions);
@@ -130,7 +131,8 @@ impl ClassicState {
                     Reply::NotJoined(ErrorCode::REBALANCE_IN_PROGRESS, Some(id.clone())),
                 ));
             }
-            // The request may omit the instance id. The member stays static, as `static_members` says.
+            // The request may omit the instance id. Keep the id, since `static_members` still lists the
+            // member.
             member.info = MemberInfo { instance: member.info.instance.take(), ..join.info };
             member.touch(now);
         }
@@ -200,7 +202,7 @@ impl ClassicState {
         self.protocol_type() == Some(CONSUMER) && topics(before) != topics(now)
     }
 
-    /// Responds with the current generation.
+    /// Answers a JoinGroup with the current generation, without a rebalance.
     fn repeat_join(
         &mut self,
         now: Instant,
@@ -264,7 +266,7 @@ impl ClassicState {
         }
     }
 
-    /// The phase has timed out: removes the late members.
+    /// Handles the timeout of a rebalance phase, by removing the members that are late.
     pub(crate) fn end_phase(&mut self, now: Instant, actions: &mut Vec<Action>) {
         match self.phase {
             Phase::PreparingRebalance => {
@@ -322,7 +324,7 @@ impl ClassicState {
         self.phase = Phase::CompletingRebalance;
         self.phase_deadline = Some(now + self.rebalance_timeout());
 
-        // Persisted first, so that the next coordinator never reuses the generation's number.
+        // Persist before responding, so that the next coordinator never reuses the generation id.
         actions.push(Action::Persist(Change { head: self.head(), members: BTreeMap::new() }));
 
         let ids: Vec<MemberId> = self.members.keys().cloned().collect();
@@ -345,7 +347,7 @@ impl ClassicState {
         actions.push(Action::Persist(self.change()));
     }
 
-    /// After members were removed: starts a rebalance, or completes the one that waited for them.
+    /// After members were removed: starts a rebalance, or completes the rebalance that waited for them.
     pub(crate) fn after_removal(&mut self, now: Instant, actions: &mut Vec<Action>) {
         match self.phase {
             Phase::Stable | Phase::CompletingRebalance => {
@@ -379,7 +381,8 @@ impl ClassicState {
             })
     }
 
-    /// Each member votes for the first of its protocols that all share; ties go to the alphabet.
+    /// Chooses the group's protocol. Each member votes for its most preferred protocol that all members
+    /// support, and a tie goes to the alphabetically first name.
     fn choose_protocol(&self) -> String {
         let mut shared: Vec<String> = Vec::new();
         if let Some(first) = self.members.values().next() {

@@ -20,7 +20,7 @@ use crate::group::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord, Pau
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
-    /// No members; offsets may be kept.
+    /// The group has no members, but may still have committed offsets.
     Empty,
     /// Waiting for members to join.
     PreparingRebalance,
@@ -53,7 +53,7 @@ pub struct ClassicState {
     pub members: BTreeMap<MemberId, Member>,
     /// Member ids by instance id.
     pub(crate) static_members: BTreeMap<String, MemberId>,
-    /// Member ids that were assigned but haven't joined yet (KIP-394), and when they expire.
+    /// Member ids that were handed out but haven't joined yet (KIP-394), each with its expiry time.
     pub pending: BTreeMap<MemberId, Instant>,
     /// Until when a rebalance waits for the pending members.
     pub(crate) pending_deadline: Option<Instant>,
@@ -63,11 +63,12 @@ pub struct ClassicState {
     pub(crate) initial_limit: Option<Instant>,
     /// Members with changes that aren't in the registry yet.
     pub(crate) dirty: BTreeSet<MemberId>,
-    /// Whether the next assignments are to be withheld.
+    /// Whether the group is paused, so that the leader's next assignments are replaced with empty
+    /// assignments.
     pub(crate) is_paused: bool,
-    /// The stage of the last assignments.
+    /// How far the group had followed a pause when it last distributed assignments.
     pub(crate) pause: PauseStage,
-    /// Whether the leader's last assignments have data of the assignor beside the partitions.
+    /// Whether the leader's last assignments carry the assignor's user data besides the partitions.
     pub(crate) has_user_data: bool,
 }
 
@@ -94,7 +95,7 @@ impl ClassicState {
     }
 
     /// Restores a group from its stored records; every session starts afresh. An interrupted rebalance
-    /// continues with a newer generation, which voids the responses of the last one.
+    /// continues with a newer generation, which voids the responses of the interrupted generation.
     pub fn restore(limits: Limits, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         let mut state = Self::new(limits);
         state.generation = head.generation;
@@ -105,8 +106,8 @@ impl ClassicState {
 
         for record in members {
             if record.reconciling.is_some() || record.streams.is_some() {
-                // Left by a conversion that was too large for one write and didn't complete. The member never
-                // got a response.
+                // This record was left by an interrupted protocol conversion that needed several writes.
+                // Delete it: the member never got a response.
                 state.dirty.insert(record.id);
                 continue;
             }
@@ -121,7 +122,7 @@ impl ClassicState {
             state.members.insert(member.id.clone(), member);
         }
 
-        // A coordinator of 0.6.0 has stored only the assignments.
+        // A group coordinator of release 0.6.0 didn't store the flag, so check the assignments too.
         state.has_user_data = head.has_user_data || state.members.values().any(Member::has_user_data);
         state.leader = state.leader.take().filter(|id| state.members.contains_key(id));
         state.phase = match (state.members.is_empty(), head.rebalancing || state.protocol.is_none()) {
@@ -146,7 +147,7 @@ impl ClassicState {
             }
             Event::Leave(identities, request) => self.leave(now, identities, request, actions),
             Event::Tick => self.tick(now, actions),
-            // Classic members watch their topics themselves.
+            // Classic members detect topic changes themselves, through Metadata requests.
             Event::Topics(_) => {}
             Event::ConsumerHeartbeat(beat, request) => {
                 actions.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(unknown(&beat.member)))));
@@ -190,8 +191,8 @@ impl ClassicState {
         self.members.values()
     }
 
-    /// Validates a commit's generation. One below 0 is a standalone consumer, which may commit while the
-    /// group is empty.
+    /// Validates the member and generation of an offset commit. A negative generation means a standalone
+    /// consumer, which may commit while the group is empty.
     pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
         if caller.generation.raw() < 0 && self.phase == Phase::Empty {
             return ErrorCode::NONE;
@@ -212,7 +213,7 @@ impl ClassicState {
         self.generation.raw() == 0 && self.members.is_empty() && self.pending.is_empty()
     }
 
-    /// The stored form of its members.
+    /// The members' records for the registry.
     pub fn records(&self) -> impl Iterator<Item = MemberRecord> {
         self.members.values().map(MemberRecord::of)
     }
@@ -370,7 +371,7 @@ impl ClassicState {
         true
     }
 
-    /// What holds between any two events.
+    /// Asserts the invariants that hold between any two events.
     fn assert_invariants(&self) {
         for (instance, id) in &self.static_members {
             assert!(self.members.contains_key(id), "instance id {instance} has no member");

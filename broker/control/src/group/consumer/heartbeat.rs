@@ -49,7 +49,7 @@ impl ConsumerState {
         replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
     }
 
-    /// Delays a new member's response.
+    /// Delays a new member's response, so that members that join together share one assignment.
     fn delay_response(&mut self, now: Instant, id: MemberId, request: RequestId, replies: &mut Vec<Action>) {
         if let Some(earlier) = self.new_members.add(now, id, request) {
             let error =
@@ -58,13 +58,13 @@ impl ConsumerState {
         }
     }
 
-    /// Responds to the new members, if that is due.
+    /// Assigns partitions to the waiting new members and responds to them, once their delay has passed.
     pub(crate) fn admit_new_members(&mut self, now: Instant, replies: &mut Vec<Action>) {
         let Some(new_members) = self.new_members.take_due(now) else { return };
         let present = Vec::from_iter(new_members.keys().filter(|id| self.members.contains_key(*id)).cloned());
         self.members.dirty.extend(present);
 
-        // Each join counts as an epoch, as in Kafka, though only the last gets an assignment.
+        // Each join bumps the group epoch, as in Kafka, though only the last epoch gets an assignment.
         self.epoch = (1..new_members.len()).fold(self.epoch, |epoch, _| next_epoch(epoch));
         self.bump_epoch();
 
@@ -73,15 +73,15 @@ impl ConsumerState {
             let outcome = if is_active {
                 Ok(self.respond(now, &id, Some(&PartitionSet::new()), true))
             } else {
-                // It has left meanwhile.
+                // The member has left while its response was delayed.
                 Err(unknown(&id))
             };
             replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
         }
     }
 
-    /// Fails the delayed heartbeats, before the group becomes a classic one. Their senders have left or have
-    /// changed their protocol, and a classic group would never respond.
+    /// Fails the delayed heartbeats, before the group becomes a classic group. Their senders have left or
+    /// have changed their protocol, and a classic group would never respond.
     pub(crate) fn reject_new_members(&mut self, replies: &mut Vec<Action>) {
         for (id, request) in self.new_members.take_all() {
             replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(unknown(&id)))));
@@ -118,8 +118,8 @@ impl ConsumerState {
         Ok(is_new)
     }
 
-    /// Reconciles a member and builds its response. With `is_full`, that has the assignment even if it is
-    /// unchanged.
+    /// Reconciles a member and builds its response. With `is_full`, the response includes the assignment even
+    /// if unchanged.
     pub fn respond(
         &mut self,
         now: Instant,
@@ -132,12 +132,14 @@ impl ConsumerState {
 
         let member = self.members.get_mut(id).expect("the recipient is a member");
         member.touch(now);
-        // librdkafka repeats a heartbeat that has timed out as it was, and not as a full one. If it has
-        // missed its revocation, it would hold a pause up until its rebalance timeout.
+        // librdkafka resends a timed-out heartbeat unchanged, and not as a full heartbeat. So repeat the
+        // assignment: a member that has missed its revocation would block a pause until its rebalance
+        // timeout.
         let holds_up_pause = self.pause == PauseStage::Withholding && member.progress == Progress::Revoking;
         let sends_assignment = is_full || holds_up_pause || member.assigned != before;
 
-        // An owner would otherwise learn of a delayed revocation a whole heartbeat interval later.
+        // A new target assignment is pending. Shorten the interval, or an owner would learn of its revocation
+        // up to a whole heartbeat interval late.
         let mut interval = self.limits.interval;
         if self.assignment_epoch != self.epoch && !member.assigned.is_empty() {
             interval = interval.min(self.assignment_interval);
@@ -151,7 +153,7 @@ impl ConsumerState {
         }
     }
 
-    /// Validates the sender of a heartbeat, and adds it if it joins.
+    /// Validates the sender of a heartbeat, and adds a joining sender to the group.
     fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<(), Rejection> {
         let joins = beat.epoch == JOINING;
         let instance = beat.instance.as_deref();
@@ -161,7 +163,8 @@ impl ConsumerState {
         if !joins {
             check_instance(&self.static_members, &beat.member, instance)?;
         } else if let Some(old) = predecessor(&self.static_members, &beat.member, instance, is_present)? {
-            // The sender may be a member already. By joining, it has released that member's partitions.
+            // The sender may already be a member under its own id. By joining again, it has released those
+            // partitions.
             if self.remove_member(&beat.member) {
                 self.bump_epoch();
             }
@@ -200,8 +203,8 @@ impl ConsumerState {
             return Ok(());
         }
 
-        // A member that missed our last response still has its previous epoch. That is harmless if it owns
-        // nothing beyond its current assignment.
+        // A member that missed the last response still sends its previous epoch. Accepting that epoch is
+        // harmless if the member owns nothing beyond its current assignment.
         let owns_subset = beat.owned.as_ref().is_some_and(|owned| owned.is_subset(&member.assigned));
         let is_lost_response = beat.epoch == member.previous_epoch && owns_subset;
         if beat.epoch == member.epoch || (beat.epoch < member.epoch && is_lost_response) {
@@ -216,7 +219,7 @@ impl ConsumerState {
             session_timeout: self.limits.session,
             ..MemberInfo::new(&beat.client_id, &beat.client_host, beat.at)
         };
-        // The other fields are applied afterwards, as a change.
+        // `update_profile` applies the other fields afterwards, and so notices the new subscription.
         Profile::new(&info, None, BTreeSet::new())
     }
 
@@ -278,7 +281,8 @@ impl ConsumerState {
         affects_target
     }
 
-    /// Records which topics of its pattern a member may describe. Returns whether the subscription changed.
+    /// Records which of the topics that match a member's regex the member is authorized to describe. Returns
+    /// whether the subscription changed.
     fn update_authorized(&mut self, id: &MemberId, beat: &ConsumerHeartbeat) -> bool {
         let Some(member) = self.members.get_mut(id) else { return false };
         let matched = member.profile.regex.as_ref().and_then(|pattern| self.patterns.get(pattern));
@@ -287,7 +291,7 @@ impl ConsumerState {
         });
 
         let before = std::mem::replace(&mut member.authorized, authorized);
-        // Without ACLs, the member subscribes to all that its pattern matches.
+        // `None` means that no ACLs apply, so the member subscribes to every topic that its regex matches.
         before != member.authorized && before.as_ref().or(matched) != member.authorized.as_ref().or(matched)
     }
 
@@ -312,13 +316,13 @@ impl ConsumerState {
         Ok(HeartbeatReply { member: id, epoch: beat.epoch, interval: self.limits.interval, assignment: None })
     }
 
-    /// Compiles and caches a pattern.
+    /// Compiles a subscription regex, and caches the topics that it matches.
     fn compile_pattern(&mut self, pattern: &str) -> Result<(), Rejection> {
         if !self.patterns.contains_key(pattern) {
             let found = matching(pattern, &self.topics)
                 .map_err(|error| (ErrorCode::INVALID_REGULAR_EXPRESSION, error.to_string()))?;
 
-            // Otherwise a client could fill the memory with patterns that no member uses.
+            // Evict unused patterns, or a client could fill the memory with them.
             let used: BTreeSet<&String> =
                 self.members.values().filter_map(|member| member.profile.regex.as_ref()).collect();
             self.patterns.retain(|cached, _| used.contains(cached));

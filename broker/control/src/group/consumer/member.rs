@@ -1,5 +1,6 @@
-//! One member of a consumer group (KIP-848) and its reconciliation: it first revokes partitions and
-//! acknowledges that, then takes those that other members have released. Pure.
+//! One member of a consumer group (KIP-848), and its reconciliation with the target assignment. The member
+//! first revokes partitions and acknowledges the revocation, then receives the partitions that other members
+//! have released. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -13,28 +14,28 @@ use crate::group::roster::Expiring;
 /// A member's reconciliation state, as Kafka's `MemberState`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Progress {
-    /// It owns its target assignment.
+    /// The member owns exactly its target assignment.
     #[default]
     Stable,
-    /// It has not acknowledged the revocation of some partitions.
+    /// The member has not yet acknowledged the revocation of some partitions.
     Revoking,
-    /// It waits for partitions that other members haven't released.
+    /// The member waits for partitions that other members haven't released.
     Unreleased,
 }
 
-/// The extra state of a member that speaks the classic protocol.
+/// The extra state of a consumer group's member that still speaks the classic protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClassicSide {
-    /// The strategies and subscriptions from its JoinGroup.
+    /// The assignment strategies and subscriptions from the member's JoinGroup.
     pub protocols: Vec<Protocol>,
-    /// When its SyncGroup is due.
+    /// When the member is removed unless it has sent SyncGroup.
     pub sync_deadline: Option<Instant>,
 }
 
 /// A member's client details, timeouts and subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Profile {
-    /// Without protocols, which [`ClassicSide`] has.
+    /// The client's details. Their `protocols` are empty, because [`ClassicSide`] stores the protocols.
     pub info: MemberInfo,
     pub rack: Option<String>,
     pub names: BTreeSet<TopicName>,
@@ -63,20 +64,20 @@ pub struct ConsumerMember {
     /// The previous epoch, which is accepted if a response was lost.
     pub previous_epoch: i32,
     pub progress: Progress,
-    /// The partitions that it owns and may keep.
+    /// The partitions that the member owns and may keep.
     pub assigned: PartitionSet,
-    /// The partitions that it must revoke.
+    /// The partitions that the member must revoke.
     pub revoking: PartitionSet,
-    /// Partitions that it has owned continuously since an earlier epoch, with that epoch. Not persisted:
-    /// after a takeover, all count as owned since `epoch`.
+    /// The partitions that the member has owned continuously since an earlier epoch, each with that epoch.
+    /// Not persisted: after a coordinator change, all partitions count as owned since `epoch`.
     owned_since: BTreeMap<TopicIdPartition, i32>,
     pub deadline: Instant,
-    /// When it is removed unless it has revoked `revoking`.
+    /// When the member is removed unless it has given up the partitions in `revoking`.
     pub revoke_deadline: Option<Instant>,
     /// Set for a member that speaks the classic protocol.
     pub classic: Option<ClassicSide>,
-    /// The topics of its pattern that it might describe at its last heartbeat, if ACLs apply. Not in the
-    /// registry.
+    /// If ACLs apply: the topics matching the member's regex that the member was authorized to describe at
+    /// its last heartbeat. Not persisted.
     pub(super) authorized: Option<BTreeSet<TopicId>>,
 }
 
@@ -116,7 +117,8 @@ impl ConsumerMember {
         self.assigned.iter().chain(&self.revoking)
     }
 
-    /// Whether it has owned a partition ever since an earlier epoch of its own (KIP-1251).
+    /// Whether the member has owned a partition continuously since its earlier member epoch `epoch`
+    /// (KIP-1251).
     pub fn has_held(&self, topic_partition: &TopicIdPartition, epoch: i32) -> bool {
         self.owned_since.get(topic_partition).is_some_and(|since| (*since..self.epoch).contains(&epoch))
     }
@@ -128,13 +130,14 @@ impl ConsumerMember {
         std::mem::take(&mut self.revoking)
     }
 
-    /// Whether any of its deadlines has passed.
+    /// Whether any of the member's deadlines has passed.
     pub fn is_expired(&self, now: Instant) -> bool {
         self.first_deadline() <= now
     }
 
     /// Takes the next step towards `target`, the assignment of `epoch`, and returns whether anything changed.
-    /// `owned` is what the member reports, if it does; `owners` has each partition's current owner.
+    /// `owned` has the partitions that the member reports, if any; `owners` has each partition's current
+    /// owner.
     pub fn reconcile(
         &mut self,
         now: Instant,

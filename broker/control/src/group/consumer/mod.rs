@@ -1,4 +1,4 @@
-//! The consumer protocol (KIP-848), in which the broker assigns. Pure.
+//! The consumer group protocol (KIP-848), in which the broker assigns the partitions. Pure.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,6 +1,6 @@
-//! Batches the members that join a consumer group at about the same time. Otherwise each would be assigned
-//! partitions that the next one takes away, and would learn of that only with its next heartbeat, seconds
-//! later.
+//! Batches the members that join a consumer group at about the same time. Otherwise each member would be
+//! assigned partitions that the next member takes away, and would learn of the revocation only with its next
+//! heartbeat, seconds later.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,16 +9,16 @@ use loggos_protocol::ids::MemberId;
 
 use crate::group::event::RequestId;
 
-/// The responses are sent when no member has joined for this long,
+/// The new members get their responses once no further member has joined for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(20);
-/// or when the first has waited for this long.
+/// The longest that the first new member waits for its response, even if more members keep joining.
 const MAX_WAIT: Duration = Duration::from_millis(500);
 
 /// Members that have joined and wait for their response.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewMembers {
     waiting: BTreeMap<MemberId, RequestId>,
-    /// When the responses are due, and when at the latest.
+    /// When the responses are due, and the latest time to which further joins can postpone them.
     due: Option<(Instant, Instant)>,
 }
 
@@ -44,7 +44,7 @@ impl NewMembers {
         std::mem::take(self).waiting
     }
 
-    /// Adds a member. Returns its earlier request, if this one replaces it.
+    /// Adds a waiting member. Returns the member's earlier request, if `request` replaces one.
     pub fn add(&mut self, now: Instant, member: MemberId, request: RequestId) -> Option<RequestId> {
         let latest = self.due.map_or(now + MAX_WAIT, |(_, latest)| latest);
         self.due = Some(((now + QUIET_PERIOD).min(latest), latest));

@@ -15,7 +15,7 @@ use crate::group::record::{
     CONSUMER, Change, ConsumerPart, HeadRecord, Kind, MemberRecord, StoredPartitions,
 };
 
-/// The group's own record.
+/// The group's own registry record, without its members.
 pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
     let mut head = HeadRecord::new(Kind::Consumer, Generation::new(state.epoch));
     head.protocol_type = CONSUMER.to_owned();
@@ -77,7 +77,8 @@ pub(crate) fn restore(
         member.epoch = part.epoch;
         member.previous_epoch = part.previous_epoch;
 
-        // A change that took several writes and didn't complete may name two owners: the second waits.
+        // An interrupted change of several writes may have stored two owners of a partition. The first owner
+        // keeps the partition, and the second must wait.
         member.assigned = from_stored(&part.assigned)
             .into_iter()
             .filter(|topic_partition| taken.insert(*topic_partition))

@@ -2,7 +2,7 @@
 //! subscription and owned partitions, and reconcile independently, without a group-wide barrier. Errors are
 //! those of Kafka's coordinator in each state. Pure.
 //!
-//! During a migration it also has classic members: see `conversion`.
+//! During a migration the group also has classic members: see `conversion`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use crate::group::record::PauseStage;
 use crate::group::roster::Roster;
 use crate::group::static_members::{check_instance, release_instance};
 
-/// Memory that a pattern may take, in bytes.
+/// The most memory that a compiled subscription regex may take, in bytes.
 const REGEX_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
@@ -32,16 +32,17 @@ pub struct ConsumerState {
     pub members: Roster<ConsumerMember>,
     /// Member ids by instance id.
     pub(crate) static_members: BTreeMap<String, MemberId>,
-    /// The epoch of `target`. It follows the group's with a member's next request (KIP-1263).
+    /// The group epoch for which `target` was computed. It catches up with the group epoch lazily, at a
+    /// member's next request (KIP-1263).
     pub assignment_epoch: i32,
     pub(crate) assignment_interval: Duration,
-    /// When `target` was computed, unless it must be replaced at once.
+    /// When `target` was computed; `None` if the next assignment must not wait for the assignment interval.
     assigned_at: Option<Instant>,
     pub target: BTreeMap<MemberId, PartitionSet>,
-    /// Each partition's owner, until it confirms the revocation.
+    /// Each partition's current owner. A member stays the owner until it confirms the revocation.
     pub(crate) owners: BTreeMap<TopicIdPartition, MemberId>,
     pub topics: Arc<Topics>,
-    /// Patterns, and the topics that they match now.
+    /// The members' subscription regexes, each with the topics that it currently matches.
     pub patterns: BTreeMap<String, BTreeSet<TopicId>>,
     pub(crate) new_members: NewMembers,
     pub(crate) pause: PauseStage,
@@ -206,7 +207,7 @@ impl ConsumerState {
         found
     }
 
-    /// Topics were created, deleted or enlarged: updates the targets of their subscribers if needed.
+    /// Handles topics that were created, deleted or given more partitions, by updating the target assignment.
     pub(crate) fn set_topics(&mut self, topics: Arc<Topics>) {
         let changed = topics.changed_since(&self.topics);
         if changed.is_empty() {
@@ -273,8 +274,8 @@ impl ConsumerState {
         }
     }
 
-    /// Validates a commit's member epoch. One below 0 is a standalone consumer, which may commit while the
-    /// group is empty.
+    /// Validates the member epoch of an offset commit. A negative epoch means a standalone consumer, which
+    /// may commit while the group is empty.
     pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
         if caller.generation.raw() < 0 && self.members.is_empty() {
             return ErrorCode::NONE;
@@ -323,8 +324,8 @@ pub fn whole_name_regex(pattern: &str) -> Result<regex::Regex, InvalidPattern> {
         .map_err(|source| InvalidPattern { pattern: pattern.to_owned(), source })
 }
 
-/// Escapes the text between `\Q` and `\E`: RE2 has these, Java's `Pattern.quote` writes them, and `regex`
-/// lacks them.
+/// Escapes the text between `\Q` and `\E`: RE2 supports such quoting and Java's `Pattern.quote` writes it,
+/// but the `regex` crate lacks it.
 fn unquoted(mut pattern: &str) -> String {
     let mut plain = String::new();
     while let Some((before, escaped)) = pattern.split_once('\\') {

@@ -1,6 +1,6 @@
-//! Follows the groups in the registry, whichever brokers coordinate them, and yields the records that bring
-//! `__consumer_offsets` up to date. It keeps a key and a hash per offset, and no values: a key that changes
-//! several times before it is read yields one record.
+//! Watches all groups in the registry, whichever brokers coordinate them, and yields the records that bring
+//! `__consumer_offsets` up to date. Only a key and a hash are kept per offset, and no values: a key that
+//! changes several times before it is read yields one record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -25,18 +25,20 @@ use crate::metadata::View;
 const OFFSET_READS: usize = 128;
 /// The most members that are read at once.
 const MEMBER_READS: usize = 16;
-/// How often everything is read from a ZooKeeper without persistent watches.
+/// How often all groups are read again from an external ZooKeeper that lacks persistent watches.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// A record's key, and its value unless it is a tombstone.
+/// A record for `__consumer_offsets`: its key, and its value unless the record is a tombstone.
 pub type Change = (Vec<u8>, Option<Vec<u8>>);
 
-/// The hash of each key's last value in the topic; `None` for a node that has nothing to show yet.
+/// What `__consumer_offsets` contains so far: the hash of each key's last value. `None` stands for a registry
+/// node that has nothing to publish yet.
 #[derive(Debug, Default)]
 pub struct Written(BTreeMap<Key, Option<u64>>);
 
 impl Written {
-    /// Adds the topic's next record. Those of other writers, from before the name was reserved, don't count.
+    /// Applies the topic's next record. Ignores records that other writers appended before the topic's name
+    /// was reserved.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some(key) = Key::decode(key) else { return };
         if let Some(value) = value {
@@ -47,12 +49,13 @@ impl Written {
     }
 }
 
-/// What the registry has for a key.
+/// The registry's current state for one key of `__consumer_offsets`.
 enum Found {
     Absent,
-    /// Only pending offsets, an offset of a deleted topic, or a group without a protocol.
+    /// The node exists, but is not published: it has only pending offsets, an offset of a deleted topic, or a
+    /// group without a protocol.
     Hidden,
-    /// Like Kafka, the topic keeps a group's last complete generation.
+    /// The group is rebalancing. As in Kafka, the topic keeps the group's last complete generation.
     Rebalancing,
     Value(Vec<u8>),
 }
@@ -63,14 +66,14 @@ pub struct Changes {
     /// Whether the watch has ended, so that changes may have been missed.
     is_lost: bool,
     written: Written,
-    /// The keys to read again.
+    /// The keys that may have changed, and must be read from the registry again.
     stale: BTreeSet<Key>,
     view: Arc<View>,
     listed_at: Instant,
 }
 
 impl Changes {
-    /// Starts from what the topic has. Every key is compared once.
+    /// Starts from the topic's existing contents, `written`. Every key is compared with the registry once.
     #[boxed]
     pub async fn start(registry: Registry, view: Arc<View>, written: Written) -> Result<Self, RegistryError> {
         let watch = registry.session().watch_tree(path::GROUPS).await?;
@@ -81,17 +84,18 @@ impl Changes {
         Ok(changes)
     }
 
-    /// Waits for a change in the registry. It may be cancelled.
+    /// Waits for a change in the registry. Cancel-safe.
     pub async fn changed(&mut self) {
         let path = self.watch.changed().await;
         self.note(path);
     }
 
-    /// Collects the changes so far; if `is_exact`, all that were acknowledged before this call.
+    /// Collects the changed keys. With `is_exact`, includes every change that was acknowledged before this
+    /// call.
     #[boxed]
     pub async fn collect(&mut self, view: Arc<View>, is_exact: bool) -> Result<(), RegistryError> {
         if is_exact {
-            // A session gets the events of earlier writes before this response.
+            // ZooKeeper delivers the watch events of earlier writes before the response to `sync`.
             self.registry.session().sync().await?;
         }
 
@@ -122,12 +126,12 @@ impl Changes {
         Ok(())
     }
 
-    /// The next records to append, which may be none; `None` once the collected changes are done. If the
-    /// append fails, start again.
+    /// The next batch of records to append, which may be empty; `None` once all collected changes are
+    /// handled. If the append fails, the caller must start again from the topic's contents.
     #[boxed]
     pub async fn next_records(&mut self) -> Result<Option<Vec<Change>>, RegistryError> {
-        // Offsets sort before groups. `found` is for the first stale keys in their order, and they are
-        // removed only after the reads, so a failed read loses none.
+        // Offset keys sort before group keys. `found` corresponds to the first stale keys, in order. The keys
+        // are removed only after the reads, so a failed read loses no key.
         let offsets = self.stale.iter().take(OFFSET_READS).map_while(|key| match key {
             Key::Offset(group, topic, partition) => Some(path::offset(group, topic, *partition)),
             Key::Group(_) => None,
@@ -169,7 +173,7 @@ impl Changes {
     fn note(&mut self, path: Option<String>) {
         match path {
             Some(path) => self.stale.extend(key_of(&path)),
-            // A polling watch returns `None` after each pause, which is no loss.
+            // A polling watch returns `None` after each interval, which doesn't mean that changes were lost.
             None => self.is_lost = !self.watch.is_polling(),
         }
     }
@@ -223,7 +227,8 @@ fn offset_of(view: &View, key: &Key, data: &[u8]) -> Found {
     record.map_or(Found::Hidden, |record| Found::Value(layout::offset_value(&record)))
 }
 
-/// Any kind of consumer group as a classic one, which is the only kind that lag monitors read.
+/// Reads a consumer group of any type and encodes it as a classic group, the only type that lag monitors
+/// read.
 async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result<Found, RegistryError> {
     let session = registry.session();
     let Some(node) = session.get(&path::group(group)).await? else { return Ok(Found::Absent) };
@@ -231,7 +236,7 @@ async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result
         _ if GroupMark::from_bytes(&node.data).is_ok_and(|mark| mark.run_by == RunBy::Members) => {
             member_run::records(&registry.groups().see_group(group).await?)
         }
-        // A share group has no committed offsets, and a lag monitor would take it for a stalled one.
+        // A share group has no committed offsets, and a lag monitor would mistake it for a stalled group.
         Ok(head) if head.kind == Kind::Share => return Ok(Found::Hidden),
         Ok(head) if head.rebalancing => return Ok(Found::Rebalancing),
         Ok(head) if !head.protocol_type.is_empty() => (head, read_members(registry, group).await?),

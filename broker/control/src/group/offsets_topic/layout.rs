@@ -11,7 +11,8 @@ const OFFSET_KEY: i16 = 1;
 const GROUP_KEY: i16 = 2;
 const VALUE_VERSION: i16 = 3;
 
-/// What a record is about. Offsets sort first, so that a group's tombstone follows theirs as in Kafka.
+/// The key of a `__consumer_offsets` record. Offset keys sort first, so that a group's tombstone follows the
+/// tombstones of its offsets, as in Kafka.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Key {
     Offset(GroupId, TopicName, PartitionId),
@@ -19,7 +20,7 @@ pub(super) enum Key {
 }
 
 impl Key {
-    /// `None` if a name is too long for the layout.
+    /// Encodes the key; `None` if a name is too long for Kafka's format.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         match self {
@@ -37,7 +38,7 @@ impl Key {
         Some(out)
     }
 
-    /// `None` for anything that `encode` doesn't write.
+    /// Decodes a key; `None` for anything that `encode` doesn't write.
     pub(super) fn decode(mut bytes: &[u8]) -> Option<Self> {
         let version = bytes.try_get_i16().ok()?;
         let group = GroupId::new(take_text(&mut bytes)?);
@@ -61,14 +62,14 @@ pub(super) fn offset_value(record: &OffsetRecord) -> Vec<u8> {
     out.put_i64(record.offset.raw());
     out.put_i32(record.leader_epoch.raw());
     if put_text(&mut out, Some(&record.metadata)).is_none() {
-        // The offset is worth more than metadata that the layout can't hold.
+        // Metadata that is too long for the format is left out, so that the offset is still published.
         out.put_i16(0);
     }
     out.put_i64(record.timestamp.raw());
     out
 }
 
-/// `None` if a name is too long for the layout.
+/// Encodes a group's `GroupMetadataValue`; `None` if a name is too long for Kafka's format.
 pub(super) fn group_value(head: &HeadRecord, members: &[MemberRecord]) -> Option<Vec<u8>> {
     let mut out = Vec::new();
     out.put_i16(VALUE_VERSION);

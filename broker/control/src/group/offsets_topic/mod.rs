@@ -1,5 +1,5 @@
-//! `__consumer_offsets`: a copy of the registry's groups in Kafka's layout, for lag monitors. Until it is
-//! first read, it is only a placeholder in Metadata (decision 0038).
+//! `__consumer_offsets`: a copy of the registry's groups in Kafka's layout, for lag monitors. Until a client
+//! first reads the topic, it exists only as a placeholder in Metadata responses (decision 0038).
 //!
 //! | file | job |
 //! |---|---|
@@ -20,7 +20,8 @@ pub use changes::{Changes, Written};
 
 pub const TOPIC: &str = loggos_protocol::kafka::OFFSETS_TOPIC;
 pub static NAME: LazyLock<TopicName> = LazyLock::new(|| TopicName::new(TOPIC));
-/// A constant, because clients learn it from the placeholder.
+/// The topic's id. It is a constant, because clients learn the id from the placeholder before the topic
+/// exists.
 pub const ID: TopicId = loggos_protocol::internal::OFFSETS_TOPIC_ID;
 /// The partition that has all groups.
 pub const PARTITION: PartitionId = PartitionId::new(0);
@@ -31,12 +32,12 @@ const CONFIGS: [(&str, &str); 7] = [
     ("flush.messages", "1"),
     ("loggos.append.offsets", "assigned"),
     ("min.compaction.lag.ms", "0"),
-    // The registry has every offset, so one replica may go on alone.
+    // The registry has every offset, so the topic stays writable with a single in-sync replica.
     ("min.insync.replicas", "1"),
     ("segment.bytes", "16777216"),
 ];
 
-/// What clients are shown while the topic doesn't exist. Its leader has no epoch.
+/// The `__consumer_offsets` that Metadata shows while the topic doesn't exist. Its leader has no epoch.
 pub fn placeholder(view: &View) -> Option<Arc<TopicView>> {
     if view.topics.contains_key(&*NAME) {
         return None;

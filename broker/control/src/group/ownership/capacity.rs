@@ -91,7 +91,7 @@ impl Groups {
     /// Checks that a share group of `creator` may get `added` more partitions.
     ///
     /// # Errors
-    /// `GROUP_MAX_SIZE_REACHED`, at which a member gives up; `COORDINATOR_LOAD_IN_PROGRESS`.
+    /// `GROUP_MAX_SIZE_REACHED`, which is fatal for the member; `COORDINATOR_LOAD_IN_PROGRESS`.
     pub(crate) fn check_room_for_shares(&self, creator: &User, added: usize) -> Result<(), ErrorCode> {
         let limit = self.limits().share_partitions;
         if self.share_partition_count() + added <= limit {

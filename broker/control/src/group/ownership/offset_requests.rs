@@ -53,15 +53,17 @@ impl AcceptedCommit {
 
 impl Groups {
     /// Commits offsets for a member or a standalone consumer, and returns when they are durable. The result
-    /// lists the partitions for which the member's epoch is stale, and new ones at the limit of offsets.
+    /// lists the partitions for which the member's epoch is stale, and new partitions that exceed the limit
+    /// of offsets.
     ///
-    /// A commit may move an offset backwards, to replay. But it may also be one that its client abandoned,
-    /// and that sat in a socket while the same member committed more elsewhere; nothing in the request
-    /// distinguishes the two. So only a client that still waits for the response can move an offset
-    /// backwards.
+    /// A commit may move an offset backwards, to replay. But such a commit may also have been abandoned by
+    /// its client, and have waited in a socket while the same member committed more elsewhere; nothing in the
+    /// request distinguishes the two cases. So only a client that still waits for the response can move an
+    /// offset backwards.
     ///
     /// # Errors
-    /// The group's or the registry's; `REQUEST_TIMED_OUT`, which no client receives, for an abandoned commit.
+    /// An error of the group or of the registry; `REQUEST_TIMED_OUT`, which no client receives, for an
+    /// abandoned commit.
     #[boxed]
     pub async fn commit(
         &self,
@@ -155,8 +157,8 @@ impl Groups {
     /// As [`Groups::accept_commit`], for a commit that is marked as a reset.
     ///
     /// # Errors
-    /// `UNKNOWN_MEMBER_ID` if it names no pause, and the group has members or is paused;
-    /// `REBALANCE_IN_PROGRESS` unless the pause that it names is in force and complete.
+    /// `UNKNOWN_MEMBER_ID` if the reset names no pause, and the group has members or is paused;
+    /// `REBALANCE_IN_PROGRESS` unless the pause that the reset names is in force and complete.
     #[boxed]
     pub async fn accept_reset(
         &self,
@@ -289,7 +291,8 @@ impl Groups {
         Box::pin(self.persist(group, change)).await.map_err(|error| code_of(&error))
     }
 
-    /// A group's committed offsets, of existing topics. A caller with a member id must be current (KIP-848).
+    /// A group's committed offsets in existing topics. A caller with a member id must have the current member
+    /// epoch (KIP-848).
     ///
     /// # Errors
     /// As [`Groups::request`].
@@ -382,7 +385,7 @@ impl Groups {
     /// Deletes the offsets of partitions whose topics no member subscribes to.
     ///
     /// # Errors
-    /// For each partition; `GROUP_ID_NOT_FOUND` and `NON_EMPTY_GROUP` for all.
+    /// `GROUP_ID_NOT_FOUND` and `NON_EMPTY_GROUP` fail the whole request. Other errors are per partition.
     #[boxed]
     pub async fn delete_offsets(
         &self,
@@ -432,7 +435,7 @@ impl Groups {
     /// Removes a group that has no members or is quarantined, with its offsets.
     ///
     /// # Errors
-    /// `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`; the registry's.
+    /// `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`; errors of the registry.
     #[boxed]
     pub async fn delete(&self, id: &GroupId) -> Result<(), ErrorCode> {
         if self.delete_if_quarantined(id).await? {

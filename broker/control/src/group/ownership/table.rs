@@ -438,7 +438,7 @@ impl Groups {
     ///
     /// # Errors
     /// `NOT_COORDINATOR`, `COORDINATOR_NOT_AVAILABLE`, `INVALID_GROUP_ID`, and `INCONSISTENT_GROUP_PROTOCOL`
-    /// for a member-run group; `COORDINATOR_LOAD_IN_PROGRESS` for a quarantined one.
+    /// for a member-run group; `COORDINATOR_LOAD_IN_PROGRESS` for a quarantined group.
     pub async fn request(
         &self,
         id: &GroupId,

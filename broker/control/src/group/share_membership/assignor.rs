@@ -1,5 +1,6 @@
-//! Gives each partition to max(2, ⌈members / partitions⌉) members, evenly, and moves as few as it can. With a
-//! second member, a partition doesn't wait for a dead member's session to expire. Pure.
+//! The assignor of share groups. Gives each partition to max(2, ⌈members / partitions⌉) members, evenly, and
+//! moves as few partitions as possible. With a second member, a partition doesn't wait for a dead member's
+//! session to expire. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,10 +12,11 @@ use crate::group::assignor::{PartitionSet, Subscriber, TopicIdPartition, Topics}
 pub const ASSIGNOR: &str = "simple";
 const SHARERS_MIN: usize = 2;
 
-/// The records that have been waiting for a member, in the partitions that have any.
+/// For each partition with a backlog, the number of records that have been waiting for a member.
 pub type Backlogs = BTreeMap<TopicIdPartition, i64>;
 
-/// The members' assignments, in their order. Topics with the same subscribers are balanced together.
+/// Computes the assignments, in the order of `members`. Topics with the same subscribers are balanced
+/// together.
 pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSet> {
     let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (index, member) in members.iter().enumerate() {
@@ -43,8 +45,9 @@ pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSe
     assignments
 }
 
-/// Lends a partition with a backlog to each member whose own have none: the one that it has `borrowed`
-/// already, or else the one with the most records for each of its members.
+/// Gives an extra partition with a backlog to each member whose own partitions have no backlog. The member
+/// keeps the extra partition that it has already (`borrowed`), or else gets the partition with the most
+/// waiting records per member.
 pub(super) fn lend(
     members: &[Subscriber],
     assignments: &[PartitionSet],
@@ -76,7 +79,8 @@ pub(super) fn lend(
     }
 }
 
-/// Gives each partition exactly `sharers` members: the most loaded leave it, or the least loaded join it.
+/// Gives each partition exactly `sharers` members, by removing the most loaded members or adding the least
+/// loaded.
 fn share(held: &mut [PartitionSet], partitions: &PartitionSet, sharers: usize) {
     let mut counts: BTreeMap<TopicIdPartition, usize> =
         partitions.iter().map(|partition| (*partition, 0)).collect();
@@ -119,7 +123,8 @@ fn balance(held: &mut [PartitionSet], total: usize) {
         }
 
         let count = (most - high).min(low - least).max(1);
-        // `from` has more partitions than `to`, so it has one that `to` lacks, and the loop advances.
+        // `from` has more partitions than `to`, so at least one partition can move, and the loop makes
+        // progress.
         let moved: Vec<TopicIdPartition> = held[from].difference(&held[to]).take(count).copied().collect();
         for partition in moved {
             held[from].remove(&partition);

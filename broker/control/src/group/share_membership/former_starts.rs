@@ -12,13 +12,14 @@ use crate::group::holdings::Holding;
 use crate::group::offsets::former::{self, Cause};
 use crate::group::ownership::table::Groups;
 
-/// States that are read at the same time.
+/// How many share partitions' states are read concurrently.
 const READS: usize = 64;
-/// Reads of a state whose leader keeps replacing its base.
+/// How often to try reading a share partition's state while its leader keeps replacing the base snapshot.
 const ATTEMPTS: usize = 5;
 
 impl Groups {
-    /// A failure stops nothing, because resets and deletions are also the remedy for unreadable nodes.
+    /// Logs the start offsets that are about to be replaced. A failed read doesn't stop the caller, because
+    /// resets and deletions are also the remedy for unreadable nodes.
     pub(crate) async fn log_share_starts(
         &self,
         id: &GroupId,
@@ -45,7 +46,7 @@ impl Groups {
         id: &GroupId,
         is_wanted: impl Fn(&TopicIdPartition) -> bool,
     ) -> Result<Vec<(TopicIdPartition, Option<Offset>)>, RegistryError> {
-        // The partitions' leaders write the states, perhaps through other coordination servers.
+        // Sync first: the partitions' leaders may have written the states through other coordination servers.
         self.store.session().sync().await?;
         let mut paths = ShareNodes::load(&self.store, id, Holding::default()).await?.paths();
         paths.retain(|partition, _| is_wanted(partition));
@@ -55,7 +56,8 @@ impl Groups {
         futures::stream::iter(reads).buffered(READS).try_collect().await
     }
 
-    /// A partition has no start offset before its first fetch, or if its node is corrupt.
+    /// Reads a share partition's start offset, which is `None` before the first fetch or if the node is
+    /// corrupt.
     async fn read_start(
         &self,
         partition: TopicIdPartition,

@@ -1,5 +1,5 @@
-//! The nodes of a share group's partitions. The group coordinator creates and deletes them, and keeps a cache
-//! of which exist; the partition leaders write their values.
+//! The registry nodes that store a share group's share partitions. The group coordinator creates and deletes
+//! the nodes, and caches which nodes exist. The partition leaders write the nodes' values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,17 +14,18 @@ use crate::group::assignor::{TopicIdPartition, Topics};
 use crate::group::holdings::Holding;
 use crate::metadata::DeletedTopics;
 
-/// The first values of the nodes to create.
+/// The share partition nodes to create, each with its initial value.
 ///
 /// An empty value leaves the start offset to the first fetch, which applies `share.auto.offset.reset`.
 pub(super) type NewNodes = BTreeMap<TopicIdPartition, Vec<u8>>;
 
-/// The value of the parent of one topic's share partitions.
+/// The value of the registry node that is the parent of one topic's share partitions.
 #[derive(Debug, Serialize, Deserialize)]
 struct ShareTopicRecord {
     version: i32,
     topic: TopicName,
-    /// How many partitions the topic had when the group began to use it. Later ones start at offset 0.
+    /// How many partitions the topic had when the group began to use it. Partitions added later start at
+    /// offset 0.
     partitions: i32,
 }
 
@@ -32,11 +33,12 @@ impl Record for ShareTopicRecord {
     const WHAT: &'static str = "a share group's topic";
 }
 
-/// The value of the parent of a group's topics. Versions whose groups never expire leave it empty.
+/// The value of the registry node that is the parent of a share group's topics. Older releases, in which
+/// share groups never expired, left this node empty.
 #[derive(Debug, Serialize, Deserialize)]
 struct SharesRecord {
     version: i32,
-    /// The group's topics that were deleted, oldest first. One that is created again starts at offset 0.
+    /// The group's topics that were deleted, oldest first. A recreated topic starts at offset 0.
     deleted: Vec<TopicName>,
 }
 
@@ -47,7 +49,7 @@ impl Record for SharesRecord {
 const DELETED_MAX: usize = 256;
 
 struct ShareTopic {
-    /// The name of its node.
+    /// The name of the topic's registry node.
     node: String,
     record: ShareTopicRecord,
     partitions: BTreeSet<PartitionId>,
@@ -56,14 +58,14 @@ struct ShareTopic {
 pub(crate) struct ShareNodes {
     group: GroupId,
     topics: BTreeMap<TopicId, ShareTopic>,
-    /// Whether the parent of its topics is empty.
+    /// Whether the parent node of the group's topics is still empty, as older releases left it.
     pub(super) lacks_record: bool,
     deleted: Vec<TopicName>,
-    /// Counts the share partitions among those of all loaded groups of this broker.
+    /// Counts the group's share partitions towards this broker's limit.
     pub(crate) holding: Holding,
-    /// The cluster's topics that the nodes and the assignments were last brought in line with.
+    /// The cluster's topics when the nodes and the assignments were last updated.
     pub(super) synced_with: Option<Arc<Topics>>,
-    /// Whether new partitions wait because of `loggos.group.offsets.max`.
+    /// Whether new partitions stay unassigned because `loggos.group.offsets.max` is reached.
     pub(super) is_blocked: bool,
 }
 
@@ -101,7 +103,7 @@ impl ShareNodes {
         Ok(nodes)
     }
 
-    /// The number of nodes in each topic that the group follows.
+    /// The number of share partition nodes in each topic that the group uses, including deleted topics.
     pub(crate) fn counts(&self) -> impl Iterator<Item = (&TopicName, usize)> {
         let existing = self.topics.values().map(|known| (&known.record.topic, known.partitions.len()));
         existing.chain(self.deleted.iter().map(|name| (name, 0)))
@@ -113,7 +115,7 @@ impl ShareNodes {
         Some(path::share_partition(&self.group, &known.node, partition))
     }
 
-    /// All partitions that have a node, with its path.
+    /// All partitions that have a node, each with the node's path.
     pub(super) fn paths(&self) -> BTreeMap<TopicIdPartition, String> {
         let all = self
             .topics
@@ -122,7 +124,7 @@ impl ShareNodes {
         all.filter_map(|partition| Some((partition, self.path(partition)?))).collect()
     }
 
-    /// The partitions that may be assigned: those of each topic up to the first without a node.
+    /// The partitions that may be assigned: in each topic, the partitions before the first that lacks a node.
     pub(super) fn assignable(&self, topics: &Topics) -> Topics {
         Topics::new(self.topics.iter().filter_map(|(id, known)| {
             let has_node = |partition: &i32| known.partitions.contains(&PartitionId::new(*partition));
@@ -134,8 +136,8 @@ impl ShareNodes {
         }))
     }
 
-    /// The nodes that these topics lack. `is_awaited` says that the subscription is older than a topic
-    /// without any node. A partition that is younger than the subscription gets the value `at_zero`.
+    /// The share partition nodes that these topics lack. `is_awaited` says that the group subscribed before a
+    /// topic without nodes was created. A partition created after the subscription gets the value `at_zero`.
     pub(super) fn missing(
         &self,
         names: &BTreeSet<TopicName>,
@@ -158,16 +160,17 @@ impl ShareNodes {
         missing
     }
 
-    /// The nodes for the partitions that the group's topics have gained, also by being created again.
+    /// The nodes to create for partitions that the group's topics have gained, including recreated topics.
     pub(super) fn gained(&self, topics: &Topics, at_zero: &[u8]) -> NewNodes {
         let mut gained =
             self.missing(&self.counts().map(|(name, _)| name.clone()).collect(), topics, true, at_zero);
-        // The empty values are for partitions that the topic had before the group began to use it.
+        // Skip the empty values: they are for partitions that existed before the group began to use the
+        // topic.
         gained.retain(|_, value| !value.is_empty());
         gained
     }
 
-    /// Stores the deleted topics: with `added`, and without those that have nodes again.
+    /// Stores the list of the group's deleted topics: adds `added`, and removes topics that have nodes again.
     pub(super) async fn update_deleted(
         &mut self,
         store: &GroupStore,
@@ -188,7 +191,7 @@ impl ShareNodes {
         store.write_fenced(claimed, &[Op::Set { path: path::shares(&self.group), data, version: None }]).await
     }
 
-    /// Creates nodes, with their parents. After an error this cache is of no use.
+    /// Creates share partition nodes, with their parents. After an error, the caller must discard this cache.
     pub(super) async fn create(
         &mut self,
         store: &GroupStore,
@@ -215,8 +218,8 @@ impl ShareNodes {
                 let partitions = if is_awaited { 0 } else { topics.partitions(id) };
                 let record = ShareTopicRecord { version: 1, topic: topic.clone(), partitions };
 
-                // A recreated node repeats its versions. With a new name, a partition leader that still has
-                // the deleted state can't write it back.
+                // A recreated node repeats its version numbers. So use a new random name, or a partition
+                // leader that still has the deleted state could write it back.
                 let node = path::share_topic_name(id, rand::random());
                 ops.push(Op::create(path::share_topic(&self.group, &node), record.to_bytes()));
                 ShareTopic { node, record, partitions: BTreeSet::new() }
@@ -229,7 +232,7 @@ impl ShareNodes {
         store.write_fenced(claimed, &ops).await
     }
 
-    /// Deletes a topic's nodes. Returns whether it had any.
+    /// Deletes a topic's share partition nodes. Returns whether the topic had any.
     pub(super) async fn delete(
         &mut self,
         store: &GroupStore,
@@ -242,8 +245,8 @@ impl ShareNodes {
         Ok(true)
     }
 
-    /// Deletes the nodes of topics whose deletion is proven. `topics` may be older than a topic, and one that
-    /// has merely vanished may return.
+    /// Deletes the nodes of topics whose deletion the registry has recorded. Absence from `topics` is no
+    /// proof: `topics` may predate a new topic, and a topic that has merely vanished may return.
     pub(super) async fn purge(
         &mut self,
         store: &GroupStore,

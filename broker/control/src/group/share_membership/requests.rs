@@ -1,11 +1,12 @@
-//! ShareGroupHeartbeat, and the requests on a share group's start offsets.
+//! Serves ShareGroupHeartbeat, and the requests that read or change a share group's start offsets.
 //!
-//! Each takes the cache of the share partitions' nodes out of the group, and puts it back once its writes are
-//! done. So a failed or cancelled request leaves no cache that differs from the registry.
+//! Each request takes the cache of share partition nodes out of the group, and puts the cache back once its
+//! writes are done. So a failed or cancelled request leaves no cache that differs from the registry.
 //!
-//! A node's first value decides where the group starts. A partition that is older than the subscription gets
-//! an empty one, which leaves that to `share.auto.offset.reset`. Only a younger one gets [`at_zero`]. A topic
-//! is *awaited* if the group subscribed before it was created, so that all its partitions are younger.
+//! A node's initial value decides where the group starts. A partition that is older than the subscription
+//! gets an empty value, which leaves the start to `share.auto.offset.reset`. Only a younger partition gets
+//! [`at_zero`]. A topic is *awaited* if the group subscribed before the topic was created, so that all its
+//! partitions are younger.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,11 +33,12 @@ use crate::group::offsets::former::Cause;
 use crate::group::ownership::table::{Group, Groups, LockedGroup, code_of};
 use crate::group::record::{Change, Kind};
 
-/// Start offsets that are written at the same time.
+/// How many start offsets a reset writes concurrently.
 const RESETS: usize = 64;
-/// Attempts at a write that races with a partition leader's.
+/// How often to try a reset that races with a write by the partition's leader.
 const ATTEMPTS: usize = 10;
-/// The tombstones that a cluster keeps, so that their names fit into one response of the registry.
+/// The most tombstones of expired share groups that a cluster keeps, so that their names fit into one
+/// response of the registry.
 const TOMBSTONES_MAX: usize = 10_000;
 
 impl Groups {
@@ -99,14 +101,14 @@ impl Groups {
         reply
     }
 
-    /// Brings a share group in line with the topics.
+    /// Updates a share group's nodes and assignments to match the current topics.
     pub(crate) async fn follow_topics(&self, id: &GroupId, mut group: LockedGroup) -> Result<(), ErrorCode> {
         let nodes = self.take_nodes(id, &mut group).await.map_err(|(code, _)| code)?;
         group.shares = Some(nodes);
         Ok(())
     }
 
-    /// The paths of a group's share partitions; none unless it is a share group.
+    /// The registry paths of a group's share partitions; empty unless the group is a share group.
     #[boxed]
     pub async fn share_partitions(
         &self,
@@ -120,7 +122,8 @@ impl Groups {
         Ok(group.shares.insert(nodes).paths())
     }
 
-    /// Lends the partitions with a backlog to the members that have none.
+    /// Reports the partitions' backlogs, so that members without a backlog get an extra partition that has
+    /// one.
     #[boxed]
     pub async fn set_backlogs(&self, id: &GroupId, backlogs: Backlogs) -> Result<(), Rejection> {
         let mut group = self.lock_share_group(id, false).await?;
@@ -128,11 +131,11 @@ impl Groups {
         self.persist_share_group(&mut group).await
     }
 
-    /// Replaces a share group with a tombstone of its `states`, if it has been empty since `oldest` and still
-    /// has just the nodes `paths`. Returns whether it did.
+    /// Expires a share group: replaces it with a tombstone of its `states`, if the group has been empty since
+    /// `oldest` and still has exactly the nodes `paths`. Returns whether the group expired.
     ///
     /// The tombstone is durable before the group is deleted, so members that return resume at their start
-    /// offsets. The group's lock keeps them from joining in between.
+    /// offsets. The group's lock keeps members from joining in between.
     #[boxed]
     pub async fn expire_share_group(
         &self,
@@ -172,8 +175,8 @@ impl Groups {
         tombstone::prune(self.store.session(), TOMBSTONES_MAX.min(self.offset_usage().1)).await
     }
 
-    /// Sets start offsets of a share group that is empty or paused, and creates it if necessary. With `None`,
-    /// the next fetch applies `share.auto.offset.reset`.
+    /// Sets start offsets of a share group that is empty or paused, and creates the group if necessary. With
+    /// `None`, the next fetch applies `share.auto.offset.reset`.
     #[boxed]
     pub async fn alter_share_offsets(
         &self,
@@ -217,7 +220,7 @@ impl Groups {
         Ok(())
     }
 
-    /// Deletes an empty share group's state in these topics. Returns for each whether there was any.
+    /// Deletes an empty share group's state in these topics. Returns for each topic whether it had any state.
     #[boxed]
     pub async fn delete_share_offsets(
         &self,
@@ -240,7 +243,7 @@ impl Groups {
         Ok(deleted)
     }
 
-    /// Locks a share group, or with `may_be_new` also an id that no group has.
+    /// Locks a share group. With `may_be_new`, an id that no group uses yet is accepted too.
     async fn lock_share_group(&self, id: &GroupId, may_be_new: bool) -> Result<LockedGroup, Rejection> {
         let not_found = |message| (ErrorCode::GROUP_ID_NOT_FOUND, message);
         let other_type = || not_found(format!("Group {id} is not a share group."));
@@ -261,7 +264,8 @@ impl Groups {
         }
     }
 
-    /// Takes the group's cache, after bringing its nodes and assignments in line with the topics.
+    /// Takes the node cache out of the group, after updating the nodes and assignments to match the current
+    /// topics.
     async fn take_nodes(&self, id: &GroupId, group: &mut Group) -> Result<ShareNodes, Rejection> {
         let topics = self.config(id).topics;
         let mut nodes = match group.shares.take() {
@@ -273,16 +277,16 @@ impl Groups {
         }
 
         if nodes.lacks_record {
-            // These nodes are from a version whose groups never expired. The time for which the group was
-            // empty before the upgrade must not count towards its expiry.
+            // These nodes are from a release in which share groups never expired. The time for which the
+            // group was empty before the upgrade must not count towards its expiry.
             self.postpone_expiry(group).await?;
         }
         let deleted = self.metadata.view().deleted.clone();
         let purged = nodes.purge(&self.store, &group.nodes, &topics, &deleted).await;
         purged.map_err(|error| failed(group, &error))?;
 
-        // A subscription is stored after its nodes, so a partition without one is younger. It starts at zero,
-        // so that the group misses none of its records.
+        // A subscription is stored after its nodes, so a partition without a node was created after the
+        // subscription. Such a partition starts at offset zero, so that the group misses none of its records.
         let is_awaited = true;
         let mut missing =
             nodes.missing(&state_of(group).subscribed_topics(), &topics, is_awaited, &at_zero());
@@ -308,8 +312,8 @@ impl Groups {
         Ok(nodes)
     }
 
-    /// Loads the group's nodes, and restores those in its tombstone. That is deleted last, so this also
-    /// repairs an interrupted expiry or return.
+    /// Loads the group's share partition nodes, and restores any that its tombstone lists. The tombstone is
+    /// deleted last, so loading also repairs an interrupted expiry or restore.
     async fn load_nodes(
         &self,
         id: &GroupId,
@@ -337,7 +341,7 @@ impl Groups {
         Ok(nodes)
     }
 
-    /// Creates the group if it is new, and these nodes.
+    /// Creates the `missing` share partition nodes, and first the group itself if it is new.
     async fn create_nodes(
         &self,
         group: &mut Group,
@@ -394,8 +398,8 @@ impl Groups {
     async fn reset(&self, claimed: &GroupNodes, path: String, data: Vec<u8>) -> Result<(), RegistryError> {
         let session = self.store.session();
 
-        // A large state is in this child, and the node has only the changes to it. The new value is whole, so
-        // the child goes in the same write.
+        // A large state is stored in this child node, and the parent has only the later changes. The new
+        // value is complete, so the same write deletes the child.
         let base = path::share_base(&path);
         for _ in 0..ATTEMPTS {
             let version = session.get_latest(&path).await?.ok_or(RegistryError::Absent)?.version;
@@ -405,7 +409,8 @@ impl Groups {
             }
 
             match self.store.write_fenced(claimed, &ops).await {
-                // Part 0 is the group's fence. A later part has lost a race with the partition's leader.
+                // Operation 0 of the `multi` checks the group's version. If a later operation failed, the
+                // reset has lost a race with the partition's leader, so retry.
                 Err(RegistryError::Refused { part: 1.., .. }) => {}
                 done => return done,
             }
@@ -436,7 +441,8 @@ fn require_empty(group: LockedGroup) -> Result<LockedGroup, Rejection> {
     Err((ErrorCode::NON_EMPTY_GROUP, "The group is not empty.".to_owned()))
 }
 
-/// Makes the next request claim the group again, which fences a write whose outcome is unknown.
+/// Handles a failed registry access. Forces the next request to claim the group again, which fences a write
+/// whose outcome is unknown.
 fn failed(group: &Group, error: &RegistryError) -> Rejection {
     group.committed.invalidate();
     (code_of(error), "The group's state in the registry can't be reached.".to_owned())

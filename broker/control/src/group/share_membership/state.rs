@@ -1,5 +1,5 @@
-//! The state machine of a share group. It is that of KIP-848 without revocation: a member gets its target
-//! assignment with its next heartbeat. Pure.
+//! The state machine of a share group. It works like KIP-848, but without revocation: a member gets its
+//! target assignment with its next heartbeat. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,7 +26,7 @@ pub const SHARE: &str = "share";
 #[derive(Clone, Debug)]
 pub struct ShareHeartbeat {
     pub member: MemberId,
-    /// The member's current epoch, or the one for joining or leaving.
+    /// The member's current epoch, or the special epoch for joining or leaving.
     pub epoch: i32,
     /// The member's rack; `None` if unchanged.
     pub rack: Option<String>,
@@ -43,15 +43,15 @@ pub struct ShareMember {
     pub id: MemberId,
     pub profile: Profile,
     pub epoch: i32,
-    /// The epoch that it still has if it missed our last response.
+    /// The epoch that the member still sends if it missed the last response.
     previous_epoch: i32,
-    /// The assignment of its epoch.
+    /// The assignment that the member received with its current epoch.
     pub assigned: PartitionSet,
-    /// The assignment of the group's epoch.
+    /// The member's target assignment in the current group epoch.
     pub target: PartitionSet,
-    /// The partition of `target` that it has only because of a backlog.
+    /// The extra partition in `target`, which the member has only to help with that partition's backlog.
     borrowed: Option<TopicIdPartition>,
-    /// When its session expires.
+    /// When the member's session expires.
     pub(crate) deadline: Instant,
 }
 
@@ -76,8 +76,8 @@ impl ShareState {
             let id = record.id.clone();
             let info = MemberInfo::from_record(record);
 
-            // A change that took several writes may have ended before the group's own node. A new target
-            // still needs a new epoch, by which a lost response is noticed.
+            // An interrupted change of several writes may have stored members, but not the group's epoch. A
+            // new target assignment still needs a new epoch, so that a lost response can be detected.
             state.epoch = state.epoch.max(part.epoch.saturating_add(i32::from(part.assigned != part.target)));
 
             let member = ShareMember {
@@ -126,7 +126,7 @@ impl ShareState {
 
     /// Expires sessions, and rejects the requests of other protocols.
     pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
-        // New topics count only once they have nodes: see `set_topics`.
+        // Ignore topic changes here: a new partition is assigned only once it has a node. See `set_topics`.
         if !matches!(event, Event::Tick) {
             actions.extend(event.rejected(SHARE));
             return;
@@ -156,7 +156,8 @@ impl ShareState {
         }
     }
 
-    /// Whether some member lacks a partition that another has, unless it borrows it.
+    /// Whether backlogs can affect the assignment: the members' partitions differ, or a member already has an
+    /// extra partition.
     pub fn can_lend(&self) -> bool {
         let first = self.members.values().next().map(|member| &member.target);
         self.members.values().any(|member| member.borrowed.is_some() || Some(&member.target) != first)
@@ -207,7 +208,7 @@ impl ShareState {
         }
     }
 
-    /// Handles a heartbeat. Its reply may be sent once [`take_change`](Self::take_change) is durable.
+    /// Handles a heartbeat. The reply may be sent once [`take_change`](Self::take_change) is durable.
     pub fn heartbeat(
         &mut self,
         now: Instant,
@@ -309,7 +310,7 @@ impl Expiring for ShareMember {
 }
 
 impl ShareMember {
-    /// A member without a subscription.
+    /// Creates a member that has no subscription yet.
     fn new(beat: &ShareHeartbeat, now: Instant) -> Self {
         let info = MemberInfo::new(&beat.client_id, &beat.client_host, beat.at);
         Self {

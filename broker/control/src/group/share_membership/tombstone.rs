@@ -1,5 +1,5 @@
-//! The start offsets that an expired share group leaves in one node. Without them, members that return would
-//! skip the records that have arrived since.
+//! The tombstone of an expired share group: one registry node with the group's start offsets. Without it,
+//! members that return would skip the records that have arrived since.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::nodes::NewNodes;
 use crate::group::assignor::{TopicIdPartition, Topics};
 
-/// Nodes that are read at the same time.
+/// How many tombstones are read concurrently.
 const READS: usize = 128;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -25,7 +25,8 @@ pub(super) struct Tombstone {
 #[derive(Debug, Serialize, Deserialize)]
 struct TopicStarts {
     id: String,
-    /// For each partition, the offset and the leader epoch before it, unless the group never fetched there.
+    /// For each partition, the start offset and the leader epoch of the record before it; `None` if the group
+    /// never fetched from the partition.
     starts: Vec<Option<(Offset, LeaderEpoch)>>,
 }
 
@@ -34,14 +35,15 @@ impl Record for Tombstone {
 }
 
 impl Tombstone {
-    /// The tombstone of a group that follows the topics `names`; `None` if it has no start in any of them.
+    /// The tombstone of a group that uses the topics `names`; `None` if the group has no start offset in any
+    /// of them.
     pub(super) fn new(
         names: Vec<TopicName>,
         states: &BTreeMap<TopicIdPartition, Stored>,
         topics: &Topics,
     ) -> Option<Self> {
         assert!(states.values().all(|state| state.runs.is_empty()), "a group with open records stays");
-        // A deleted topic has a start too: offset 0, should it be created again.
+        // A deleted topic has a start offset too: 0, in case the topic is recreated.
         let has_start = !states.is_empty() || names.iter().any(|name| topics.id(name).is_none());
         if !has_start {
             return None;
@@ -59,7 +61,8 @@ impl Tombstone {
         Some(Self { version: 1, topics: all.collect() })
     }
 
-    /// The group's nodes. A partition that was added or created again starts at offset 0.
+    /// The share partition nodes that restore the group. A partition that was added or recreated starts at
+    /// offset 0.
     pub(super) fn nodes(&self, topics: &Topics) -> NewNodes {
         let mut nodes = NewNodes::new();
         for (id, known) in self.topics.iter().filter_map(|(name, known)| Some((topics.id(name)?, known))) {

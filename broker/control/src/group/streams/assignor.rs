@@ -1,5 +1,6 @@
-//! The target assignment. Active tasks differ by at most one between members, and stay where their state is.
-//! Standbys go to other processes, and even out the total load. A result that members hold doesn't change.
+//! Computes a streams group's target assignment. The members' numbers of active tasks differ by at most one,
+//! and tasks stay where their state is. Standby tasks go to other processes, and even out the total load. An
+//! assignment that the members already hold is not changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::num::ParseIntError;
@@ -38,16 +39,16 @@ pub(crate) enum Role {
 
 pub(super) type Tasks = BTreeMap<TaskId, Role>;
 
-/// A member's process, and the tasks whose state it has.
+/// A member as the assignor sees it: its process id, and the tasks whose state the member has.
 pub(super) type Candidate<'a> = (&'a str, Tasks);
 
-/// The assignment under construction. Members are indexes.
+/// The assignment under construction. Members are identified by their index in `members`.
 struct Plan<'a> {
     members: &'a [Candidate<'a>],
     assigned: Vec<Tasks>,
     /// Each member's position in its process, which breaks ties so that processes take turns.
     ranks: Vec<usize>,
-    /// Load, rank and member.
+    /// The members, least loaded first, as (number of tasks, rank, member).
     by_load: BTreeSet<(usize, usize, usize)>,
     holders: BTreeMap<TaskId, Vec<usize>>,
 }
@@ -57,7 +58,7 @@ impl Plan<'_> {
         self.assigned[member].len()
     }
 
-    /// Gives a task to a member, or takes it away.
+    /// Gives a task to a member in `role`, or with `None` takes the task away.
     fn set(&mut self, member: usize, task: TaskId, role: Option<Role>) {
         self.by_load.remove(&(self.load(member), self.ranks[member], member));
         let holders = self.holders.entry(task).or_default();
@@ -75,7 +76,7 @@ impl Plan<'_> {
         self.holders.get(&task).map_or(&[], Vec::as_slice)
     }
 
-    /// Whether the member's process lacks the task.
+    /// Whether the member may get the task, because no member of the same process has it.
     fn is_eligible(&self, member: usize, task: TaskId) -> bool {
         self.holders(task).iter().all(|holder| self.members[*holder].0 != self.members[member].0)
     }
@@ -102,7 +103,7 @@ impl Plan<'_> {
     }
 }
 
-/// Assigns `tasks`, each with whether it has state, and returns the tasks of each member.
+/// Assigns `tasks`, each flagged as stateful or not, and returns the tasks of each member.
 pub(super) fn assign(
     members: &[Candidate<'_>],
     tasks: &BTreeMap<TaskId, bool>,
@@ -121,7 +122,7 @@ pub(super) fn assign(
     let assigned = vec![Tasks::new(); members.len()];
     let mut plan = Plan { members, assigned, ranks, by_load, holders: BTreeMap::new() };
 
-    // By partition, so that a member over its quota keeps some tasks of each subtopology.
+    // Sort by partition, so that a member over its quota keeps some tasks of each subtopology.
     let previous = |wanted: Role| {
         let mut found: Vec<(TaskId, usize)> = Vec::new();
         for (member, (_, held)) in members.iter().enumerate() {
@@ -134,7 +135,8 @@ pub(super) fn assign(
     let were_active = previous(Role::Active);
     let were_standby = previous(Role::Standby);
 
-    // Active tasks stay where their state is, up to a member's quota. `extra` members get one more.
+    // Active tasks stay where their state is, up to a member's quota. `extra` members get one task more than
+    // the quota.
     let quota = tasks.len() / members.len();
     let mut extra = tasks.len() % members.len();
     for &(task, member) in were_active.iter().chain(&were_standby) {

@@ -1,4 +1,4 @@
-//! A streams group in terms of Kafka's messages: its description, and the endpoints for interactive queries.
+//! Builds a streams group's StreamsGroupDescribe response, and its endpoints for interactive queries.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -106,8 +106,8 @@ impl StreamsState {
         self.layout.as_ref().ok()?.partitions.get(topic).copied()
     }
 
-    /// The input partitions at each endpoint, with their epoch. Clients only compare that, so it is a
-    /// checksum, which means the same to the next coordinator.
+    /// The input partitions at each endpoint, with the endpoint information epoch. Clients only compare that
+    /// epoch for equality, so it is a checksum, which stays valid at the next group coordinator.
     pub(super) fn endpoints(&mut self) -> &(i32, Vec<EndpointToPartitions>) {
         let cached = self.endpoints.take().unwrap_or_else(|| {
             let mut by_endpoint: BTreeMap<&(String, u16), Tasks> = BTreeMap::new();
@@ -139,8 +139,8 @@ impl StreamsState {
         let mut found: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
         for (task, _) in tasks.iter().filter(|(_, role)| **role == wanted) {
             for topic in inputs(&self.topology.subtopologies[task.subtopology]) {
-                // A subtopology has a task for each partition of its largest input, and this one may be
-                // smaller.
+                // A subtopology has a task for each partition of its largest input, and this topic may have
+                // fewer partitions.
                 if self.partitions(topic) > Some(task.partition) {
                     found.entry(topic).or_default().insert(task.partition);
                 }
@@ -156,7 +156,7 @@ impl StreamsState {
     }
 }
 
-/// Tasks of a description, in the struct that a heartbeat's response has for them.
+/// Converts tasks from the StreamsGroupDescribe struct to the equivalent struct of a heartbeat response.
 pub(super) fn for_heartbeat(tasks: Vec<TaskIds>) -> Vec<streams_group_heartbeat_response::TaskIds> {
     let converted = tasks.into_iter().map(|ids| {
         streams_group_heartbeat_response::TaskIds::default()

@@ -8,12 +8,12 @@ use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGrou
 
 use super::topology::Topology;
 
-/// A heartbeat whose fields fit together.
+/// A StreamsGroupHeartbeat request that has passed validation.
 #[derive(Clone, Debug)]
 pub struct StreamsHeartbeat {
     pub(crate) member: MemberId,
     pub(crate) request: StreamsGroupHeartbeatRequest,
-    /// Present exactly if the member joins.
+    /// The application's topology, which is present exactly if the member joins.
     pub(crate) topology: Option<Arc<Topology>>,
     /// The `client.id` and the host.
     pub(super) client: (String, String),

@@ -29,13 +29,14 @@ pub const MISSING_INTERNAL_TOPICS: i8 = 3;
 const SHUTDOWN_APPLICATION: i8 = 4;
 const ASSIGNMENT_DELAYED: i8 = 5;
 
-/// The heartbeat interval of a member that waits for tasks, which would otherwise idle for a whole interval.
+/// The heartbeat interval of a member that waits for tasks. With the normal interval, released tasks would
+/// sit idle for longer.
 const WAITING_INTERVAL: Duration = Duration::from_millis(500);
-/// The most bytes of ids, tags and the like in one heartbeat; they are stored.
+/// The most bytes of ids, tags and similar strings in one heartbeat, since they are stored in the registry.
 const PROFILE_BYTES_MAX: usize = 16 << 10;
 
 impl StreamsHeartbeat {
-    /// Validates a request of `client`, which arrived `at` this time.
+    /// Validates a StreamsGroupHeartbeat. `client` is the client id and host, and `at` the time of arrival.
     pub fn new(
         mut request: StreamsGroupHeartbeatRequest,
         client: (String, String),
@@ -49,7 +50,7 @@ impl StreamsHeartbeat {
     }
 }
 
-/// The first of Kafka's rules that a request breaks.
+/// The error message for the first of Kafka's validation rules that the request breaks, if any.
 fn violation(request: &StreamsGroupHeartbeatRequest) -> Option<&'static str> {
     let joins = request.member_epoch == JOINING;
     let lists = [&request.active_tasks, &request.standby_tasks, &request.warmup_tasks];
@@ -135,7 +136,8 @@ impl StreamsState {
 
         let member = &self.members[id];
         let assigned = member.assigned();
-        // A member that reports other tasks may have missed a response.
+        // Also resend the assignment if the member reports different tasks, since it may have missed a
+        // response.
         if beat.topology.is_some()
             || assigned != assigned_before
             || owned.is_some_and(|owned| owned != assigned)
@@ -147,7 +149,8 @@ impl StreamsState {
         }
 
         let wait = match self.delayed_until {
-            // Java gives up on missing source topics after two intervals.
+            // Keep the full interval: the Java client gives up on missing source topics after two heartbeat
+            // intervals.
             _ if matches!(self.layout, Err(NotReady::MissingSources(_))) => Duration::MAX,
             Some(until) => until.saturating_duration_since(now) + Duration::from_millis(1),
             None if member.is_reconciled() => Duration::MAX,
@@ -189,7 +192,7 @@ impl StreamsState {
         }
     }
 
-    /// The tasks that a request reports, if it does.
+    /// The tasks that the member reports as owned; `None` if the request doesn't list them.
     fn owned(&self, request: &StreamsGroupHeartbeatRequest) -> Result<Option<Tasks>, Rejection> {
         let mut owned = Tasks::new();
         for (lists, role) in [(&request.standby_tasks, Role::Standby), (&request.active_tasks, Role::Active)]
@@ -211,8 +214,8 @@ impl StreamsState {
         Ok(Some(owned))
     }
 
-    /// Adds the sender. It keeps its tasks if it rejoins from the same process, and gets those of the static
-    /// member that it replaces.
+    /// Adds the heartbeat's sender to the group. A member that rejoins from the same process keeps its tasks,
+    /// and a static member gets the tasks of the member that it replaces.
     fn join(
         &mut self,
         now: Instant,
@@ -221,8 +224,8 @@ impl StreamsState {
         topology: &Arc<Topology>,
     ) -> Result<(), Rejection> {
         let id = &beat.member;
-        // A member with an older topology may join. The group keeps its own, and reports `STALE_TOPOLOGY` to
-        // that member.
+        // A member with an older topology may join. The group keeps its own topology, and reports
+        // `STALE_TOPOLOGY` to that member.
         if *topology != self.topology {
             if self.have_all_left() {
                 self.replace_topology(config, Arc::clone(topology));
@@ -276,8 +279,8 @@ impl StreamsState {
 
     fn check_epoch(&self, id: &MemberId, epoch: i32, owned: Option<&Tasks>) -> Result<(), Rejection> {
         let stored = &self.members.get(id).ok_or_else(|| unknown(id))?.stored;
-        // A member that missed our last response still has its previous epoch. That is harmless if we still
-        // count all its tasks as held.
+        // A member that missed the last response still sends its previous epoch. Accepting that epoch is
+        // harmless if the group still counts all the member's reported tasks as held.
         let is_lost_response = epoch == stored.previous_epoch
             && owned.is_some_and(|owned| owned.keys().all(|task| stored.held.contains_key(task)));
         if epoch == stored.epoch || is_lost_response {

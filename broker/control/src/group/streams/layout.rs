@@ -1,4 +1,4 @@
-//! The partition counts of a topology's internal topics and its tasks, given the topics that exist.
+//! Derives a topology's tasks, and the partition counts of its internal topics, from the topics that exist.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,9 +9,10 @@ use super::assignor::TaskId;
 use super::topology::{Counts, Topology, count_partitions, internal_topics, largest_input};
 use crate::group::assignor::Topics;
 
-/// One member's record must hold them all, and a node of the registry has at most 1 MiB.
+/// The most tasks of a topology. One member's record must be able to hold all tasks, and a registry node has
+/// at most 1 MiB.
 const TASKS_MAX: i64 = 10_000;
-/// The topics that a status names.
+/// The most topic names that a status message lists.
 const NAMES_MAX: usize = 3;
 
 /// Why a topology can't run.
@@ -26,7 +27,7 @@ pub(super) enum NotReady {
     MissingInternal(Vec<TopicInfo>),
 }
 
-/// A topology whose topics all exist.
+/// The partition counts and tasks of a topology whose topics all exist.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Layout {
     pub partitions: BTreeMap<String, i32>,
@@ -45,7 +46,8 @@ impl Layout {
         }
 
         let mut counts = count_partitions(topology, |name| existing(name).unwrap_or_default());
-        // In Kafka, a count that the application gives any repartition topic also sizes the joins of others.
+        // As in Kafka, a partition count that the application sets for any repartition topic also applies to
+        // the copartition groups of other repartition topics.
         let repartitions = topology.subtopologies.iter().flat_map(|one| &one.repartition_source_topics);
         let given = repartitions.map(|topic| topic.partitions).filter(|count| *count > 0).max();
         for subtopology in &topology.subtopologies {
@@ -92,8 +94,8 @@ impl Layout {
     }
 }
 
-/// Lets an existing repartition topic keep its count, and gives the topics of each copartition group one
-/// count: that of those which can't change, else the `given` one, else the largest.
+/// Gives all topics of each copartition group the same partition count: the count of the topics that can't
+/// change, else `given`, else the largest. An existing repartition topic keeps its count.
 fn copartition<'a>(
     subtopology: &'a Subtopology,
     counts: &mut Counts<'a>,

@@ -1,5 +1,5 @@
-//! One member of a streams group and its reconciliation: it first revokes tasks and acknowledges that, then
-//! takes those that other members have released.
+//! One member of a streams group, and its reconciliation with the target assignment. The member first revokes
+//! tasks and acknowledges the revocation, then receives the tasks that other members have released.
 
 use std::time::Instant;
 
@@ -13,9 +13,9 @@ pub(crate) struct StreamsMember {
     pub info: MemberInfo,
     pub(super) stored: StreamsPart,
     pub(super) target: Tasks,
-    /// When its session expires.
+    /// When the member's session expires.
     pub deadline: Instant,
-    /// When it is removed unless it has revoked its tasks.
+    /// When the member is removed unless it has revoked its tasks.
     pub revoke_deadline: Option<Instant>,
 }
 
@@ -33,21 +33,22 @@ impl StreamsMember {
         member
     }
 
-    /// The tasks that it may keep.
+    /// The tasks that the member holds and may keep.
     pub(super) fn assigned(&self) -> Tasks {
         let kept = self.stored.held.iter().filter(|(_, held)| !held.revoking);
         kept.map(|(task, held)| (*task, held.role)).collect()
     }
 
-    /// Whether it is a static member that has left, and whose tasks wait for its return.
+    /// Whether this is a static member that has left temporarily, and whose tasks wait for its return.
     pub(super) const fn is_away(&self) -> bool {
         self.stored.epoch == LEAVING_STATIC
     }
 
-    /// Keeps its assignment for one more session. Returns the tasks under revocation, which its process has
-    /// closed with all others.
+    /// Handles a static member's temporary leave: the member keeps its assignment for one more session
+    /// timeout. Returns the tasks under revocation, which the member's process has closed along with all its
+    /// other tasks.
     pub(super) fn go_away(&mut self, now: Instant) -> Vec<TaskId> {
-        // Both epochs, so that no delayed heartbeat brings it back.
+        // Set both epochs, so that no delayed heartbeat revives the member.
         self.stored.epoch = LEAVING_STATIC;
         self.stored.previous_epoch = LEAVING_STATIC;
         self.deadline = now + self.info.session_timeout;
@@ -63,13 +64,14 @@ impl StreamsMember {
         self.stored.held.values().any(|held| held.revoking)
     }
 
-    /// Whether it holds exactly its target assignment.
+    /// Whether the member holds exactly its target assignment.
     pub(super) fn is_reconciled(&self) -> bool {
         !self.is_revoking() && self.stored.held.iter().map(|(task, held)| (task, &held.role)).eq(&self.target)
     }
 
-    /// Begins to revoke what isn't in its target, and returns the revoked tasks that `owned` no longer has. A
-    /// standby that is to become active stays, so that its state stays warm.
+    /// Begins to revoke the tasks that aren't in the member's target, and returns the revoked tasks that
+    /// `owned` no longer lists. A standby task that is to become active is kept, so that its state stays
+    /// warm.
     pub(super) fn revoke(&mut self, now: Instant, owned: Option<&Tasks>) -> Vec<TaskId> {
         let mut released = Vec::new();
         self.stored.held.retain(|task, held| {
@@ -91,9 +93,8 @@ impl StreamsMember {
         released
     }
 
-    /// Whether this member keeps a member of `process` from getting a task in `role`.
-    /// A task has one active owner. And a process holds it only once in any role, because its threads share a
-    /// state directory.
+    /// Whether this member keeps a member of `process` from getting a task in `role`. A task has one active
+    /// owner. And a process holds a task only once in any role, because its threads share a state directory.
     pub(super) fn blocks(&self, task: TaskId, role: Role, process: &str) -> bool {
         self.stored.held.get(&task).is_some_and(|held| {
             self.stored.process == process || (held.role, role) == (Role::Active, Role::Active)

@@ -1,4 +1,4 @@
-//! What the registry stores of a streams group's member.
+//! The registry's record of a streams group's member.
 
 use std::collections::BTreeMap;
 
@@ -10,23 +10,23 @@ use super::assignor::{Role, TaskId};
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Held {
     pub role: Role,
-    /// The member epoch in which it got this role.
+    /// The member epoch in which the member got the task in this role.
     pub since: i32,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub revoking: bool,
 }
 
-/// The stored fields that only members of a streams group have. The target assignment isn't among them: the
-/// next coordinator derives it from what the members hold.
+/// The stored fields that only members of a streams group have. The target assignment isn't stored: the next
+/// coordinator derives it from what the members hold.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StreamsPart {
-    /// `LEAVING_STATIC` while a static member is away.
+    /// The member epoch; `LEAVING_STATIC` while a static member is away.
     pub(super) epoch: i32,
     /// The previous epoch, which is accepted if a response was lost.
     pub(super) previous_epoch: i32,
     pub(super) topology_epoch: i32,
-    /// The instance of the application, whose threads share a state directory.
+    /// The process id of the application instance. All threads of an instance share a state directory.
     pub(super) process: String,
     pub(super) rack: Option<String>,
     pub(super) endpoint: Option<(String, u16)>,

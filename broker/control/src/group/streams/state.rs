@@ -85,7 +85,8 @@ impl StreamsState {
             let mut stored = record.streams.take().unwrap_or_default();
             stored.held.retain(|task, _| task.subtopology < state.topology.subtopologies.len());
 
-            // A change that is too large for one write stores the group's own record last.
+            // A change that is too large for one write stores the group's own record last, so a member's
+            // stored epoch may be ahead of the group's.
             state.epoch = state.epoch.max(stored.epoch);
             state.insert_member(id, StreamsMember::new(MemberInfo::from_record(record), stored, now));
         }
@@ -123,7 +124,7 @@ impl StreamsState {
             Event::StreamsHeartbeat(beat, request) => {
                 Some(Action::Reply(request, Reply::StreamsHeartbeat(self.heartbeat(now, config, *beat))))
             }
-            // This lets an operator remove a dead member before its session expires.
+            // LeaveGroup lets an operator remove a dead member before its session expires.
             Event::Leave(identities, request) => {
                 let results = identities.into_iter().map(|identity| {
                     let code = match identity.resolve(&self.static_members) {
@@ -146,7 +147,8 @@ impl StreamsState {
             event => event.rejected(STREAMS),
         };
 
-        // Otherwise static members that restart would be told to shut down again, for ever.
+        // Clear the shutdown request, or static members that restart would be told to shut down again,
+        // forever.
         if self.have_all_left() {
             self.shutdown_by = None;
         }
@@ -227,7 +229,7 @@ impl StreamsState {
         self.members.insert(id, member);
     }
 
-    /// The reverse of [`Self::insert_member`]. It causes no new assignment.
+    /// Removes a member without causing a new assignment: the reverse of [`Self::insert_member`].
     fn take_member(&mut self, id: &MemberId) -> Option<StreamsMember> {
         let member = self.members.remove(id)?;
         release_instance(&mut self.static_members, id, member.info.instance.as_deref());
@@ -236,7 +238,7 @@ impl StreamsState {
         Some(member)
     }
 
-    /// Removes a member and releases its tasks. The step then bumps the epoch, once for all that it removed.
+    /// Removes a member and releases its tasks. `step` then bumps the epoch once for all removed members.
     pub(super) fn remove_member(&mut self, id: &MemberId) -> bool {
         if self.take_member(id).is_none() {
             return false;
@@ -250,21 +252,22 @@ impl StreamsState {
         true
     }
 
-    /// Gives the tasks of a static member that is away to its successor. That is safe, because the old member
-    /// has closed them before it left, and its id is unknown from now on.
+    /// Gives the tasks of a static member that is away to its successor. The handover is safe, because the
+    /// old member closed its tasks before leaving, and its member id is unknown from now on.
     pub(super) fn replace_member(&mut self, old: &MemberId, id: MemberId, mut successor: StreamsMember) {
         let old = self.take_member(old).expect("an instance id belongs to a member");
         assert!(old.is_away(), "a running member's tasks were taken over");
         let has_moved = old.stored.process != successor.stored.process;
 
-        // Another thread of a new process may hold one of the tasks, and they share a state directory.
+        // Drop the tasks that another thread of the successor's process holds, since threads share a state
+        // directory.
         let mut held = old.stored.held;
         held.retain(|task, held| !self.is_blocked(&id, *task, held.role, &successor.stored.process));
         successor.stored.held = held;
         successor.target = old.target;
         self.insert_member(id, successor);
 
-        // Standbys are placed by process.
+        // Standby tasks are placed by process, so a new process needs a new assignment.
         if has_moved {
             self.bump_epoch();
         }
@@ -275,12 +278,12 @@ impl StreamsState {
         assert!(self.have_all_left(), "the topology changes under a running member");
         let mut empty = Self::new(config, self.epoch, topology);
 
-        // The next write deletes their records.
+        // Mark the old members dirty, so that the next write deletes their records.
         empty.members.dirty.extend(self.members.keys().chain(&self.members.dirty).cloned());
         *self = empty;
     }
 
-    /// Whether another member keeps this one, which runs in `process`, from getting a task in `role`.
+    /// Whether another member keeps the member `id`, which runs in `process`, from getting a task in `role`.
     fn is_blocked(&self, id: &MemberId, task: TaskId, role: Role, process: &str) -> bool {
         let mut others = self.holders.get(&task).into_iter().flatten().filter(|holder| *holder != id);
         others.any(|other| self.members[other].blocks(task, role, process))
@@ -292,14 +295,14 @@ impl StreamsState {
         }
     }
 
-    /// Moves a member towards its target assignment. `owned` is what it reports, if it does.
+    /// Moves a member towards its target assignment. `owned` has the tasks that the member reports, if any.
     pub(super) fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&Tasks>) {
         let Some(member) = self.members.get_mut(id) else { return };
         let released = member.revoke(now, owned);
         self.release(id, released);
 
         let member = &self.members[id];
-        // A member gets neither the new epoch nor new tasks until it has released the revoked ones.
+        // A member gets neither the new epoch nor new tasks until it has released its revoked tasks.
         if member.revoke_deadline.is_some() {
             return;
         }
@@ -346,7 +349,8 @@ impl StreamsState {
         self.topology.inputs().map(TopicName::new).collect()
     }
 
-    /// Validates a commit's member epoch. One below 0 is a tool's, which may commit while the group is empty.
+    /// Validates the member epoch of an offset commit. A negative epoch means an admin tool, which may commit
+    /// while the group is empty.
     pub(crate) fn may_commit(&self, caller: &Caller) -> ErrorCode {
         if caller.generation.raw() < 0 && self.members.is_empty() {
             return ErrorCode::NONE;

@@ -1,4 +1,5 @@
-//! An application's topology: validated once, and stored as the version and bytes of Kafka's struct.
+//! A Kafka Streams application's topology. It is validated once, and stored as a version followed by the
+//! bytes of Kafka's wire struct.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -16,7 +17,7 @@ const WHAT: &str = "a topology";
 const VERSION: i16 = 0;
 /// A topology must fit into one write to the registry, together with the first member.
 const BYTES_MAX: usize = 384 << 10;
-/// Sizing takes up to one pass for each subtopology.
+/// The most subtopologies of a topology, since deriving the partition counts takes up to one pass for each.
 const SUBTOPOLOGIES_MAX: usize = 1_000;
 
 /// Partition counts by topic.
@@ -25,7 +26,7 @@ pub(super) type Counts<'a> = BTreeMap<&'a str, i32>;
 #[derive(Debug, PartialEq)]
 pub struct Topology {
     pub(super) epoch: i32,
-    /// Sorted by id. Tasks refer to them by index.
+    /// The subtopologies, sorted by id. Tasks refer to a subtopology by its index.
     pub(super) subtopologies: Vec<Subtopology>,
     pub(super) stored: Bytes,
 }
@@ -35,7 +36,7 @@ impl Topology {
     pub fn new(mut sent: wire::Topology) -> Result<Self, Rejection> {
         sent.subtopologies.sort_by(|a, b| a.subtopology_id.cmp(&b.subtopology_id));
         let body = encode_body(WHAT, VERSION, &sent).map_err(invalid)?;
-        // Decoded again, so that it doesn't keep the request's buffer alive.
+        // Decode a fresh copy, so that the topology doesn't keep the request's buffer alive.
         Self::from_stored([&VERSION.to_be_bytes()[..], &body[..]].concat().into())
     }
 
@@ -93,8 +94,9 @@ pub fn topics_in(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
     others.chain(internal_topics(subtopology).map(|topic| &topic.name)).map(|name| name.as_str())
 }
 
-/// Sizes the source and repartition topics. As in Kafka, one without a count keeps the first that a
-/// writer can give it: the largest of that writer's inputs that are sized by then.
+/// Computes the partition counts of the source and repartition topics. As in Kafka, a repartition topic
+/// without a configured count keeps the first count that a subtopology writing to it can give: the largest
+/// count known by then among that subtopology's inputs.
 pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> i32) -> Counts<'_> {
     let mut counts = Counts::new();
     for subtopology in &topology.subtopologies {
@@ -120,7 +122,8 @@ pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> 
     counts
 }
 
-/// The sizes depend on the order of the subtopologies, which in Kafka is that of their ids in a Java HashMap.
+/// Sorts subtopologies as a Java HashMap of their ids would. Kafka uses that order, and the partition counts
+/// depend on it.
 fn in_kafkas_order(subtopologies: &[Subtopology]) -> Vec<&Subtopology> {
     let buckets = (subtopologies.len() * 4).div_ceil(3).next_power_of_two().max(16);
     let mut ordered = Vec::from_iter(subtopologies);
