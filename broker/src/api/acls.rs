@@ -26,7 +26,7 @@ use crate::controller::AdminError;
 use crate::security::AclChange;
 use crate::security::authorizer::why_ineffective;
 
-/// The longest name, principal or host.
+/// The longest resource name, principal or host in an ACL.
 const TEXT_BYTES_MAX: usize = 4096;
 
 #[derive(Debug, thiserror::Error)]
@@ -59,7 +59,7 @@ pub(super) async fn describe(context: &RequestContext, request: DescribeAclsRequ
     DescribeAclsResponse::from_result(selected).with_resources(resources)
 }
 
-/// `acls` share one pattern.
+/// The response entry for `acls`, which must all have the same resource pattern.
 fn described(acls: &[Acl]) -> DescribeAclsResource {
     let entries = acls.iter().map(|Acl { entry, .. }| {
         AclDescription::default()

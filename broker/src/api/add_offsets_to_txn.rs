@@ -12,7 +12,7 @@ use super::results::WithError;
 use crate::transaction::machine::Operation;
 use crate::transaction::{Participant, Producer, is_valid_name};
 
-/// The first version that knows `PRODUCER_FENCED`.
+/// The first request version whose clients know the error `PRODUCER_FENCED`.
 const FENCED: i16 = 2;
 
 pub(super) fn guard(

@@ -24,14 +24,15 @@ use crate::offsets_topic;
 use crate::transaction::machine::{Operation, Request};
 use crate::transaction::{Participant, Producer, is_valid_name};
 
-/// The first version that knows `PRODUCER_FENCED`.
+/// The first request version whose clients know the error `PRODUCER_FENCED`.
 const FENCED: i16 = 2;
 /// The first version that brokers send.
 const BROKERS: i16 = 4;
-/// How long a transaction that awaits markers may delay the others in a broker's request, which is retried.
+/// A broker's request carries many transactions. A transaction that still awaits its markers may delay the
+/// others for this long; then it gets an error, and the broker retries.
 const BROKER_WAIT: Duration = Duration::from_millis(10);
 
-/// Partitions are added all or none.
+/// Partitions are added all or none, so one denied topic fails the whole request.
 pub(super) fn guard(
     request: &AddPartitionsToTxnRequest,
     check: &mut Check<'_>,
@@ -70,7 +71,8 @@ pub(super) async fn handle(
     let added =
         participants(topics, |topic, id| Participant::Partition(TopicName::new(topic), PartitionId::new(id)));
     let codes = if topics.iter().any(|topic| topic.name.as_str() == offsets_topic::TOPIC) {
-        // No producer may write to this topic. It adds a group by AddOffsetsToTxn instead.
+        // No producer may write to `__consumer_offsets`. A producer adds a group with AddOffsetsToTxn
+        // instead.
         vec![ErrorCode::TOPIC_AUTHORIZATION_FAILED; added.len()]
     } else if let Some(codes) = check_exist(context, &added) {
         codes
@@ -114,7 +116,7 @@ fn participants(topics: &[AddPartitionsToTxnTopic], parse: fn(&str, i32) -> Part
     topics.iter().flat_map(|topic| topic.partitions.iter().map(move |id| parse(&topic.name, *id))).collect()
 }
 
-/// An error for each participant, if any of them doesn't exist.
+/// If any participant doesn't exist, returns an error code for each participant. Otherwise returns `None`.
 fn check_exist(context: &Context, participants: &[Participant]) -> Option<Vec<ErrorCode>> {
     let view = context.metadata.view();
     let exists = |participant: &Participant| match participant {
@@ -129,7 +131,7 @@ fn check_exist(context: &Context, participants: &[Participant]) -> Option<Vec<Er
     (!participants.iter().all(exists)).then(|| participants.iter().map(code).collect())
 }
 
-/// `codes` has one code for each partition of `topics`, in their order.
+/// Builds the results by topic. `codes` has a code for each partition of `topics`, in the same order.
 fn results(topics: &[AddPartitionsToTxnTopic], codes: Vec<ErrorCode>) -> Vec<AddPartitionsToTxnTopicResult> {
     let mut codes = codes.into_iter();
     let results = topics.iter().map(|topic| {

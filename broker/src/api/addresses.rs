@@ -1,11 +1,12 @@
 //! The broker addresses that responses advertise.
 //!
-//! A broker has one address per listener: the one that it has registered. All brokers must report the same,
-//! because librdkafka closes its connection to a broker whose address changes, and resends what was in
-//! flight.
+//! A broker advertises the address that it has registered for the client's listener. All brokers must report
+//! the same address, because librdkafka closes its connection to a broker whose address changes, and resends
+//! the requests in flight.
 //!
-//! Nobody can contradict a lone server. If it listens on all interfaces and has no advertised address, each
-//! client gets the address that it connected to, which it is known to reach.
+//! A single server is the exception, since no other broker can contradict it. If it listens on all interfaces
+//! and has no advertised address, each client gets the address that the client connected to, which is known
+//! to be reachable.
 
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
@@ -30,6 +31,7 @@ pub struct LocalEndpoint {
     pub listener: usize,
 }
 
+/// A broker's id, address and rack, as a response advertises them to one client.
 #[derive(Clone)]
 pub(super) struct Advertised {
     pub id: messages::BrokerId,
@@ -39,8 +41,8 @@ pub(super) struct Advertised {
 }
 
 impl Context {
-    /// Whether this broker has never known of another server. The answer changes at most once, so that its
-    /// address doesn't change whenever the others stop and start.
+    /// Whether this broker has never known of another server. The answer changes at most once, so that the
+    /// broker's advertised address doesn't change whenever other servers stop and start.
     fn is_alone(&self) -> bool {
         if self.is_clustered.load(Ordering::Relaxed) {
             return false;
@@ -59,7 +61,8 @@ impl Context {
         listener.advertise.is_none() && listener.listen.ip().is_unspecified() && self.is_alone()
     }
 
-    /// What `loggos doctor` needs to judge the addresses, and `loggos user` for a client's file.
+    /// This broker's addresses and certificate coverage. `loggos doctor` checks them, and `loggos user`
+    /// writes the address into a client's config file.
     pub(super) fn address_facts(&self, client: LocalEndpoint) -> AddressFacts {
         let view = self.metadata.view();
         let mut facts = AddressFacts {
@@ -93,7 +96,8 @@ impl Context {
         facts
     }
 
-    /// A lone server's address for this client, if it overrides the registered one.
+    /// The address that `client` connected to, if this is a single server that advertises that address
+    /// instead of its registered address.
     fn local_address(&self, client: LocalEndpoint) -> Option<(String, u16)> {
         if !self.echoes_address(self.listeners.get(client.listener)?) {
             return None;
@@ -132,8 +136,9 @@ impl Context {
     }
 }
 
-/// The host by which other machines reach a lone server that has registered `host`. With a certificate that
-/// lacks that host, it is the certificate's first name.
+/// The host name by which other machines reach a single server that has registered `host`. If the server's
+/// certificate doesn't cover `host`, this is the certificate's first name that is neither a wildcard nor a
+/// loopback name.
 fn remote_host(host: &str, certificate: Option<&ServerCertificate>) -> Option<String> {
     match certificate {
         Some(certificate) if !certificate.covers(host) => {

@@ -54,8 +54,8 @@ pub(super) async fn handle(context: &RequestContext, request: AlterConfigsReques
     AlterConfigsResponse::default().with_responses(responses)
 }
 
-/// Clients use this request to change one config, and so drop all others by accident. A topic's protection
-/// ends only if the request names it.
+/// Carries `loggos.protected` over to the new configs unless the request names it. Clients use AlterConfigs
+/// to change one config and so drop all others by accident, which must not end a topic's protection.
 fn keeping_protection(before: &Configs, mut after: Configs) -> Configs {
     if loggos_protected.is_enabled(before) {
         after.entry(loggos_protected.name.to_owned()).or_insert_with(|| true.to_string());
@@ -72,7 +72,8 @@ fn result_for(
         .with_resource_name(resource.resource_name.clone())
 }
 
-/// The incremental change that sets the same configs. Both requests are authorized and validated as that.
+/// Converts a resource to the IncrementalAlterConfigs form that sets the same configs, so that both APIs
+/// share their authorization and validation.
 fn as_sets(resource: &AlterConfigsResource) -> incremental::AlterConfigsResource {
     // The default operation, 0, is SET.
     let sets = resource.configs.iter().map(|config| {

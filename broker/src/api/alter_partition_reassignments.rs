@@ -65,7 +65,7 @@ pub(super) async fn handle(
         Err(error) => AlterPartitionReassignmentsResponse::failed(error),
     };
 
-    // The tag tells the client that its request was not ignored.
+    // Echo the tag, so that the client knows that this broker understood its request to the balancer.
     if request.unknown_tagged_fields.contains_key(&messages::TAG) {
         response.unknown_tagged_fields.insert(messages::TAG, bytes::Bytes::new());
     }
@@ -83,7 +83,8 @@ fn balancer_request(request: &AlterPartitionReassignmentsRequest) -> Result<Opti
     }
 }
 
-/// Does what the tagged field requests, and returns the terms of the request's reassignments.
+/// Carries out the request to the balancer in the tagged field, if any. Returns the options, such as the
+/// throttle, for the request's reassignments.
 async fn serve_balancer_request(
     context: &RequestContext,
     request: &AlterPartitionReassignmentsRequest,

@@ -1,5 +1,5 @@
-//! AlterReplicaLogDirs (KIP-113): requests moves between log directories, which `mover` carries out.
-//! A tagged field drops strays.
+//! AlterReplicaLogDirs (KIP-113): requests moves of replicas between log directories, which a background task
+//! carries out. A tagged field deletes stray logs.
 
 use loggos_protocol::acl::Operation::Alter;
 use loggos_protocol::acl::Resource;
@@ -16,7 +16,7 @@ use super::results::WithPartitions;
 use super::{RequestContext, names, strays};
 use crate::log_dirs::{Directory, is_named};
 
-/// No topic can have a longer name, so no preference is kept for one.
+/// Kafka's limit on topic names. No preferred log directory is remembered for a longer name.
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 pub(super) fn guard(
@@ -104,7 +104,8 @@ fn request_move(
 ) -> Result<(), ErrorCode> {
     let table = &context.table;
     let replica = context.replica(Topic::Name(topic), id);
-    // Naming a replica's own directory cancels its move, which is always allowed.
+    // Naming the directory that the replica is already in cancels its move, and is allowed even if that
+    // directory is cordoned.
     let stays = replica.as_ref().is_ok_and(|partition| target.owns(partition.log()));
     if !stays && target.is_cordoned(&table.configs()) {
         return Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT);

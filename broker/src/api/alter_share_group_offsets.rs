@@ -70,7 +70,7 @@ pub(super) async fn handle(
                 )),
                 Some(_) if start < -1 => Err(invalid_request("The start offset must be at least -1.")),
                 Some(known) => {
-                    // -1 leaves the start to `share.auto.offset.reset`.
+                    // An offset of -1 lets `share.auto.offset.reset` decide the start.
                     starts.insert((known.id, id), (start >= 0).then(|| Offset::new(start)));
                     Ok(())
                 }

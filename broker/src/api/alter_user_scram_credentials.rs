@@ -23,13 +23,13 @@ use crate::controller::AdminError;
 
 const SALT_BYTES_MAX: usize = 1024;
 
-/// One entry of the request; a deletion has no upsertion.
+/// One change of a credential in the request. `upsertion` is `None` for a deletion.
 struct Alteration<'a> {
     mechanism: i8,
     upsertion: Option<&'a ScramCredentialUpsertion>,
 }
 
-/// A user's new credentials; `None` deletes one.
+/// A user's new credentials by hash function; `None` deletes the credential.
 type Changes = BTreeMap<Hash, Option<Credential>>;
 
 pub(super) fn guard(
@@ -84,12 +84,13 @@ pub(super) async fn handle(
         results.push(AlterUserScramCredentialsResult::from_result(altered).with_user(names::text(user)));
     }
 
-    // A certificate that is issued after the response is valid.
+    // Delay the response until a newly issued certificate would no longer fall under a revocation made above.
     tokio::time::sleep(wait).await;
     AlterUserScramCredentialsResponse::default().with_results(results)
 }
 
-/// Returns the time during which a new certificate of the user would still count as revoked.
+/// Applies one user's changes. Returns the time during which a new certificate of the user would still count
+/// as revoked.
 async fn alter(
     context: &RequestContext,
     user: &str,
@@ -98,7 +99,8 @@ async fn alter(
     let store = &context.security.store;
     let changes = validate(user, alterations)?;
     let mut wait = Duration::ZERO;
-    // Certificates go first, so that a deletion that fails halfway can be repeated.
+    // Revoke the certificates before deleting the last credential, so that a request that fails halfway can
+    // be repeated.
     if changes.values().all(Option::is_none) && context.trust.credentials().is_some() {
         store.catch_up().await;
         let mut left = store.user_config(user).unwrap_or_default();

@@ -11,10 +11,10 @@ use loggos_protocol::kafka::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use super::{RequestContext, names};
 use crate::features::{SHARE_VERSION, STREAMS_VERSION, TRANSACTION_VERSION};
 
-/// The first version with features, and with the client's name.
+/// The first version with features, and with the client's software name.
 const FEATURES: i16 = 3;
 
-/// Kafka's features with their levels here. All are finalized.
+/// Kafka's feature flags with the levels at which Loggos runs them. All are finalized.
 pub(super) const FEATURE_LEVELS: [(&str, i16); 5] = [
     ("eligible.leader.replicas.version", 1),
     ("group.version", 1),
@@ -22,7 +22,8 @@ pub(super) const FEATURE_LEVELS: [(&str, i16); 5] = [
     (STREAMS_VERSION, 1),
     (TRANSACTION_VERSION, 2),
 ];
-/// Clients take the features with the highest epoch. Brokers of 0.8.0 send this one with the same features.
+/// The epoch of the finalized features. Clients use the features with the highest epoch. Brokers of 0.8.0
+/// send the same epoch with the same features.
 const FEATURES_EPOCH: i64 = 2;
 
 pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> ApiVersionsResponse {
@@ -43,11 +44,12 @@ pub(super) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
             .with_max_version(api.versions.max)
     });
     let mut response = ApiVersionsResponse::default().with_api_keys(keys.collect());
-    // Repeating the tag says that a topic with given offsets accepts a source's batches unchanged.
+    // Echo the tag, to tell a mirror that a topic with producer-given offsets accepts a source cluster's
+    // batches unchanged.
     if request.unknown_tagged_fields.contains_key(&VERBATIM_TAG) {
         response.unknown_tagged_fields.insert(VERBATIM_TAG, Default::default());
     }
-    // Another broker probes the link in both directions.
+    // Echo the padding of another broker's link probe, so that the probe tests both directions.
     if let Some(padding) = request.unknown_tagged_fields.get(&PADDING_TAG) {
         response.unknown_tagged_fields.insert(PADDING_TAG, padding.slice(..padding.len().min(PADDING_BYTES)));
     }

@@ -1,4 +1,4 @@
-//! How admin requests appear in the audit log. Secrets and credentials never do.
+//! Describes admin requests for the audit log. Secrets and credentials are never included.
 
 use loggos_protocol::kafka::{ErrorCode, KafkaRequest};
 
@@ -8,10 +8,10 @@ use crate::config::{is_sensitive, keys};
 
 /// A request that the audit log records.
 pub(super) trait Audited: KafkaRequest {
-    /// The requested changes; none if the request only validates.
+    /// A line for each requested change; empty if the request has `validate_only`.
     fn actions(&self) -> Vec<String>;
 
-    /// The changes that failed.
+    /// A line for each change that failed.
     fn errors(response: &Self::Response) -> Vec<String>;
 }
 
@@ -23,13 +23,13 @@ pub(super) fn topic_failures(topics: &[impl WithPartitions]) -> impl Iterator<It
     topics.iter().filter_map(WithPartitions::first_error).filter_map(|(topic, code)| failure(topic, code))
 }
 
-/// For results that have no name, only a position in the request.
+/// The audit log's errors for results that have no name, only a position in the request.
 pub(super) fn numbered_failures(codes: impl Iterator<Item = i16>) -> Vec<String> {
     codes.zip(1..).filter_map(|(code, number)| failure(&format!("action {number}"), code)).collect()
 }
 
-/// The change of one config, such as `retention.ms=1000`. Only the name appears of a secret, and of an
-/// unknown config, which may be a mistyped secret.
+/// Formats the change of one config, such as `retention.ms=1000`. The value is left out for a secret config,
+/// and for an unknown config, whose name may be a misspelling of a secret's.
 pub(super) fn config_change(resource_type: i8, name: &str, operator: &str, value: Option<&str>) -> String {
     let is_known = match resource_type {
         TOPIC => keys::topic_key(name).is_some(),

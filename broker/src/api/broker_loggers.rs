@@ -11,9 +11,10 @@ use crate::config::change::Change;
 use crate::controller::AdminError;
 
 const ROOT: &str = "root";
-/// The target of audit lines, which no request may silence.
+/// The log target of the audit lines, which no request may silence.
 const AUDIT: &str = "audit";
-/// Listed even without a level of their own, because `kafka-configs.sh` alters only listed loggers.
+/// The loggers that are always listed, even without a level of their own, because `kafka-configs.sh` alters
+/// only listed loggers.
 const LOGGERS: [&str; 12] = [
     ROOT,
     "loggos_broker",
@@ -37,10 +38,11 @@ const LEVELS: [(&str, LevelFilter); 6] = [
     ("WARN", LevelFilter::WARN),
 ];
 
-/// Access to the log filter, which the binary owns. The root's target is empty.
+/// Functions that read and change the process's log filter, which the binary owns. The root logger's target
+/// is the empty string.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLevels {
-    /// The effective levels of these targets, and of those with a level of their own.
+    /// Returns the effective levels of the given targets, and of all targets that have a level of their own.
     pub get: fn(&[&str]) -> BTreeMap<String, LevelFilter>,
     /// Sets or removes a target's own level.
     pub set: fn(&str, Option<LevelFilter>),
@@ -60,7 +62,7 @@ fn levels_of(context: &Context, broker: &str) -> Result<LogLevels, AdminError> {
     context.log_levels.ok_or_else(|| invalid_request("This broker does not control its log."))
 }
 
-/// Each logger with its level.
+/// The level of each logger, by logger name.
 pub(super) fn describe(
     context: &Context,
     broker: &str,
@@ -73,7 +75,7 @@ pub(super) fn describe(
     Ok(named.collect())
 }
 
-/// Applies all changes or none.
+/// Changes log levels. If any change is invalid, none is applied.
 pub(super) fn alter(
     context: &Context,
     broker: &str,
@@ -95,7 +97,7 @@ pub(super) fn alter(
 
     for ((logger, change), level) in changes.iter().zip(levels) {
         tracing::info!(logger, ?change, "changing a log level");
-        // The audit target gets its current level as its own, so that it doesn't follow the root's.
+        // Pin the audit target at its current level, so that a change of the root logger can't silence it.
         set(AUDIT, get(&[AUDIT]).remove(AUDIT));
         set(target_of(logger), level);
     }

@@ -169,7 +169,8 @@ async fn alter_entity(
         return Ok(());
     }
 
-    // A user's SCRAM credentials are in these configs too. They stay, as `values` has only keys of quotas.
+    // A user's SCRAM credentials are stored in the same configs. They are kept, because `values` has only
+    // quota keys.
     let change = |configs: &mut Configs| {
         configs.retain(|key, _| !values.contains_key(key));
         configs.extend(values.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))));

@@ -1,4 +1,5 @@
-//! Runs a request's lookups of offsets, and repeats those that wait for the tier.
+//! Runs the offset lookups of ListOffsets and OffsetForLeaderEpoch, and retries the lookups that wait for a
+//! download from tiered storage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,14 +13,15 @@ use crate::partition::Partition;
 use crate::partition::remote_log::cold::{ColdReads, Unready};
 use crate::partition::waiters::FetchWatch;
 
-/// The connection's later responses wait too, so a request gives up once no lookup has ended for so long.
+/// A request gives up once no lookup has finished for this long, because the connection's later responses
+/// wait behind it.
 const STALL_MAX: Duration = Duration::from_secs(5);
-/// Less than the request timeout of clients.
+/// The longest total wait of a request, which is below the clients' default request timeout.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 const POLL: Duration = Duration::from_millis(250);
 
-/// The results in the order of `lookups`. One that the tier has not served in time gets a retriable error,
-/// and its downloads go on.
+/// Returns the results in the order of `lookups`. A lookup that tiered storage doesn't serve in time gets a
+/// retriable error, and its downloads continue in the background.
 pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
     context: &Context,
     lookups: Vec<(Result<Arc<Partition>, Absent>, R)>,
@@ -30,7 +32,7 @@ pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
     for (at, (partition, requested)) in lookups.into_iter().enumerate() {
         match partition {
             Ok(partition) => {
-                // This error stays if the lookup doesn't end in time.
+                // A placeholder, which the client gets if the lookup doesn't finish in time.
                 results.push(Err(ErrorCode::KAFKA_STORAGE_ERROR));
                 pending.push((at, partition, requested));
             }
@@ -72,7 +74,8 @@ pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
             let _ = timeout(POLL, watch.moved()).await;
             watch.take_moved();
         } else {
-            // The next round finds what has arrived before this.
+            // Start watching the partitions, and retry without waiting, since a download may have finished
+            // before the watch was set.
             let watch = watch.insert(Arc::default());
             pending.iter().for_each(|(_, partition, _)| partition.watch(watch, 0, false));
         }

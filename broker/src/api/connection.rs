@@ -24,19 +24,20 @@ use crate::partition::ProducerOrder;
 use crate::security::{Identity, Throttle};
 use crate::share_delivery::{Session, SessionGuard};
 
-/// A client's connection, without its socket.
+/// The API's state for one client connection. The socket itself belongs to `server`.
 pub struct Connection {
     pub(super) peer: SocketAddr,
     pub(super) local: LocalEndpoint,
-    /// Whether the client still waits for responses.
+    /// Whether the client is still connected, and so still waits for responses.
     pub(super) presence: ClientConnection,
     identity: Mutex<Arc<Identity>>,
     pub(super) throttle: Mutex<Throttle>,
     pub(super) client: Arc<Client>,
     pub(super) knows_silent: KnownSilences,
-    /// Whether this broker, being cut off, has responded so that the client turns to another one.
+    /// Whether this broker, being cut off from the cluster, has sent a response that should make the client
+    /// switch to another broker.
     pub(super) is_sent_away: AtomicBool,
-    /// Whether its client has fetched with a rack, and so may be reading from a follower.
+    /// Whether the client has fetched with a rack id, and so may be reading from a follower.
     pub(super) is_rack_consumer: AtomicBool,
     pub(super) order: RequestOrder,
     pub(crate) producer_order: Arc<ProducerOrder>,
@@ -87,8 +88,8 @@ impl Connection {
         *self.identity.lock() = Arc::new(identity);
     }
 
-    /// Awaits `work` until `deadline`. The timer of an earlier request stays set if it is due sooner, because
-    /// setting one takes a lock that all threads share.
+    /// Awaits `work`, and returns `None` if `deadline` passes first. An earlier request's timer stays set if
+    /// it is due sooner, because setting a timer takes a lock that all threads share.
     ///
     /// One timer is enough, because a connection awaits its Produce responses one at a time.
     pub(super) fn until<T>(

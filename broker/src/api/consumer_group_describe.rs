@@ -76,7 +76,7 @@ fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16)
     if version < MEMBER_TYPES {
         return described;
     }
-    // The type is 0 for a member that uses the classic protocol, and 1 for the consumer protocol.
+    // The member type is 0 for the classic protocol, and 1 for the consumer protocol.
     described.with_member_type(i8::from(member.classic.is_none()))
 }
 

@@ -26,7 +26,8 @@ use crate::security::Enforcement;
 /// The first version whose members generate their own ids.
 const OWN_IDS: i16 = 1;
 
-/// The group matches a member's regular expression only against the topics that the member may describe.
+/// Authorizes the group and the topics subscribed by name. A regular expression needs no check here: the
+/// group matches it only against topics that the member may describe.
 pub(super) fn guard(
     request: &ConsumerGroupHeartbeatRequest,
     check: &mut Check<'_>,
@@ -48,7 +49,7 @@ pub(super) async fn handle(
     }
 
     if subscribes_to_offsets_topic(context, &request) {
-        // The broker assigns only topics that exist.
+        // Create `__consumer_offsets` on demand, because the coordinator assigns only topics that exist.
         context.offsets_topic.create_if_named(offsets_topic::TOPIC).await;
     }
 
@@ -78,7 +79,7 @@ pub(super) async fn handle(
     ConsumerGroupHeartbeatResponse::failed(error)
 }
 
-/// Checks that `group.coordinator.rebalance.protocols` has a protocol.
+/// Checks that `protocol` is enabled in `group.coordinator.rebalance.protocols`.
 pub(super) fn check_enabled(context: &RequestContext, protocol: &str) -> Result<(), ErrorCode> {
     let configs = context.table.configs();
     if configs.group_coordinator_rebalance_protocols.iter().any(|name| name == protocol) {

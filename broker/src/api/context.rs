@@ -33,6 +33,7 @@ use crate::transaction::Transactions;
 /// How long a config change waits for this broker to apply it.
 const CONFIGS_DEADLINE: Duration = Duration::from_secs(5);
 
+/// The broker's components and shared state, which every request handler can use.
 pub struct Context {
     pub me: BrokerId,
     pub trust: loggos_trust::Trust,
@@ -40,8 +41,8 @@ pub struct Context {
     pub departed: Arc<DepartedBrokers>,
     pub consumer_sessions: ConsumerSessions,
     pub far_followers: FarFollowers,
-    /// Sends the responses that are held back from idle followers, because a request waits for their next
-    /// fetch.
+    /// Releases the empty Fetch responses that are held back from idle followers. Notified when a request
+    /// waits for the followers' next fetch as proof that they are alive.
     pub confirmation_needed: Notify,
     pub registry: Registry,
     pub admin: Admin,
@@ -82,14 +83,16 @@ impl Context {
                 .and_then(|known| known.rack.as_deref())
                 .is_some_and(|known| known == rack)
         };
-        // The offsets topic is written only while its leader sees readers.
+        // Never redirect readers of `__consumer_offsets`: that topic is written only while its leader sees
+        // readers.
         if !partition.leads() || is_near(&self.me) || partition.topic().as_str() == offsets_topic::TOPIC {
             return None;
         }
         partition.leader.replicas_with(offset).into_iter().find(is_near)
     }
 
-    /// Waits until the view meets `condition` and the local partitions reflect it; false on a timeout.
+    /// Waits until the cluster metadata meets `condition` and the local replicas reflect that metadata.
+    /// Returns `false` on a timeout.
     pub(super) async fn wait_for_view(
         &self,
         deadline: Duration,
@@ -100,9 +103,11 @@ impl Context {
         tokio::time::timeout(deadline, applied.wait_for(|version| *version >= view.version)).await.is_ok()
     }
 
-    /// Changes configs, and waits until this broker applies them. `change` sees only a topic's overrides, so
-    /// `deleted` names the configs that the request removes even if Loggos has implied them. Returns the undo
-    /// of a change that may delete tiered records.
+    /// Changes an entity's configs, and waits until this broker applies them.
+    ///
+    /// For a topic, `change` sees only the explicit overrides. `deleted` therefore names the configs that the
+    /// request removes, which may include configs that Loggos has set by itself. If the change may delete
+    /// tiered records, returns the snapshot from which they can be restored.
     pub(super) async fn change_configs(
         &self,
         entity: &Entity,
@@ -118,7 +123,8 @@ impl Context {
         };
         let has_history = OptionFuture::from(topic.as_ref().map(|topic| self.tier.has_history(topic))).await;
 
-        // This has no effects, so it can also predict the new configs for the snapshot that precedes them.
+        // This closure has no side effects, so it is also used to predict the new configs for the snapshot
+        // that is taken before the change.
         let change = |mut before: Configs| match entity {
             Entity::Broker(Some(id)) if *id == self.me => {
                 let after = change(before.clone())?;
@@ -132,14 +138,15 @@ impl Context {
                 Ok(after)
             }
             Entity::Topic(name) => {
-                // An implied config is one that Loggos has stored for the topic, and it outlasts a change of
-                // the overrides. So one that is to be deleted is first marked as an override.
+                // Configs that Loggos has stored for the topic by itself survive a change of the overrides.
+                // To delete such a config, first mark it as an override.
                 let own = layers::overrides(&before);
                 layers::mark_overrides(&mut before, |name| own.contains_key(name) || deleted.contains(&name));
                 let overrides = change(own)?;
 
-                // `remote.log.delete.on.disable` must stay until the tiered records are deleted. Without it a
-                // new leader would not delete them, and they would return when tiering is enabled again.
+                // `remote.log.delete.on.disable` must stay set until the tiered records are deleted.
+                // Otherwise a new leader would not delete the records, and they would reappear when tiering
+                // is enabled again.
                 let must_stay = has_history == Some(true) && disabling::is_under_way(&before);
                 disabling::check(self.admin.with_overrides(name, &before, &overrides), must_stay)
             }
@@ -167,14 +174,15 @@ impl Context {
                 }
             }
 
-            // A timeout is no error: the change is stored, and another may have replaced it already.
+            // A timeout is not an error: the change is stored, and a later change may have replaced it
+            // already.
             self.wait_for_view(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
         }
         Ok(undo)
     }
 
-    /// Rejects a new entry of this broker's `cordoned.log.dirs` that is none of its log directories
-    /// (KIP-1066). An entry that is stored already blocks no other change.
+    /// Rejects a new entry in `cordoned.log.dirs` that is not a log directory of this broker (KIP-1066). An
+    /// unknown entry that is already stored is tolerated, so that it doesn't block other changes.
     fn check_cordoned_dirs(&self, before: &Configs, after: &Configs) -> Result<(), AdminError> {
         let dirs = self.table.dirs();
         let unknown_in = |configs: &Configs| {
@@ -195,11 +203,12 @@ impl Context {
     }
 }
 
-/// Where a request comes from.
+/// Whether a request comes straight from a client, or was converted from an old protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     Client,
-    /// The converter of an older request, which has limited its entries, and charges for what a fetch sends.
+    /// The request was converted from an old version. The converter has already limited its entries, and
+    /// charges the quota for a fetch's response itself.
     Converter,
 }
 
@@ -212,7 +221,7 @@ pub(super) struct RequestContext {
     pub source: Source,
     pub access: Access,
     pub throttle: Throttle,
-    /// Present if the request is audited.
+    /// Collects the old and new values for the audit log; `None` unless the request is audited.
     pub transitions: Option<Transitions>,
 }
 

@@ -1,8 +1,8 @@
-//! A response with many messages for an older consumer, which counts towards the budget while it is in
-//! memory.
+//! A large Fetch response that is down-converted to an old message format. The frame counts against the
+//! request memory budget while it is in memory.
 //!
-//! Other consumers may wait for that room. So the frame is dropped if its client is slow to read it, and
-//! built again from the log when the client reads on.
+//! Other consumers may be waiting for that memory. So the frame is dropped if its client is slow to read, and
+//! is rebuilt from the log when the client continues.
 
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,20 +14,20 @@ use loggos_budget::{Budget, Lane, Permit};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-/// A frame is sent in copies of this size, so that a send that waits doesn't keep it in memory.
+/// A frame is sent in copied chunks of this size, so that a blocked send doesn't keep the frame in memory.
 pub(super) const STEP_BYTES: usize = 64 << 10;
-/// While others wait for the budget, a frame stays if its client pauses for less than this, and for this long
-/// in all.
+/// While other requests wait for memory, a frame is dropped once its client has not read for this long, or
+/// once the frame is `FRAME_TIMEOUT` old.
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 const FRAME_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long its client may pause while nobody waits.
+/// A frame is dropped once its client has not read for this long, even if no request waits for memory.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const STALL_CHECK: Duration = Duration::from_millis(50);
 
-/// Builds the same frame again. `None` if its records can't be read any more.
+/// Builds the same frame again. Yields `None` if the records can no longer be read.
 pub(super) type Rebuild = Box<dyn FnMut() -> BoxFuture<'static, Option<ChargedFrame>> + Send>;
 
-/// Empty while the frame is not in memory.
+/// Holds the frame; empty while the frame is dropped.
 type FrameSlot = Mutex<Option<ChargedFrame>>;
 
 pub(super) struct ChargedFrame {
@@ -55,9 +55,10 @@ pub struct ConvertedResponse {
     slot: Arc<FrameSlot>,
     rebuild: Rebuild,
     len: usize,
-    /// Of the first frame. After an unclean election, other records of the same length may be in its place.
+    /// The checksum of the original frame, which a rebuilt frame must match. After an unclean election, the
+    /// log may have different records of the same length.
     checksum: u32,
-    /// The bytes that have been handed out.
+    /// How many bytes of the frame have been handed out for sending.
     position: usize,
 }
 
@@ -67,7 +68,7 @@ impl ConvertedResponse {
         Self { len: frame.frame.len(), checksum, slot: watched(frame), rebuild, position: 0 }
     }
 
-    /// The bytes that are yet to be handed out.
+    /// How many bytes of the frame are still to be sent.
     pub const fn remaining(&self) -> usize {
         self.len - self.position
     }
@@ -75,7 +76,7 @@ impl ConvertedResponse {
     /// Replaces `step` with the frame's next bytes.
     ///
     /// # Errors
-    /// If the frame was dropped and can't be built again. The connection must end then.
+    /// Fails if the frame was dropped and can't be rebuilt. The caller must then close the connection.
     pub async fn next_step(&mut self, step: &mut Vec<u8>) -> io::Result<()> {
         while !self.copy_step(step) {
             let lost = || io::Error::other("the records of its unread response are gone");
@@ -88,7 +89,7 @@ impl ConvertedResponse {
         Ok(())
     }
 
-    /// Returns whether the frame was in memory.
+    /// Copies the frame's next chunk into `step`. Returns `false` if the frame has been dropped.
     fn copy_step(&mut self, step: &mut Vec<u8>) -> bool {
         let mut slot = self.slot.lock();
         let Some(charged) = slot.as_mut() else { return false };
@@ -112,7 +113,8 @@ impl fmt::Debug for ConvertedResponse {
     }
 }
 
-/// Watches the frame from a task, because a response isn't polled while its client leaves the socket full.
+/// Spawns a task that drops the frame if the client stalls. A task is needed because the response isn't
+/// polled while the client's socket is full.
 fn watched(frame: ChargedFrame) -> Arc<FrameSlot> {
     let slot = Arc::new(Mutex::new(Some(frame)));
     tokio::spawn(drop_when_stalled(Arc::downgrade(&slot)));

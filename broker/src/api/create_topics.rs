@@ -26,10 +26,11 @@ use crate::tier_tasks::Forker;
 
 /// The first version that returns the new topic's configs.
 const CONFIGS: i16 = 5;
-/// A fork may take so long even if the request doesn't wait for the topic.
+/// The least time allowed for creating a fork, even if the request's `timeout_ms` is shorter.
 const FORK_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
-/// The topics that `topic` is to be a fork of. The last one counts.
+/// The source topics that `topic` names in `loggos.fork.of`. If the config is repeated, the last value
+/// applies.
 fn sources(topic: &CreatableTopic) -> impl Iterator<Item = &str> {
     topic
         .configs
@@ -164,13 +165,15 @@ async fn create(
 
     let mut spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
     let Context { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
-    // A fork can bring back records from before its source's log start, so Read is not enough for those.
+    // A fork can bring back records from before its source's log start offset. That requires Delete or Alter
+    // on the source, not only Read.
     let may_undelete = sources(topic).all(|source| {
         [Delete, Alter].into_iter().any(|operation| context.access.allows(operation, Resource::topic(source)))
     });
     let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline, may_undelete };
 
-    // A fork's spec gains its source's configs here, which must be told from those of the request.
+    // `source_of` adds the source topic's configs to a fork's spec, so remember which configs the request
+    // itself has set.
     let requested = spec.configs.clone();
     let source = forker.source_of(&mut spec).await?;
     let mut checked = admin.check_topic(&spec).await?;

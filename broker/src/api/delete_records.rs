@@ -1,7 +1,8 @@
 //! DeleteRecords: advances the log start offset (KIP-107). The response waits until every in-sync replica has
-//! advanced its own, so that no later leader brings the records back.
+//! advanced its log start offset too, so that no later leader brings the records back.
 //!
-//! A tiered partition also has a start in its *head*, the registry's record of which offsets the tier has.
+//! For a tiered partition, the start offset in its *head* also advances. The head is the registry's record of
+//! which offsets are in tiered storage.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,12 +30,12 @@ use crate::tier_tasks::{Safeguard, log_undo};
 /// The interval between checks of the followers' log start offsets.
 const POLL: Duration = Duration::from_millis(10);
 
-/// A deletion that the leader has made.
+/// A deletion that the leader has applied to its own log, and that the followers have yet to apply.
 struct Deleted {
     partition: Arc<Partition>,
     /// The leader's new log start.
     start: Offset,
-    /// `None` unless the partition is tiered.
+    /// The snapshot from which the records can be restored; `None` unless the partition is tiered.
     undo: Option<Undo>,
 }
 
@@ -82,7 +83,8 @@ pub(super) async fn handle(
     let safeguard = if tiered.is_empty() {
         Safeguard::default()
     } else {
-        // The deletion goes ahead without a snapshot too, and needs the rest of the time.
+        // The snapshot gets only half the timeout: the deletion proceeds without a snapshot too, and needs
+        // the other half.
         context.tier.pin_snapshot(&tiered, timeout / 2).await
     };
     for topic in &tiered {
@@ -117,7 +119,7 @@ pub(super) async fn handle(
     DeleteRecordsResponse::default().with_topics(topics)
 }
 
-/// Whether the request deletes records of `topic` that the tier is to keep for an undelete.
+/// Whether the request deletes tiered records of `topic`, which a snapshot should preserve for an undelete.
 fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
     let name = names::topic(&topic.name);
     let deletes_tiered = |requested: &DeleteRecordsPartition| {
@@ -130,12 +132,12 @@ fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
         let offset = partition.retention.deletion_point(Offset::new(requested.offset));
         offset.is_ok_and(|offset| offset > partition.log_start())
     };
-    // Kafka Streams purges its repartition topics all the time.
+    // Skip repartition topics, which Kafka Streams purges constantly.
     !name.as_str().ends_with(REPARTITION) && topic.partitions.iter().any(deletes_tiered)
 }
 
-/// Replaces the offset -1 by the present high watermark. The records that arrive during the wait for the
-/// snapshot may not be in it, and so must stay.
+/// Replaces the offset -1 by the current high watermark. Records that arrive during the wait for the snapshot
+/// may be missing from the snapshot, and so must not be deleted.
 fn fix_offsets(context: &Context, topic: &mut DeleteRecordsTopic) {
     let name = names::topic(&topic.name);
     for requested in &mut topic.partitions {
@@ -148,8 +150,8 @@ fn fix_offsets(context: &Context, topic: &mut DeleteRecordsTopic) {
     }
 }
 
-/// Deletes on this broker, and in the tier. `deletion_point` admits only a leader with a lease, and no offset
-/// beyond the high watermark.
+/// Deletes records on this broker and in tiered storage. This is safe because `deletion_point` accepts only a
+/// leader with a lease, and no offset beyond the high watermark.
 fn delete(
     context: &Context,
     topic: &DeleteRecordsTopic,
@@ -164,7 +166,8 @@ fn delete(
     let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
     let offset = partition.retention.deletion_point(Offset::new(requested.offset))?;
 
-    // The head moves first, or a later leader could serve the deleted records from the tier.
+    // Advance the start in tiered storage first. Otherwise a later leader could serve the deleted records
+    // from there.
     let is_tiered = partition.retention.deletes_in_head();
     if is_tiered {
         Handle::current().block_on(context.tier.delete_records(&partition, offset, undo))?;
@@ -172,7 +175,8 @@ fn delete(
     let start = partition.retention.delete_records(offset)?;
     context.table.log_starts.notify_one();
 
-    // The head's undo is the right one also if an earlier attempt of the client has made this deletion.
+    // Report the snapshot that the head has recorded, which is also correct if an earlier attempt of the
+    // client made this deletion.
     let head = partition.remote.head().filter(|head| head.deleted_end == Some(offset));
     let undo = is_tiered.then(|| Undo { snapshot: head.and_then(|head| head.deleted_after) });
     Ok(Deleted { partition, start, undo })
@@ -184,7 +188,8 @@ async fn replicated(deleted: Result<Deleted, ErrorCode>, deadline: Instant) -> R
     loop {
         let low = partition.leader.low_watermark()?;
         if low >= start {
-            // The low watermark is of the local logs, and the tier may still have earlier records.
+            // The low watermark covers only the local logs, and tiered storage may still have earlier
+            // records.
             return Ok(low.min(partition.log_start()));
         }
         if Instant::now() >= deadline {

@@ -1,4 +1,5 @@
-//! DeleteShareGroupOffsets: deletes the state that a share group without members has in topics (KIP-932).
+//! DeleteShareGroupOffsets: deletes a share group's state in the given topics, if the group has no members
+//! (KIP-932).
 
 use loggos_protocol::acl::Operation::{Delete, Read};
 use loggos_protocol::acl::Resource;
@@ -55,7 +56,8 @@ pub(super) async fn handle(
     let known = request.topics.iter().map(|topic| view.topics.get(&names::topic(&topic.topic_name)));
     let ids: Vec<TopicId> = known.map(|known| known.map_or(TopicId::NONE, |known| known.id)).collect();
     let response = DeleteShareGroupOffsetsResponse::default();
-    // The group refuses while it has members. Otherwise it says for each of `ids` whether it had state.
+    // The coordinator refuses while the group has members. Otherwise it returns, for each of `ids`, whether
+    // the group had state in that topic.
     let deleted =
         match context.groups.delete_share_offsets(&GroupId::new(request.group_id.as_str()), &ids).await {
             Ok(deleted) => deleted,

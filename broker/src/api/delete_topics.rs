@@ -26,7 +26,8 @@ pub(super) fn guard(
     denied.extend(take_denied(&mut request.topics, |topic| {
         let denial = match (&topic.name, check.topic_name(topic.topic_id)) {
             (Some(name), _) => deny_by_name(check, name)?,
-            // The message would reveal the name.
+            // Drop the denial's message, which would reveal the topic's name to a client that gave only the
+            // id.
             (None, Some(name)) => {
                 Denial { message: None, ..check.deny_topic_and_cluster(Delete, name.as_str())? }
             }
@@ -37,7 +38,8 @@ pub(super) fn guard(
     Verdict::append(denied, |response| &mut response.responses)
 }
 
-/// A client that may describe a topic learns that it is missing.
+/// The error for deleting a topic by name without permission. A client that may describe the topic is told
+/// instead if the topic doesn't exist.
 fn deny_by_name(check: &mut Check<'_>, name: &messages::TopicName) -> Option<Denial> {
     let denial = check.deny_topic_and_cluster(Delete, name)?;
     let is_missing = check.access.allows(Describe, Resource::topic(name))
@@ -81,7 +83,8 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
         });
     }
 
-    // Only a deletion that has passed every check may stop a topic's producers.
+    // The snapshot before a deletion stops the topic's producers, so it is taken only for topics that have
+    // passed every check.
     let tiered = Vec::from_iter(
         checked.iter().flatten().filter(|topic| topic.is_tiered).map(|topic| (topic.name.clone(), topic.id)),
     );
@@ -140,7 +143,8 @@ async fn check(
         let message = "Topic deletion is disabled (delete.topic.enable=false).";
         return Err(AdminError::new(ErrorCode::TOPIC_DELETION_DISABLED, message));
     }
-    // An offsets topic that an earlier release created has another id, and can be deleted.
+    // Only Loggos's own `__consumer_offsets` is protected. A topic of that name from an earlier release has
+    // another id, and can be deleted.
     if offsets_topic::listed(&context.metadata.view(), name)
         .is_some_and(|topic| topic.id == offsets_topic::ID)
     {
@@ -154,12 +158,12 @@ async fn check(
     context.admin.check_deletable(topic).await?;
     context.check_mutation_quota()?;
 
-    // Only the topic that was checked: the view may lag behind a new one of this name.
+    // Delete only the topic with the requested id: the name may meanwhile belong to a different topic.
     if id.is_some_and(|id| id != topic.id) {
         return Err(no_topic(name));
     }
 
-    // The charge comes first, or all topics of a request would pass the quota's check.
+    // Charge the quota now. Otherwise every topic of the request would pass the quota check above.
     let partitions = topic.partitions.len();
     context.charge_mutations(partitions);
     Ok(DeletableTopic { name: name.clone(), id: topic.id, partitions, is_tiered: is_tiered(topic) })

@@ -1,15 +1,15 @@
 //! Brokers that have recently left the cluster. Metadata still lists them to librdkafka's producers and
 //! consumers.
 //!
-//! librdkafka drops a broker that Metadata omits, but keeps it cached as a group's coordinator.
-//! `send_offsets_to_transaction` then waits for it for ever (librdkafka#5511). For a broker that is listed
-//! and unreachable, it finds the new coordinator.
+//! librdkafka drops a broker that Metadata omits, but keeps that broker cached as a group's coordinator.
+//! `send_offsets_to_transaction` then waits forever (librdkafka#5511). If the broker is listed but
+//! unreachable, librdkafka looks up the new coordinator.
 //!
-//! One that has left without closing its connections is *silent*. It is listed with port 0, because a changed
-//! address makes librdkafka give up the requests that it has in flight there.
+//! A broker that has left without closing its connections is *silent*. A silent broker is listed with port 0,
+//! because a changed address makes librdkafka give up its requests in flight to that broker.
 //!
-//! A consumer with a rack is told only of the silent ones. It can be stuck with a dead follower until it
-//! drops that broker; `fetch_redirect` says why.
+//! A consumer with a rack id is told only of the silent brokers, because it can be stuck with a dead follower
+//! until it drops that broker. The module that redirects fetches to followers explains why.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,25 +24,25 @@ use parking_lot::Mutex;
 use crate::dialer::Dialer;
 use crate::metadata::{BrokerView, Metadata, View};
 
-/// How long a broker stays listed: librdkafka's default `metadata.max.age.ms`, after which an unused cache
-/// entry expires.
+/// How long a departed broker stays listed: librdkafka's default `metadata.max.age.ms`, after which an unused
+/// cache entry expires.
 const LISTED_FOR: Duration = Duration::from_secs(15 * 60);
 /// A departed broker that neither responds nor refuses a connection within this time is silent.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// The brokers of earlier views.
+/// Remembers the live and the recently departed brokers, and which departed brokers are silent.
 #[derive(Default)]
 pub struct DepartedBrokers {
     known: Mutex<BTreeMap<BrokerId, Known>>,
-    /// How often a broker has gone silent.
+    /// How many times any broker has gone silent.
     silences: AtomicU64,
 }
 
-/// How many of those silences a connection's client can know of.
+/// The value of `DepartedBrokers::silences` when a connection's client was last made to refresh its metadata.
 pub(super) struct KnownSilences(AtomicU64);
 
 impl Default for KnownSilences {
-    /// For a client that is told of none.
+    /// By default a client counts as up to date forever, so it is never made to refresh its metadata.
     fn default() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
@@ -50,7 +50,7 @@ impl Default for KnownSilences {
 
 struct Known {
     broker: BrokerView,
-    /// When it left; `None` while it is live.
+    /// When the broker left the cluster; `None` while it is live.
     left: Option<Instant>,
     is_silent: bool,
 }
@@ -66,13 +66,15 @@ pub(super) fn is_librdkafka(software: &str) -> bool {
     ["rdkafka", "confluent-kafka", "karafka", "waterdrop"].iter().any(|name| software.contains(name))
 }
 
-/// Whether a request is from librdkafka. Its admin calls name no topics, and get only the live brokers.
+/// Whether the response to `request` lists departed brokers: only for librdkafka, and only if the request
+/// names topics. librdkafka's admin calls name none, and so get only the live brokers.
 pub(super) fn are_listed_for(software: &str, request: &MetadataRequest) -> bool {
     is_librdkafka(software) && request.topics.as_ref().is_some_and(|topics| !topics.is_empty())
 }
 
 impl DepartedBrokers {
-    /// Follows the views until the task is ended.
+    /// Tracks the brokers in the cluster metadata, and probes each broker that leaves, until the task is
+    /// ended.
     pub async fn follow(self: Arc<Self>, metadata: Metadata, dialer: Dialer) {
         let mut views = metadata.changes();
         loop {
@@ -86,7 +88,7 @@ impl DepartedBrokers {
         }
     }
 
-    /// Returns the brokers that have just left.
+    /// Records the brokers of `view`, and returns the brokers that have just left.
     fn update(&self, view: &View, now: Instant) -> Vec<(BrokerId, BrokerView)> {
         let mut known = self.known.lock();
         known.retain(|_, one| !one.is_expired(now));
@@ -121,14 +123,16 @@ impl DepartedBrokers {
         }
     }
 
-    /// Has a client told of later silences, if it is one that by default retries until its records time out.
+    /// Enables forced metadata refreshes for a connection, when a broker goes silent later. This is done only
+    /// for client libraries that by default retry until their records time out.
     pub(super) fn subscribe(&self, software: &str, known: &KnownSilences) {
         if is_librdkafka(software) || software == "apache-kafka-java" {
             known.0.store(self.silences.load(Ordering::Acquire), Ordering::Release);
         }
     }
 
-    /// Whether a broker is silent that was not when this was last called for the connection.
+    /// Whether a broker has gone silent since the last call for this connection. Each silence is reported
+    /// once.
     pub(super) fn take_news(&self, known: &KnownSilences) -> bool {
         let silences = self.silences.load(Ordering::Acquire);
         known.0.load(Ordering::Acquire) < silences
@@ -136,8 +140,8 @@ impl DepartedBrokers {
             && self.known.lock().values().any(|one| one.is_silent)
     }
 
-    /// The recent brokers that `view` lacks, except those whose address a live broker has taken, each with
-    /// whether it is silent.
+    /// The recently departed brokers, each with whether it is silent. Omits a broker whose address a live
+    /// broker has taken over.
     pub(super) fn missing_from(&self, view: &View, now: Instant) -> Vec<(BrokerId, BrokerView, bool)> {
         let is_replaced = |old: &BrokerView| {
             view.brokers.values().any(|live| (&live.host, live.port) == (&old.host, old.port))

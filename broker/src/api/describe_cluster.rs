@@ -1,5 +1,5 @@
-//! DescribeCluster: the brokers and the controller (KIP-700). Tagged fields carry the console's facts,
-//! those of tiered storage, and schemas.
+//! DescribeCluster: the brokers and the controller (KIP-700). Loggos's tagged fields carry statistics for the
+//! console, the status of tiered storage, and schemas.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,11 +21,11 @@ use crate::facts::query::MayDescribe;
 use crate::security::audit;
 use crate::tier_tasks::SnapshotRequestError;
 
-/// The endpoint type of brokers. That of controllers (2) is not supported.
+/// The endpoint type of brokers. The endpoint type of controllers (2) is not supported.
 const BROKERS: i8 = 1;
 
-/// Only uploads, fences and snapshots need a permission. The handler leaves out the facts and schemas that
-/// the client may not describe.
+/// Only the tagged requests for uploads, fences and snapshots of tiered storage need a permission. The
+/// handler omits the statistics and schemas that the client may not describe.
 pub(super) fn guard(
     request: &DescribeClusterRequest,
     check: &mut Check<'_>,
@@ -46,8 +46,8 @@ pub(super) fn guard(
         let operations = &mut response.cluster_authorized_operations;
         restrict(operations, access, Resource::CLUSTER);
 
-        // Kafka reports no operation without Describe. An inspection would then not request the configs that
-        // its user may read.
+        // Kafka reports no authorized operations to a user without Describe. Report DescribeConfigs anyway to
+        // Loggos's inspection tools, which otherwise would not request the configs that the user may read.
         if is_inspection && *operations >= 0 && access.allows(Operation::DescribeConfigs, Resource::CLUSTER) {
             *operations |= 1 << Operation::DescribeConfigs.code();
         }
@@ -113,10 +113,12 @@ pub(super) async fn handle(
     response.with_unknown_tagged_field(facts::TAG, facts.to_bytes())
 }
 
-/// The brokers that hold a topic which the client may not describe. It reveals no name and no number.
+/// The brokers that have a replica of a topic that the client may not describe. This reveals neither the
+/// names nor the number of such topics.
 fn hidden_replicas(context: &RequestContext) -> BTreeSet<BrokerId> {
-    // No ACL shows the audit log to a user who may not alter the cluster, so a monitor's view could never be
-    // complete with it. Such a user can't drain a broker.
+    // No ACL makes the audit topic visible to a user who may not alter the cluster, so counting that topic
+    // would make a monitoring user's view incomplete forever. Omitting it is safe, because such a user can't
+    // drain a broker.
     let counts_audit_log = context.access.allows(Operation::Alter, Resource::CLUSTER);
 
     let view = context.metadata.view();

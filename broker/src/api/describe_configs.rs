@@ -58,7 +58,7 @@ pub(super) async fn handle(
     let mut results = Vec::new();
     let mut seen = BTreeSet::new();
     for resource in &request.resources {
-        // A repeated resource would repeat all of its configs.
+        // Describe a repeated resource only once, so that a small request can't cause a huge response.
         if !seen.insert((resource.resource_type, &resource.resource_name, &resource.configuration_keys)) {
             continue;
         }
@@ -148,7 +148,7 @@ fn of_this_broker(context: &RequestContext, brokers: &BrokerConfig) -> Vec<Confi
     let mut sources = brokers.sources().clone();
     sources.startup.extend(identity(context));
     if context.security.is_enforcing() && brokers.authorizer_class_name.is_empty() {
-        // Tools read this to learn whether ACLs are enforced.
+        // Tools read `authorizer.class.name` to learn whether ACLs are enforced.
         sources
             .startup
             .insert(keys::broker::authorizer_class_name.name.to_owned(), STANDARD_AUTHORIZER.to_owned());
@@ -195,7 +195,7 @@ fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
     let flush_messages = TopicConfig::new(own, brokers).flush_messages.to_string();
     let entries = TOPIC_KEYS.iter().map(|key| {
         let all = brokers.sources().topic_synonyms(own, key);
-        // Setting `flush.ms` alone changes the count: report the effective value.
+        // Setting only `flush.ms` also changes `flush.messages`, so report the effective value.
         let is_count = key.name == keys::topic::flush_messages.name;
         let value = if is_count { Some(flush_messages.clone()) } else { all.first().map(Synonym::converted) };
 
@@ -205,8 +205,9 @@ fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
         let synonyms =
             all.into_iter().skip_while(is_secondary).filter(|synonym| synonym.name.is_some()).collect();
 
-        // MirrorMaker hands every writable override to its target. Kafka rejects a topic with a config that
-        // it doesn't know, and MirrorMaker then writes to a copy without any of its configs.
+        // Report an override of a Loggos-only config as read-only, because MirrorMaker copies every writable
+        // override to its target. Kafka rejects a topic with an unknown config, and MirrorMaker then writes
+        // to a copy that has none of the topic's configs.
         let read_only = key.is_extension() && own.contains_key(key.name);
         ConfigEntry { name: key.name.to_owned(), key, value, read_only, synonyms }
     });
@@ -286,7 +287,8 @@ impl ConfigEntry {
         }
     }
 
-    /// Tools take any rate that is listed for a throttle.
+    /// Whether this is a replication throttle rate that nobody has set. Such an entry is hidden, because
+    /// tools treat any listed rate as an active throttle.
     fn is_unset_throttle(&self) -> bool {
         let rates = [
             keys::broker::leader_replication_throttled_rate,

@@ -49,7 +49,7 @@ pub(super) async fn handle(
     let mut groups = Vec::with_capacity(request.groups.len());
     let mut seen = BTreeSet::new();
     for id in request.groups {
-        // A repeated id would repeat all of the group's members.
+        // Describe a repeated group id only once, so that a small request can't cause a huge response.
         if !seen.insert(id.clone()) {
             continue;
         }
@@ -77,8 +77,8 @@ pub(super) async fn handle(
 async fn describe_pause(context: &RequestContext, id: &GroupId) -> DescribedGroup {
     let mut status = context.groups.pause_status(id).await;
     if status.as_ref().is_ok_and(|status| !status.transactions.is_empty()) {
-        // A fetch applies the transactions that are decided, even if their markers are lost. After a failure
-        // they are still listed, and the next poll tries again.
+        // Fetching the offsets applies the transactions that are already decided, even if their markers were
+        // lost. If that fails, the transactions stay listed, and the tool's next poll tries again.
         let _ = context.transactions.fetch_offsets(id, None, |_| false).await;
         status = context.groups.pause_status(id).await;
     }

@@ -1,5 +1,5 @@
-//! DescribeLogDirs: replica sizes, log ends, compaction status and missing offsets, and each disk's space and
-//! health. A tagged field lists the strays.
+//! DescribeLogDirs: the sizes of replicas and the space of each log directory. Loggos's tagged fields add log
+//! end offsets, compaction status, missing offsets, disk health and stray logs.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -49,7 +49,8 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
         described.push((result, DiskCondition { health, refuses_writes: false, device: None }));
     }
 
-    // Older brokers and tools read only the first result, so it is the sickest, and has all missing offsets.
+    // Older brokers and tools read only the first result, so the least healthy directory comes first and
+    // carries the missing offsets of all directories.
     described.sort_by_key(|(_, condition)| Reverse(severity(condition.health.state)));
     let mut results = Vec::new();
     for (mut result, condition) in described {
@@ -65,7 +66,8 @@ pub(super) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
 
     let mut response = DescribeLogDirsResponse::default().with_results(results);
     if with_ends {
-        // By this, an election knows that a replica which is not listed is still being recovered.
+        // Echoing the tag tells an election that this broker reports log ends, so that an unlisted replica
+        // must still be in recovery.
         response.unknown_tagged_fields.insert(LOG_END_TAG, Default::default());
         if let Some(first) = response.results.first_mut() {
             first.topics.extend(without_logs(context, &selection));
@@ -86,7 +88,8 @@ fn selection_of(request: &DescribeLogDirsRequest) -> Selection {
     Some(selected)
 }
 
-/// Has the selected logs recovered before other deferred ones, because an election waits for their ends.
+/// Moves the selected logs to the front of the deferred log recovery, because an election waits for their log
+/// end offsets.
 fn request_recovery(context: &Context, selection: &Selection) {
     let view = context.table.view();
     for (name, ids) in selection.iter().flatten() {
@@ -97,8 +100,8 @@ fn request_recovery(context: &Context, selection: &Selection) {
     }
 }
 
-/// The selected replicas that have no log, each with an empty one's end. A broker creates none while the
-/// partition awaits the directory that it has had before.
+/// Reports the selected replicas that have no log as empty. A broker creates no log for a partition while the
+/// partition waits for the broker's former log directory to return.
 fn without_logs(context: &Context, selection: &Selection) -> Vec<DescribeLogDirsTopic> {
     let view = context.table.view();
     let mut topics = Vec::new();
@@ -136,7 +139,8 @@ fn describe(
         None => true,
         Some(topics) => topics.get(name).is_some_and(|ids| ids.contains(&partition)),
     };
-    // These take locks that a thread may hold while it waits for a hung disk.
+    // The compaction status and the log end need locks that a thread may hold while it waits for a hung disk,
+    // so skip them on such a disk.
     let is_hung = dir.isolation().is_hung();
     let with_compaction = request.unknown_tagged_fields.contains_key(&STATUS_TAG) && !is_hung;
     let with_end = request.unknown_tagged_fields.contains_key(&LOG_END_TAG) && !is_hung;
@@ -166,7 +170,8 @@ fn describe(
     }
 
     let view = context.table.view();
-    // Tools expect a current log throughout a move, also while the table has neither replica.
+    // Tools expect a current log throughout a move between log directories, even during the switch, when
+    // neither the old nor the new replica is registered.
     for (topic, id) in context.table.switching_from(dir) {
         if let Some(name) = view.names.get(&topic).filter(|name| is_requested(name, id)) {
             let listed = topics.entry(name.clone()).or_default();
@@ -208,7 +213,7 @@ fn end_of(log: &Log) -> LogEnd {
     end.end_offset = log.log_end();
     end.is_corrupt = log.integrity().is_corrupt();
     if end.start_offset < end.end_offset {
-        // The log's latest epoch may be one in which it has led without a record.
+        // Use the epoch of the last record: the log's latest epoch may have no records.
         end.last_epoch = log.epoch_of(end.end_offset.plus(-1));
     }
     end

@@ -45,7 +45,8 @@ pub(super) fn handle(
                     if name.as_str() == offsets_topic::TOPIC
                         && offsets_topic::placeholder(&context.metadata.view()).is_some() =>
                 {
-                    // Metadata lists this topic before it is created, and until then it has no producers.
+                    // Metadata lists `__consumer_offsets` before the topic is created, and until then it has
+                    // no producers.
                     response
                 }
                 Err(absent) => response.with_error_code(absent.code.raw()),
@@ -57,7 +58,8 @@ pub(super) fn handle(
 }
 
 fn describe(id: ProducerId, state: &ProducerState) -> describe_producers_response::ProducerState {
-    // Tools judge an open transaction's age by this time, so a producer's clock must not set it.
+    // Tools compute an open transaction's age from the last timestamp, so for an open transaction report the
+    // broker's time instead of the producer's.
     let last_batch = if state.transaction.is_none() { state.batches.back() } else { None };
     describe_producers_response::ProducerState::default()
         .with_producer_id(id.raw().into())

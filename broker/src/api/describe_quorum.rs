@@ -64,7 +64,8 @@ fn quorum(ensemble: &Ensemble, broker_servers: &BTreeMap<ids::BrokerId, String>)
     };
 
     let now = clock::now().raw();
-    // ZooKeeper's leader reports no times, which leaves what each server says about itself.
+    // A ZooKeeper leader reports no times for its followers. Then use the current time if the server's own
+    // status shows that the condition holds now.
     let timestamp = |reported: Option<Duration>, is_so_now: bool| match reported {
         Some(ago) => now.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(now)),
         None if is_so_now => now,
@@ -88,7 +89,8 @@ fn quorum(ensemble: &Ensemble, broker_servers: &BTreeMap<ids::BrokerId, String>)
         facts.memory = server.memory;
         facts.broker =
             broker_servers.iter().find(|(_, name)| server.peer.as_ref() == Some(*name)).map(|(id, _)| *id);
-        // A silent server doesn't say what it is, and an ensemble has only one kind.
+        // An unreachable server doesn't report whether it is ZooKeeper, but all servers of an ensemble are of
+        // the leader's kind.
         facts.is_zookeeper = leader.is_zookeeper;
         state.unknown_tagged_fields.insert(SERVER_TAG, facts.to_bytes());
         state

@@ -53,7 +53,8 @@ pub(super) fn guard(
     Verdict::amend(move |response: &mut DescribeShareGroupOffsetsResponse, access| {
         // The handler returns the groups in the request's order.
         for (group, denied) in response.groups.iter_mut().zip(denied_topics) {
-            // A request without topics gets all of the group's, which were not checked above.
+            // A request that names no topics returns all topics of the group, which were not authorized
+            // above.
             group.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.topic_name)));
             group.topics.extend(denied);
         }
@@ -125,7 +126,8 @@ async fn describe(
     Ok(results.collect())
 }
 
-/// The partitions that the request names, or else all that have a node.
+/// The partitions that the request names, or else all partitions for which the group has state in the
+/// registry.
 fn requested(
     group: RequestedGroup,
     view: &View,

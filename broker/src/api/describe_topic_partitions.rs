@@ -19,7 +19,8 @@ use crate::offsets_topic;
 /// The most partitions in one response: Kafka's default for `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
 
-/// The handler omits denied topics itself, because they must not count towards a page or be its cursor.
+/// Only logs denials. The handler omits denied topics itself, because they must not count towards a page or
+/// become its cursor.
 pub(super) fn guard(
     request: &DescribeTopicPartitionsRequest,
     check: &mut Check<'_>,
@@ -99,8 +100,9 @@ fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTo
         .with_topic_authorized_operations(operations::TOPIC)
 }
 
-/// A partition without a leader is no error here. As in Kafka, its last ISR is shown as eligible. The last
-/// known eligible replicas are that ISR and those whose data directory is awaited.
+/// Describes a partition. Unlike in Metadata, a missing leader is not an error. As in Kafka, the last ISR of
+/// a leaderless partition is shown as eligible leader replicas (ELR). The last known ELR is that ISR plus the
+/// replicas whose lost data directory is awaited.
 fn partition(
     topic: TopicId,
     id: PartitionId,

@@ -10,7 +10,7 @@ use loggos_protocol::kafka::messages::{self, DescribeTransactionsRequest, Descri
 use super::guard::{Check, Verdict, take_denied};
 use super::{Context, RequestContext, names};
 
-/// Ids that are looked up at the same time.
+/// How many transactional ids are looked up concurrently.
 const CONCURRENCY: usize = 256;
 
 pub(super) fn guard(

@@ -48,7 +48,7 @@ pub(super) async fn handle(
     DescribeUserScramCredentialsResponse::default().with_error_message(None).with_results(results)
 }
 
-/// `None` for a user that has only quotas.
+/// A user's SCRAM mechanisms and iteration counts; `None` if the user has no credential, only quotas.
 fn describe(user: &str, configs: &Configs) -> Option<UserResult> {
     let info = |hash: Hash| {
         let iterations = credential_in(configs, hash)?.iterations().try_into().ok()?;

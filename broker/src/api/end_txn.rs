@@ -6,7 +6,7 @@ use super::RequestContext;
 use crate::transaction::machine::{Operation, Protocol};
 use crate::transaction::{Outcome, Producer};
 
-/// The first version that knows `PRODUCER_FENCED`.
+/// The first request version whose clients know the error `PRODUCER_FENCED`.
 const FENCED: i16 = 2;
 /// The first version that bumps the epoch (KIP-890).
 const BUMPS_EPOCH: i16 = 5;

@@ -2,6 +2,7 @@
 
 use loggos_protocol::kafka::messages;
 
+/// A request whose entries can be counted, to enforce the limit on entries.
 pub(super) trait Counted {
     fn entries(&self) -> usize;
 }
@@ -29,8 +30,8 @@ impl<T> List for Option<Vec<T>> {
     }
 }
 
-/// Implements [`Counted`] from the paths of a request's arrays. An item counts as its innermost items, and as
-/// at least one.
+/// Implements [`Counted`] from the field paths of a request's arrays. An item with nested arrays counts as
+/// the number of its innermost items, but at least as 1.
 macro_rules! counted {
     (@count $owner:ident . $list:ident) => {
         $owner.$list.items().len()

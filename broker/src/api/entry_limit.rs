@@ -1,8 +1,10 @@
-//! Limits a request's [entries](super::entry_counts). Each takes a few bytes on the wire and up to a kilobyte
-//! while it is served, so the permit for a request's length doesn't cover them.
+//! Limits the number of [entries](super::entry_counts) in a request. An entry takes a few bytes on the wire
+//! but up to a kilobyte while it is served, so the memory permit for the request's length doesn't cover the
+//! entries.
 //!
-//! The cluster's own partitions need no more room, since they take more memory anyway. A request that names
-//! far more, as one that creates them does, first waits for room in the budget. Beyond that it is refused.
+//! A request may name the cluster's own partitions for free, since the broker already spends more memory on
+//! each partition. A request with far more entries, such as a large CreateTopics, first waits for memory from
+//! the budget. Beyond a second limit, the request is refused.
 
 use loggos_budget::{Budget, Lane};
 use loggos_protocol::kafka::{ApiKey, Request};
@@ -13,24 +15,26 @@ use crate::security::{Access, Principal};
 
 /// How often a request may name each partition of the cluster. A fetch can both add and forget partitions.
 const ENTRIES_PER_PARTITION: usize = 2;
-/// How many further entries a request may have without room in the budget, and with it.
+/// How many entries a request may have beyond the cluster's partitions without reserving memory.
+/// `SPARE_ENTRIES_WITH_ROOM` applies once memory is reserved.
 const SPARE_ENTRIES: usize = 2_000;
 const SPARE_ENTRIES_WITH_ROOM: usize = 100_000;
-/// A fetch's partitions cost twice as much as other entries, and it has no use for those that don't exist.
+/// The lower limit for Fetch, whose entries cost twice as much, and which gains nothing by naming partitions
+/// that don't exist.
 const SPARE_FETCH_ENTRIES_WITH_ROOM: usize = 50_000;
-/// The memory of the costliest entry, a fetch's partition.
+/// The memory for serving the costliest kind of entry, a partition of a Fetch.
 const ENTRY_COST_BYTES: usize = 1 << 10;
-/// The bytes of the shortest partition on the wire.
+/// The smallest size of a partition entry on the wire.
 const ENTRY_WIRE_BYTES: usize = 4;
 
-/// Why a request is refused.
+/// The error for a request that exceeds the highest limit on entries.
 #[derive(Debug, thiserror::Error)]
 #[error("it names more than {limit} partitions or other entries")]
 pub(super) struct TooManyEntries {
     limit: usize,
 }
 
-/// One request's limit.
+/// The most entries that one request may have, and the memory that is reserved for them.
 pub(super) enum EntryLimit {
     /// Only the decoder's own bounds apply.
     None,
@@ -41,12 +45,13 @@ pub(super) enum EntryLimit {
 impl EntryLimit {
     #[inline]
     pub(super) fn of(broker: &Context, access: &Access, request: &Request) -> Self {
-        // An entry takes at least a byte. Another server may know of partitions before this one does.
+        // An entry takes at least a byte, so a small request can't exceed the limit. Servers of the cluster
+        // are exempt, because they may know of new partitions before this broker does.
         if request.body.len() <= SPARE_ENTRIES || *access.principal() == Principal::Server {
             return Self::None;
         }
 
-        // Each partition has one preferred replica.
+        // Each partition has exactly one preferred replica, so this sum counts the partitions.
         let partitions: usize = broker.metadata.view().replica_counts.values().map(|one| one.preferred).sum();
         Self::WithoutRoom(ENTRIES_PER_PARTITION * partitions + SPARE_ENTRIES)
     }
@@ -58,7 +63,7 @@ impl EntryLimit {
         }
     }
 
-    /// Raises the limit for a request that exceeds it, once the budget has room. Fails if it is the highest.
+    /// Waits for memory from the budget, and raises the limit. Fails if the limit has been raised before.
     pub(super) async fn raise(&mut self, request: &Request) -> Result<(), TooManyEntries> {
         let Self::WithoutRoom(limit) = *self else { return Err(TooManyEntries { limit: self.entries() }) };
 
@@ -70,7 +75,7 @@ impl EntryLimit {
         Ok(())
     }
 
-    /// The room that the request has taken.
+    /// The memory that was reserved for the request's entries, if any.
     pub(super) fn into_room(self) -> Option<Lease> {
         match self {
             Self::None | Self::WithoutRoom(_) => None,

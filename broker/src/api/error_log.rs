@@ -1,4 +1,4 @@
-//! Logs the errors in responses that no retry fixes, because many clients show them late or never.
+//! Logs the errors in responses that a retry won't fix, because many clients show such errors late or never.
 
 use std::fmt::Display;
 
@@ -11,7 +11,7 @@ use crate::rejection_log::{self, Kind, Reason};
 const DESCRIPTION_MAX: usize = 600;
 
 impl RequestContext {
-    /// Logs that `what` failed with `code`, if an operator has to act on that.
+    /// Logs that `what` failed with `code`, if that error needs an operator's attention.
     pub(super) fn log_error(&self, code: ErrorCode, what: impl Display) {
         if let Some(remedy) = remedy(code) {
             self.log_error_with(code, what, remedy);

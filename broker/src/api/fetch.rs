@@ -15,7 +15,8 @@ use super::{Call, EarlyExit, Progress, fetch_consumer, fetch_follower};
 use crate::partition::FetchOrigin;
 use crate::security::Throttle;
 
-/// Only reports denials. A session outlives the request that names its topics, so each read is checked.
+/// Only logs denials. A fetch session outlives the request that names its topics, so authorization is
+/// enforced at each read.
 pub(super) fn guard(request: &FetchRequest, check: &mut Check<'_>) -> Verdict<FetchResponse> {
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
         check.deny(ClusterAction, Resource::CLUSTER);
@@ -50,7 +51,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
 
 /// Who the request claims to be from. `Fetch::session` refuses a client that poses as a broker.
 fn origin_of(header: &RequestHeader, body: &FetchRequest) -> FetchOrigin {
-    // Version 15 has moved the replica id, and added the broker epoch (KIP-903).
+    // Version 15 moved the replica id into `replica_state`, and added the broker epoch (KIP-903).
     let (id, epoch) = if header.version >= 15 {
         (body.replica_state.replica_id.0, body.replica_state.replica_epoch)
     } else {

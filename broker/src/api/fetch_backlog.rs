@@ -22,25 +22,28 @@ loggos_metrics::declare! {
         "Bytes of backlogs that were read around the page cache for their first consumer";
 }
 
-/// A request costs time for each partition in it, so a response may have at least this much for each.
+/// A response may grow to at least this many bytes per partition to read, because each partition in a request
+/// costs time.
 const PARTITION_BYTES_MIN: usize = 4 << 10;
-/// The most read-aheads of a connection on one device at once.
+/// The most concurrent read-aheads of one connection on one storage device.
 const READ_AHEADS: u32 = 2;
-/// How long a direct read keeps its memory for a consumer that doesn't fetch it.
+/// How long the result of a direct I/O read-ahead stays in memory if the consumer doesn't fetch it.
 const HOLD: Duration = Duration::from_secs(2);
 
-/// A direct read that is running, or waits for its fetch.
+/// A read-ahead by direct I/O that is running, or has finished and waits for the consumer's next fetch.
 struct Pending {
     fetched: oneshot::Sender<()>,
     task: JoinHandle<Option<Prefetched>>,
 }
 
-/// The state of one connection.
+/// A connection's state for serving a consumer that is behind: pacing, partition rotation and read-aheads.
 pub(super) struct Backlog {
     pacer: Mutex<Pacer>,
-    /// The partition that filled the last response. Without a session, nothing else remembers it.
+    /// The partition that filled the last response, after which the next response starts. It is kept here
+    /// because the consumer may have no fetch session.
     filled_by: Mutex<Option<PartitionKey>>,
-    /// By device number, so that no partition waits for another's disk.
+    /// Limits the concurrent read-aheads per device, so that a slow disk doesn't delay partitions on other
+    /// disks.
     read_aheads: Mutex<BTreeMap<Option<u64>, Arc<Semaphore>>>,
     direct_reads: Mutex<BTreeMap<PartitionKey, Pending>>,
 }
@@ -55,8 +58,8 @@ impl Backlog {
         }
     }
 
-    /// Waits until the response is due, at most for `wait` or until `overtaken`. Returns the size at which
-    /// the response takes no further partition.
+    /// Delays a paced consumer's fetch until the response is due, but for at most `wait`, or until
+    /// `overtaken` completes. Returns the response size at which no further partition is added.
     pub(super) async fn begin(
         &self,
         session: &mut Session,
@@ -83,7 +86,7 @@ impl Backlog {
         self.pacer.lock().enough_bytes().max(session.due_count() * PARTITION_BYTES_MIN)
     }
 
-    /// Notes a response with so many bytes of records.
+    /// Records a response with `bytes` of records, for pacing and for the rotation of partitions.
     pub(super) fn finish(&self, session: &mut Session, bytes: usize) {
         let filled_by = session.filled_by.take();
         match filled_by {
@@ -93,7 +96,8 @@ impl Backlog {
         *self.filled_by.lock() = filled_by;
     }
 
-    /// Reads in the background while the consumer is busy with its response, unless the disk is behind.
+    /// Starts read-aheads that run while the consumer processes its response. Skips a device whose earlier
+    /// read-aheads are still running.
     pub(super) fn read_ahead(&self, mut reads: Vec<ReadAhead>) {
         while let Some(device) = reads.first().map(ReadAhead::device) {
             let own: Vec<_> =
@@ -119,7 +123,7 @@ impl Backlog {
         reads.insert(key, Pending { fetched, task });
     }
 
-    /// Waits for the partition's direct read, if it has one, and gives its bytes to the slice.
+    /// Waits for the partition's direct read-ahead, if one was started, and attaches the bytes to `slice`.
     pub(super) async fn finish_direct_read(&self, key: &PartitionKey, slice: &mut LogSlice) {
         let Some(Pending { fetched, task }) = self.direct_reads.lock().remove(key) else { return };
         if fetched.send(()).is_ok()

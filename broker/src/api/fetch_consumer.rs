@@ -1,4 +1,5 @@
-//! A consumer's fetch, with its quota or its pacing. A broker that repairs its log reads in the same way.
+//! Handles a consumer's Fetch, applying its quota or pacing. A broker that fetches to repair its log uses
+//! this path too.
 
 use std::sync::atomic::Ordering;
 
@@ -18,7 +19,7 @@ use super::{
 use crate::log::LogSlice;
 use crate::offsets_topic;
 
-/// The last version of kafka-go's reader, which can't parse two empty batches in a row.
+/// The highest Fetch version of kafka-go's reader, which can't parse two empty batches in a row.
 const KAFKA_GO: i16 = 10;
 
 pub(super) fn begin(fetch: Fetch) -> Progress {
@@ -41,7 +42,7 @@ async fn handle(fetch: &Fetch, position: Position) -> Result<Outcome, FetchError
     connection.client.fetches(arrived.into_std(), read_committed, session.due_positions());
     if reads_offsets_topic(context, &session) {
         context.offsets_topic.note_reader().await;
-        // The first reader has only now created the topic.
+        // The first reader creates `__consumer_offsets`, so look up the missing partitions again.
         for requested in session.absent() {
             look_up(context, &mut session, requested);
         }
@@ -51,14 +52,14 @@ async fn handle(fetch: &Fetch, position: Position) -> Result<Outcome, FetchError
     let mut limits = fetch.limits(fetch.max_bytes().min(allowance.unwrap_or(0)));
     limits.is_over_quota = allowance.is_none();
     limits.avoids_empty_pairs = context.version() <= KAFKA_GO;
-    // A closing consumer names no partition.
+    // Respond without waiting to a throttled consumer, and to a closing consumer, which names no partitions.
     if limits.is_over_quota || session.partition_count() == 0 {
         limits.min_bytes = 0;
     }
 
     let overtaken = || connection.overtaking.overtaken(position);
     let has_quota = throttle.limit(QuotaType::Fetch).is_some();
-    // A quota paces its client already.
+    // A client with a fetch quota is already paced by that quota.
     let is_paced = fetch.origin.is_consumer() && !has_quota;
     if is_paced {
         let enough_bytes =

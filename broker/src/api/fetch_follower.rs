@@ -1,4 +1,4 @@
-//! A follower's fetch, which is one of several in flight on its connection (decision 0044).
+//! Handles a follower's Fetch. A follower keeps several fetches in flight on its connection (decision 0044).
 
 use std::collections::BTreeMap;
 
@@ -11,9 +11,11 @@ use super::fetch_result::{FetchResult, keep_whole_batches};
 use super::fetch_session::{PartitionKey, Session};
 use super::{Outcome, Progress, RequestContext, fetch_pipeline, stale_clients};
 
-/// The most partitions with records for a follower, which acknowledges none before it has written all.
+/// The most partitions with records in a response to a follower. The follower acknowledges nothing until it
+/// has written the whole response.
 const FOLLOWER_SLICES_MAX: usize = 1000;
-/// An idle follower sends one request in place of so many, so that one rechecks as many batches.
+/// An idle follower sends about this many times fewer requests, so each of its requests runs this many rounds
+/// of `Session::recheck`.
 const IDLE_RECHECK_BATCHES: usize = 8;
 
 pub(super) fn begin(fetch: Fetch, follower: BrokerId) -> Progress {
@@ -28,11 +30,13 @@ pub(super) fn begin(fetch: Fetch, follower: BrokerId) -> Progress {
     })
 }
 
-/// Handles a request whose turn has come. Its reports and its confirmation have counted on its arrival.
+/// Builds the response once the connection's earlier fetches are answered. The request's flushed offsets and
+/// its confirmation of this leader were already applied on arrival.
 async fn handle(fetch: &Fetch, follower: BrokerId, number: u64) -> Result<Outcome, FetchError> {
     let context = &fetch.context;
     let pipeline = &context.connection.fetch_pipeline;
-    // The requests wait one after the other, or a follower that has caught up would get all their responses.
+    // The wait starts now, not on arrival. Otherwise all pipelined requests of a caught-up follower would
+    // time out together.
     let began = Instant::now();
 
     let mut session = fetch.session().await?;
@@ -51,17 +55,17 @@ async fn handle(fetch: &Fetch, follower: BrokerId, number: u64) -> Result<Outcom
 
     verify_slices(context, &session, &limits, &context.connection.backlog, &mut results).await?;
     stale_clients::fail_one_partition(context, &mut session, &mut results);
-    // The next response continues where this one ends, which must be between two batches.
+    // The next response continues where this response ends, which must be a batch boundary.
     keep_whole_batches(&session, &mut results);
 
-    // The traffic comes first, because the pipeline may take partitions out of the session.
+    // Count the traffic first, because `pipeline.respond` may remove partitions from the session.
     count_traffic(&session, &results);
     pipeline.respond(&mut session, &results);
     Ok(fetch.respond(&session, results))
 }
 
-/// Reads until there is enough data or `deadline` has passed. If that finds nothing for an idle follower, it
-/// goes on until any partition changes or the empty response is due.
+/// Reads until there is enough data or `deadline` has passed. If there is nothing for an idle follower, keeps
+/// waiting until a partition changes or an empty response is due.
 async fn collect_pipelined(
     context: &RequestContext,
     session: &mut Session,
@@ -88,7 +92,7 @@ fn follower_limits(fetch: &Fetch, max_bytes: usize) -> Limits<'_> {
     let limits = fetch.limits(max_bytes);
     Limits {
         max_slices: limits.max_slices.min(FOLLOWER_SLICES_MAX),
-        // Only in a cluster with racks are consumers sent to followers.
+        // Followers need a new high watermark promptly only if they serve consumers, which requires racks.
         sends_high_watermark: fetch.context.has_rack(),
         ..limits
     }

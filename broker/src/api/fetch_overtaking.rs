@@ -11,26 +11,27 @@ use loggos_protocol::kafka::ApiKey;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// A client fetches again at once, so one that keeps sending other requests would spin without this.
+/// The least time between two early ends of a Fetch's wait. A client fetches again immediately, so without
+/// this limit a client that keeps sending other requests would spin.
 const INTERVAL_MIN: Duration = Duration::from_millis(50);
 
-/// How many requests of other kinds a connection had received before a Fetch.
+/// A Fetch's position among a connection's requests: the number of non-Fetch requests received before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Position(u64);
 
-/// The state of one connection.
+/// Tracks a connection's non-Fetch requests, so that they can end the wait of an earlier Fetch.
 #[derive(Default)]
 pub(crate) struct Overtaking {
     other_requests: AtomicU64,
-    /// One is enough, because a connection handles its fetches one after the other.
+    /// A single waker is enough, because a connection handles its fetches one after the other.
     waiting_fetch: AtomicWaker,
     last: Mutex<Last>,
 }
 
-/// The last time that a wait was ended.
+/// The last time that another request ended the wait of a Fetch.
 #[derive(Clone, Copy, Default)]
 struct Last {
-    /// The fetches before this position wait no more.
+    /// Fetches before this position no longer wait.
     before: Position,
     next_allowed_at: Option<Instant>,
 }
@@ -49,7 +50,8 @@ impl Overtaking {
         Position(self.other_requests.load(Ordering::Acquire))
     }
 
-    /// Completes when the Fetch at `position` is to stop waiting.
+    /// Completes when the Fetch at `position` should stop waiting, because another kind of request is queued
+    /// behind it.
     pub(super) async fn overtaken(&self, position: Position) {
         let last = *self.last.lock();
         if position < last.before {
@@ -65,7 +67,7 @@ impl Overtaking {
         if let Some(allowed_at) = last.next_allowed_at
             && allowed_at > Instant::now()
         {
-            // Boxed, so that no other Fetch carries a timer.
+            // Boxed, so that the timer doesn't enlarge the future of every Fetch.
             Box::pin(tokio::time::sleep_until(allowed_at)).await;
         }
         let next_allowed_at = Some(Instant::now() + INTERVAL_MIN);
@@ -96,7 +98,7 @@ mod tests {
         assert!(overtaking.overtaken(later).now_or_never().is_none());
     }
 
-    /// Load can only make this take longer.
+    /// This time check can't be flaky: it asserts a lower bound, and load only makes the test slower.
     #[tokio::test]
     async fn waits_end_no_more_often_than_the_interval_allows() {
         let overtaking = Overtaking::default();

@@ -1,34 +1,37 @@
-//! How large and how frequent the responses to a consumer with a backlog are (decision 0043). Pure.
+//! Decides the size and the rate of Fetch responses for a consumer with a backlog (decision 0043). No I/O.
 //!
-//! A near consumer gets small responses, which stay in its CPU's cache. One that then stops fetching for a
-//! second has overfilled its queue, and is paced below the rate that did so. Where neither helps, the
-//! consumer gets all that it requests.
+//! A consumer with a short round trip gets small responses, which fit its CPU cache. If the consumer then
+//! stops fetching for about a second, it has overfilled its prefetch queue, and is paced below the rate that
+//! caused this. If neither measure helps, the consumer gets as much as it requests.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// A small response takes no further partition once it has this many bytes.
+/// No further partition is added to a small response once it has this many bytes.
 const SMALL_BYTES: f64 = (512 << 10) as f64;
-/// A response carries this rate times the round trip, so that round trips cost even a fast consumer little.
+/// A response may hold this rate times the round-trip time, so that round trips cost even a fast consumer
+/// little throughput.
 const BYTES_PER_SECOND: f64 = 4e9;
-/// A longer turnaround, from a response to the next request, may be a round trip that a proxy hides.
+/// The *turnaround* is the time from a response to the next request. A turnaround above this value suggests a
+/// distant consumer, whose round trip a proxy hides from TCP.
 const NEAR_TURNAROUND: Duration = Duration::from_millis(10);
-/// The first turnarounds of a connection are slow, so the shortest counts only after so many.
+/// A connection's first turnarounds are slow, so the shortest turnaround is used only after this many
+/// samples.
 const TURNAROUND_SAMPLES: u8 = 4;
-/// A longer turnaround is a pause.
+/// A turnaround longer than this counts as a pause of the consumer.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The pauses that may be the backoff of a full queue, like librdkafka's `fetch.queue.backoff.ms`.
 const BACKOFF: Range<Duration> = Duration::from_millis(800)..Duration::from_secs(2);
 /// A shorter burst says little about the consumer's rate.
 const BURST_BYTES_MIN: usize = 4 << 20;
-/// A pace grows with the cube of its age, and has doubled after this time.
+/// The pacing rate grows with the cube of the time since pacing began, and has doubled after this time.
 const DOUBLING: Duration = Duration::from_secs(10);
-/// An older pace no longer delays anything.
+/// After this time, the pacing rate has grown so much that it no longer delays anything.
 const PACE_LIFETIME: Duration = Duration::from_secs(30);
 /// How much lost time a paced consumer may make up for, since timers are late.
 const SLACK: Duration = Duration::from_millis(5);
 
-/// The state of one connection.
+/// Sizes and paces the Fetch responses of one consumer connection.
 #[derive(Debug)]
 pub(super) struct Pacer {
     round_trip: Duration,
@@ -48,12 +51,12 @@ struct Burst {
     next_due: Instant,
 }
 
-/// Rates are in bytes a second.
+/// The rate to which a consumer is paced. Rates are in bytes per second.
 #[derive(Clone, Copy, Debug)]
 struct Pace {
     since: Instant,
     rate: f64,
-    /// What the consumer achieved before it was paced, its pause included.
+    /// The consumer's average rate before it was paced, including its pause.
     unpaced: f64,
 }
 
@@ -70,7 +73,8 @@ impl Pacer {
         }
     }
 
-    /// Notes a request, whose own limits allow `requested_bytes`. Returns when it is due, if that is later.
+    /// Records a Fetch whose own limits allow `requested_bytes`. Returns the time until which the response
+    /// should be delayed, if any.
     pub(super) fn on_request(
         &mut self,
         now: Instant,
@@ -90,7 +94,7 @@ impl Pacer {
         Some(burst.next_due).filter(|due| *due > now)
     }
 
-    /// The size at which a response takes no further partition.
+    /// The response size at which no further partition is added.
     pub(super) fn enough_bytes(&self) -> usize {
         if self.has_given_up {
             return usize::MAX;
@@ -116,12 +120,13 @@ impl Pacer {
         }
     }
 
-    /// Notes any other response.
+    /// Records a response below [`Pacer::enough_bytes`], which means that the consumer has caught up.
     pub(super) const fn on_caught_up(&mut self) {
         self.burst = None;
     }
 
-    /// The pace after `burst` has ended in a pause, if there is one that promises more than whole responses.
+    /// The pacing rate to apply after `burst` has ended in a pause. `None` if pacing promises no more
+    /// throughput than unlimited responses.
     fn pace_after(&self, burst: Burst, pause: Duration, requested_bytes: f64) -> Option<Pace> {
         let bytes = burst.bytes as f64;
         let seconds = (burst.last - burst.first).as_secs_f64();
@@ -129,7 +134,7 @@ impl Pacer {
             return None;
         }
 
-        // The consumer's own rate lies between these two.
+        // The consumer's processing rate lies between the burst's peak rate and its average rate.
         let peak = bytes / seconds;
         let average = bytes / (seconds + pause.as_secs_f64());
         let rate = (peak * average).sqrt().max(peak / 2.0);
@@ -157,10 +162,10 @@ mod tests {
         round_trip: f64,
         parses: f64,
         processes: f64,
-        /// With more than this in its queue, it does not fetch for `backoff`.
+        /// With more bytes than this in its queue, the consumer stops fetching for `backoff`.
         queue_bytes: f64,
         backoff: f64,
-        /// It also pauses for a second whenever it has received this much.
+        /// The consumer also pauses for a second whenever it has received this many bytes.
         flush_bytes: f64,
         requested_bytes: usize,
     }
@@ -177,7 +182,7 @@ mod tests {
     };
 
     impl Consumer {
-        /// What it processes in a minute.
+        /// The bytes that the simulated consumer processes in a minute.
         fn bytes(self, mut pacer: Pacer) -> f64 {
             let began = Instant::now();
             let at = |seconds: f64| began + Duration::from_secs_f64(seconds);
@@ -217,7 +222,7 @@ mod tests {
             processed * 60.0 / now
         }
 
-        /// Its throughput against that with whole responses.
+        /// The ratio of the consumer's throughput with pacing to its throughput with unlimited responses.
         fn gain(self, tcp_round_trip: Duration) -> f64 {
             self.bytes(Pacer::new(Some(tcp_round_trip))) / self.bytes(Pacer::new(None))
         }

@@ -1,13 +1,13 @@
-//! Serves a follower's pipelined fetches (decision 0044). Their responses go out in order, but their
-//! reports of flushes count on arrival, as producers wait for them.
+//! Serves a follower's pipelined fetches (decision 0044). The responses go out in order, but the flushed
+//! offsets in a request are applied on arrival, because producers wait for them.
 //!
-//! A *report* is a partition's entry whose fetch offset is the follower's flushed end. Counting it early is
-//! safe, because it needs nothing from the session: it goes through `Partition::read` like any fetch, which
-//! checks the leader epoch, the replica and divergence. A *cursor* is where the next response continues. It
-//! runs ahead of the reports, and never counts as replicated.
+//! A *report* is a partition entry whose fetch offset is the follower's flushed log end. Applying a report
+//! early is safe because it needs nothing from the fetch session: it goes through `Partition::read` like any
+//! fetch, which checks the leader epoch, the replica and divergence. A *cursor* is the offset at which the
+//! next response continues. The cursor runs ahead of the reports, and never counts as replicated.
 //!
-//! An *urgent* request makes the earlier ones stop waiting for records, so that its own turn comes at once.
-//! An *idle* follower lets an empty response wait for longer than its request says.
+//! An *urgent* request makes the earlier requests stop waiting for records, so that it is served immediately.
+//! An *idle* follower allows the leader to hold an empty response for longer than `max_wait_ms`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -26,7 +26,8 @@ use crate::log::LogSlice;
 use crate::partition::arrival;
 use crate::partition::pipelining::{Header, Pipeline};
 
-/// What a producer's connection may have in flight in addition, while its records cross a long link.
+/// The extra bytes that a producer's connection may have in flight while a follower has a long round trip,
+/// since acknowledgements then take longer.
 const FAR_BYTES: usize = 8 << 20;
 
 /// The followers with a long round trip, as a bit for each broker id modulo 64.
@@ -36,12 +37,13 @@ pub struct FarFollowers(AtomicU64);
 impl FarFollowers {
     fn set(&self, follower: BrokerId, is_far: bool) {
         let bit = 1_u64 << follower.raw().rem_euclid(64);
-        // Several connections of one follower may do this at once.
+        // Update atomically, because several connections of one follower may call this concurrently.
         let next = |all: u64| ((all & bit != 0) != is_far).then_some(all ^ bit);
         let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
-    /// The bytes that far followers add to a connection's requests in flight. Flushed records take no memory.
+    /// The extra bytes of requests that a connection may have in flight because a follower is distant. This
+    /// costs little, since records take no memory once they are flushed.
     pub fn connection_bytes(&self) -> usize {
         if self.0.load(Ordering::Relaxed) == 0 { 0 } else { FAR_BYTES }
     }
@@ -55,10 +57,12 @@ pub(super) struct FetchPipeline {
     wait_shortened: Notify,
 }
 
-/// The first phase of a follower's fetch. Returns its number on the connection.
+/// The first phase of a follower's fetch, which applies its flushed offsets. Returns the request's sequence
+/// number on the connection.
 pub(super) fn arrive(fetch: &Fetch, follower: BrokerId) -> Result<u64, ErrorCode> {
     let Fetch { context, body, origin, .. } = fetch;
-    // Reports advance the high watermark, and come before the check of the sender in `Fetch::session`.
+    // Check the sender here too: the flushed offsets advance the high watermark, and are applied before
+    // `Fetch::session` does its check.
     check_replica(context, *origin)?;
     let header = Header::of(body).ok_or(ErrorCode::INVALID_REQUEST)?;
 
@@ -85,12 +89,12 @@ impl FetchPipeline {
         self.state.lock().is_idle()
     }
 
-    /// The bytes of records for the next response.
+    /// The most bytes of records that the next response may have.
     pub(super) fn allowance(&self, max_bytes: usize) -> usize {
         self.state.lock().allowance(max_bytes)
     }
 
-    /// Completes when a later request is urgent.
+    /// Completes when an urgent request has arrived after request number `request`.
     pub(super) async fn overtaken(&self, request: u64) {
         loop {
             let notified = self.wait_shortened.notified();
@@ -101,8 +105,8 @@ impl FetchPipeline {
         }
     }
 
-    /// Completes when an empty response is due: at once, unless the follower is idle and this broker can do
-    /// without its confirmation.
+    /// Completes when an empty response should be sent. That is immediately, unless the follower is idle and
+    /// this broker doesn't need the follower's next fetch to confirm its leadership.
     pub(super) async fn empty_response_due(&self, context: &RequestContext) {
         loop {
             let wait_shortened = self.wait_shortened.notified();
@@ -113,7 +117,7 @@ impl FetchPipeline {
                 biased;
                 () = context.confirmation_needed.notified() => return,
                 () = wait_shortened => {}
-                // The lease may have been renewed by then.
+                // Check again after the sleep, because this broker's lease may have been renewed meanwhile.
                 () = tokio::time::sleep(left) => {}
             }
         }

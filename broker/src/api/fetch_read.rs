@@ -1,7 +1,7 @@
 //! Reads a fetch session's partitions as slices of segment files, and waits for more data.
 //!
-//! A partition is read again for as long as its fetch offset is below what the reader may see. Only one that
-//! has caught up waits for a notification.
+//! A partition is read again as long as its fetch offset is below the end that the fetcher may see. Only a
+//! partition in which the fetcher has caught up waits for a notification.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,28 +26,30 @@ use crate::offsets_topic;
 use crate::partition::{self, FetchOrigin, Partition};
 use crate::security::Access;
 
-/// A read that waits for the tier is repeated this often, which keeps its turn for a download.
+/// A read that waits for tiered storage is repeated at this interval, which keeps its place in the download
+/// queue.
 const COLD_POLL: Duration = Duration::from_secs(1);
-/// Such a read gets at least this long, like Kafka's `remote.fetch.max.wait.ms`, so that no client spins.
+/// The least wait for a read from tiered storage, like Kafka's `remote.fetch.max.wait.ms`, so that no client
+/// spins.
 const COLD_WAIT_MIN: Duration = Duration::from_millis(500);
 
-/// What decides the content of a response.
+/// The limits and options that decide what a Fetch response contains.
 pub(super) struct Limits<'a> {
-    /// The most partitions with records.
+    /// The most partitions that may have records in the response.
     pub max_slices: usize,
     pub max_bytes: usize,
     pub min_bytes: usize,
-    /// With so many bytes, the response takes no further partition.
+    /// Once the response has this many bytes, no further partition is added.
     pub enough_bytes: usize,
     pub origin: FetchOrigin,
-    /// Whether the request is that of a consumer whose version allows fetching from a follower.
+    /// Whether the request is from a consumer whose Fetch version allows reading from a follower.
     pub accepts_follower: bool,
     pub read_committed: bool,
     /// The consumer's rack, for fetching from the nearest replica (KIP-392).
     pub rack: Option<&'a str>,
-    /// Whether a new high watermark ends a follower's wait, because its own consumers wait for that.
+    /// Whether a new high watermark ends a follower's wait, because the follower's own consumers wait for it.
     pub sends_high_watermark: bool,
-    /// Whether the response has every partition, or only those that changed.
+    /// Whether the response lists every partition, as opposed to only the changed partitions.
     pub is_full: bool,
     pub avoids_empty_pairs: bool,
     /// Whether the client is throttled, and so gets no records.
@@ -64,7 +66,7 @@ struct PartitionRead {
 }
 
 impl PartitionRead {
-    /// The offsets, if the reader has caught up and the response has nothing else to tell it.
+    /// The partition's offsets, if the fetcher has caught up and the response has nothing else to report.
     fn idle_offsets(&self) -> Option<IdleOffsets> {
         let (result, transactions) = &self.result;
         let is_idle = !self.is_behind && !self.waits_for_tier && !has_more_than_offsets(result);
@@ -76,17 +78,18 @@ impl PartitionRead {
     }
 }
 
-/// The records that a response has so far.
+/// The size of the records that a response has so far.
 #[derive(Default)]
 struct Size {
     bytes: usize,
     slices: usize,
-    /// Whether a partition has waited for the tier.
+    /// Whether the read of any partition has waited for tiered storage.
     is_pending: bool,
 }
 
 impl Limits<'_> {
-    /// Whether another partition with records fits into a response. Those that don't come first in the next.
+    /// Whether another partition with records fits into the response. Partitions that don't fit come first in
+    /// the next response.
     const fn has_slot(&self, bytes: usize, slices: usize) -> bool {
         slices < self.max_slices && bytes < self.enough_bytes
     }
@@ -101,8 +104,8 @@ pub(super) fn find_replica(context: &Context, requested: &FetchPartition) -> Opt
     context.replica(requested.topic(), requested.partition).ok()
 }
 
-/// Reads the due partitions until there is enough data, or until `deadline` or `overtaken`. A response that
-/// would have nothing but for the tier keeps waiting when it is overtaken.
+/// Reads the session's due partitions until there is enough data, `deadline` passes or `overtaken` completes.
+/// `overtaken` is ignored while the response is empty and waits for tiered storage.
 ///
 /// The results lack the [idle](CachedPartition::idle) partitions of a consumer's full response.
 pub(super) async fn collect(
@@ -160,7 +163,7 @@ fn read_due(
     let mut skipped = Vec::new();
     let mut due = session.take_due().into_iter();
     loop {
-        // Deferred partitions have waited longest, so they go first while the response has room.
+        // Deferred partitions have waited longest, so they are read first while the response has room.
         let deferred = if limits.has_slot(*bytes, *slices) { session.next_deferred() } else { None };
         let Some(token) = deferred.or_else(|| due.next()) else { break };
 
@@ -204,10 +207,11 @@ fn read_due(
         let key = cached.key.clone();
         let PartitionRead { result: (result, transactions), is_behind, waits_for_tier } = read;
         *is_pending |= waits_for_tier;
-        // The tier's error waits for the deadline, because clients repeat the fetch at once.
+        // An error from tiered storage is held until the deadline, because clients repeat the fetch
+        // immediately.
         must_respond |= !result.error.is_none() && !waits_for_tier;
         must_respond |= result.diverging.is_some() || result.preferred.is_some();
-        // Waiting would not make this slice any longer.
+        // The log has more than fits into this slice, so waiting would not make the slice longer.
         must_respond |= result.records.as_ref().is_some_and(LogSlice::has_more);
         must_respond |= limits.sends_high_watermark && cached.last_sent != Some(offsets(&result));
 
@@ -221,7 +225,8 @@ fn read_due(
             session.filled_by = Some(key.clone());
         }
 
-        // After an error it is unknown what the reader may see.
+        // Read the partition again next time if it had records, or after an error, which leaves open whether
+        // the fetcher has caught up.
         if len > 0 || !result.error.is_none() {
             session.make_due(token);
         } else if is_behind && has_slot {
@@ -236,7 +241,8 @@ fn read_due(
     must_respond
 }
 
-/// A consumer's response has at least one batch, however large, unless a nearer replica can serve it.
+/// Reads a partition for a consumer. The response gets at least one batch, however large, unless the consumer
+/// is redirected to a replica in its rack.
 fn read_for_consumer(
     context: &Context,
     cached: &CachedPartition,
@@ -251,7 +257,8 @@ fn read_for_consumer(
     read
 }
 
-/// A follower gets a batch of each partition, so that busy partitions can't keep the others out of sync.
+/// Reads a partition for a follower. While the response has room, each partition gets at least one batch, so
+/// that busy partitions can't keep the others out of sync.
 fn read_for_follower(
     context: &Context,
     cached: &CachedPartition,
@@ -326,15 +333,16 @@ fn read_replica(
     limits: &Limits<'_>,
 ) -> Result<partition::Read, ErrorCode> {
     let mut read = context.tier.cold().read(partition, request, epoch);
-    // Consumers with stale metadata would stay with a former leader. And the offsets topic is written only
-    // while its leader sees readers.
+    // A former leader doesn't serve as a follower, because consumers with stale metadata would stay with it.
+    // Neither does a follower of `__consumer_offsets`, which is written only while its leader sees readers.
     if matches!(read, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
         && limits.accepts_follower
         && !partition.replica.has_led()
         && partition.topic().as_str() != offsets_topic::TOPIC
     {
         let request = partition::ReadRequest { origin: FetchOrigin::RackConsumer, ..request };
-        // Only the leader may make a consumer reset its position.
+        // Turn every error into `NOT_LEADER_OR_FOLLOWER`: only the leader may make a consumer reset its
+        // offset.
         read = partition
             .replica
             .check_current_epoch(epoch)
@@ -350,7 +358,7 @@ fn is_behind(partition: &Partition, request: &partition::ReadRequest, read: &par
         (true, false) => read.high_watermark,
         (false, _) => partition.log().log_end(),
     };
-    // A reader whose log diverges may see nothing until it has truncated.
+    // A fetcher whose log diverges gets no records until it has truncated.
     read.diverging.is_none() && request.offset < visible_end
 }
 
@@ -373,7 +381,8 @@ fn may_read(
     }
 }
 
-/// Verifies unchecked slices. A consumer's are also trimmed, and what follows them is read ahead.
+/// Verifies the response's record slices that are not known to be intact. For a consumer, also trims the
+/// slices and starts reading ahead after them.
 pub(super) async fn verify_slices(
     context: &Context,
     session: &Session,
@@ -423,7 +432,8 @@ pub(super) async fn verify_slices(
     Ok(())
 }
 
-/// Verifies a slice, or tries again after an error, on a blocking thread.
+/// Verifies a slice on a blocking thread. After a read error, first scans the log for corruption if that is
+/// due, and reads again.
 async fn verify_slice(
     context: &Context,
     cached: &CachedPartition,
@@ -434,7 +444,8 @@ async fn verify_slice(
     let isolation = partition.log().isolation();
     let may_survey = !isolation.is_hung() && !isolation.is_saturated();
     if !result.error.is_none() && may_survey && partition.log().integrity().needs_survey() {
-        // The batch may be intact, after corruption that its lookup could not pass.
+        // The requested batch may be intact but lie behind corruption that the lookup could not skip. Scan
+        // the log for the holes, and read again.
         let log = Arc::clone(partition.log());
         let _ = tokio::task::spawn_blocking(move || log.repairer().survey()).await?;
         (*result, *transactions) = read(context, cached, 1, true, limits).result;
@@ -442,7 +453,8 @@ async fn verify_slice(
 
     let Some(mut slice) = result.records.take() else { return Ok(()) };
     let partition = Arc::clone(partition);
-    // Producers wait for a follower that reads beyond the high watermark, so its read yields to nothing.
+    // Only reads of a backlog are scheduled behind other disk work. A follower's read beyond the high
+    // watermark is not, because producers wait for it.
     let is_backlog = slice.has_more() && cached.requested.offset < partition.high_watermark();
     let device = partition.log().device();
     let check = move || slice.clone().read_isolated(|| partition.check(&mut slice)).map(|()| slice);

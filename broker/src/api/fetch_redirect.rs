@@ -1,8 +1,9 @@
-//! Sends a consumer with a rack to the follower in that rack, and back to the leader (KIP-392).
+//! Redirects a consumer with a rack id to a follower in its rack, and back to the leader (KIP-392).
 //!
-//! If librdkafka applies a Metadata response just after a redirect, it moves to the follower, but records
-//! that it is at the leader. From then on no error and no closed connection makes it leave that follower. It
-//! requests metadata when it starts and whenever a follower fails it, just when it is about to be redirected.
+//! Redirects need care because of a race in librdkafka. If librdkafka applies a Metadata response just after
+//! a redirect, it moves to the follower but records that it is at the leader. From then on, no error and no
+//! closed connection makes it leave that follower. The race is likely, since librdkafka requests metadata at
+//! startup and whenever a follower fails, which is just when it gets redirected.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,7 @@ use super::fetch_session::{CachedPartition, PartitionKey};
 use crate::log::LogSlice;
 use crate::partition::fencing::CONFIRMATION_INTERVAL;
 
-/// Names the replica at which a consumer in `rack` is to go on, if that is another one.
+/// Sets the preferred read replica in `result`, if a consumer in `rack` should continue at another broker.
 pub(super) fn redirect(
     context: &Context,
     cached: &CachedPartition,
@@ -37,16 +38,17 @@ pub(super) fn redirect(
     }
 }
 
-/// The leader, if the consumer knows the same one. librdkafka follows a preferred replica from any state, and
-/// ignores the error beside it. So a consumer that needs new metadata gets only the error.
+/// The leader to redirect to, if the consumer knows the current leader epoch. librdkafka always follows a
+/// preferred replica and ignores the error beside it, so a consumer that needs new metadata must get only the
+/// error.
 fn known_leader(leader: Option<(BrokerId, LeaderEpoch)>, consumer_epoch: LeaderEpoch) -> Option<BrokerId> {
     let (leader, epoch) = leader?;
     (epoch == consumer_epoch).then_some(leader)
 }
 
-/// Waits until each follower that `results` name has fetched again, and withdraws the redirects to those that
-/// have stopped. A follower that is dead or cut off stays in the ISR for a while, and the consumer may have
-/// just come from there.
+/// Waits until each follower that `results` redirect to has fetched again, and withdraws the redirects to
+/// followers that have stopped. A dead or cut-off follower stays in the ISR for a while, and the consumer may
+/// have just come from that follower.
 pub(super) async fn confirm_followers(context: &Context, results: &mut BTreeMap<PartitionKey, FetchResult>) {
     let followers: BTreeSet<BrokerId> =
         results.values().filter_map(|(result, _)| follower_in(result)).collect();

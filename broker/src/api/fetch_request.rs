@@ -38,7 +38,7 @@ pub(super) enum FetchError {
     Interrupted(#[from] JoinError),
 }
 
-/// An admitted request.
+/// A decoded Fetch request with its context, from a consumer or a follower.
 pub(super) struct Fetch {
     pub context: RequestContext,
     pub body: FetchRequest,

@@ -1,6 +1,6 @@
 //! Turns the reads of a fetch session's partitions into a response.
 //!
-//! Nothing here needs a `Context` or a runtime, so the cluster simulation calls it too.
+//! Nothing here needs a `Context` or an async runtime, so the cluster simulation can use this module too.
 
 use std::collections::BTreeMap;
 
@@ -90,7 +90,8 @@ pub fn has_more_than_offsets(result: &FetchedPartition<LogSlice>) -> bool {
         || !result.error.is_none()
 }
 
-/// The offsets that can change without new records. The last stable offset moves only with one of them.
+/// The high watermark and the log start offset, which can change without new records. The last stable offset
+/// moves only together with one of the two.
 pub(super) const fn offsets(result: &FetchedPartition<LogSlice>) -> (Offset, Offset) {
     (result.high_watermark, result.log_start)
 }
@@ -138,7 +139,8 @@ pub fn advance_cursors(session: &mut Session, results: &BTreeMap<PartitionKey, F
             && let Some(CachedPartition { partition: Some(partition), cursor, .. }) = session.get_mut(key)
         {
             let stays = cursor.advance(partition.log().offset_after(slice));
-            // Without read-ahead a partition gets records once. The follower then adds it again.
+            // If the follower didn't ask for read-ahead, a partition gets records once and leaves the
+            // session, until the follower adds it again.
             if !stays {
                 session.remove(key);
             }
@@ -155,7 +157,8 @@ pub fn encode_response(
     mut results: BTreeMap<PartitionKey, FetchResult>,
     endpoints: &[NodeEndpoint],
 ) -> Vec<Part<LogSlice>> {
-    // A follower's pipeline may have taken partitions out of the session, so the results name them.
+    // For a follower or an incremental fetch, list the partitions from `results`, because a follower's
+    // pipeline may have removed them from the session.
     let result_keys;
     let listed: Vec<_> = if is_full(body) && !session.is_follower {
         let named = session.in_request_order().map(|cached| (&cached.key, cached.idle));

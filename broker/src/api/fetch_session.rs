@@ -20,9 +20,9 @@ use crate::planted::Bug;
 
 /// The first version that names topics by their ids.
 pub(super) const TOPIC_IDS: i16 = 13;
-/// How often a follower's last fetch offsets are applied again.
+/// How often a follower's last fetch offsets are applied again; see `Session::recheck`.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The most partitions per request for which that is done.
+/// The most partitions that one call of `Session::recheck` examines.
 const RECHECK_BATCH: usize = 500;
 /// The most partitions without a local replica that a consumer's session keeps between requests.
 const ABSENT_MAX: usize = 2_000;
@@ -54,9 +54,10 @@ pub struct CachedPartition {
     pub partition: Option<Arc<Partition>>,
     /// The high watermark and log start offset that were sent last.
     pub last_sent: Option<(Offset, Offset)>,
-    /// Where a pipelined follower gets its next records.
+    /// The offset at which a pipelining follower gets its next records.
     pub cursor: Cursor,
-    /// Set if the last read, for a consumer's full response, found that it has caught up.
+    /// The partition's offsets, if the last read was for a consumer's full fetch and found the consumer
+    /// caught up.
     pub idle: Option<IdleOffsets>,
     is_due: bool,
     is_deferred: bool,
@@ -86,7 +87,7 @@ impl CachedPartition {
     }
 }
 
-/// All that a response says of a partition whose consumer has caught up.
+/// The offsets that a response reports for a partition in which the consumer has caught up.
 #[derive(Clone, Copy)]
 pub struct IdleOffsets {
     pub high_watermark: Offset,
@@ -94,14 +95,15 @@ pub struct IdleOffsets {
     pub log_start: Offset,
 }
 
-/// A partition's slot in its session, and its name in notifications. Slots are reused, so a late notification
-/// may cause a needless read of another partition.
+/// The index of a partition's slot in its fetch session, which also identifies the partition in
+/// notifications. Slots are reused, so a late notification may cause a needless read of another partition.
 pub type Token = u32;
 
 /// A partition's key, with the topic by name or by id as the client gave it.
 pub type PartitionKey = (TopicName, TopicId, PartitionId);
 
-/// One session, or a fetch without one.
+/// A fetch session (KIP-227): the partitions that a client fetches, and which of them are due to be read. A
+/// sessionless fetch uses a session with id 0.
 pub struct Session {
     pub id: i32,
     pub epoch: i32,
@@ -110,13 +112,15 @@ pub struct Session {
     tokens: BTreeMap<PartitionKey, Token>,
     /// The partitions of the last full request, in its order.
     request_order: Vec<Token>,
-    /// The slot after the one that was set last. Clients repeat their order, so it mostly saves the search.
+    /// The slot after the most recently set slot. Clients repeat their order of partitions, so trying this
+    /// slot first usually saves a look-up.
     expected: Token,
     /// The partitions to read next. An entry counts only while its slot `is_due`.
     due: Vec<Token>,
-    /// Partitions that are behind and got no records, the longest waiting first.
+    /// Partitions that have records for the fetcher but didn't fit into a response, the longest waiting
+    /// first.
     deferred: VecDeque<Token>,
-    /// The partition after which the next round of reads starts. It wraps around.
+    /// The partition after which the next round of reads starts. The round wraps around.
     round_after: Option<PartitionKey>,
     /// The partition whose records made the current response large enough.
     pub filled_by: Option<PartitionKey>,
@@ -204,7 +208,8 @@ impl Session {
         }
     }
 
-    /// Forgets the order and the backlog of earlier requests. The caller then sets all partitions.
+    /// Begins a full fetch: forgets the order and the deferred partitions of earlier requests. The caller
+    /// then sets every partition.
     pub(super) fn begin_full_request(&mut self) {
         // Every partition is about to be read, which covers the notifications so far.
         self.watch.take_moved();
@@ -225,7 +230,8 @@ impl Session {
         }
     }
 
-    /// Adds or updates a partition, and makes it due. `find_replica` is spared if it is idle and unchanged.
+    /// Adds or updates a partition, and marks it as due to be read. Skips `find_replica` if the partition is
+    /// caught up and its request is unchanged.
     pub fn set(
         &mut self,
         requested: FetchPartition,
@@ -314,19 +320,20 @@ impl Session {
         partitions.map(|cached| cached.requested.clone()).collect()
     }
 
-    /// Empties a session whose size its client alone has chosen. No incremental request has the epoch 0, so
-    /// the client's next one fails, and it names its partitions again.
+    /// Empties a session with too many partitions that have no replica here, since nothing else bounds its
+    /// memory. No incremental request has epoch 0, so the client's next request fails, and the client starts
+    /// over with a full fetch.
     pub(super) fn evict_if_many_are_absent(&mut self) {
         if self.absent.len() > ABSENT_MAX {
             *self = Self { epoch: 0, ..Self::new(self.id) };
         }
     }
 
-    /// Periodically makes the partitions due in which `follower` seems to lag.
+    /// Periodically marks the partitions in which `follower` seems to lag as due to be read.
     ///
-    /// A follower names a partition only when its position changes, yet the leader's record of it can be
-    /// stale: a request on a broken connection can arrive after those on the next one. On an idle partition,
-    /// nothing else would correct that.
+    /// A follower names a partition only when its fetch offset changes, yet the leader's record of that
+    /// offset can be stale: a request on a broken connection can arrive after the requests on the next
+    /// connection. On an idle partition, nothing else would correct the record.
     pub(super) fn recheck(&mut self, follower: BrokerId, now: Instant) {
         if now.duration_since(self.rechecked_at) < RECHECK_INTERVAL {
             return;
@@ -355,7 +362,8 @@ impl Session {
         self.request_order.iter().filter_map(|token| self.slot(*token))
     }
 
-    /// Starts the next round after the first partition with data, so that it can't fill every response.
+    /// Makes the next round of reads start after partition `first`, so that one partition can't fill every
+    /// response.
     pub(super) fn served_first(&mut self, first: PartitionKey) {
         self.round_after = Some(first);
     }
@@ -374,8 +382,8 @@ impl Session {
         let mut due = std::mem::take(&mut self.due);
         due.retain(|token| self.slot_mut(*token).is_some_and(|cached| std::mem::take(&mut cached.is_due)));
 
-        // Until a partition is served, the order is the request's. Clients without a session rotate that
-        // themselves (KIP-74).
+        // Until a partition has been served, keep the request's order. Clients without a session rotate their
+        // partitions themselves (KIP-74).
         if let Some(last) = &self.round_after {
             let key = |token: &Token| self.slot(*token).map(|cached| &cached.key);
             due.sort_by_key(key);
@@ -402,7 +410,8 @@ impl Session {
         self.deferred.rotate_left(others);
     }
 
-    /// Whether records wait for a later response, as under a throttle. No notification announces those.
+    /// Whether records wait for a later response, for example because of a replication throttle. No
+    /// notification will announce such records.
     pub(super) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
@@ -415,7 +424,7 @@ impl Session {
         Some(token)
     }
 
-    /// Makes the changed partitions due.
+    /// Marks the partitions that have sent a notification as due to be read.
     pub(super) fn take_moved(&mut self) {
         for token in self.watch.take_moved() {
             self.make_due(token);
@@ -423,12 +432,13 @@ impl Session {
     }
 }
 
-/// Epoch 0 creates a session and -1 has none. All later requests are incremental.
+/// Whether a request is a full fetch: epoch 0 creates a session, and epoch -1 uses none. Any later epoch is
+/// an incremental fetch.
 pub const fn is_full(body: &FetchRequest) -> bool {
     body.session_epoch <= 0
 }
 
-/// Takes the partitions out of the session that the request has forgotten.
+/// Removes the partitions in the request's `forgotten_topics_data` from the session.
 fn forget_partitions(version: i16, body: &FetchRequest, session: &mut Session) {
     for topic in &body.forgotten_topics_data {
         let (name, id) = if version >= TOPIC_IDS {
@@ -527,7 +537,7 @@ mod tests {
                 prop_assert_eq!(session.absent().len(), named.len());
                 prop_assert_eq!(session.next_deferred(), None);
 
-                // What a response leaves behind.
+                // Leave state behind as a response would; the next full request must clear it.
                 session.make_due(0);
                 session.defer(1);
                 session.served_first(key(3));

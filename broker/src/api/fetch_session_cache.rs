@@ -1,8 +1,9 @@
-//! Finds the session of a fetch. Connections own the sessions, so nobody evicts another client's.
-//! A consumer may continue its session on any connection, also shortly after its last one has closed.
+//! Finds the session of a fetch. Sessions belong to connections, so no client can evict another client's
+//! session. A consumer may continue its session on any connection, even shortly after its previous connection
+//! has closed.
 //!
-//! A consumer without a session names the same partitions again and again. If they are many, its connection
-//! keeps an implicit session, which saves finding and watching them for each request.
+//! A consumer without a session names the same partitions in every request. If there are many, the connection
+//! keeps an implicit session, which saves looking up and watching the partitions each time.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::{Arc, OnceLock, Weak};
@@ -19,7 +20,7 @@ use super::fetch_session::Session;
 use crate::partition::FetchOrigin;
 use crate::security::Identity;
 
-/// The most sessions per connection. Clients use one.
+/// The most fetch sessions per connection. Ordinary clients use a single session.
 const SESSIONS_MAX: usize = 4;
 /// The epoch of a request that creates a session.
 const INITIAL_EPOCH: i32 = 0;
@@ -41,14 +42,15 @@ type Lingering = Mutex<VecDeque<(usize, Arc<SessionLock>)>>;
 #[derive(Default)]
 pub(super) struct FetchSessions {
     open: Mutex<Vec<(i32, Arc<SessionLock>)>>,
-    /// Weak, so that no session keeps a stopped broker's logs open.
+    /// The broker's queue of sessions that outlive their connections. The reference is weak, so that no
+    /// session keeps a stopped broker's logs open.
     lingering: OnceLock<Weak<Lingering>>,
     implicit: Arc<Mutex<Option<ImplicitSession>>>,
 }
 
 struct ImplicitSession {
     session: Arc<SessionLock>,
-    /// Whether a request has taken it since the last check.
+    /// Whether a request has used the session since `drop_when_unused` last checked.
     was_used: bool,
 }
 
@@ -85,7 +87,8 @@ impl FetchSessions {
     }
 }
 
-/// No client closes an implicit session, which would keep the files of deleted topics open.
+/// Drops an implicit session once it is unused. No client ever closes such a session, and it would keep the
+/// files of deleted topics open.
 async fn drop_when_unused(implicit: Weak<Mutex<Option<ImplicitSession>>>) {
     loop {
         tokio::time::sleep(LINGER).await;
@@ -122,7 +125,8 @@ fn linger(lingering: &Arc<Lingering>, session: Arc<SessionLock>) {
         runtime.spawn(async move {
             tokio::time::sleep(LINGER).await;
             if let Some(lingering) = lingering.upgrade() {
-                // Each entry has one timer, and all last equally long, so the oldest entry is due.
+                // Each entry has its own timer of the same duration, so the entry that expires is always the
+                // oldest.
                 lingering.lock().pop_front();
             }
         });
@@ -161,7 +165,7 @@ pub(super) async fn lock(
         return Ok(session);
     }
 
-    // Both of the other epochs end the session that the request names.
+    // The initial and the final epoch both close the session that the request names.
     if id != 0 && find(context, origin, id).is_some() {
         context.consumer_sessions.by_id.lock().remove(&id);
         connection.fetch_sessions.open.lock().retain(|(known, _)| *known != id);
@@ -190,7 +194,8 @@ fn find(context: &RequestContext, origin: FetchOrigin, id: i32) -> Option<Arc<Se
         return Some(Arc::clone(session));
     }
 
-    // A response would show another user the session's topics.
+    // Only the creator's principal may continue a session, because a response would reveal the session's
+    // topics.
     let is_own =
         |entry: &&Entry| origin.is_consumer() && entry.creator.principal == connection.identity().principal;
     let session = context.consumer_sessions.by_id.lock().get(&id).filter(is_own)?.session.upgrade()?;

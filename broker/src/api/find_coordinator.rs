@@ -1,5 +1,5 @@
-//! FindCoordinator: the coordinator of a group or a transactional id. Their state is in the registry, so any
-//! broker could serve them, and all brokers compute the same choice.
+//! FindCoordinator: the coordinator of a group or a transactional id. The state of groups and transactions is
+//! in the registry, so any broker could be the coordinator, and all brokers compute the same choice.
 
 use std::sync::Arc;
 
@@ -70,8 +70,9 @@ pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) 
         .with_port(found.port)
 }
 
-/// The view that the rest of the cluster is likely to have. A broker that is cut off can coordinate nothing,
-/// and would send its clients back to itself. So it names the brokers that take over once its session ends.
+/// The metadata as the rest of the cluster probably sees it. A broker that is cut off can't coordinate
+/// anything, but would name itself. So it removes itself, and thus names the brokers that take over once its
+/// session expires.
 fn view_of_cluster(context: &Context) -> Arc<View> {
     let mut view = context.metadata.view();
     let is_cut_off = matches!(context.table.fencing().standing(clock::moment()), Standing::CutOff(_));

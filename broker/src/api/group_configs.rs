@@ -11,8 +11,9 @@ use crate::controller::AdminError;
 
 const DEAD_LETTER_TOPIC: &str = keys::group::errors_deadletterqueue_topic_name.name;
 
-/// Brokers act on these configs with their own rights. So whoever names a dead-letter topic must be allowed
-/// to write it, and whoever holds a topic's retention, or changes the bounds of that, to alter it.
+/// Authorizes the topics that a group's configs refer to, since brokers act on these configs with their own
+/// rights. Naming a dead-letter topic requires Write on that topic. Holding back a topic's retention, or
+/// changing the bounds of that hold, requires AlterConfigs on the topic.
 pub(super) fn deny_topics<'a>(
     check: &mut Check<'_>,
     group: &str,
@@ -51,7 +52,7 @@ pub(super) fn sets_pause(
     until != before.get(key.name) && until.is_some_and(|until| Some(until.as_str()) != key.default)
 }
 
-/// Refuses to pause a group that would ignore it.
+/// Refuses to pause a group that would ignore the pause.
 pub(super) async fn check_pausable(context: &Context, group: &GroupId) -> Result<(), AdminError> {
     let Some(obstacle) = context.groups.stored_pause_obstacle(group).await? else { return Ok(()) };
     Err(AdminError::new(ErrorCode::INVALID_CONFIG, format!("The group can't be paused: {obstacle}.")))

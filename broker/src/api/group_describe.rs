@@ -1,4 +1,4 @@
-//! What the descriptions of consumer, share and streams groups have in common.
+//! The code that ConsumerGroupDescribe, ShareGroupDescribe and StreamsGroupDescribe share.
 
 use std::collections::BTreeSet;
 
@@ -12,15 +12,15 @@ use super::guard::{Check, Verdict, restrict, take_denied};
 use super::results::WithError;
 use crate::group::machine::Machine;
 
-/// One group in a response.
+/// A group's entry in the response to ConsumerGroupDescribe, ShareGroupDescribe or StreamsGroupDescribe.
 pub(super) trait Description: WithError + Clone + Send + Sync + 'static {
-    /// The kind of group, and what it does with its topics, for error messages.
+    /// The group type, for error messages. `VERB` says in those messages what the group does with its topics.
     const KIND: &str;
     const VERB: &str = "reads";
 
     fn id_and_operations(&mut self) -> (&mut GroupId, &mut i32);
 
-    /// The topics that it reveals.
+    /// The topic names that the description reveals.
     fn topics(&self) -> impl Iterator<Item = &TopicName>;
 
     fn named(mut self, id: GroupId) -> Self {
@@ -29,7 +29,8 @@ pub(super) trait Description: WithError + Clone + Send + Sync + 'static {
     }
 }
 
-/// A client sees a group only if it may also describe all of its topics.
+/// Authorizes a describe request. A client sees a group only if it may also describe all of the group's
+/// topics.
 pub(super) fn guard<R: 'static, G: Description>(
     ids: &mut Vec<GroupId>,
     check: &mut Check<'_>,
@@ -51,7 +52,8 @@ pub(super) fn guard<R: 'static, G: Description>(
     })
 }
 
-/// `describe` returns `None` for a group of another kind. An error is set in a copy of `blank`.
+/// Describes each group in `ids`. `describe` returns `None` for a group of another type. The entry for a
+/// failed group is a copy of `blank` with the error.
 pub(super) async fn describe_all<G: Description>(
     context: &Context,
     ids: Vec<GroupId>,
@@ -61,7 +63,7 @@ pub(super) async fn describe_all<G: Description>(
     let mut groups = Vec::with_capacity(ids.len());
     let mut seen = BTreeSet::new();
     for id in ids {
-        // A repeated id would repeat all of the group's members.
+        // Describe a repeated group id only once, so that a small request can't cause a huge response.
         if !seen.insert(id.clone()) {
             continue;
         }

@@ -1,8 +1,9 @@
-//! What guards work with. Each request needs the same permissions as in Kafka 4's `KafkaApis`.
+//! The building blocks of request authorization. Each request needs the same permissions as in Kafka 4's
+//! `KafkaApis`.
 //!
-//! A guard runs before its handler. It denies the whole request, or removes the denied items and adds their
-//! errors to the response afterwards. So a handler never sees a denied name, and can't reveal whether it
-//! exists.
+//! A *guard* is the function that authorizes a request before its handler runs. The guard denies the whole
+//! request, or removes the denied items and adds their errors to the response afterwards. So a handler never
+//! sees a denied name, and can't reveal whether that resource exists.
 
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{TopicId, TopicName};
@@ -18,9 +19,10 @@ pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw()
 /// The most denials, and the most grants, that are reported for one request.
 const RULINGS_MAX: usize = 100;
 
-/// A change to a handler's response.
+/// A change that a guard makes to the handler's response, such as adding the errors of denied items.
 pub(super) type Amendment<R> = Box<dyn FnOnce(&mut R, &Access) + Send + Sync>;
 
+/// The result of authorizing a request whose response type is `R`.
 pub(super) enum Verdict<R> {
     Pass,
     /// Handle what is left of the request, and change the response.
@@ -56,7 +58,8 @@ impl<R: 'static> Verdict<R> {
 pub(super) type Denial = ApiError;
 
 impl Denial {
-    /// For an id that names no topic here. Handlers don't get it, because it might name one a moment later.
+    /// The error for a topic id that this broker doesn't know. Such an id must not reach the handler, because
+    /// it might name a topic a moment later, without having been authorized.
     pub(super) const UNKNOWN_ID: Self = Self { code: ErrorCode::UNKNOWN_TOPIC_ID.raw(), message: None };
 }
 
@@ -88,18 +91,19 @@ pub(super) fn restrict(operations: &mut i32, access: &Access, resource: Resource
     }
 }
 
-/// Collects the decisions about one request.
+/// Authorizes the operations of one request, and collects the decisions for the logs.
 pub(super) struct Check<'a> {
     pub context: &'a Context,
     pub access: &'a Access,
     pub version: i16,
     pub denials: Vec<Ruling>,
-    /// `None` unless the audit log records them.
+    /// The allowed operations; `None` unless the audit log records them.
     pub grants: Option<Vec<Ruling>>,
 }
 
 impl Check<'_> {
-    /// Requires an operation. A dry run notes the denial and returns none.
+    /// Authorizes `operation` on `resource`, and returns the denial if it is not allowed. When ACLs are in
+    /// dry-run mode, a denial is only recorded, and `None` is returned.
     pub(super) fn deny(&mut self, operation: Operation, resource: Resource<'_>) -> Option<Denial> {
         let is_granted = self.access.is_granted(operation, resource);
         let kept = if is_granted { self.grants.as_mut() } else { Some(&mut self.denials) };
@@ -123,12 +127,14 @@ impl Check<'_> {
         self.deny(operation, Resource::topic(topic))
     }
 
-    /// Requires an operation on a topic, unless it is granted on the cluster.
+    /// Authorizes an operation that may be granted either on the topic or on the cluster. Returns the denial,
+    /// if any.
     pub(super) fn deny_topic_and_cluster(&mut self, operation: Operation, topic: &str) -> Option<Denial> {
         self.deny(operation, self.access.cluster_or_topic(operation, topic))
     }
 
-    /// Requires what a group's member needs to subscribe to `topics`.
+    /// Authorizes a group member: Read on the group, and Describe on each of `topics`. Returns the first
+    /// denial.
     pub(super) fn deny_member<'t>(
         &mut self,
         group: &str,
@@ -138,7 +144,7 @@ impl Check<'_> {
             .or_else(|| topics.find_map(|topic| self.deny_topic(Operation::Describe, topic)))
     }
 
-    /// Requires an operation for the whole request.
+    /// Authorizes one operation for the whole request. `denied_result` builds the response if it is denied.
     pub(super) fn whole<R>(
         &mut self,
         operation: Operation,

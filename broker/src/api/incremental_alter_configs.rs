@@ -24,7 +24,7 @@ use crate::controller::{AdminError, Entity};
 use crate::group::ownership::table::GROUP_ID_MAX;
 use crate::tier_tasks::SharedSafeguard;
 
-/// The operation that needs no value.
+/// The `config_operation` code of DELETE, the only operation that needs no value.
 const DELETE: i8 = 1;
 
 pub(super) fn guard(
@@ -54,8 +54,8 @@ pub(super) fn deny(check: &mut Check<'_>, resource: &AlterConfigsResource) -> Op
     group_configs::deny_topics(check, name, changes)
 }
 
-/// A resource's changes in the audit log. Each config has an action of its own, because actions are
-/// truncated, and a long value must hide no other config.
+/// The audit log's lines for a resource's changes. Each config gets its own line, because lines are
+/// truncated, and a long value must not hide another config.
 pub(super) fn actions(verb: &str, resource: &AlterConfigsResource) -> Vec<String> {
     let owner = config_owner(resource.resource_type, &resource.resource_name);
     if resource.configs.is_empty() {
@@ -156,7 +156,8 @@ fn change(config: &AlterableConfig) -> Result<(&str, Change<'_>), AdminError> {
     Ok((name, change))
 }
 
-/// The changes to one of a request's resources, if nothing is named twice and no required value is missing.
+/// Parses the changes to `resource`. Fails if the resource is repeated in `all`, a config is repeated, or a
+/// required value is missing.
 pub(super) fn changes<'a>(
     all: &[AlterConfigsResource],
     resource: &'a AlterConfigsResource,

@@ -15,7 +15,7 @@ use crate::partition::fencing::Standing;
 use crate::transaction::Producer;
 use crate::transaction::machine::{Init, Operation};
 
-/// The first version that knows `PRODUCER_FENCED`.
+/// The first request version whose clients know the error `PRODUCER_FENCED`.
 const FENCED: i16 = 4;
 
 pub(super) fn guard(
@@ -63,11 +63,13 @@ async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Resu
     context.call_transaction_coordinator(id, Operation::Init(init), FENCED).await
 }
 
-/// A producer that resets its sequence numbers gets a new id, so its old one needs no fencing.
+/// Allocates a new id for an idempotent producer. Even a producer that resets its sequence numbers gets a new
+/// id, so its old id needs no fencing.
 async fn idempotent(context: &RequestContext) -> Result<Producer, ErrorCode> {
     let allocation = context.admin.next_producer_id();
     let allocated = if matches!(context.table.fencing().standing(clock::moment()), Standing::CutOff(_)) {
-        // Only the ids at hand can be given. A wait for the registry would hold up the client's Metadata.
+        // A broker that is cut off hands out only the ids that it has already reserved. Waiting for the
+        // registry would block the client's Metadata requests on this connection.
         let Some(allocated) = allocation.now_or_never() else {
             context.connection.is_sent_away.store(true, Ordering::Relaxed);
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);

@@ -26,7 +26,7 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
     let group = GroupId::new(request.group_id.0.as_str());
     let member = Some(request.member_id.as_str()).filter(|id| !id.is_empty()).map(MemberId::new);
     let session_timeout = millis(request.session_timeout_ms);
-    // Version 0 has one timeout for both.
+    // Version 0 has no rebalance timeout, and uses the session timeout for both.
     let rebalance_timeout = if version == 0 { session_timeout } else { millis(request.rebalance_timeout_ms) };
     let protocols = request
         .protocols

@@ -1,7 +1,9 @@
-//! Holds a Produce request for a partition that this broker has been elected to lead, until it has the role.
+//! Delays a Produce request for a partition that this broker has just been elected to lead, until the local
+//! replica has become the leader.
 //!
 //! All brokers learn of an election at about the same time, so the old leader's hint can bring a producer
-//! here before the new role. An error would cost the producer its retry backoff, 100 ms in Kafka's clients.
+//! here before this broker has applied the election. An error would cost the producer its retry backoff, 100
+//! ms in Kafka's clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,12 +16,13 @@ use crate::partition::Partition;
 /// The longest that a request is held.
 const HOLD_MAX: Duration = Duration::from_millis(100);
 
-/// The request's replicas that are in-sync followers, as far as this broker knows. Normally none.
+/// The replicas among `replicas` that are in-sync followers, and so may just have been elected. Normally
+/// there are none.
 pub(super) fn candidates<'a>(replicas: impl Iterator<Item = &'a Arc<Partition>>) -> Vec<Arc<Partition>> {
     replicas.filter(|found| !found.leads() && found.replica.is_in_sync()).cloned().collect()
 }
 
-/// Waits until this broker leads all `candidates`, or the registry says that it isn't going to.
+/// Waits until this broker leads all `candidates`, or the registry shows that it has not been elected.
 pub(super) async fn wait(context: &Context, candidates: Vec<Arc<Partition>>) {
     let mut applied = context.table.applied();
     let leading = async {

@@ -9,13 +9,15 @@ use super::RequestContext;
 use super::addresses::Advertised;
 use crate::partition::Partition;
 
-/// The leader, if it isn't `me`. Read from the partition's role, which can be newer than the view.
+/// The partition's leader and epoch, if the leader is another broker. This uses the replica's state, which
+/// can be newer than the cluster metadata.
 pub(super) fn successor(partition: &Partition, me: BrokerId) -> Option<(BrokerId, LeaderEpoch)> {
     let (leader, epoch) = partition.replica.leader();
     (leader != BrokerId::NONE && leader != me).then_some((leader, epoch))
 }
 
-/// The live ones of these leaders, each once, sorted by id; `endpoint` builds the response's own type.
+/// The endpoints of the live brokers among `successors`, without duplicates and sorted by id. `endpoint`
+/// converts each to the response's own type.
 pub(super) fn endpoints<E>(
     context: &RequestContext,
     successors: impl Iterator<Item = BrokerId>,

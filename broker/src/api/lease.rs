@@ -1,4 +1,5 @@
-//! A permit of the request budget with a deadline, for work that a client or a disk can hold up.
+//! A permit of the request memory budget that expires, so that a stalled client or a hung disk can't hold the
+//! memory forever.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use tokio::sync::oneshot;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps a permit until it is dropped, and for at most [`TIMEOUT`].
+/// Holds a memory permit until this value is dropped, but for at most [`TIMEOUT`].
 #[must_use]
 pub(crate) struct Lease {
     _end: oneshot::Sender<()>,
@@ -17,7 +18,8 @@ pub(crate) struct Lease {
 impl Lease {
     pub(crate) fn of(permit: Permit) -> Self {
         let (end, ended) = oneshot::channel();
-        // In a task, because a request isn't polled while its client leaves a response unread.
+        // The timeout runs in its own task, because a request isn't polled while its client leaves a response
+        // unread.
         tokio::spawn(tokio::time::timeout(TIMEOUT, ended).map(|_| drop(permit)));
         Self { _end: end }
     }

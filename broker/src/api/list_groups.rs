@@ -26,7 +26,7 @@ pub(super) fn guard(_: &ListGroupsRequest, check: &mut Check<'_>) -> Verdict<Lis
 
 pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
     let version = context.version();
-    // Partition leaders send this, whatever the number of consumer groups.
+    // Partition leaders regularly list only the share groups, so that case must not load all consumer groups.
     let is_for_share_groups =
         request.types_filter.len() == 1 && matches(&request.types_filter, Kind::Share.name());
     let ids =
@@ -38,7 +38,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListGroupsRequest)
 
     let mut groups = Vec::new();
     for id in ids {
-        // A group that has moved meanwhile is listed by its new coordinator.
+        // A group that has moved to another broker meanwhile is listed by its new coordinator.
         let Some(found) = context.groups.listing(&id).await else { continue };
         let state = found.state;
         let kind = found.kind.name();

@@ -25,16 +25,16 @@ use crate::partition::{Leader, Partition};
 const LEADER_EPOCHS: i16 = 4;
 /// The first version that knows `OFFSET_NOT_AVAILABLE`.
 const NOT_AVAILABLE: i16 = 5;
-/// The next offset.
+/// The special timestamp that requests the offset of the next record.
 pub(super) const LATEST: i64 = -1;
 pub(super) const EARLIEST: i64 = -2;
-/// The record with the largest timestamp (KIP-734).
+/// The special timestamp that requests the record with the largest timestamp (KIP-734).
 const MAX_TIMESTAMP: i64 = -3;
-/// The earliest local offset (KIP-405).
+/// The special timestamp that requests the earliest offset on the local disk (KIP-405).
 const EARLIEST_LOCAL: i64 = -4;
-/// The latest tiered offset (KIP-1005).
+/// The special timestamp that requests the latest offset in tiered storage (KIP-1005).
 const LATEST_TIERED: i64 = -5;
-/// The earliest offset that is not tiered yet (KIP-1023).
+/// The special timestamp that requests the earliest offset not yet in tiered storage (KIP-1023).
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
 pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
@@ -86,8 +86,9 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     ListOffsetsResponse::default().with_topics(topics.collect())
 }
 
-/// Without a lease, waits until each follower has fetched again or counts as gone. A successor may have
-/// acknowledged records since their last fetches, and a reader that stops at this log's end would miss them.
+/// If this broker has no lease, waits until each follower has fetched again or counts as gone. A new leader
+/// may have acknowledged records since the followers' last fetches, and a reader that stops at this log's end
+/// would miss those records.
 async fn wait_for_followers(context: &RequestContext) {
     let arrived = clock::moment();
     while context.table.fencing().has_outdated_confirmation(arrived, clock::moment()) {
@@ -125,7 +126,7 @@ fn list(
     let end =
         if read_committed { partition.replica.last_stable_offset() } else { partition.high_watermark() };
     let at = |offset, leader_epoch| TimedOffset { offset, timestamp: Timestamp::NONE, leader_epoch };
-    // Without its epoch an offset is still of use, so that never waits for the store.
+    // An offset is useful even without its leader epoch, so never wait for tiered storage just for the epoch.
     let with_epoch = |offset| match cold.epoch_of(partition, offset) {
         Ok(known) => Ok(Some(at(offset, known.unwrap_or(epoch)))),
         Err(_) => Ok(Some(at(offset, LeaderEpoch::NONE))),
@@ -144,7 +145,8 @@ fn list(
         time => {
             let found = cold.offset_at(partition, Timestamp::new(time), end)?;
             if found.is_none() && partition.leads() {
-                // A successor may have a record of that time.
+                // Report "no such record" only if this broker is certain to still lead: a newer leader may
+                // have a record with that timestamp.
                 partition.leader.check_latest(LeaderEpoch::NONE)?;
             }
             Ok(found)
@@ -152,7 +154,7 @@ fn list(
     }
 }
 
-/// Checks that this replica leads and knows the requested offset. Returns its epoch.
+/// Checks that this replica is the leader and can answer the request. Returns the leader epoch.
 fn check_leader(
     partition: &Partition,
     requested: &ListOffsetsPartition,

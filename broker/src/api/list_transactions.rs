@@ -16,7 +16,7 @@ use super::guard::{Check, Verdict};
 use super::{Context, RequestContext, names};
 use crate::group::consumer::state::whole_name_regex;
 
-/// The states that Kafka knows. No id here is ever in one of the last two.
+/// The transaction states that Kafka knows. Loggos never uses `Dead` or `PrepareEpochFence`.
 const STATES: [&str; 8] = [
     "Empty",
     "Ongoing",
@@ -45,7 +45,7 @@ pub(super) async fn handle(
     let response = ListTransactionsResponse::default().with_unknown_state_filters(unknown);
     match list(context, &request).await {
         Ok(states) => response.with_transaction_states(states),
-        // The only error after which Java's admin client retries.
+        // `COORDINATOR_LOAD_IN_PROGRESS` is the only error after which Java's admin client retries.
         Err(code) if code.retriable() => {
             response.with_error_code(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS.raw())
         }

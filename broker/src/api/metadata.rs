@@ -26,14 +26,16 @@ use crate::security::audit::{self, Event, EventKind};
 
 /// The first version in which a topic's name may be null.
 const NULL_NAMES: i16 = 12;
-/// A client that has connected to a remembered address checks with it who responds.
+/// The tagged field that returns this broker's id. A client that has connected to a cached address uses it to
+/// check which broker responds.
 const RESPONDER_TAG: i32 = PrivateTag::Responder as i32;
-/// Shows a topic's reassignments to a user who may not list those of the cluster.
+/// The tagged field that marks partitions under reassignment, for a user who may not call
+/// ListPartitionReassignments.
 const REASSIGNING_TAG: i32 = PrivateTag::Reassigning as i32;
 /// How long a request waits for a topic that it has created.
 const CREATION_DEADLINE: Duration = Duration::from_secs(5);
-/// The error for a topic whose creation waits for the client's mutation quota. Producers keep their records
-/// and retry after it, whereas they give up on an unknown topic.
+/// The error for a topic whose auto-creation is delayed by the client's mutation quota. After this error
+/// producers keep their records and retry, whereas they give up on an unknown topic.
 const THROTTLED: ErrorCode = ErrorCode::LEADER_NOT_AVAILABLE;
 
 pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Verdict<MetadataResponse> {
@@ -46,7 +48,8 @@ pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Ver
         return before_login(request, names::broker(check.context.me), denied);
     }
 
-    // In version 0, the handler takes an emptied list for "all topics".
+    // If every requested topic was denied, the handler of version 0 takes the empty list for "all topics", so
+    // its topics must be dropped.
     let is_emptied = !denied.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
     Verdict::amend(move |response: &mut MetadataResponse, access| {
         response.topics.retain_mut(|topic| {
@@ -59,13 +62,14 @@ pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Ver
     })
 }
 
-/// Only the denials and this broker: Java's and Python's clients ignore a response without brokers.
+/// Reduces the response for a client that has not logged in to the denials and this broker. One broker must
+/// stay, because Java's and Python's clients ignore a response without brokers.
 fn before_login(
     request: &mut MetadataRequest,
     me: messages::BrokerId,
     denied: Vec<MetadataResponseTopic>,
 ) -> Verdict<MetadataResponse> {
-    // A topic without a name or id costs the handler nothing, in any version.
+    // Replace the topics by one without a name or id, which costs the handler nothing in any version.
     request.topics = Some(vec![MetadataRequestTopic::default().with_name(None)]);
     Verdict::amend(move |response: &mut MetadataResponse, _| {
         let brokers = response
@@ -103,7 +107,8 @@ fn deny_topic(
 }
 
 pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -> MetadataResponse {
-    // This response tells the client of the silent brokers, so no later request has to fail for them.
+    // This response already tells the client about silent brokers, so no later request has to fail to force a
+    // metadata refresh.
     context.departed.take_news(&context.connection.knows_silent);
 
     let mut view = context.metadata.view();
@@ -115,7 +120,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
             topics.extend(view.topics.values().chain(&placeholder).map(|topic| described(topic, &view)));
         }
         Some(requested) => {
-            // A repeated name would repeat all of the topic's partitions.
+            // Describe a repeated topic only once, so that a small request can't cause a huge response.
             let mut seen = BTreeSet::new();
             for topic in requested {
                 if !seen.insert((topic.topic_id, &topic.name)) {
@@ -193,7 +198,7 @@ fn mark_reassignments(response: &mut MetadataResponse, view: &View) {
     }
 }
 
-/// Describes a requested topic. If it creates that first, it renews `view`.
+/// Describes a requested topic, auto-creating it if allowed. After an auto-creation, `view` is refreshed.
 async fn look_up(
     context: &RequestContext,
     topic: &MetadataRequestTopic,
@@ -226,7 +231,8 @@ fn is_auto_created(context: &Context, view: &View, name: &TopicName) -> bool {
     offsets_topic::listed(view, name).is_none() && context.table.configs().auto_create_topics_enable
 }
 
-/// Clients of version 0 look up every replica among the live brokers.
+/// Removes offline replicas for Metadata version 0, whose clients look up every replica among the live
+/// brokers.
 fn hide_offline_replicas(partition: &mut MetadataResponsePartition) {
     let offline = std::mem::take(&mut partition.offline_replicas);
     partition.replica_nodes.retain(|replica| !offline.contains(replica));
@@ -236,7 +242,7 @@ fn hide_offline_replicas(partition: &mut MetadataResponsePartition) {
     }
 }
 
-/// Reports partitions as leaderless whose leader lacks the client's listener.
+/// Reports a partition as leaderless if its leader doesn't have the client's listener.
 fn hide_unreachable_leaders(
     topics: &mut [MetadataResponseTopic],
     brokers: &[MetadataResponseBroker],
@@ -258,7 +264,8 @@ fn hide_unreachable_leaders(
 
 /// Auto-creates a topic with the defaults. Returns the error to report if it is still absent.
 async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
-    // The guard has checked this, unless the topic was deleted since.
+    // The guard has already authorized the creation, unless the topic existed then and has been deleted
+    // since.
     let access = &context.access;
     if !access.allows(Create, access.cluster_or_topic(Create, name.as_str())) {
         return unknown_code(name);
@@ -285,7 +292,8 @@ async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
             access.audit(Event { actions, ..access.event(EventKind::Change, "Metadata") });
             context.wait_for_view(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
         }
-        // A concurrent request has created it, and this response may be the one that the client takes.
+        // A concurrent request has just created the topic. Wait for it too, because the client may act on
+        // this response rather than the other.
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS && is_new => {
             let is_seen = |view: &View| view.topics.contains_key(name) || view.deletions.contains(name);
             context.wait_for_view(CREATION_DEADLINE, is_seen).await;
@@ -295,7 +303,8 @@ async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
         Err(error) => {
             let what = format!("the automatic creation of topic {name}");
             context.log_error_with(error.code, what, error.message);
-            // A server is about to create it. librdkafka would give up on an unknown topic after 30 s.
+            // A server is about to create this topic, so return the retriable error. librdkafka would give up
+            // on an unknown topic after 30 s.
             if error.code == ErrorCode::LEADER_NOT_AVAILABLE {
                 return error.code;
             }

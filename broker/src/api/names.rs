@@ -1,4 +1,4 @@
-//! Conversions between the names and ids of the message structs and ours.
+//! Conversions between the string and id types of the Kafka message structs and Loggos's own types.
 
 use loggos_protocol::ids::{BrokerId, Generation, MemberId, TopicId, TopicName};
 use loggos_protocol::kafka::{StrBytes, messages};
@@ -36,14 +36,14 @@ pub(super) fn caller(member: &str, instance: &Option<StrBytes>, generation: i32)
     Caller { member, instance: instance.as_deref().map(str::to_owned), generation }
 }
 
-/// Sorted partitions as the topics of a response.
+/// Groups sorted partitions by topic, as responses list them.
 pub(super) fn by_topic<'a>(
     partitions: impl IntoIterator<Item = &'a TopicIdPartition>,
 ) -> Vec<(TopicId, Vec<i32>)> {
     entries_by_topic(partitions.into_iter().map(|(topic, partition)| (*topic, partition.raw())))
 }
 
-/// Groups consecutive entries of one topic. The order stays.
+/// Groups consecutive entries that have the same topic, keeping their order.
 pub(super) fn entries_by_topic<T>(entries: impl IntoIterator<Item = (TopicId, T)>) -> Vec<(TopicId, Vec<T>)> {
     let mut topics: Vec<(TopicId, Vec<T>)> = Vec::new();
     for (topic, entry) in entries {
@@ -55,7 +55,8 @@ pub(super) fn entries_by_topic<T>(entries: impl IntoIterator<Item = (TopicId, T)
     topics
 }
 
-/// A copy of a request's string, which would otherwise keep the whole request in memory.
+/// Copies a string out of a request. The original shares the request's buffer, and would keep all of it in
+/// memory.
 pub fn detached(text: &StrBytes) -> StrBytes {
     StrBytes::from_string(text.as_str().to_owned())
 }

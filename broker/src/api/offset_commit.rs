@@ -24,7 +24,7 @@ use crate::security::Enforcement;
 
 /// The first version for members of KIP-848 groups.
 const MEMBER_EPOCHS: i16 = 9;
-/// The partitions in one action of the audit log, which truncates long actions.
+/// The most partitions in one line of the audit log, which truncates long lines.
 const OFFSETS_PER_ACTION: usize = 40;
 
 pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
@@ -76,7 +76,8 @@ fn failures(topics: &[CommitTopic]) -> Vec<String> {
     topics.iter().filter_map(first_failure).collect()
 }
 
-/// Gives the denied partitions their errors. Returns whether any topic is allowed.
+/// Authorizes the commit, and sets the error codes of denied partitions. Returns whether any topic is
+/// allowed.
 fn authorize(commit: &mut Commit, check: &mut Check<'_>) -> bool {
     let whole = check.deny(Read, Resource::group(commit.group.as_str()));
     let mut is_any_allowed = false;
@@ -92,7 +93,8 @@ fn authorize(commit: &mut Commit, check: &mut Check<'_>) -> bool {
 }
 
 async fn store(context: RequestContext, commit: Commit, change: Option<Box<PendingChange>>) -> Outcome {
-    // The first poll happens in the order of the requests: see `RequestOrder::schedule`.
+    // This future is first polled in request order, so the commit gets the right turn: see
+    // `RequestOrder::schedule`.
     let turn = context.connection.order.take_turn();
     let Commit { group, generation, member, instance, mut topics, reset } = commit;
     let caller = Caller { member, instance, generation };
@@ -143,7 +145,8 @@ fn respond(context: &RequestContext, topics: &[CommitTopic]) -> Outcome {
     ))
 }
 
-/// The offsets that are allowed and valid. The invalid ones get their errors.
+/// Returns the offsets that are authorized and valid, and sets the error codes of the invalid offsets in
+/// `topics`.
 fn valid_offsets(context: &Context, topics: &mut [CommitTopic]) -> Offsets {
     let view = context.metadata.view();
     let metadata_max = context.table.configs().offset_metadata_max_bytes;
@@ -160,9 +163,11 @@ fn valid_offsets(context: &Context, topics: &mut [CommitTopic]) -> Offsets {
     offsets
 }
 
+/// A validated offset of a commit, with the partition that it is for.
 pub(super) type Checked = ((TopicName, PartitionId), OffsetRecord);
 
-/// Checks that the partition exists, in the topic that was read, and that the metadata isn't too long.
+/// Validates one committed offset: the partition must exist, the topic id must be the one that the client has
+/// read from, and the metadata must not be too long.
 pub(super) fn checked(
     topic: Option<&TopicView>,
     topic_id: Option<&Bytes>,

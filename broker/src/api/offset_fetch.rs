@@ -1,5 +1,5 @@
-//! OffsetFetch: what groups have committed. With `require_stable`, a partition whose offset stays pending
-//! gets an error (KIP-447).
+//! OffsetFetch: the offsets that groups have committed. With `require_stable`, a partition whose offset
+//! remains pending in an open transaction gets an error (KIP-447).
 
 use std::collections::BTreeSet;
 
@@ -28,7 +28,8 @@ const BATCHED: i16 = 8;
 
 type Requested = Vec<(TopicName, Vec<i32>)>;
 
-/// A request without topics gets all of the group's, so the response is filtered too.
+/// Authorizes the group and the topics. A request that names no topics returns all of the group's topics, so
+/// the response is filtered too.
 pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
     if check.version >= BATCHED {
         return guard_batched(request, check);
@@ -52,7 +53,7 @@ pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> 
 }
 
 fn guard_batched(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
-    // The denied topics below are matched with the handler's groups by position.
+    // Drop repeats now, because the denied topics below are matched with the handler's groups by position.
     drop_repeated_groups(request);
 
     let denied_groups = take_denied(&mut request.groups, |group| {
@@ -78,13 +79,15 @@ fn guard_batched(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Ver
     })
 }
 
-/// Keeps only the first request for all offsets of a group, since each would repeat them.
+/// If a request asks several times for all offsets of a group, keeps only the first entry, so that a small
+/// request can't cause a huge response.
 fn drop_repeated_groups(request: &mut OffsetFetchRequest) {
     let mut seen = BTreeSet::new();
     request.groups.retain(|group| group.topics.is_some() || seen.insert(group.group_id.clone()));
 }
 
-/// Keeps only the first mention of each partition, since each would repeat its offset's metadata.
+/// Keeps only the first mention of each partition, since each mention would repeat the offset's metadata in
+/// the response.
 fn without_repeats(topics: impl Iterator<Item = (TopicName, Vec<i32>)>) -> Requested {
     let mut seen = BTreeSet::new();
     let mut requested = Requested::new();
@@ -142,8 +145,9 @@ async fn fetch(
     let stable = must_be_stable(require_stable, requested);
     let offsets = context.transactions.fetch_offsets(group, caller, stable).await?;
 
-    // Consumers name their partitions, and most tools don't. It is noted after the read, so that no commit
-    // from before a reset gets into this response.
+    // Tell the group that a consumer has fetched these offsets; consumers name their partitions, and most
+    // tools don't. This follows the read, so that no commit from before an offset reset gets into this
+    // response.
     if let Some(requested) = requested {
         let named: Vec<Place> = places(requested);
         context.groups.note_fetch(group, member.as_ref(), context.access.client_id(), &named).await;

@@ -64,9 +64,10 @@ fn end_of(
     partition: &Arc<Partition>,
     requested: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, Unready> {
-    // This comes first, so that a follower also reports a wrong epoch as such.
+    // Check the epoch before the leadership, so that a follower also reports a wrong epoch as an epoch error.
     partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
-    // No successor can extend an epoch that has ended, or that this broker leads.
+    // This weaker check of leadership suffices, because a newer leader can't extend an epoch that has ended
+    // or that this broker leads.
     let current = partition.leader.check_in_turns(LeaderEpoch::new(requested.current_leader_epoch))?;
 
     // A log from a restored snapshot may be too short. The consumer would take that for a truncation, and

@@ -1,6 +1,6 @@
-//! Serves the request versions that Kafka 4 has dropped: a request is upgraded, begun like any other, and its
-//! response is downgraded (decision 0081). Records are converted on the pool for slow checks, and only
-//! after the request is limited and authorized.
+//! Serves the old request versions that Kafka 4 has dropped: the request is up-converted and handled like any
+//! other, and the response is down-converted (decision 0081). Records are converted on the thread pool for
+//! slow checks, and only after the request has passed its limits and authorization.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -51,7 +51,7 @@ impl From<Failure> for Outcome {
     }
 }
 
-/// As [`begin`](super::begin), for a request that [is older](older::is_older).
+/// Like [`begin`](super::begin), for a request in an [old version](older::is_older).
 pub async fn begin_older(
     broker: &Arc<Context>,
     connection: &Arc<Connection>,
@@ -70,7 +70,8 @@ pub async fn begin_older(
             limit.raise(&request).await?;
         }
 
-        // What the survey doesn't count is limited once it is upgraded.
+        // If `older::survey` has not counted the request's entries, the up-converted request must be limited
+        // like a client's own.
         let source = if partitions.is_some() { Source::Converter } else { Source::Client };
         let progress = match request.header.key() {
             ApiKey::Fetch => converter.begin_fetch(&request)?,
@@ -95,7 +96,7 @@ struct Converter {
 }
 
 impl Converter {
-    /// No older request is served before a login, so nothing is decompressed for a stranger.
+    /// Fails if a required login is missing, so that nothing is decompressed for an unauthenticated client.
     fn new(broker: &Arc<Context>, connection: &Arc<Connection>, request: &Request) -> Result<Self, Failure> {
         let security = &broker.security;
         let client_id = request.header.client_id.clone();
@@ -110,16 +111,18 @@ impl Converter {
         Ok(Self { broker: Arc::clone(broker), connection: Arc::clone(connection), access, throttle })
     }
 
-    /// The connection begins no other request meanwhile, so no conversion reorders records.
+    /// Up-converts and begins an old Produce. The connection begins no other request meanwhile, so the
+    /// conversion can't reorder records.
     async fn begin_produce(
         &self,
         request: Request,
         permit: &mut Option<Permit>,
     ) -> Result<Progress, Failure> {
-        // A throttled client waits before its records cost anything. Its bytes are charged below.
+        // A throttled client waits before its records are converted. The request's bytes are charged to the
+        // quota below.
         throttling::admit(&self.throttle, &request.header, 0, permit).await;
 
-        // The upgrade drops a denied topic's records for good, so it must not judge by stale ACLs.
+        // The conversion discards a denied topic's records for good, so it must not rely on stale ACLs.
         if self.has_denied_topic(&request)? {
             self.broker.security.store.refresh().await;
         }
@@ -129,7 +132,7 @@ impl Converter {
         let (upgraded, downgrade) = self.on_pool(move || converter.upgrade(&request)).await??;
         let upgraded_bytes = upgraded.body.len();
 
-        // The batches take the place of the message sets, in memory and in the budget.
+        // The converted batches replace the message sets in memory, so they also replace them in the budget.
         if upgraded_bytes > SMALL_BYTES {
             *permit = Some(Budget::of_process().charge(Lane::Produce, upgraded_bytes));
         }
@@ -141,7 +144,8 @@ impl Converter {
             rejection_log::report(self.connection.peer, upgraded.header.client_id.as_deref(), &reason);
         }
 
-        // The upgraded request pays for its own bytes, but the client may have sent more.
+        // The quota is charged for the converted request's size. If the client sent more bytes than that,
+        // charge the difference.
         let progress = self.begin_upgraded(upgraded, downgrade, Source::Converter, permit).await;
         self.throttle.charge(QuotaType::Produce, sent_bytes.saturating_sub(upgraded_bytes) as f64);
         Ok(progress)
@@ -161,7 +165,7 @@ impl Converter {
 
     fn upgrade(&self, request: &Request) -> Result<(Request, Downgrade), WireError> {
         let limits = DecompressionLimits {
-            // A set is in memory twice while it is converted: as messages and as records.
+            // A message set is in memory twice during the conversion: as messages and as records.
             set_bytes: (Budget::of_process().limit() / 2).min(DEFAULT_RECORDS_LIMIT),
             request_bytes: self.broker.table.configs().socket_request_max_bytes,
         };
@@ -183,10 +187,12 @@ impl Converter {
         }
     }
 
-    /// A fetch has no effect that later requests rely on, so all its reads are in its second phase.
+    /// Begins an old Fetch. Later requests don't depend on a fetch, so all its reads happen in the second
+    /// phase.
     fn begin_fetch(self, request: &Request) -> Result<Progress, Failure> {
         let mut fetch = OlderFetch::new(request, usize::from(rand::random::<u16>()))?;
-        // A second's worth, as for a current fetch. The throttle time for more could exceed its maximum.
+        // Limit the response to one second of the quota, as for a current Fetch. A larger response could need
+        // more than the maximum throttle time.
         if let Some(rate) = self.throttle.limit(QuotaType::Fetch) {
             fetch.limit_to(rate as usize);
         }
@@ -196,7 +202,8 @@ impl Converter {
     }
 
     async fn fetch(&self, mut fetch: OlderFetch, arrived: Instant) -> Result<Outcome, Failure> {
-        // A lease, because a hung disk must not stop the consumers of the others.
+        // The memory is held as an expiring `Lease`, because a hung disk must not block the consumers of
+        // other disks.
         let mut room = None;
         let mut sources = Vec::new();
         loop {
@@ -214,7 +221,8 @@ impl Converter {
             let used = if stored_bytes == 0 {
                 fetch.add_read(load(parts))?
             } else {
-                // A fetch that has room doesn't wait for more, or all of them could wait for each other.
+                // A fetch that already holds memory doesn't wait for more, since fetches could then deadlock
+                // each other.
                 if room.is_none() {
                     room = Some(acquire_room(fetch.room(stored_bytes)).await);
                 }
@@ -229,7 +237,8 @@ impl Converter {
             if !fetch.must_read_on() {
                 return Ok(self.respond(fetch, sources));
             }
-            // The next read may wait for records, or need more room.
+            // Release the memory while the response is empty: the next read may wait for records, or need
+            // more memory.
             if fetch.message_bytes() == 0 {
                 room = None;
             }
@@ -284,7 +293,8 @@ async fn acquire_room(bytes: usize) -> Lease {
     Lease::of(Budget::of_process().acquire(Lane::Conversion, bytes).await)
 }
 
-/// Runs work that waits for the disk, which must not take the pool's few threads.
+/// Runs work that waits for the disk on a blocking thread, so that it doesn't occupy the small conversion
+/// pool.
 async fn off_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
     tokio::task::spawn_blocking(work).await.map_err(|_| Failure::LostThread)
 }
@@ -305,7 +315,8 @@ fn load(parts: Vec<Part<LogSlice>>) -> Vec<Part<Option<Bytes>>> {
     parts.into_iter().map(load).collect()
 }
 
-/// It may wait for the disk. After an error, the next fetch locates the corruption.
+/// Reads a slice, which may block on the disk. An error invalidates the slice, so that the next fetch locates
+/// the corruption.
 fn read_slice(slice: &LogSlice) -> Option<Bytes> {
     slice.prefetched().or_else(|| slice.read().inspect_err(|_| slice.invalidate()).ok())
 }

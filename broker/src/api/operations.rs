@@ -16,7 +16,7 @@ const fn bits(resource_type: ResourceType) -> i32 {
     bits
 }
 
-/// The response's field: the operations, or the value for "not requested".
+/// The value of an `authorized_operations` field: `operations`, or Kafka's marker for "not requested".
 pub(super) const fn if_requested(is_requested: bool, operations: i32) -> i32 {
     if is_requested { operations } else { i32::MIN }
 }

@@ -16,7 +16,7 @@ pub(super) enum Topic<'a> {
     Id(TopicId),
 }
 
-/// Why this broker has no such replica.
+/// The error for a partition that has no replica on this broker.
 #[derive(Clone, Copy)]
 pub(super) struct Absent {
     pub code: ErrorCode,
@@ -41,8 +41,9 @@ impl Context {
         found.ok_or_else(|| self.absent(topic, id))
     }
 
-    /// Clients treat an unknown partition as final, but refresh their metadata for one on another broker.
-    /// They get that error for a deferred log too, which is then recovered before the others.
+    /// The error for a partition without a local replica. Clients treat an unknown partition as final, so a
+    /// partition that exists gets `NOT_LEADER_OR_FOLLOWER`, which makes them refresh their metadata. That
+    /// includes a local log whose recovery was deferred, which is now recovered before the others.
     pub(super) fn absent(&self, topic: Topic<'_>, id: PartitionId) -> Absent {
         let view = self.metadata.view();
         let known = match topic {

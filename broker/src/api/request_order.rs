@@ -1,8 +1,9 @@
 //! Pipelines a connection's offset commits without reordering its requests.
 //!
-//! A handler's future normally starts when all earlier requests have completed, which would cost each commit
-//! a registry write of its own. A commit starts sooner: when the earlier commits are accepted and the other
-//! earlier requests have completed. Produce and Fetch don't touch groups, so a commit doesn't wait for them.
+//! A handler's future normally starts only when all earlier requests have completed, which would cost each
+//! commit its own write to the registry. So a commit starts sooner: once the earlier commits are accepted,
+//! though not yet durable, and the other earlier requests have completed. Produce and Fetch don't touch
+//! groups, so a commit doesn't wait for them.
 
 use futures::FutureExt;
 use loggos_protocol::kafka::ApiKey;
@@ -11,14 +12,14 @@ use tokio::sync::oneshot;
 
 use super::{PendingOutcome, Progress};
 
-/// The chain of one connection's turns.
+/// Orders a connection's offset commits relative to its other requests, as a chain of turns.
 #[derive(Default)]
 pub(super) struct RequestOrder {
     /// Receives a value when the newest turn has ended.
     newest: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
-/// A request's position in the order.
+/// A request's place in its connection's order: it starts after the previous request's turn has ended.
 pub(super) struct Turn {
     previous: Option<oneshot::Receiver<()>>,
     ended: oneshot::Sender<()>,
@@ -31,38 +32,42 @@ impl Turn {
             previous.await.ok()?;
         }
         let result = work().await;
-        // The connection may be gone.
+        // Sending fails only if the connection is gone, which needs no handling.
         let _ = self.ended.send(());
         Some(result)
     }
 }
 
 impl RequestOrder {
-    /// The turn after all that were taken before.
+    /// Takes the next turn, which follows all turns taken so far.
     pub(super) fn take_turn(&self) -> Turn {
         let (ended, newest) = oneshot::channel();
         Turn { previous: self.newest.lock().replace(newest), ended }
     }
 
-    /// Polls a commit once, so that it takes its turn. Other requests get turns that later commits await.
+    /// Gives a request its place in the order. A commit is polled once, which makes it take its turn. Any
+    /// other pending request gets a turn that later commits wait for.
     pub(super) fn schedule(&self, key: ApiKey, progress: Progress) -> Progress {
         match (key, progress) {
             (ApiKey::Produce | ApiKey::Fetch, progress) | (_, progress @ Progress::Complete(_)) => progress,
             (ApiKey::OffsetCommit, Progress::Pending(commit)) => self.start(commit),
             (_, Progress::Pending(request)) => {
-                // The connection polls it only after all earlier requests, so it needn't await their turns.
+                // The connection polls this request only after all earlier requests, so it needn't await
+                // their turns.
                 let Turn { ended, .. } = self.take_turn();
                 Progress::pending(request.inspect(|_| ended.send(()).unwrap_or_default()))
             }
         }
     }
 
-    /// Most commits are accepted at the first poll. The rest continue in a task that ends with the request.
+    /// Polls a commit for the first time. Most commits are accepted in this poll. The others continue in a
+    /// task, which is cancelled if the request is dropped.
     fn start(&self, mut commit: PendingOutcome) -> Progress {
         if let Some(outcome) = commit.as_mut().now_or_never() {
             return Progress::Complete(outcome);
         }
-        // The newest turn is this commit's. If that has ended, no later commit waits for another poll.
+        // The newest turn belongs to this commit. If the turn has ended, no later commit depends on polling
+        // this commit again, so no task is needed.
         if self.newest.lock().as_ref().is_some_and(|ended| !ended.is_empty()) {
             return Progress::Pending(commit);
         }
@@ -79,7 +84,7 @@ mod tests {
     use super::*;
     use crate::api::Outcome;
 
-    /// A commit that never becomes durable, and whether it was accepted.
+    /// Schedules a commit that never becomes durable. The receiver reports whether the commit was accepted.
     fn commit(order: &RequestOrder) -> (Progress, oneshot::Receiver<bool>) {
         let turn = order.take_turn();
         let (sender, accepted) = oneshot::channel();

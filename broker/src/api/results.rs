@@ -1,5 +1,6 @@
-//! What the responses of many keys have in common: an error, and a topic with its partitions' results.
-//! The generated structs share no trait, so the two lists here give them one.
+//! Two traits for shapes that many responses share: an error code with a message, and a topic with its
+//! partitions' results. The generated message structs share no trait, so the macro lists here implement the
+//! traits.
 
 use loggos_protocol::kafka::messages::{self, TopicName};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
@@ -118,7 +119,8 @@ pub(super) trait WithPartitions: Sized {
     }
 }
 
-/// Each row names a topic's struct and a partition's, with their fields. An offset is -1 until it is set.
+/// Implements `WithPartitions`. Each row names a topic struct and a partition struct, with their fields. The
+/// optional offset field is initialized to -1.
 macro_rules! with_partitions {
     ($($module:ident::$topic:ident { $name:ident, $partitions:ident }
         of $partition:ident { $index:ident, $code:ident $(, $offset:ident)? })+) => {

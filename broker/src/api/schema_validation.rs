@@ -23,50 +23,55 @@ loggos_metrics::declare! {
         "Batches that were rejected because a record lacks a schema of its subject, or does not match it";
 }
 
-/// The timeout for all batches of a request, since a few bytes can decompress and decode to a great many.
+/// The time limit for validating all batches of a request, since a few bytes can decompress and decode to a
+/// huge amount of data.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Why a record is invalid.
+/// Why a record fails schema validation.
 #[derive(Debug)]
 pub enum Violation {
-    /// Its schema is not among those loaded for its subject, so a catch-up may help.
+    /// The record's schema is not among the schemas loaded for its subject, so [`SchemaValidator::catch_up`]
+    /// may help.
     Unknown(String),
     Invalid(String),
 }
 
 pub type RecordCheck<'a> = Box<dyn FnMut(&RawRecord<'_>) -> Result<(), Violation> + 'a>;
 
-/// The schemas, which the binary supplies.
+/// Validates records against the registered schemas. The binary supplies the implementation.
 pub trait SchemaValidator: Send + Sync {
     /// The check for the records of one batch.
     fn record_check<'a>(&'a self, topic: &'a TopicName, config: &'a TopicConfig) -> RecordCheck<'a>;
 
-    /// The response to the request for a schema among the tagged fields of DescribeCluster, if there is one.
+    /// Answers a request for a schema in the tagged `fields` of DescribeCluster. Yields the response's tagged
+    /// field, or `None` if there is no such request.
     fn respond<'a>(
         &'a self,
         fields: &'a BTreeMap<i32, Bytes>,
         may_describe: &'a (dyn Fn(Resource<'_>) -> bool + Send + Sync),
     ) -> BoxFuture<'a, Option<(i32, Bytes)>>;
 
-    /// Loads all that was registered before this call, and returns whether it could. What is loaded
-    /// stays if the future is dropped.
+    /// Loads all schemas that were registered before this call, and returns whether that succeeded. Schemas
+    /// that are already loaded stay loaded if the future is dropped.
     fn catch_up(&self) -> BoxFuture<'_, bool>;
 }
 
-/// Whether a record can need its schema parsed, which may take long.
+/// Whether validating a record of this topic can require parsing its schema, which may be slow.
 fn parses(config: &TopicConfig) -> bool {
     config.loggos_schema_validation == SchemaValidation::Payload
         || config.confluent_key_subject_name_strategy != SubjectNameStrategy::TopicName
         || config.confluent_value_subject_name_strategy != SubjectNameStrategy::TopicName
 }
 
-/// Reading the ids of uncompressed records is cheaper than a change of threads.
+/// Whether validating `batch` should run on the thread pool. Merely reading the schema ids of uncompressed
+/// records is cheaper than switching threads.
 pub(super) fn is_slow(config: &TopicConfig, batch: &Batch) -> bool {
     parses(config) || batch.header.compression() != Ok(Compression::None)
 }
 
-/// Rejects a batch for its `violation`, or without one for a retry. The retry of a batch that was written
-/// succeeds, whatever has become of its schemas.
+/// Rejects a batch with `violation`, or with a retriable error if the schemas couldn't be checked. A
+/// producer's retry of a batch that is already in the log succeeds, whatever has happened to its schemas
+/// since.
 pub(super) fn reject(partition: &Partition, batch: Batch, violation: Option<Rejection>) -> Checked {
     if matches!(partition.log().producers().check(&batch.header), Ok(Verdict::Duplicate(_))) {
         // The log recognizes the duplicate too, and returns its offsets without appending it.
@@ -83,7 +88,8 @@ pub(super) fn reject(partition: &Partition, batch: Batch, violation: Option<Reje
     Err(violation)
 }
 
-/// What the checks of one request share.
+/// The state that the schema checks of one request share: the time spent, and whether the schemas were
+/// reloaded.
 #[derive(Default)]
 pub(super) struct Pass {
     pub is_caught_up: bool,
@@ -102,7 +108,8 @@ enum Stopped {
 }
 
 impl Pass {
-    /// The verdict on a batch, which names up to `nameable` records; `None` if a catch-up may change it.
+    /// Validates a batch; a rejection lists up to `nameable` invalid records. Returns `None` if a schema is
+    /// unknown and the validator should catch up first.
     pub(super) fn check(
         &mut self,
         validator: &dyn SchemaValidator,

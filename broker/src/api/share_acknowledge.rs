@@ -24,7 +24,7 @@ pub(super) fn guard(
     share_requests::guard(check, request.group_id.as_ref(), request.topics.iter().map(|topic| topic.topic_id))
 }
 
-/// Only a redrive is audited.
+/// Only a redrive of dead letters is audited, not ordinary acknowledgements.
 impl Audited for ShareAcknowledgeRequest {
     fn actions(&self) -> Vec<String> {
         if !self.unknown_tagged_fields.contains_key(&redrive::TAG) {
@@ -56,7 +56,8 @@ enum Work {
     Redrive(Vec<Requested>),
 }
 
-/// Acknowledgements apply at once, so that they don't wait behind a fetch on the same connection.
+/// Applies the acknowledgements in the first phase, so that they don't wait behind a fetch on the same
+/// connection.
 pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     let (request, responder) = call.admit::<ShareAcknowledgeRequest>()?;
     let context = call.context.clone();

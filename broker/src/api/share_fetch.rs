@@ -27,7 +27,8 @@ use crate::share_delivery::{Budget, Delivery, Failure, PartitionKey, Session};
 
 /// The acquire mode in which MaxRecords is exact (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
-/// A fetch waits at least this long for a claim or for the tier, so that no client spins.
+/// The least wait of a fetch while a share partition is being loaded or reads from tiered storage, so that no
+/// client spins.
 const PENDING_WAIT_MIN: Duration = Duration::from_secs(1);
 /// Partitions that are pending or have an error are tried again this often.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
@@ -50,7 +51,8 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
 
     Ok(Progress::pending(async move {
         if applied.as_ref().is_err_and(|failure| failure.code == ErrorCode::SHARE_SESSION_LIMIT_REACHED) {
-            // Clients would repeat the request at once, and another session may end meanwhile.
+            // Wait before refusing: clients would repeat the request immediately, and another session may end
+            // meanwhile.
             sleep_until(deadline).await;
             if context.connection.presence.is_open() {
                 // The refused attempt has changed nothing, so no acknowledgement applies twice.
@@ -136,10 +138,10 @@ async fn fetch(
     let partitions = session.partitions();
     let pending_deadline = deadline.max(Instant::now() + PENDING_WAIT_MIN);
     let mut fetched = Fetched::new();
-    // The client may lose its rights while it waits.
+    // Authorize in every round, because the client may lose its rights while it waits.
     while !session.has_ended() && context.access.allows(Read, Resource::group(session.group.as_str())) {
         session.watch.take_moved();
-        // This drops only errors: a round that acquires records is the last.
+        // Clearing drops only errors, because a round that acquires records ends the loop.
         fetched.clear();
         budget.begin_round();
         let mut is_pending = false;

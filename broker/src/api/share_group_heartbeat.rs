@@ -59,7 +59,7 @@ async fn heartbeat(
     if request.member_epoch == JOINING
         && let Err(error) = context.admin.finalize_group_types().await
     {
-        // Clients retry this without a word.
+        // Log the error here, because clients retry it silently.
         context.log_error_with(error.code, "a new member of a share group", &error);
         return Err((error.code, error.message));
     }

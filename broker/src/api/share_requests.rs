@@ -21,14 +21,15 @@ use crate::share_delivery::{Claim, Failure, PartitionKey, Session};
 
 /// The epoch of the request that closes a session.
 pub(super) const FINAL_EPOCH: i32 = -1;
-/// Kafka's limit, the length of a UUID.
+/// The longest member id: Kafka's limit, which is the length of a UUID.
 pub(super) const MEMBER_ID_MAX: usize = 36;
 
-/// The acknowledgements of one partition, as a request has them.
+/// The parsed acknowledgements that a request has for one partition.
 pub(super) type Requested = (PartitionKey, Result<Acknowledgements, AcknowledgeError>);
 pub(super) type Results = BTreeMap<PartitionKey, Result<(), Failure>>;
 
-/// Denies the group. Denied topics are only reported: a session outlives its request, so each use is checked.
+/// Authorizes the group. Denied topics are only logged here: a share session outlives its request, so topics
+/// are authorized at each use.
 pub(super) fn guard<R: WithError + 'static>(
     check: &mut Check<'_>,
     group: Option<&messages::GroupId>,
@@ -65,10 +66,10 @@ pub(super) fn invalid(message: &str) -> Failure {
     Failure::new(ErrorCode::INVALID_REQUEST, message)
 }
 
-/// A claim, and the sequence of one of its writes.
+/// A share partition that this broker has claimed, and the sequence number of the state write to wait for.
 type AwaitedWrite = (Arc<Claim>, u64);
 
-/// Acknowledgements that are applied, each with the write that makes it durable.
+/// Acknowledgements that are applied in memory, each with the write that will make it durable.
 pub(super) struct Applied(Vec<(PartitionKey, Result<AwaitedWrite, Failure>)>);
 
 impl Applied {
@@ -107,7 +108,7 @@ impl RequestContext {
         Ok(replica?)
     }
 
-    /// Applies the acknowledgements of a request, and closes the session if that has the final `epoch`.
+    /// Applies the acknowledgements of a request, and closes the share session if `epoch` is the final epoch.
     pub(super) fn acknowledge(
         &self,
         session: &Arc<Session>,
@@ -117,8 +118,8 @@ impl RequestContext {
         let apply = |key, acknowledgements: Result<Acknowledgements, AcknowledgeError>| {
             let mut acknowledgements = acknowledgements?;
             if epoch == FINAL_EPOCH {
-                // Some clients release what they have fetched ahead as they close. That is no failure, so the
-                // close returns those records with the others that the member holds.
+                // Some clients release their prefetched records as they close. Those releases are not failed
+                // deliveries, so ignore them: closing the session returns all records that the member holds.
                 acknowledgements = acknowledgements.without_releases();
             }
 

@@ -1,8 +1,9 @@
-//! Makes clients refresh their metadata when another broker has gone silent (decision 0044), and get it from
-//! another broker when this one is cut off (decision 0013).
+//! Makes clients refresh their metadata when another broker has gone silent (decision 0044), and makes them
+//! switch to another broker when this broker is cut off from the cluster (decision 0013).
 //!
-//! A paused or unplugged broker closes no connection, and Kafka's clients look for new leaders only after an
-//! error. So their connections to this broker get one harmless error, at the next Produce or Fetch.
+//! A paused or unplugged broker doesn't close its connections, and Kafka's clients look for new leaders only
+//! after an error. So each client connection to this broker gets one harmless error, at its next Produce or
+//! Fetch.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -24,11 +25,13 @@ const TAGGED_METADATA: i16 = 9;
 /// The name that Loggos's own client gives in ApiVersions.
 const OWN_SOFTWARE: &str = "loggos";
 
-/// Amends the Metadata response of a broker that is cut off, so that its client turns to another one.
+/// If this broker is cut off from the cluster, changes a Metadata response so that the client switches to
+/// another broker.
 ///
-/// Kafka's clients request metadata where they are connected, and reconnect at once to a partition's leader.
-/// So they first learn that this broker leads nothing, and their next Metadata request closes the connection.
-/// This broker stays listed, because it may be the last survivor. Loggos's own client needs only a tag.
+/// Kafka's clients request metadata from a broker that they are connected to, and reconnect immediately to a
+/// partition's leader. So they are first told that this broker leads nothing, and their next Metadata request
+/// closes the connection. This broker stays listed, because it may be the last survivor. Loggos's own client
+/// needs only a tagged field.
 pub(super) fn send_away_if_cut_off(context: &RequestContext, response: &mut MetadataResponse) {
     let Standing::CutOff(turn) = context.table.fencing().standing(clock::moment()) else { return };
     if context.connection.client.software().0 == OWN_SOFTWARE {
@@ -59,11 +62,13 @@ pub(super) fn send_away_if_cut_off(context: &RequestContext, response: &mut Meta
 
 /// Whether the connection is to be closed instead of beginning `request`.
 ///
-/// An error for one batch would let later ones overtake it. After a close, the producer sends all that has no
-/// response again, in order, and none of that was appended.
+/// A producer is made to refresh its metadata by a close, because an error for one batch would let later
+/// batches overtake it. After a close, the producer resends every unanswered batch in order, and none of
+/// those was appended.
 ///
-/// The Java producer is left alone. It keeps its requests to the silent broker, and once it knows the new
-/// leaders, the batches that wait for those requests stall the healthy partitions too.
+/// The Java producer's connection is not closed. That producer keeps its requests to the silent broker in
+/// flight, and once it knows the new leaders, the batches that wait for those requests stall the healthy
+/// partitions too.
 pub fn must_reconnect(context: &Context, connection: &Connection, request: &Request) -> bool {
     if matches!(request.header.key(), ApiKey::Metadata | ApiKey::InitProducerId) {
         return connection.is_sent_away.swap(false, Ordering::Relaxed)
@@ -76,10 +81,11 @@ pub fn must_reconnect(context: &Context, connection: &Connection, request: &Requ
         && request.decode::<ProduceRequest>().is_ok_and(|produce| produce.acks != 0)
 }
 
-/// Fails one partition of a consumer's response with an error that it retries.
+/// If a broker has newly gone silent, fails one partition of a consumer's response with a retriable error, so
+/// that the consumer refreshes its metadata.
 ///
-/// Records that the error replaces are fetched again, since the consumer's offset stays. A follower never
-/// gets the error, because only Kafka's clients are subscribed to silences.
+/// The records that the error replaces are fetched again, since the consumer's offset doesn't move. A
+/// follower never gets the error, because only Kafka's client libraries are told of silent brokers.
 pub(super) fn fail_one_partition(
     context: &RequestContext,
     session: &mut Session,

@@ -1,4 +1,5 @@
-//! The tagged field by which DescribeLogDirs lists this broker's strays, and AlterReplicaLogDirs drops them.
+//! The tagged field with which DescribeLogDirs lists this broker's stray logs, and AlterReplicaLogDirs
+//! deletes them.
 
 use std::sync::Arc;
 
@@ -12,7 +13,7 @@ use crate::log::{Evidence, LogError};
 use crate::partition::Table;
 use crate::tasks;
 
-/// The strays of one page, which must fit into a tagged field.
+/// The most stray logs in one response, so that the list fits into a tagged field.
 const PAGE_MAX: usize = 1000;
 
 #[derive(Debug, thiserror::Error)]
@@ -27,7 +28,7 @@ enum DropError {
     Log(#[from] LogError),
 }
 
-/// The page of the strays whose directories follow `after`.
+/// Lists one page of stray logs: those whose directory names sort after `after`.
 pub(super) fn page(table: &Table, after: &[u8]) -> Bytes {
     let mut strays: Vec<StrayFacts> = needing_attention(table).into_iter().map(|kept| kept.facts).collect();
     strays.retain(|stray| stray.directory.as_bytes() > after);
@@ -36,7 +37,7 @@ pub(super) fn page(table: &Table, after: &[u8]) -> Bytes {
     StrayPage(strays).to_bytes()
 }
 
-/// A request's lines in the audit log.
+/// The audit log's lines for a request to delete stray logs.
 pub(super) fn actions(request: &Bytes) -> Vec<String> {
     let Some(DropRequest(strays)) = DropRequest::from_bytes(request) else { return Vec::new() };
     strays
@@ -45,7 +46,7 @@ pub(super) fn actions(request: &Bytes) -> Vec<String> {
         .collect()
 }
 
-/// A response's errors in the audit log.
+/// The audit log's errors for a response to the deletion of stray logs.
 pub(super) fn errors(response: &Bytes) -> Vec<String> {
     DropResponse::from_bytes(response).unwrap_or_default().errors
 }
@@ -61,7 +62,8 @@ fn refusal(reason: &str) -> Bytes {
     response.to_bytes()
 }
 
-/// Drops the strays that a request names. One that fails doesn't keep the others.
+/// Deletes the stray logs that a request names. A failure for one log doesn't stop the deletion of the
+/// others.
 pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
     let Some(DropRequest(requested)) = DropRequest::from_bytes(request) else {
         return refusal("this broker can't read the request");
@@ -69,7 +71,8 @@ pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
 
     let mut response = DropResponse::default();
     for listed in requested {
-        // The request only selects among this broker's own strays, so no path of a client reaches the disk.
+        // The request only selects among the stray logs that this broker knows, so a path from a client is
+        // never used on the disk.
         let result = match in_directory(table, &listed.directory) {
             Some(kept) => drop_stray(kept, &listed).await,
             None => Err(DropError::Changed),
@@ -82,8 +85,9 @@ pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
     response.to_bytes()
 }
 
-/// This may delete the last copy of acknowledged records. An operator who may alter the cluster has asked for
-/// that, and has named the stray with its present size and cause.
+/// Deletes a stray log, which may be the last copy of acknowledged records. That is acceptable because an
+/// operator who may alter the cluster has asked for it, and has named the log with its current size and
+/// cause.
 async fn drop_stray(kept: KeptStray, listed: &StrayFacts) -> Result<(), DropError> {
     let KeptStray { dir, stray, facts } = kept;
     let evidence = Evidence::of_request(listed, &facts).ok_or(DropError::Changed)?;

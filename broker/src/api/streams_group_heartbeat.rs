@@ -19,9 +19,10 @@ use crate::group::streams::{MISSING_INTERNAL_TOPICS, StreamsHeartbeat, StreamsRe
 use crate::security::audit::{self, EventKind};
 
 const API: &str = "StreamsGroupHeartbeat";
-/// Internal topics that one heartbeat creates at the same time.
+/// How many internal topics one heartbeat creates concurrently.
 const CONCURRENT_CREATIONS: usize = 8;
-/// The heartbeat interval of a member that has just created them, so that it soon gets its tasks.
+/// The heartbeat interval for a member that has just created the internal topics, so that it gets its tasks
+/// soon.
 const INTERVAL_AFTER_CREATION_MS: i32 = 250;
 
 fn topics(request: &StreamsGroupHeartbeatRequest) -> impl Iterator<Item = &str> {
@@ -47,7 +48,7 @@ pub(super) async fn handle(
     match heartbeat(context, &group, request).await {
         Ok(StreamsReply { mut response, missing_topics }) => {
             if !missing_topics.is_empty() {
-                // Boxed, so that the future of every heartbeat doesn't carry its state.
+                // Boxed, so that this rare case doesn't enlarge the future of every heartbeat.
                 Box::pin(create_topics(context, missing_topics, &mut response)).await;
             }
             *response
@@ -99,7 +100,7 @@ async fn create_topics(
         .buffer_unordered(CONCURRENT_CREATIONS);
     let mut failure = None;
     while let Some((name, result)) = creations.next().await {
-        // Another member may have been faster.
+        // An existing topic is not an error: another member may have created it first.
         let error = result.err().filter(|error| error.code != ErrorCode::TOPIC_ALREADY_EXISTS);
         failure = failure.or(error.map(|error| (name, error)));
     }
@@ -134,7 +135,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
             return Err(AdminError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, message));
         }
 
-        // The default factor is 0 in a topology, and -1 in a placement.
+        // A topology asks for the default replication factor with 0, but `Placement` uses -1.
         let factor = if topic.replication_factor == 0 { -1 } else { topic.replication_factor };
         let spec = TopicSpec {
             name: name.clone(),

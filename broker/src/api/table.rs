@@ -6,11 +6,11 @@ use super::entry_counts::Counted;
 use super::guard::{Check, Verdict};
 use super::{Call, EarlyExit, Progress};
 
-/// A request type with a row in the table.
+/// A request type that has a row in the table of API keys.
 pub(super) trait Handled: KafkaRequest + Counted {
     const IS_AUDITED: bool = false;
 
-    /// Authorizes the request. It must have no other effect, because it runs again after a denial.
+    /// Authorizes the request. This must have no other effect, because it runs again after a denial.
     fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response>;
 
     /// Runs the first phase of the request.
@@ -66,7 +66,8 @@ macro_rules! api_keys {
         $(impl Handled for messages::$request {
             table::api_keys!(@guard $module $guard);
 
-            // Inlined, the locals of all keys would share one stack frame with Produce and Fetch.
+            // Not inlined, because the locals of all handlers would then share one large stack frame with
+            // Produce and Fetch.
             #[inline(never)]
             fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
                 table::api_keys!(@$kind $module::$handler, call)

@@ -33,8 +33,8 @@ pub(super) fn hidden_apis(context: &Context, request: &ApiVersionsRequest) -> &'
     if is_offered { &[] } else { &[ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry] }
 }
 
-/// Whether an operator has created a subscription. A handshake never waits for the registry, so a stale
-/// answer is refreshed for later connections.
+/// Whether an operator has created a client metrics subscription. ApiVersions must not wait for the registry,
+/// so a stale answer is used now and refreshed for later connections.
 fn is_subscribed(context: &Context) -> bool {
     if context.facts.pushed.is_stale() {
         let facts = context.facts.clone();
@@ -56,7 +56,8 @@ pub(super) async fn subscriptions(
     GetTelemetrySubscriptionsResponse::default()
         .with_client_instance_id(instance_id)
         .with_subscription_id(terms.id())
-        // The other codecs would make a Java client load a native library that it may not have.
+        // Offer only gzip: the other codecs would make a Java client load a native library that it may not
+        // have.
         .with_accepted_compression_types(vec![Compression::Gzip.code().cast_signed()])
         .with_push_interval_ms(i32::try_from(terms.interval.as_millis()).unwrap_or(i32::MAX))
         .with_telemetry_max_bytes(max_bytes(context))
@@ -88,7 +89,7 @@ fn accept(
         0 => request.metrics.clone(),
         length if length > limit => return Err(ErrorCode::TELEMETRY_TOO_LARGE),
         _ => decompress(codec, &request.metrics, limit).map_err(|error| match error {
-            // INVALID_RECORD would make the client stop for good.
+            // `INVALID_RECORD` would make the client stop pushing metrics for good.
             BatchError::Bomb { .. } => ErrorCode::TELEMETRY_TOO_LARGE,
             _ => ErrorCode::INVALID_RECORD,
         })?,
@@ -100,7 +101,7 @@ fn accept(
     Ok(())
 }
 
-/// A subscription's configs; none if it does not exist.
+/// The configs of a client metrics subscription; empty if the subscription doesn't exist.
 pub(super) async fn describe(context: &Context, name: &str) -> Result<Configs, AdminError> {
     check_name(name)?;
     Ok(context.facts.pushed.reload().await?.remove(name).unwrap_or_default())

@@ -16,7 +16,7 @@ use crate::security::Throttle;
 /// How long a throttled fetch is held before it gets an empty response, so that later requests get through.
 const FETCH_HOLD: Duration = Duration::from_secs(1);
 
-/// The quota that a request counts against besides `request_percentage`, or that one.
+/// The quota specific to a request's API key, or `request_percentage` if the key has no specific quota.
 const fn quota_of(header: &RequestHeader) -> QuotaType {
     match header.key() {
         ApiKey::Produce => QuotaType::Produce,
@@ -39,7 +39,7 @@ pub(super) fn time_ms(throttle: &Throttle, header: &RequestHeader) -> i32 {
     throttle.time_ms(quota_of(header))
 }
 
-/// The throttle time that a request can wait out before its body is read.
+/// How long a throttled client must wait before the broker reads the body of its next request, if at all.
 pub fn throttle_time<'a>(
     context: &Context,
     connection: &Connection,
@@ -66,12 +66,13 @@ pub(super) async fn admit(
 ) {
     let quota = quota_of(header);
     let mut wait = throttle.remaining(QuotaType::Request);
-    // A fetch waits in `fetch_allowance` instead, and `check_mutation_quota` rejects what can be rejected.
+    // A fetch waits in `fetch_allowance` instead. A request whose version has a throttling error is rejected
+    // by `check_mutation_quota` instead.
     if quota != QuotaType::Fetch && !can_be_rejected(header) {
         wait = wait.max(throttle.remaining(quota));
     }
     if !wait.is_zero() {
-        // One client's quota must not delay the others.
+        // Release the memory permit during the wait, because one client's quota must not delay other clients.
         *permit = None;
         tokio::time::sleep(wait).await;
     }
@@ -91,7 +92,8 @@ pub(super) fn timed<T>(throttle: &Throttle, work: impl FnOnce() -> T) -> T {
     result
 }
 
-/// Charges a request's second phase too, without the time that it waits.
+/// Charges the CPU time of a request's second phase to `request_percentage`. Time spent waiting is not
+/// charged.
 pub(super) fn timed_progress(throttle: Throttle, progress: Progress) -> Progress {
     match progress {
         Progress::Pending(mut future) if throttle.limit(QuotaType::Request).is_some() => {
@@ -101,7 +103,8 @@ pub(super) fn timed_progress(throttle: Throttle, progress: Progress) -> Progress
     }
 }
 
-/// Holds a throttled fetch. Returns the bytes that it may read: a second's worth, or `None` if throttled.
+/// Delays a throttled fetch. Returns the bytes that the fetch may read, one second of its quota, or `None` if
+/// the client is still throttled after the delay.
 pub(super) async fn fetch_allowance(throttle: &Throttle) -> Option<usize> {
     let Some(rate) = throttle.limit(QuotaType::Fetch) else { return Some(usize::MAX) };
     let wait = throttle.remaining(QuotaType::Fetch);
@@ -118,7 +121,8 @@ pub(super) fn stamp_fetch(throttle: &Throttle, header: &RequestHeader, mut outco
         && let Outcome::Reply(parts) = &mut outcome
         && let Some(Part::Bytes(first)) = parts.first_mut()
     {
-        // After the frame's length, the correlation id, and the count of tagged fields.
+        // The field follows the frame's length, the correlation id and, in flexible versions, the header's
+        // count of tagged fields.
         let at = 2 * size_of::<i32>() + usize::from(header.api.is_flexible(header.version));
         let mut bytes = BytesMut::from(std::mem::take(first));
         bytes[at..at + size_of::<i32>()].copy_from_slice(&ms.to_be_bytes());
@@ -137,13 +141,14 @@ impl RequestContext {
     ) -> Result<T, AdminError> {
         self.check_mutation_quota()?;
 
-        // The charge comes first, or concurrent creations would all pass the check.
+        // Charge before creating. Otherwise concurrent creations would all pass the check.
         let partitions = checked.topic.replicas.len();
         self.charge_mutations(partitions);
         creation.await.inspect_err(|_| self.refund_mutations(partitions))
     }
 
-    /// Fails while the client is throttled, unless the request has waited for that in [`admit`].
+    /// Fails while the client exceeds its mutation quota, unless the request has already waited out the
+    /// throttle time in [`admit`].
     pub(super) fn check_mutation_quota(&self) -> Result<(), AdminError> {
         let has_waited = quota_of(&self.header) == QuotaType::Mutation && !can_be_rejected(&self.header);
         if !has_waited && !self.throttle.remaining(QuotaType::Mutation).is_zero() {

@@ -1,4 +1,5 @@
-//! What the handlers of a producer's requests to its transaction coordinator have in common.
+//! The call to the transaction coordinator, and the logging of its errors, which the transactional handlers
+//! share.
 
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::{ErrorCode, messages};

@@ -31,7 +31,7 @@ pub(super) fn guard(
         let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
         Some(TxnOffsetCommitResponseTopic::denied(&topic.name, indexes, &denial))
     });
-    // This covers a denied group or transactional id, which has removed every topic.
+    // This also covers a denied group or transactional id, for which every topic was removed above.
     if request.topics.is_empty() {
         return Verdict::Deny(TxnOffsetCommitResponse::default().with_topics(denied));
     }
@@ -80,7 +80,7 @@ pub(super) async fn handle(
     TxnOffsetCommitResponse::default().with_topics(topics.collect())
 }
 
-/// Checks each offset as a plain commit does, in the order of the request.
+/// Validates each offset as OffsetCommit does. The results are in the order of the request.
 fn check_offsets(context: &Context, request: &TxnOffsetCommitRequest) -> Vec<Result<Checked, ErrorCode>> {
     let view = context.metadata.view();
     let metadata_max = context.table.configs().offset_metadata_max_bytes;

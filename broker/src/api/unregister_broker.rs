@@ -1,4 +1,5 @@
-//! UnregisterBroker. A registration ends with its session, so this only confirms that it has ended.
+//! UnregisterBroker. A broker's registration ends with its coordinator session, so this request only confirms
+//! that the broker is gone.
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
@@ -25,7 +26,7 @@ async fn check_departed(context: &RequestContext, id: BrokerId) -> Result<(), Ad
     if session.get_latest(&path::broker(id)).await?.is_some() {
         return Err(invalid_request(format!("Broker {id} still has a session. Stop it first.")));
     }
-    // This node outlives the broker's sessions, so only an id that was never used lacks it.
+    // This znode outlives the broker's sessions, so it is missing only for an id that was never used.
     if session.get(&path::lives(id)).await?.is_none() {
         let message = format!("Broker ID {id} is not currently registered");
         return Err(AdminError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, message));

@@ -26,19 +26,21 @@ use super::{Context, names};
 use crate::log::MarkerSource;
 use crate::offsets_topic;
 
-/// How long a coordinator's marker is awaited. It is retried, so a slow partition holds up no other.
+/// How long the response waits for a coordinator's marker to be replicated. The wait is short so that a slow
+/// partition doesn't delay the others; the coordinator retries.
 const COORDINATOR_WAIT: Duration = Duration::from_millis(50);
-/// How long an administrator's marker is awaited; tools don't retry.
+/// How long the response waits for a marker from an admin tool. The wait is long because tools don't retry.
 const ADMINISTRATOR_WAIT: Duration = Duration::from_secs(10);
 
-/// A marker on its way to the replicas.
+/// A marker that is appended; the future completes when the marker is replicated.
 type Written = BoxFuture<'static, Result<(), ErrorCode>>;
 
 pub(super) fn guard(
     request: &WriteTxnMarkersRequest,
     check: &mut Check<'_>,
 ) -> Verdict<WriteTxnMarkersResponse> {
-    // Either suffices: coordinators have ClusterAction, and Alter lets a tool end a hanging transaction.
+    // Either permission suffices: coordinators have ClusterAction, and Alter lets a tool abort a hanging
+    // transaction.
     let operation =
         if check.access.is_granted(ClusterAction, Resource::CLUSTER) { ClusterAction } else { Alter };
     check.whole(operation, Resource::CLUSTER, |denial| {
@@ -93,7 +95,8 @@ pub(crate) async fn handle(context: &Context, request: WriteTxnMarkersRequest) -
     WriteTxnMarkersResponse::default().with_markers(results)
 }
 
-/// Writes one transaction's markers. The result lacks error codes, which `written` yields in order.
+/// Appends one transaction's markers. The returned result has no error codes yet: a future for each
+/// partition's outcome is pushed to `written`, in order.
 fn begin(
     context: &Context,
     entry: &WritableTxnMarker,
@@ -138,7 +141,8 @@ fn write(
     let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
     let deadline = Instant::now() + wait;
     let partition = context.replica(Topic::Name(topic), partition).map_err(|absent| {
-        // This topic is listed even if it is not stored, so a retry would never end.
+        // Metadata lists `__consumer_offsets` even before it is created, so a retriable error would be
+        // retried forever.
         if topic.as_str() == offsets_topic::TOPIC && !context.metadata.view().topics.contains_key(topic) {
             ErrorCode::INVALID_TOPIC_EXCEPTION
         } else {

@@ -11,7 +11,7 @@ use crate::tasks;
 /// The pause before a failed change of the partition table is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
-/// Applies the latest metadata to the partitions of `dir`, whenever it or the broker epoch changes.
+/// Applies the latest metadata to the partitions of `dir`, whenever the metadata or the broker epoch changes.
 pub(super) async fn follow(metadata: Metadata, table: Arc<Table>, dir: Arc<Directory>) {
     let mut views = metadata.changes();
     let mut epochs = table.epochs();
@@ -28,7 +28,8 @@ pub(super) async fn follow(metadata: Metadata, table: Arc<Table>, dir: Arc<Direc
                 } else {
                     tracing::warn!(%error, "can't create or delete partitions; retrying");
                 }
-                // Only a restart recovers a failed directory, which until then just follows the roles.
+                // Retry unless the directory has failed. Only a restart recovers a failed directory; until
+                // then its replicas just follow the role changes.
                 if dir.failure().is_none() {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;

@@ -1,4 +1,5 @@
-//! A running broker: how its process starts it, and what that process can ask of it.
+//! A running broker: the function that starts it, and the handle through which the process queries and stops
+//! it.
 //!
 //! | module | responsibility |
 //! |---|---|
@@ -43,13 +44,14 @@ use crate::tasks::{TaskFailure, Tasks};
 pub struct Broker;
 
 pub struct BrokerHandle {
-    /// Dropped first, so that a task which sees another field go is no failure.
+    /// The first field, so that the tasks are dropped first. A task that ended because another field was
+    /// dropped would count as a failure.
     tasks: Tasks,
     context: Arc<Context>,
     registered: Registered,
     authentication: Arc<Authentication>,
     watchdogs: Vec<Watchdog>,
-    /// A directory of several that works again.
+    /// With several log directories: an offline directory whose disk works again.
     repaired: Arc<OnceLock<PathBuf>>,
     replica_sync: watch::Receiver<ReplicaSync>,
     stop: watch::Sender<bool>,
@@ -59,8 +61,9 @@ pub struct BrokerHandle {
 }
 
 impl Broker {
-    /// Starts a broker: recovers its logs, registers, applies its partitions' roles and serves.
-    /// `on_failure` must end the process: the broker would keep its lease without doing its work.
+    /// Starts a broker: recovers its logs, registers, applies its partitions' roles and serves clients.
+    /// `on_failure` is called if a task fails, and must end the process. Otherwise the broker would keep its
+    /// lease without doing its work.
     ///
     /// The future is boxed so that it is compiled once, with this crate.
     pub fn start(
@@ -107,7 +110,8 @@ impl BrokerHandle {
         Arc::clone(&self.context.security)
     }
 
-    /// The collector of the broker's facts. Drop it before the shutdown: it holds the session.
+    /// The collector of the broker's statistics. Drop the collector before the shutdown, because it keeps the
+    /// coordinator session open.
     pub fn facts(&self) -> Arc<Collector> {
         Arc::clone(&self.context.facts)
     }
@@ -129,7 +133,8 @@ impl BrokerHandle {
         }
     }
 
-    /// An offline log directory that a restart recovers if its disk works, and the file on which it failed.
+    /// An offline log directory that a restart would recover if its disk works, and the file on which the
+    /// directory failed.
     pub fn disk_failure(&self) -> Option<(PathBuf, Option<PathBuf>)> {
         let dirs = self.context.table.dirs();
         if let ([only], []) = (&dirs.open[..], &dirs.offline[..]) {
@@ -137,24 +142,26 @@ impl BrokerHandle {
             return Some((only.path().to_owned(), failure.failed_path().map(PathBuf::from)));
         }
 
-        // The threads that a hung disk holds would keep all directories locked against the next start.
+        // Don't ask for a restart while a disk hangs: the threads stuck on that disk would keep all
+        // directories locked against the next start.
         if dirs.open.iter().any(|dir| dir.isolation().is_hung()) {
             return None;
         }
         Some((self.repaired.get()?.clone(), None))
     }
 
-    /// Whether the registry has proved older than this broker, which follows it again only after a restart.
+    /// Whether the registry has gone back to a state older than this broker has seen. The broker then follows
+    /// the registry again only after a restart.
     pub fn has_outlived_registry(&self) -> bool {
         self.context.metadata.has_gone_back()
     }
 
-    /// Whether the coordinator has recently confirmed its session.
+    /// Whether the coordinator has recently confirmed this broker's session.
     pub fn has_lease(&self) -> bool {
         self.context.table.lease().holds(clock::moment())
     }
 
-    /// Whether it has no session because the coordinator serves another cluster, or none.
+    /// Whether this broker has no session because the coordinator serves another cluster, or no cluster.
     pub fn has_cluster_mismatch(&self) -> bool {
         self.context.registry.session().cluster_mismatch().is_some()
     }

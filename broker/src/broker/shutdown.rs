@@ -26,9 +26,11 @@ impl BrokerHandle {
         let Context { me, registry, metadata, admin, security, table, tier, shares, .. } = &*self.context;
         security.audit.flush().await;
 
-        // In a cluster the snapshot needs this broker as a leader. Alone, it can follow the last request.
+        // In a cluster, the final backup snapshot must be taken while this broker still leads. A single
+        // broker takes the snapshot later, after its last request.
         let is_alone = metadata.view().brokers.keys().all(|broker| broker == me);
-        // An older registry is not worth a snapshot, and no view would show a handover in it.
+        // If the registry has gone back to an older state, it is not worth a snapshot, and the metadata would
+        // never show a transfer of leadership.
         let is_current = !metadata.has_gone_back();
         if !is_alone && is_current {
             tier.snapshot_before_shutdown().await;
@@ -57,7 +59,7 @@ impl BrokerHandle {
         }
         shares.report_at_shutdown();
 
-        // Taken while the view still shows the registration.
+        // Capture the clean-stop record now, while the metadata still shows this broker's registration.
         let clean_stop = CleanStop::of(&metadata.view(), *me, table.epoch());
         if let Err(error) = registry.resign().await {
             tracing::debug!(%error, "the controller's node is left to expire");

@@ -29,7 +29,7 @@ use crate::tasks::Tasks;
 use crate::transaction::Peers;
 use crate::{clock_survey, cluster_policy};
 
-/// How long startup waits for each of leader elections, open logs and the lease.
+/// How long startup waits for each of these: the leader elections, the opening of the logs, and the lease.
 const READY_DEADLINE: Duration = Duration::from_secs(10);
 /// The pause between two checks for the first lease.
 const LEASE_PAUSE: Duration = Duration::from_millis(1);
@@ -39,7 +39,8 @@ pub(super) async fn start(
     trust: Trust,
     mut tasks: Tasks,
 ) -> Result<BrokerHandle, BrokerError> {
-    // A wrong option or a taken port fails the start before it touches the logs.
+    // Validate the options and bind the ports first, so that a wrong option or a taken port fails the start
+    // before any log is touched.
     let configs = read_configs(&options)?;
     let store = options.store()?;
     let mut listeners = options.listeners()?;
@@ -65,7 +66,8 @@ pub(super) async fn start(
         join::join(&startup, cluster_policy::connect(&options, &trust)).await?;
     let Joined { registration, registered, epoch, session, metadata, balance_default } = joined;
     let me = registration.identity.broker_id;
-    // No task may see this broker's own topic defaults in place of the cluster's.
+    // Apply the cluster's dynamic configs before any task starts, so that no task sees this broker's own
+    // topic defaults instead of the cluster's.
     let configs = metadata.view().broker_config(me, &balance_default.apply_to(configs).sources().startup);
     dirs.warn_of_unknown(&configs.cordoned_log_dirs);
 

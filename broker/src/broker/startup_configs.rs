@@ -62,8 +62,8 @@ pub(super) fn log_options(configs: &BrokerConfig, descriptors: Descriptors, dirs
     }
 }
 
-/// In a debug build, `LOGGOS_BYPASS_BYTES` sets the bypass threshold, and the disk then counts as fast.
-/// The load of a test is too light to reach direct writes otherwise.
+/// For tests: in a debug build, `LOGGOS_BYPASS_BYTES` fixes the append size from which writes bypass the
+/// journal, and the disk then counts as fast. A test's load is otherwise too light to reach such writes.
 fn fixed_bypass_bytes() -> Option<usize> {
     if !cfg!(debug_assertions) {
         return None;

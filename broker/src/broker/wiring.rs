@@ -50,7 +50,8 @@ use crate::tier_tasks::{Backup, Reporter, Tier};
 use crate::transaction::{Peers, Transactions};
 use crate::{cleaner, clock_survey, cluster_policy, expiry};
 
-/// Starts each disk's watchdog, and returns them with the connections that they may close.
+/// Starts a watchdog for each log directory. Returns the watchdogs, and the set of connections that they
+/// close when a disk hangs.
 pub(super) fn start_watchdogs(
     table: &Arc<Table>,
 ) -> Result<(Vec<Watchdog>, Arc<OpenConnections>), BrokerError> {
@@ -82,7 +83,8 @@ impl Wiring {
         Peers::new(self.dialer.clone(), self.metadata.clone())
     }
 
-    /// Starts the tasks of a cluster's member, and returns the one that stands for controller.
+    /// Starts the tasks that make this broker a member of the cluster. Returns the handle of the task that
+    /// runs for controller.
     pub(super) fn start_membership(
         &self,
         tasks: &mut Tasks,
@@ -174,7 +176,8 @@ impl Wiring {
         tasks.spawn("isr", isr::run(registry, metadata, table, session_timeout));
     }
 
-    /// Each log directory has its own of the tasks that wait for a disk.
+    /// Starts the tasks that wait for a disk. Each log directory gets its own, so that a slow disk doesn't
+    /// delay the others.
     fn start_directory(&self, tasks: &mut Tasks, dir: Arc<Directory>, throttle: Arc<Mutex<TokenBucket>>) {
         let Self { me, registry, metadata, admin, dialer, table, .. } = self.clone();
         tasks.spawn("leader-changes", follow(metadata.clone(), table.clone(), dir.clone()));
@@ -235,7 +238,8 @@ impl Wiring {
         shares
     }
 
-    /// Starts groups, share delivery and transactions, which complete what the handlers need.
+    /// Starts the group coordinator, share delivery and the transaction coordinator, and builds the handlers'
+    /// context.
     pub(super) async fn start_coordinators(
         self,
         tasks: &mut Tasks,

@@ -11,12 +11,13 @@ use loggos_protocol::kafka::{ApiKey, RequestHeader};
 use loggos_registry::clock;
 use parking_lot::Mutex;
 
-/// Characters that are kept of a name that a client chooses.
+/// The most characters that are kept of a name that a client chooses.
 const NAME_MAX: usize = 255;
-/// Fetch positions of one connection. Those of deleted topics would otherwise pile up.
+/// The most fetch offsets that are remembered per connection. Without a bound, the offsets of deleted topics
+/// would pile up.
 const POSITIONS_MAX: usize = 100_000;
 
-/// One connection's activity. The connection owns it.
+/// The statistics of one client connection, which owns this value.
 #[derive(Debug, Default)]
 pub(crate) struct Client(Mutex<Activity>);
 
@@ -40,7 +41,7 @@ fn bounded(name: &str) -> String {
 }
 
 impl Client {
-    /// Notes the library that ApiVersions names.
+    /// Records the client library's name and version from ApiVersions.
     pub(crate) fn set_software(&self, name: &str, version: &str) {
         let facts = &mut self.0.lock().facts;
         facts.software = bounded(name);
@@ -57,7 +58,7 @@ impl Client {
         (facts.software.clone(), facts.version.clone())
     }
 
-    /// Notes a consumer's fetch, with the offsets that may have changed.
+    /// Records a consumer's fetch. `positions` has the fetch offsets that may have changed.
     pub(crate) fn fetches(
         &self,
         at: Instant,
@@ -76,12 +77,12 @@ impl Client {
         state.read_committed = read_committed;
     }
 
-    /// Where it began to fetch a partition, if it has.
+    /// The offset of the connection's first fetch of a partition, if it has fetched that partition.
     pub(super) fn first_fetch(&self, topic: TopicId, partition: PartitionId) -> Option<Offset> {
         Some(self.0.lock().positions.get(&(topic, partition))?.first)
     }
 
-    /// Where it fetches a partition, if it does.
+    /// The connection's current fetch offset and idle time in a partition, if it has fetched that partition.
     pub(super) fn fetcher(&self, topic: TopicId, partition: PartitionId) -> Option<Fetcher> {
         let state = self.0.lock();
         Some(Fetcher {
@@ -92,12 +93,12 @@ impl Client {
     }
 }
 
-/// All connections that have sent a request.
+/// The statistics of all connections that have sent a request.
 #[derive(Debug, Default)]
 pub(crate) struct Clients(Mutex<Vec<Weak<Client>>>);
 
 impl Clients {
-    /// Counts a request. A connection's first one enters it in the list.
+    /// Counts a request. A connection's first request adds the connection to the list.
     pub(crate) fn count(&self, client: &Arc<Client>, address: IpAddr, header: &RequestHeader) {
         let facts = &mut client.0.lock().facts;
         facts.requests += 1;
@@ -123,7 +124,7 @@ impl Clients {
         self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
-    /// The open connections of each client.
+    /// The open connections, grouped by client id and host.
     pub(super) fn by_name(&self) -> BTreeMap<ClientName, Vec<Arc<Client>>> {
         let mut named: BTreeMap<ClientName, Vec<_>> = BTreeMap::new();
         for client in self.open() {
@@ -133,7 +134,7 @@ impl Clients {
         named
     }
 
-    /// One entry for each client.
+    /// The statistics of each client, merged over its connections.
     pub(super) fn facts(&self) -> Vec<ClientFacts> {
         ClientFacts::merge(self.open().iter().map(|client| client.0.lock().facts.clone()).collect())
     }

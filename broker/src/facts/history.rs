@@ -1,8 +1,8 @@
 //! The history of traffic, lag and disk use, in text files with one line per sample.
 //!
-//! A line is `TIME<tab>SERIES=VALUE<tab>…<tab>.`. Traffic that it lacks is zero, and any other series is
-//! unknown. Nothing is synced: a line that a crash has torn lacks the final dot and is skipped. Each of the
-//! two resolutions keeps its current file and the one before.
+//! A line is `TIME<tab>SERIES=VALUE<tab>…<tab>.`. A traffic series that is missing from a line is zero, and
+//! any other missing series is unknown. Nothing is synced: a line that a crash has torn lacks the final dot
+//! and is skipped. Each of the two resolutions keeps its current file and the previous file.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -16,22 +16,22 @@ use loggos_protocol::ids::Timestamp;
 const HOUR_MS: i64 = 3_600_000;
 /// The time over which a coarse sample averages.
 const COARSE_STEP_MS: i64 = 300_000;
-/// Every sample.
+/// The resolution that stores every sample.
 const FINE: Resolution = Resolution { name: "fine", file_ms: HOUR_MS };
-/// Averages.
+/// The resolution that stores averages over `COARSE_STEP_MS`.
 const COARSE: Resolution = Resolution { name: "coarse", file_ms: 48 * HOUR_MS };
 /// Ends a complete line.
 const END: &str = "\t.";
 
-/// The values at one time.
+/// The value of each series at one point in time.
 pub(super) type Sample = BTreeMap<Series, f64>;
 
-/// Appends samples to the files of a directory.
+/// Appends samples to the history files in a directory, and averages them for the coarse resolution.
 #[derive(Debug, Default)]
 pub(super) struct Writer {
     /// The start of the coarse step that `sums` and `count` belong to.
     step: i64,
-    /// Each series' sum, and the number of samples that had it.
+    /// For each series, the sum of its values and the number of samples that included it.
     sums: BTreeMap<Series, (f64, u32)>,
     count: u32,
 }
@@ -79,7 +79,7 @@ pub(super) fn read(dir: &Path, series: &[Series], hours: u32, now: Timestamp) ->
         for ((label, points), series) in labels.iter().zip(&mut found).zip(series) {
             let value = line.split_once(label).and_then(|(_, rest)| first_field::<f64>(rest));
             let value = value.filter(|value| value.is_finite()).or(is_traffic(series).then_some(0.0));
-            // The clock may have been set back.
+            // Skip a line that is not newer than the last point, since the clock may have been set back.
             if points.last().is_none_or(|(last, _)| last.raw() < at) {
                 points.extend(value.map(|value| (Timestamp::new(at), value)));
             }
@@ -92,7 +92,7 @@ fn first_field<T: std::str::FromStr>(text: &str) -> Option<T> {
     text.split('\t').next()?.parse().ok()
 }
 
-/// What precedes a series' value. JSON escapes the tabs and line ends in a group's name.
+/// The text that precedes a series' value in a line. JSON escapes any tabs and line ends in a group's name.
 fn label(series: &Series) -> String {
     format!("\t{}=", serde_json::to_string(series).unwrap_or_default())
 }

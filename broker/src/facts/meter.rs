@@ -9,15 +9,15 @@ use loggos_protocol::ids::{PartitionId, TopicName};
 use crate::partition::Table;
 use crate::partition::traffic::Traffic;
 
-/// What a broker has done for a topic since it started.
+/// A topic's traffic on this broker since the broker started, and its current size.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TopicTotals {
     pub traffic: Traffic,
-    /// The current size of its replicas here.
+    /// The current size of the topic's replicas on this broker.
     pub log_bytes: u64,
 }
 
-/// What a broker has done for all topics since it started.
+/// This broker's traffic since it started, by topic and in total.
 #[derive(Clone, Debug, Default)]
 pub struct Totals {
     /// The topics that have a replica here.
@@ -26,16 +26,17 @@ pub struct Totals {
     pub traffic: Traffic,
 }
 
+/// Collects the partitions' traffic counters into totals and rates.
 #[derive(Debug)]
 pub(super) struct Meter {
     pub totals: Totals,
     /// The rates of the last complete interval.
     pub rates: BTreeMap<TopicName, BTreeMap<PartitionId, Rates>>,
-    /// Whether an interval is complete.
+    /// Whether the first interval is complete, so that `rates` is valid.
     pub has_rates: bool,
     interval: BTreeMap<(TopicName, PartitionId), Traffic>,
     began: Instant,
-    /// The version of the metadata whose topics `totals` has.
+    /// The metadata version at which the topics in `totals` were last updated.
     version: u64,
 }
 
@@ -80,7 +81,8 @@ impl Meter {
     /// Computes the rates, and begins the next interval.
     pub(super) fn end_interval(&mut self, table: &Table) {
         let has_same_topics = self.version == *table.applied().borrow();
-        // The sizes of all logs can wait for the end of a failover.
+        // Summing the sizes of all logs is costly, so do it only if the metadata has changed, and not during
+        // a failover.
         if has_same_topics || table.is_failing_over(&table.view()) {
             self.drain_traffic(table)
         } else {
