@@ -1,13 +1,15 @@
-//! The *age* of a log directory, and what the registry knows of it. Two events date a part: the start of an
-//! incarnation, which `broker.json` and the registry's lives name, and its clean stop, which is noted here.
+//! The *age* of a log directory, by which a start detects that the directory and the registry are from
+//! different moments. Two events date both: the start of an incarnation, which `broker.json` and the
+//! registry's `lives` nodes name, and the incarnation's clean stop, which this module records.
 //!
 //! ```text
 //! <log directory>/age.json   {"incarnation":"…","registrations":3,"stop":"none","coordinator":{"inode":7,"born":…}}
 //! /cluster/stops/<broker>    the name of the last incarnation that has stopped cleanly
 //! ```
 //!
-//! A stop writes `announced` to each directory, then the node, and then `recorded`. So no crash leaves the
-//! node beside `none`, or `recorded` without the node: either shows parts from different moments.
+//! A stop writes `announced` to each directory, then the registry node, and then `recorded` to each
+//! directory. So no crash leaves the node together with `none`, or `recorded` without the node. Either
+//! combination shows that the directory and the registry are from different moments.
 
 use std::io;
 use std::path::Path;
@@ -25,13 +27,13 @@ use crate::log::AGE_FILE;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Age {
     pub incarnation: String,
-    /// How often the broker has registered, at least.
+    /// A lower bound on the number of the broker's registrations.
     pub registrations: i32,
     pub stop: Stop,
-    /// The directory of the coordinator in this process, which a copy does not preserve.
+    /// The file id of the embedded coordinator's directory. A copy of that directory has another id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coordinator: Option<FileId>,
-    /// A lone server adds it once the directory is closed, and has flushed everything.
+    /// Added by a lone server once the directory is closed and completely flushed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_stop: Option<CleanStop>,
 }
@@ -40,14 +42,14 @@ pub(crate) struct Age {
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stop {
     None,
-    /// The broker serves no longer, and the registry may know that.
+    /// The broker has stopped serving, and the registry may have recorded the stop.
     Announced,
-    /// A registry that doesn't know of this stop is older than the directory.
+    /// The registry has recorded the stop. A registry without that record is older than the directory.
     Recorded,
 }
 
 impl Age {
-    /// `None` without an intact file, as in the directories of earlier versions. Waits for the disk.
+    /// Returns `None` without an intact file, as in the directories of earlier versions. Waits for the disk.
     pub fn read(dir: &Path) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(dir.join(AGE_FILE)).ok()?).ok()
     }

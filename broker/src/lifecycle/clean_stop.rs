@@ -1,8 +1,8 @@
-//! What a lone server's clean stop leaves for its next start, so that it keeps its leader epochs and needs no
-//! elections (decision 0005).
+//! Records a lone server's clean stop, so that the next start keeps the leader epochs and needs no elections
+//! (decision 0005).
 //!
 //! A leader needs a new epoch if it may have lost offsets that it had assigned. A [`CleanStop`] is written
-//! only once every assigned offset is flushed, and holds only until the broker's id is registered again.
+//! only once every assigned offset is flushed, and is valid only until the broker's id is registered again.
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use serde::{Deserialize, Serialize};
@@ -12,10 +12,10 @@ use crate::metadata::View;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CleanStop {
-    /// The broker's last registration.
+    /// The broker epoch of the last registration.
     pub broker_epoch: BrokerEpoch,
-    /// It could lead under the partition states that were written since this broker epoch. It may have
-    /// stopped before older ones were replaced, so those still need an election.
+    /// The broker may lead under the partition states that were written since this broker epoch. Older states
+    /// still need an election, since the broker may have stopped before they were replaced.
     pub leads_since: BrokerEpoch,
 }
 
@@ -27,8 +27,9 @@ impl CleanStop {
 
     /// The broker epoch that the next registration may continue, if each replica is complete too.
     ///
-    /// `last_registration` is the transaction that last changed the id's incarnation in the registry. It is
-    /// another one after any later start, on whichever directory or version, and in a rebuilt registry.
+    /// `last_registration` is the registry transaction that last changed the broker id's incarnation. That
+    /// transaction differs after any later start, on whichever directory or version, and in a rebuilt
+    /// registry.
     pub fn continued_epoch(self, last_registration: BrokerEpoch) -> Option<BrokerEpoch> {
         (self.broker_epoch == last_registration).then_some(self.leads_since)
     }

@@ -1,6 +1,6 @@
-//! Controlled shutdown. The broker lets its followers catch up, and transfers leadership. It keeps following
-//! until it has left all ISRs, and keeps serving until clients know the new leaders, so that no client or
-//! leader waits for a stopped broker.
+//! Controlled shutdown. The broker lets its followers catch up, and transfers leadership. The broker keeps
+//! fetching until it has left all ISRs, and keeps serving until clients know the new leaders, so that no
+//! client or leader waits for a stopped broker.
 
 use std::time::Duration;
 
@@ -21,17 +21,18 @@ const DEADLINE: Duration = Duration::from_secs(3);
 const LATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The part of `DEADLINE` for leaving the ISRs.
 const LEAVE_ISR_DEADLINE: Duration = Duration::from_secs(1);
-/// `DEADLINE` and `LEAVE_ISR_DEADLINE` are longer by this for each partition, up to the maximum.
+/// `DEADLINE` and `LEAVE_ISR_DEADLINE` grow by this time for each partition, up to `EXTRA_MAX`.
 const EXTRA_PER_PARTITION: Duration = Duration::from_micros(150);
 const EXTRA_MAX: Duration = Duration::from_secs(15);
-/// Producers wait for the new leaders, but not for the ISR changes that deregistering causes. So those come
-/// later.
+/// The pause between the leadership transfer and the deregistration. Producers wait for the new leaders, but
+/// not for the ISR changes that deregistering causes, so the ISR changes come later.
 const TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
-/// How long the broker then keeps redirecting clients to the new leaders.
+/// How long the deregistered broker keeps redirecting clients to the new leaders.
 const REDIRECT_TIME: Duration = Duration::from_millis(200);
 
-/// Returns when the broker may close its connections. As the controller, it goes on electing while it waits
-/// for its followers and for the members of share groups with order, and then calls `stop_controlling`.
+/// Runs the controlled shutdown, and returns when the broker may close its connections. If the broker is the
+/// controller, elections continue during the wait for followers and for key-ordered share groups.
+/// `stop_controlling` is called after that wait.
 pub async fn run(
     me: BrokerId,
     admin: &Admin,
@@ -51,7 +52,8 @@ pub async fn run(
     if behind > 0 {
         tracing::warn!(partitions = behind, "no follower has caught up in time; acks=1 records may be lost");
     } else {
-        // The drain may have used up the time that a leadership gained meanwhile needs for its followers.
+        // Renew the deadline: draining the share groups may have used up the time that the followers of a
+        // newly gained leadership need.
         catch_up_deadline = Instant::now() + CATCH_UP_TIMEOUT;
     }
     stop_controlling();
@@ -75,7 +77,7 @@ pub async fn run(
 }
 
 /// Waits until each partition that can be handed over has a follower with all acknowledged records. Returns
-/// how many have none at `deadline`.
+/// how many partitions lack such a follower at `deadline`.
 async fn await_successors(table: &Table, deadline: Instant) -> usize {
     let mut awaited = table.all();
     loop {
@@ -87,7 +89,8 @@ async fn await_successors(table: &Table, deadline: Instant) -> usize {
     }
 }
 
-/// Transfers leadership, and then deregisters, together with any leadership gained meanwhile.
+/// Transfers leadership, and then deregisters. The deregistration also transfers any leadership gained
+/// meanwhile.
 async fn hand_over(admin: &Admin, table: &Table, catch_up_deadline: Instant) -> Result<(), AdminError> {
     let is_caught_up = |topic: TopicId, id: PartitionId, follower: BrokerId| {
         table.get_by_id(topic, id).is_some_and(|partition| partition.leader.is_caught_up(follower))

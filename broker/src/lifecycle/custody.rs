@@ -1,10 +1,10 @@
-//! Each replica's verdict: whether the broker's log directories still hold what it acknowledged in an
-//! incarnation (decisions 0015 and 0078). Registration, elections and the choice between copies read only
-//! that. Pure.
+//! Determines each replica's completeness: whether the broker's log directories still hold the records that
+//! the broker acknowledged in an incarnation (decisions 0015 and 0078). Registration, elections and the
+//! choice between copies depend only on this result. Pure.
 //!
-//! An *incarnation* is one registered run of a broker, with a random name. A directory *knows* it if its
-//! identity file has that name. A partition *awaits* it if the broker has returned without the replica that
-//! it had then, whose records the next leader may need.
+//! An *incarnation* is one registered run of a broker, with a random name. A directory *knows* an incarnation
+//! if its identity file has that name. A partition *awaits* an incarnation if the broker has returned without
+//! that incarnation's replica, whose records the next leader may need.
 //!
 //! A sound log in a directory that knows an incarnation has all that the broker had acknowledged then,
 //! because of three rules:
@@ -21,24 +21,25 @@ use super::incarnations::{self, Incarnations};
 use crate::log::{Log, LogDir};
 use crate::log_dirs::PartitionKey;
 
-/// From the least to the most trusted.
+/// Whether a replica still has all the records that it acknowledged. Ordered from the least to the most
+/// trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Verdict {
-    /// The records may be in a directory that isn't here. The partition waits for that one.
+    /// The records may be in a missing log directory. The partition waits for that directory.
     Absent,
-    /// The replica may lack acknowledged records. It leads only if there is no other candidate.
+    /// The replica may lack acknowledged records, and leads only if there is no other candidate.
     Unconfirmed,
     Complete,
 }
 
-/// What recovery has found of a log.
+/// A log's integrity, as recovery has found it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     #[default]
     Sound,
-    /// It is the replica that was in use, and lacks some records, or may.
+    /// The log is the replica that was in use, but lacks or may lack some records.
     Corrupt,
-    /// Nothing reliable describes it. It may have lost its end, or be an outdated copy.
+    /// Nothing reliable describes the log, which may have lost its end, or be an outdated copy.
     Suspect,
 }
 
@@ -49,11 +50,11 @@ pub struct LocalCopy {
     pub latest_epoch: Option<LeaderEpoch>,
 }
 
-/// What a start has found in one directory.
+/// The incarnations and logs that a start has found in one log directory.
 #[derive(Clone, Debug)]
 pub struct Holding {
     pub incarnations: Incarnations,
-    /// Whether its journal or checkpoint was corrupt, so that it may have lost whole logs.
+    /// Whether the directory's journal or checkpoint was corrupt, so that whole logs may be lost.
     pub is_suspect: bool,
     pub copies: BTreeMap<PartitionKey, LocalCopy>,
     /// The topics of the copies that aren't sound.
@@ -62,23 +63,24 @@ pub struct Holding {
 
 #[derive(Clone, Debug, Default)]
 pub struct Custody {
-    /// Those of the open directories, by their index.
+    /// The contents of each open directory, by the directory's index.
     pub holdings: Vec<Holding>,
-    /// Whether a directory is or was one of several.
+    /// Whether the broker has or had several log directories.
     pub is_shared: bool,
     /// Whether a listed directory is offline.
     pub has_offline: bool,
-    /// Whether the directories have gone on without this registry, and may have given up replicas since.
+    /// Whether the directories are newer than this registry, and may have deleted replicas in between.
     pub is_registry_behind: bool,
 }
 
 impl Holding {
-    /// That of a directory without logs.
+    /// The contents of a directory without logs.
     pub const fn of(incarnations: Incarnations) -> Self {
         Self { incarnations, is_suspect: false, copies: BTreeMap::new(), unsound_topics: BTreeSet::new() }
     }
 
-    /// That of a recovered directory. A log is deferred only if its checkpoint calls it sound.
+    /// The contents of a recovered directory. Logs whose recovery is deferred count as sound, since only logs
+    /// that are sound according to the checkpoint are deferred.
     pub fn recovered(incarnations: Incarnations, dir: &LogDir) -> Self {
         let copies = dir.partitions().into_iter().map(|key| (key, LocalCopy::default())).collect();
         let mut holding = Self { is_suspect: dir.is_suspect(), copies, ..Self::of(incarnations) };
@@ -90,7 +92,7 @@ impl Holding {
         let id = log.id();
         let key = (id.topic_id, id.partition);
         if log.is_closed() {
-            // It only waits for its move to the strays.
+            // A closed log only waits for its move to `stray/`.
             self.copies.remove(&key);
             return;
         }
@@ -103,7 +105,7 @@ impl Holding {
         }
     }
 
-    /// Notes that a sound copy is in another condition after all.
+    /// Changes the condition of a copy that was taken to be sound.
     pub fn mark_unsound(&mut self, topic: &TopicName, key: PartitionKey, condition: Condition) {
         if let Some(copy) = self.copies.get_mut(&key).filter(|copy| copy.condition == Condition::Sound) {
             copy.condition = condition;
@@ -113,7 +115,8 @@ impl Holding {
 }
 
 impl Custody {
-    /// The verdict on a replica as it was in the incarnation that the registry names for it.
+    /// Whether a replica is complete with respect to `incarnation`, which the registry names for that
+    /// replica.
     pub fn verdict(&self, incarnation: &str, key: PartitionKey) -> Verdict {
         let name = incarnations::plain(incarnation);
         let of_copies = self.knowing(name).filter_map(|(_, one)| one.copies.get(&key));
@@ -131,7 +134,7 @@ impl Custody {
         }
     }
 
-    /// The verdict on a log in a directory that knows `incarnation`.
+    /// The completeness of a log in a directory that knows `incarnation`.
     fn verdict_on(&self, incarnation: &str, condition: Condition) -> Verdict {
         match condition {
             Condition::Sound => Verdict::Complete,
@@ -146,7 +149,7 @@ impl Custody {
         !self.is_whole(incarnation) && (self.has_offline || has_stand_in)
     }
 
-    /// The topics in which a verdict on `incarnation` may be less than complete; `None` for all.
+    /// The topics whose replicas may be incomplete with respect to `incarnation`; `None` for all topics.
     pub fn unconfirmed_topics(&self, incarnation: &str) -> Option<BTreeSet<TopicName>> {
         if self.is_registry_behind
             || !self.is_whole(incarnation)
@@ -161,8 +164,9 @@ impl Custody {
         self.holdings.iter().filter_map(|one| one.copies.get(&key)?.latest_epoch).max()
     }
 
-    /// Drops what the start has found, once the registry has it. A later registration of this process finds
-    /// its incarnation whole, or one that no directory here knows.
+    /// Forgets the logs that the start has found, once the registry has the result. A later registration of
+    /// this process finds either all directories of its own incarnation, or an incarnation that no directory
+    /// here knows.
     pub fn settle(&mut self) {
         self.is_registry_behind = false;
         for holding in &mut self.holdings {
@@ -176,14 +180,15 @@ impl Custody {
 
     /// Whether all directories of an incarnation are here.
     pub fn is_whole(&self, incarnation: &str) -> bool {
-        // An import's incarnation has no name, so nothing says how many directories it had.
+        // An import's incarnation has no name, so the number of its directories is unknown.
         if incarnation.is_empty() && self.is_shared {
             return false;
         }
         self.knowing(incarnation).count() == incarnations::directories_of(incarnation)
     }
 
-    /// The incarnations that a registration may name, since the controller elects whatever awaits them.
+    /// The incarnations whose directories are all present. A registration may name only these, since the
+    /// controller elects this broker for the partitions that await them.
     pub fn whole_incarnations(&self) -> Vec<String> {
         let mut whole = Vec::new();
         for name in self.holdings.iter().flat_map(|one| one.incarnations.names()) {
@@ -194,7 +199,8 @@ impl Custody {
         whole
     }
 
-    /// Two directories that know an incarnation which had only one, so that one is a copy of the other.
+    /// Finds two directories that both know a single-directory incarnation, which means that one is a copy of
+    /// the other.
     pub fn clones(&self) -> Option<[usize; 2]> {
         let names = self.holdings.iter().flat_map(|one| one.incarnations.names());
         names.filter(|name| !name.is_empty() && incarnations::directories_of(name) == 1).find_map(|name| {
@@ -223,11 +229,12 @@ impl Custody {
         })
     }
 
-    /// Keeps one of a partition's `copies`, each a directory and its log's rank, and returns the other
-    /// directories. `needed` is the broker's incarnation that the partition awaits, or else its last.
+    /// Chooses which of a partition's `copies` to keep, and returns the directories of the other copies. Each
+    /// copy is a directory and its log's rank. `needed` is the incarnation that the partition awaits, or else
+    /// the broker's last incarnation.
     ///
-    /// The best verdict wins, and then the highest rank. Two complete copies are from an interrupted move,
-    /// and both have every acknowledged record (rule 2).
+    /// The most complete copy wins, and then the highest rank. Two complete copies come from an interrupted
+    /// move, and both have every acknowledged record (rule 2).
     pub fn keep_one<R: Ord + Copy>(
         &mut self,
         key: PartitionKey,

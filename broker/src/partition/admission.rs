@@ -1,8 +1,9 @@
-//! Admission of the batch that opens a transaction in a partition (KIP-890). Pure.
+//! Transaction verification (KIP-890), for the batch that opens a transaction in a partition. Pure.
 //!
-//! A batch that arrived after its transaction's marker would open a transaction that never ends, so the
-//! leader verifies it with the transaction coordinator. A [`Guard`] shows whether the response is still valid
-//! when it arrives. Meanwhile the producer's batches are parked in order, and other producers continue.
+//! A batch that arrived after its transaction's marker would open a hanging transaction, so the leader
+//! verifies the batch with the transaction coordinator. A [`Guard`] shows whether the coordinator's response
+//! is still valid on arrival. Meanwhile the producer's batches are parked in order, and other producers
+//! continue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -11,12 +12,12 @@ use loggos_registry::lease::Moment;
 
 use crate::log::ProducerState;
 
-/// How long a verification is valid after its request, which is far shorter than a marker is remembered.
+/// How long a verification is valid after its request. The log remembers a producer's last marker far longer.
 pub const GUARD_VALIDITY_MS: i64 = 2_000;
 /// The most parked batches of one producer. Their bytes count against their connection's limit.
 const PARKED_MAX: usize = 64;
 
-/// The state of a partition just before a verification request.
+/// The state of a partition just before a verification request, to detect that the response is outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Guard {
     leader_epoch: LeaderEpoch,
@@ -25,14 +26,14 @@ pub struct Guard {
 }
 
 impl Guard {
-    /// A guard for a request that is sent `now`.
+    /// A guard for a verification request that is sent `now`.
     pub const fn new(leader_epoch: LeaderEpoch, log_end: Offset, now: Moment) -> Self {
         Self { leader_epoch, log_end, since: now }
     }
 
-    /// Whether the verification is still valid: it is recent, the leader is the same, and the producer has
-    /// had no marker since. A marker that ended an earlier epoch is harmless, because a batch of that epoch
-    /// is fenced and a later one was waiting for it.
+    /// Whether the verification is still valid: the request is recent, the leader epoch is the same, and the
+    /// producer has had no marker since. A marker that ended an earlier producer epoch is harmless, because a
+    /// batch of that epoch is fenced, and a batch of a later epoch was waiting for the marker.
     pub fn holds(&self, leader_epoch: LeaderEpoch, producer: Option<&ProducerState>, now: Moment) -> bool {
         leader_epoch == self.leader_epoch
             && now.since(self.since) < GUARD_VALIDITY_MS
@@ -59,7 +60,7 @@ impl<T> Parked<T> {
         self.0.contains_key(&producer)
     }
 
-    /// Parks a batch of a blocked producer, or returns it if the queue is full.
+    /// Parks a batch of a blocked producer. Returns the batch if the queue is full.
     pub fn push(&mut self, producer: ProducerId, batch: T) -> Option<T> {
         let queue = self.0.entry(producer).or_default();
         if queue.len() == PARKED_MAX {
@@ -69,7 +70,7 @@ impl<T> Parked<T> {
         None
     }
 
-    /// Takes the producer's oldest batch, or unblocks it.
+    /// Removes the producer's oldest parked batch. Unblocks the producer if no batch is left.
     pub fn next(&mut self, producer: ProducerId) -> Option<T> {
         let next = self.0.get_mut(&producer)?.pop_front();
         if next.is_none() {

@@ -1,4 +1,4 @@
-//! Admission on a real partition, with the test as the transaction coordinator.
+//! Tests transaction verification on a real partition, with the test as the transaction coordinator.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -1,5 +1,5 @@
-//! What a leader takes from a follower's pipelined fetch on its arrival, before the request's turn for a
-//! response (decision 0044).
+//! Processes a follower's pipelined fetch on arrival at the leader, while earlier requests may still wait for
+//! their responses (decision 0044).
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::messages::FetchRequest;
@@ -8,7 +8,8 @@ use loggos_registry::clock;
 use super::pipelining::{Header, Pipeline, is_report};
 use super::{FetchOrigin, ReadRequest, Table};
 
-/// Notes a request as evidence that `follower` still follows, and returns its number on the connection.
+/// Records a fetch as evidence that `follower` still follows this broker. Returns the request's number on its
+/// connection.
 pub fn note_request(table: &Table, pipeline: &mut Pipeline, follower: BrokerId, header: Header) -> u64 {
     let number = pipeline.arrive(header);
     if let Some(at) = pipeline.followed_at(header) {
@@ -18,7 +19,7 @@ pub fn note_request(table: &Table, pipeline: &mut Pipeline, follower: BrokerId, 
     number
 }
 
-/// Counts the flushes that a request reports, since producers wait for them.
+/// Applies the flushed offsets that a fetch reports at once, since produces wait for them.
 pub fn apply_reports(table: &Table, request: &FetchRequest, origin: FetchOrigin) {
     for topic in &request.topics {
         for entry in topic.partitions.iter().filter(|entry| is_report(entry)) {

@@ -1,9 +1,9 @@
-//! Whether a replica that is not in sync copies in steps, between which the others get their records
-//! (decision 0069). Pure.
+//! Decides whether an out-of-sync replica catches up in small steps, with pauses that leave room for the
+//! other replicas' traffic (decision 0069). Pure.
 
 use loggos_protocol::ids::Offset;
 
-/// One slow step is no evidence.
+/// The number of steps over which a catch-up's speed is judged, since a single slow step proves nothing.
 const STEPS_PER_VERDICT: u32 = 16;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,9 +17,11 @@ pub(super) struct Position {
 pub(super) enum CatchUp {
     #[default]
     Streaming,
-    /// The verdict spans calm moments too, or a load that comes and goes would postpone it for good.
+    /// The replica lags. Its speed is measured from `since`, including steps without a pause, because
+    /// intermittent load would otherwise postpone the decision forever.
     Behind { since: Position, steps: u32, is_yielding: bool },
-    /// The replica was not twice as fast as the partition's producers, so it streams until it has caught up.
+    /// The replica was not twice as fast as the partition's producers, and so fetches without pauses until
+    /// caught up.
     Outpaced,
 }
 
@@ -50,7 +52,8 @@ impl CatchUp {
 mod tests {
     use super::*;
 
-    /// Catches up on a partition that grows by `produced` in each step. Returns whether it was outpaced.
+    /// Simulates a catch-up on a partition that grows by `produced` in each step. Returns whether the replica
+    /// was outpaced.
     fn catch_up(produced: i64, is_busy: fn(u32) -> bool) -> bool {
         let mut now = Position { log_end: Offset::ZERO, high_watermark: Offset::new(10_000) };
         let mut state = CatchUp::default();

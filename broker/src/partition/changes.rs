@@ -1,4 +1,4 @@
-//! Tracks which partitions a new view changes, so that applying it costs nothing for the others.
+//! Tracks which partitions a new metadata view changes, so that unchanged partitions cost nothing.
 //!
 //! `table` compares two views with `changed_topics`, and passes the result to the [`Subscription`]s of
 //! `follower` and `isr`.
@@ -14,12 +14,12 @@ use crate::metadata::{PartitionView, TopicView, View};
 
 pub type PartitionSet = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
 
-/// Adds partitions to a set. Each replaces an earlier replica of itself.
+/// Adds partitions to a set, replacing any earlier replica of the same partition.
 pub(super) fn add(set: &mut PartitionSet, partitions: impl IntoIterator<Item = Arc<Partition>>) {
     set.extend(partitions.into_iter().map(|partition| ((partition.topic_id(), partition.id()), partition)));
 }
 
-/// A topic, and those of its partitions that are new or have another state, assignment or config.
+/// A topic, with the partitions that are new or whose state, assignment or config has changed.
 pub(crate) struct ChangedTopic<'a> {
     pub topic: &'a TopicView,
     pub partitions: Vec<(&'a PartitionId, &'a PartitionView)>,
@@ -31,7 +31,7 @@ impl<'a> ChangedTopic<'a> {
     }
 }
 
-/// What `view` has and `other` lacks, or has differently.
+/// The topics and partitions of `view` that are missing or different in `other`.
 pub(super) fn changed_topics<'a>(other: &'a View, view: &'a View) -> Vec<ChangedTopic<'a>> {
     let changed = view.topic_changes(other).filter_map(|change| match (change.before, change.after?) {
         (Some(known), topic) if has_same_settings(known, topic) => {
@@ -42,14 +42,14 @@ pub(super) fn changed_topics<'a>(other: &'a View, view: &'a View) -> Vec<Changed
     changed.collect()
 }
 
-/// Whether two views of a topic agree on all that applies to each of its partitions.
+/// Whether two views of a topic agree on the settings that apply to all partitions.
 fn has_same_settings(known: &TopicView, topic: &TopicView) -> bool {
     known.id == topic.id
         && known.configs == topic.configs
         && known.placement.throttle == topic.placement.throttle
 }
 
-/// Collects the partitions that are created, changed or closed, until it is dropped.
+/// Collects the partitions that are created, changed or closed while the subscription exists.
 pub struct Subscription(Arc<Mutex<PartitionSet>>);
 
 impl Subscription {
@@ -76,7 +76,8 @@ impl Subscribers {
         let changed: PartitionSet = changed.iter().map(|one| (one.key(), Arc::clone(one))).collect();
         for set in self.0.lock().iter().filter_map(Weak::upgrade) {
             let mut set = set.lock();
-            // A merge costs the length of both sets, and an insertion a search for each partition.
+            // Merge only into a small set: a merge visits both sets, while an insertion costs one search per
+            // partition.
             if set.len() <= changed.len() {
                 set.append(&mut changed.clone());
             } else {

@@ -1,5 +1,5 @@
-//! Compacts one replica: how far it may be cleaned, the backoff after a failure, and which followers must
-//! copy it anew.
+//! Log compaction for one replica: how far the log may be cleaned, the backoff after a failure, and which
+//! followers must fetch the whole log again.
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -57,7 +57,8 @@ impl Cleaner {
     }
 
     fn cleaning_bounds(&self) -> CleaningBounds {
-        // The offset is read first: replicas that are in sync afterwards have everything before it.
+        // Read the offset before the ISR: replicas that are in sync afterwards have all records below the
+        // offset.
         let stable = self.replica.last_stable_offset();
         let role = self.replica.role();
         let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
@@ -72,9 +73,10 @@ impl Cleaner {
         }
     }
 
-    /// Whether a follower whose log starts at `start` would continue it across a removed tombstone or marker.
-    /// It would then keep a deleted key or an open transaction for ever, so it must empty its log and copy
-    /// this one. That loses nothing, because this leader has every committed record that still counts.
+    /// Whether a follower whose log starts at `start` would miss a tombstone or marker that compaction has
+    /// removed. The follower would keep a deleted key or an open transaction forever, and so must empty its
+    /// log and fetch the leader's log again. Nothing is lost, because this leader has every committed record
+    /// that still counts.
     pub(super) fn must_copy_anew(&self, by: Fetched, start: Offset) -> bool {
         if !self.log.compaction().has_removed_from(by.end) || Bug::ContinuesAcrossRemovals.is_planted() {
             return false;
@@ -87,8 +89,9 @@ impl Cleaner {
             *broker_epoch == by.broker_epoch && role.leader_epoch <= epoch.next()
         };
 
-        // A follower that began empty with this leader has none of the records that the removed tombstones
-        // and markers applied to. It is remembered, or its second fetch would make it start over.
+        // A follower that began empty under this leader has none of the records that the removed tombstones
+        // and markers applied to. The follower is remembered, or else its second fetch would make it start
+        // over.
         let is_empty = by.end <= start;
         if is_empty || cleaner.first_copies.get(&by.broker).is_some_and(continues) {
             cleaner.first_copies.insert(by.broker, (by.broker_epoch, role.leader_epoch));
@@ -99,13 +102,14 @@ impl Cleaner {
             return true;
         }
 
-        // An electable follower should have every committed record, and must not be emptied for merely being
-        // behind a new batch that a mirror wrote with gaps, which counts as a removal too. But only committed
-        // records are cleaned. If it lacks those, its log has gone back, as after a restore from an old copy.
+        // An electable follower should have every committed record. Such a follower must not be emptied
+        // merely for lagging behind a mirror's new batch with offset gaps, which count as removals too. But
+        // only committed records are cleaned, so a follower that lacks cleaned offsets has lost data, as
+        // after a restore from an old copy.
         self.log.compaction().has_cleaned_from(by.end)
     }
 
-    /// How far this replica is compacted; `None` if its policy has no `compact`.
+    /// The replica's compaction status; `None` if `cleanup.policy` lacks `compact`.
     pub fn status(&self) -> Option<CompactionStatus> {
         let status = self.log.compaction().status()?;
         let bounds = self.cleaning_bounds();
@@ -127,10 +131,10 @@ impl Cleaner {
         Some(CompactionStatus { state: state.to_owned(), failure, ..status })
     }
 
-    /// Prepares a pass and returns its urgency, if one is due. `paused` is the reason why none may run. Waits
-    /// for the disk.
+    /// Prepares a compaction pass if one is due, and returns its urgency. `paused` is a reason why no pass
+    /// may run. Waits for the disk.
     pub fn prepare(&self, paused: Option<&'static str>) -> Option<f64> {
-        // A pass goes by the age of records, and writes the time at which tombstones expire.
+        // A pass needs a trusted clock: it judges the age of records, and writes the tombstones' expiry time.
         let paused =
             paused.or_else(|| clock::confirmed().is_none().then_some("waiting for a confirmed clock"));
 
@@ -151,7 +155,7 @@ impl Cleaner {
         None
     }
 
-    /// Runs the prepared pass; returns whether the next is due at once. Waits for the disk.
+    /// Runs the prepared pass, and returns whether another pass is due at once. Waits for the disk.
     pub fn clean(&self, resources: CleanerResources<'_>) -> bool {
         self.state.lock().activity = Some(CLEANING);
         let outcome = catch_unwind(AssertUnwindSafe(|| self.run_pass(resources)));

@@ -15,13 +15,14 @@ pub(super) struct MissingLog {
     pub topic_id: TopicId,
     pub topic: TopicName,
     pub partition: PartitionId,
-    /// Whether the replica could be elected, so that its partition may need what a stray has.
+    /// Whether the replica could be elected, in which case the partition may need a stray's records.
     pub may_lead: bool,
 }
 
 type Uncreated = Vec<(TopicId, PartitionId)>;
 
-/// The logs of these partitions, and the partitions whose logs could not be created. Waits for the disk.
+/// Returns the logs of the `missing` partitions, and the partitions whose logs could not be created. Waits
+/// for the disk.
 pub(super) fn open_or_create(
     dir: &LogDir,
     missing: Vec<MissingLog>,
@@ -64,14 +65,14 @@ pub(super) fn open_or_create(
     Ok((logs, failed))
 }
 
-/// The strays that a missing replica may become. Never waits for the disk.
+/// The stray logs that may be adopted as the missing replica. Never waits for the disk.
 pub(super) fn adoptable_strays(
     dir: &LogDir,
     (topic_id, partition): PartitionKey,
     may_lead: bool,
 ) -> Vec<Stray> {
     let mut strays = dir.strays_of(topic_id, partition);
-    // One from another registry may have other records than the leader under the same epochs.
+    // A stray from another registry may differ from the leader's log within the same leader epochs.
     strays.retain(|stray| stray.is_adoptable() && (may_lead || !stray.origin.is_registry_behind));
     strays
 }

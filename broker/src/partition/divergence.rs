@@ -9,7 +9,7 @@ pub trait Ends {
     fn start(&self) -> Offset;
     /// The offset that the next record gets.
     fn end(&self) -> Offset;
-    /// The largest leader epoch not above `epoch`, and where it ends.
+    /// The largest leader epoch not above `epoch`, and that epoch's end offset.
     fn epoch_end(&self, epoch: LeaderEpoch) -> Option<(LeaderEpoch, Offset)>;
 }
 
@@ -21,14 +21,14 @@ pub struct FetchOffset {
     pub last_epoch: LeaderEpoch,
 }
 
-/// The leader's validation of a fetch position.
+/// The result of comparing a fetch's offset and last epoch with the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The logs agree up to there.
+    /// The follower's log matches the leader's up to the fetch offset.
     Serve,
     /// The logs diverge.
     Diverging {
-        /// The largest epoch that both may know.
+        /// The largest leader epoch that both logs may have.
         epoch: LeaderEpoch,
         /// That epoch's end offset in the leader's log.
         end: Offset,
@@ -37,8 +37,8 @@ pub enum Verdict {
     OutOfRange,
 }
 
-/// The diverging end offset that makes a follower empty its log, because it would miss removed tombstones or
-/// markers. A follower of an earlier version truncates to its log start instead.
+/// A special diverging end offset that tells a follower to empty its log, because the follower would miss
+/// removed tombstones or markers. A follower of an earlier version truncates to its log start instead.
 pub const COPY_ANEW: Offset = Offset::new(-1);
 
 pub fn validate(requested: FetchOffset, log: &impl Ends) -> Verdict {
@@ -73,9 +73,9 @@ pub enum FollowerAction {
 /// Decides a follower's reaction to the leader's `verdict` on `requested`. `latest` is the epoch of the
 /// follower's last record.
 ///
-/// One leader writes each offset of an epoch once, so two logs agree up to the lower of their ends of a
-/// common epoch. `TruncateTo` removes only records after that, which the leader lacks. A cleanly elected
-/// leader has every committed record, so none of those was committed.
+/// A single leader writes each offset of an epoch once, so two logs agree up to the lower of their end
+/// offsets for a common epoch. `TruncateTo` removes only later records, which the leader lacks. A cleanly
+/// elected leader has every committed record, so no truncated record was committed.
 pub fn follower_action(
     requested: FetchOffset,
     verdict: Verdict,
@@ -89,11 +89,11 @@ pub fn follower_action(
 
     match verdict {
         Verdict::Serve => FollowerAction::Append,
-        // Offsets before our log start are never filled again.
+        // Offsets before the follower's log start are never filled again.
         Verdict::OutOfRange => FollowerAction::RestartAt(leader_start.max(log.start())),
         Verdict::Diverging { end: COPY_ANEW, .. } => FollowerAction::CopyAnew,
         Verdict::Diverging { epoch, end } => {
-            // Our own log may end that epoch, or the one before it, earlier than the leader's.
+            // In the follower's log, that epoch or the preceding epoch may end earlier than in the leader's.
             let ours = log.epoch_end(epoch).map_or(log.start(), |(_, ours)| ours);
             FollowerAction::TruncateTo(ours.min(end).max(log.start()))
         }

@@ -9,7 +9,7 @@ const FENCED: &str = "the topic is a mirror's copy; it takes records once loggos
 
 #[derive(Clone, Copy, Debug)]
 pub enum AppendError {
-    /// The topic is a mirror's copy, and the batch is not the mirror's.
+    /// The topic is a mirror's destination, and the batch comes from another producer.
     Fenced(ErrorCode),
     /// The topic is about to be deleted, and its last snapshot must have every record.
     TopicDeletion,
@@ -58,7 +58,7 @@ pub fn code_of(error: &LogError) -> ErrorCode {
             ErrorCode::TRANSACTION_COORDINATOR_FENCED
         }
         LogError::Gap { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
-        // Every client retries this code, so producers can wait for a copy to be opened.
+        // Every client retries this code, so producers can wait for a mirrored topic's cut-over.
         LogError::OffsetNotGiven => ErrorCode::NOT_ENOUGH_REPLICAS,
         LogError::NotNext { .. } => ErrorCode::INVALID_RECORD,
         LogError::Closed => ErrorCode::NOT_LEADER_OR_FOLLOWER,

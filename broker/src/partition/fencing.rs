@@ -1,5 +1,5 @@
-//! Whether a broker may still act as a leader: by its lease, or without one because its followers still fetch
-//! from it (decision 0013). One instance serves all partitions of a broker. Pure.
+//! Decides whether a broker may still act as a leader: because its lease holds, or because its followers
+//! still fetch from the broker (decision 0013). One instance serves all partitions of a broker. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,51 +12,52 @@ use parking_lot::Mutex;
 
 use crate::planted::Bug;
 
-/// A follower that has not completed a fetch for so long may follow another leader.
+/// A follower that has not completed a fetch within this time may be following another leader.
 const FOLLOWED_MS: i64 = 500;
-/// How often an idle follower confirms its leader. It is shorter than `FOLLOWED_MS`, so an idle follower
-/// counts as fetching at all times, even if the lease is revoked without notice.
+/// How often an idle follower fetches to confirm its leader. The interval is shorter than `FOLLOWED_MS`, so
+/// an idle follower always counts as fetching, even if the lease is revoked without notice.
 pub const IDLE_FETCH_INTERVAL: Duration = Duration::from_millis(400);
 const _: () = assert!(IDLE_FETCH_INTERVAL.as_millis() < FOLLOWED_MS as u128);
-/// From so long before the lease's end, idle followers get prompt responses. At the default session timeout,
-/// a lease that is renewed on time always has over 300 ms left.
+/// This long before the lease ends, the leader begins to answer idle followers promptly. At the default
+/// session timeout, a lease that is renewed on time always has over 300 ms left.
 const LEASE_ENDING_MS: i64 = 100;
-/// How often a request that waits for a follower's next fetch looks for it.
+/// The polling interval of a request that waits for a follower's next fetch to confirm the leader.
 pub(crate) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
-/// A broker that has had neither a lease nor a follower for so long is cut off. A successor exists by then.
+/// After this time without a lease and without a follower's fetch, a broker counts as cut off. A new leader
+/// exists by then.
 const CUT_OFF_MS: i64 = 1_000;
 /// The length of a [`Turn`].
 const TURN_MS: i64 = 3_000;
 
-/// What a broker without a lease does with its clients. It can't tell whether it is the last survivor or has
-/// successors, so it acts as each in turn.
+/// How a broker without a lease currently treats its clients. The broker can't tell whether it is the last
+/// survivor or has been replaced, and so alternates between both behaviours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// It makes them look for another leader.
+    /// The broker sends clients to look for another leader.
     Redirecting,
-    /// It lets them read what it has.
+    /// The broker lets clients read its local records.
     Serving,
 }
 
-/// What shows that a broker is still a part of its cluster.
+/// Whether a broker holds its lease, and otherwise whether the broker still has contact with the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     Leased,
     /// The lease has only just ended, or a follower fetches.
     Unleased(Turn),
-    /// Neither the coordinator nor any follower is heard.
+    /// Neither the coordinator nor any follower has been heard from recently.
     CutOff(Turn),
 }
 
-/// The evidence that this broker still leads.
+/// The evidence that this broker still leads: its lease, and its followers' latest fetches.
 #[derive(Debug, Default)]
 pub struct Fencing {
     lease: Arc<Lease>,
     /// The lease covers no role from before this broker epoch.
     required_epoch: AtomicI64,
-    /// For each follower, when the last response was sent that it has confirmed by another fetch.
+    /// For each follower, the send time of the latest response that the follower confirmed by fetching again.
     confirmed: Mutex<BTreeMap<BrokerId, Moment>>,
-    /// When the end of the lease was first noticed, which after a pause is long after that end.
+    /// When the lease's expiry was first noticed. After a process pause, that is long after the expiry.
     lapsed: Mutex<Option<Moment>>,
     is_stopping: AtomicBool,
 }
@@ -66,7 +67,7 @@ impl Fencing {
         &self.lease
     }
 
-    /// Renews the lease: a probe that was `sent` then has succeeded in a session with this `timeout`.
+    /// Renews the lease after a successful probe, which was sent at `sent` in a session with this `timeout`.
     pub fn renew_lease(&self, sent: Moment, timeout: Duration) {
         self.lease.confirm(sent, if Bug::LeaseNeverEnds.is_planted() { Duration::MAX } else { timeout });
         self.lapsed.lock().take_if(|noticed| self.lease.holds(*noticed));
@@ -78,12 +79,12 @@ impl Fencing {
 
     /// Whether the lease holds for a role that was applied in the broker epoch `applied_in`.
     pub(super) fn covers(&self, applied_in: BrokerEpoch, now: Moment) -> bool {
-        // In this order, because a new epoch is required before its lease begins.
+        // Read the lease first: `required_epoch` is raised before the new epoch's lease begins.
         self.lease.holds(now) && applied_in.raw() >= self.required_epoch.load(Ordering::Acquire)
     }
 
-    /// For how many milliseconds this broker can do without prompt confirmations from its followers. It is
-    /// not positive near the lease's end and after it, when only they keep the broker a leader.
+    /// For how many milliseconds this broker needs no prompt confirmations from its followers. The result is
+    /// zero or negative near and after the lease's end, when only the followers confirm the leadership.
     pub(super) fn ms_until_followers_are_needed(&self, now: Moment) -> i64 {
         self.lease.expiry().since(now).saturating_sub(LEASE_ENDING_MS)
     }
@@ -97,7 +98,7 @@ impl Fencing {
         self.is_stopping.load(Ordering::Acquire)
     }
 
-    /// Notes that a follower has fetched again after a response that was sent `at`.
+    /// Records that a follower has fetched again after the response that was sent at `at`.
     pub fn follower_confirmed(&self, follower: BrokerId, at: Moment) {
         // Another of the follower's connections may have confirmed a later response.
         let mut confirmed = self.confirmed.lock();
@@ -110,8 +111,8 @@ impl Fencing {
         self.confirmed.lock().get(&follower).copied()
     }
 
-    /// Whether all of these followers are fetching. A request's arrival proves nothing, as it may have
-    /// waited out a pause.
+    /// Whether all these followers have recently confirmed a response. A request's arrival alone proves
+    /// nothing, since the request may have been queued during a process pause.
     pub(crate) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {
         let confirmed = self.confirmed.lock();
         let is_recent =
@@ -119,8 +120,9 @@ impl Fencing {
         followers.all(|follower| confirmed.get(&follower).is_some_and(|at| is_recent(*at)))
     }
 
-    /// Whether a request that `arrived` without a lease would be confirmed by a fetch from before it. That
-    /// follower may have turned to a successor in between. This ends after `FOLLOWED_MS` at the latest.
+    /// Whether a request that `arrived` without a lease would rely on a follower's confirmation from before
+    /// the arrival. That follower may have switched to a new leader in between. The condition ends after
+    /// `FOLLOWED_MS` at the latest.
     pub(crate) fn has_outdated_confirmation(&self, arrived: Moment, now: Moment) -> bool {
         if self.lease.holds(now) {
             return false;
@@ -128,13 +130,13 @@ impl Fencing {
         self.confirmed.lock().values().any(|at| *at <= arrived && now.since(*at) <= FOLLOWED_MS)
     }
 
-    /// For a caller that has found no lease: since when that is known.
+    /// The milliseconds since the lease was first found expired. The caller has found no lease.
     fn lapsed_ms(&self, now: Moment) -> i64 {
         now.since(*self.lapsed.lock().get_or_insert(now))
     }
 
-    /// The current turn, for a caller that has found no lease. The first one redirects, and lasts until a
-    /// broker that is cut off has had a whole turn.
+    /// The current [`Turn`], for a caller that has found no lease. The first turn redirects clients, and is
+    /// longer by `CUT_OFF_MS`, so that a broker that is cut off redirects for a whole turn.
     pub(super) fn turn(&self, now: Moment) -> Turn {
         let number = (self.lapsed_ms(now) - CUT_OFF_MS).max(0) / TURN_MS;
         if number % 2 == 0 { Turn::Redirecting } else { Turn::Serving }

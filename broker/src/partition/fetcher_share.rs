@@ -2,30 +2,31 @@
 
 use crate::log_dirs::PartitionKey;
 
-/// A fetcher's window where memory is plenty, and the least that it gets.
+/// The default and the minimum size of a replica fetcher's window: the bytes that may wait for the disk.
 const WINDOW_BYTES: usize = 4 << 20;
 const WINDOW_BYTES_MIN: usize = 256 << 10;
-/// By default a broker has a fetcher for so many cores, up to a maximum, and divides them among its peers.
+/// By default a broker has one fetcher per this many cores, up to a maximum, and divides the fetchers among
+/// the other brokers.
 const CORES_PER_FETCHER: usize = 4;
 const DEFAULT_FETCHERS_MAX: usize = 8;
 /// Each fetcher is a connection, so a mistyped config must not ask for thousands.
 const FETCHERS_MAX: usize = 64;
 
-/// What a broker has for the fetchers of all its leaders.
+/// The resources that a broker divides among all its replica fetchers.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Resources {
     pub dirs: usize,
     pub cores: usize,
     /// The bytes that all windows may take together.
     pub memory_bytes: usize,
-    /// The other brokers, at least one.
+    /// The number of other brokers, at least 1.
     pub peers: usize,
 }
 
-/// What one fetcher copies of its leader's partitions.
+/// The subset of a leader's partitions that one replica fetcher copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct FetcherShare {
-    /// The index of its log directory; `None` for all.
+    /// The index of the fetcher's log directory; `None` for all directories.
     dir: Option<usize>,
     number: usize,
     count: usize,
@@ -36,7 +37,8 @@ pub(super) struct FetcherShare {
 impl FetcherShare {
     pub const ALL: Self = Self { dir: None, number: 0, count: 1, window_bytes: WINDOW_BYTES };
 
-    /// The shares of one leader's fetchers. Each directory has its own, or the slowest disk would pace all.
+    /// Divides one leader's partitions among fetchers. Each log directory gets its own fetchers, so that the
+    /// slowest disk doesn't slow the others.
     pub fn divide(resources: Resources, configured: Option<usize>) -> Vec<Self> {
         let Resources { dirs, cores, peers, .. } = resources;
         let memory_bytes = resources.memory_bytes / peers;
@@ -52,7 +54,8 @@ impl FetcherShare {
     }
 
     pub fn contains(self, dir: usize, (topic, partition): PartitionKey) -> bool {
-        // A leader has every n-th partition of a topic, which a plain remainder could give to one fetcher.
+        // Hash, because a leader has every n-th partition of a topic, and a plain remainder could assign them
+        // all to one fetcher.
         let sum = (u128::from_be_bytes(topic.to_bytes()) as u32).wrapping_add_signed(partition.raw());
         let hash = u64::from(sum.wrapping_mul(0x9e37_79b9));
         self.dir.is_none_or(|own| own == dir) && (hash * self.count as u64) >> 32 == self.number as u64

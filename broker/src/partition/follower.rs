@@ -1,6 +1,7 @@
-//! Replicates partitions that other brokers lead, with some fetchers per leader and a fetch session per
-//! connection. A fetcher appends while it flushes, but its fetch offset is the flushed end, so nothing counts
-//! as replicated before it is on this disk.
+//! The replica fetchers, which copy the partitions that other brokers lead. A leader may have several
+//! fetchers, each with a connection and a fetch session. A fetcher appends while earlier records are flushed,
+//! but sends the flushed end as its fetch offset, so no record counts as replicated before reaching this
+//! disk.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
@@ -30,23 +31,23 @@ use crate::log::{Log, LogError};
 use crate::metadata::{BrokerView, Metadata, View};
 use crate::tasks;
 
-/// A connection on which no byte arrives for so long is given up. A response itself may take any time.
+/// A connection is closed if no byte arrives for this long. A response that keeps arriving has no time limit.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The link is probed at the second check without a response. That is up to a second after the last
+/// The link to the leader is probed at the second check without a response: up to a second after the last
 /// response, and a whole second if the follower is idle.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const _: () = assert!(IDLE_FETCH_INTERVAL.as_millis() < SILENCE_CHECK_INTERVAL.as_millis());
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
-/// An unreachable leader is logged after this time, by which a dead one has lost its registration.
+/// An unreachable leader is logged only after this time, by which a dead broker has lost its registration.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
-/// The interval between further warnings.
+/// The interval between repeated warnings about an unreachable leader.
 const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
 /// Responses up to this size are appended on the network thread, because a handoff costs more.
 const INLINE_BYTES: usize = 256 << 10;
 /// The most partitions that are appended on the network thread, as each may have to open or create a file.
 const INLINE_PARTITIONS: usize = 256;
-/// The windows of all fetchers take at most one part in so many of the memory limit.
+/// The fetchers' windows together take at most the memory limit divided by this number.
 const MEMORY_DIVISOR: u64 = 32;
 /// The Fetch version with topic ids and the follower's broker epoch.
 const VERSION: i16 = 17;
@@ -75,7 +76,8 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
         let view = metadata.view();
         let configs = table.configs();
         let is_set = configs.sources().is_set(keys::broker::num_replica_fetchers);
-        // It never falls, or a broker's failure would resize and so restart the fetchers of the others.
+        // The peer count never falls, or a broker's failure would resize and restart the other brokers'
+        // fetchers.
         peers = view.brokers.len().saturating_sub(1).max(peers);
         let memory_bytes = loggos_budget::fitted(usize::MAX, MEMORY_DIVISOR);
         let resources = Resources { dirs: table.dirs().open.len(), cores, memory_bytes, peers };
@@ -180,7 +182,8 @@ impl ReplicaFetcher {
                 in_flight.push_back(connection.begin_at(&request, VERSION, SILENCE_TIMEOUT).await?);
 
                 if !session.idle_wait().is_zero() {
-                    // The leader's wait would otherwise use up most of the time until the second check.
+                    // Restart the timer, or the leader's idle wait would use up most of the time until the
+                    // second check.
                     silence_check.set(tokio::time::sleep(SILENCE_CHECK_INTERVAL));
                 }
             }
@@ -206,7 +209,8 @@ impl ReplicaFetcher {
                 () = &mut silence_check, if !oldest.is_terminated() => {
                     silence_check.set(tokio::time::sleep(SILENCE_CHECK_INTERVAL));
                     checks_since_response = checks_since_response.saturating_add(1);
-                    // Only once for each response, because probes would slow a large one on a poor link.
+                    // Probe only once per response, because probes would slow a large response on a poor
+                    // link.
                     if checks_since_response == 2 {
                         self.dialer.suspect(self.leader, Symptom::Silence);
                     }
@@ -229,12 +233,13 @@ impl ReplicaFetcher {
             part.partition.log().device().note_append(records_len(part));
         }
 
-        // Beside other directories, a disk that hangs must not take a network thread with it.
+        // With several log directories, a hung disk must not block a network thread that serves the others.
         let dirs = self.table.dirs();
         let outcomes = if parts.is_empty() || (is_small(&parts) && !dirs.are_several()) {
             take(parts)
         } else {
-            // The session doesn't count records that are exposed before their flush.
+            // Wait for the disk here, because the session's window doesn't count records that are exposed
+            // before their flush.
             dirs.of(parts[0].partition.log()).backpressure().wait().await;
             // Blocking or slow work stays off the network threads.
             tasks::spawn_blocking(move || take(parts)).await?
@@ -259,7 +264,7 @@ pub fn is_small(parts: &[Part]) -> bool {
             && data.diverging_epoch.epoch < 0
             && data.log_start_offset <= partition.log().log_start().raw()
     };
-    // The log decompresses a batch whose header lacks its time.
+    // The log must decompress a batch whose header lacks the max timestamp.
     let decompresses = |part: &Part| {
         batch::scan(part.data.records.as_deref().unwrap_or_default()).flatten().any(|view| {
             !view.header.has_max_timestamp() && view.header.compression() != Ok(batch::Compression::None)
@@ -273,8 +278,8 @@ pub fn is_small(parts: &[Part]) -> bool {
         && !parts.iter().any(decompresses)
 }
 
-/// Applies the parts of a fetch response to their logs. Waits for the disk if a log is truncated or its start
-/// moves.
+/// Applies each partition of a fetch response to its log. Waits for the disk if a log is truncated or its
+/// start moves.
 pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
     let failed = |Part { partition, .. }: &Part, error: FetchError| {
         tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
@@ -306,8 +311,9 @@ pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
     outcomes
 }
 
-/// Appends a part's records, or truncates its log where the leader's differs. A late response can do
-/// neither: `reconcile` acts only in the part's leader epoch, and if the log still ends at `position`.
+/// Appends one partition's fetched records, or truncates the log where it diverges from the leader's. A late
+/// response can do neither: `reconcile` acts only in the fetch's leader epoch, and only if the log still ends
+/// at `position`.
 fn take_one(part: &Part) -> Result<Outcome, FetchError> {
     let Part { partition, epoch, data, .. } = part;
     let start = Offset::new(data.log_start_offset);
@@ -321,8 +327,8 @@ fn take_one(part: &Part) -> Result<Outcome, FetchError> {
         _ => Verdict::Serve,
     };
 
-    // The leader has compared only the stream's start with its log, so only a log that still ends there is
-    // truncated. That end is flushed, unless the topic exposes appended records.
+    // The leader has validated only the stream's start position, so the log is truncated only if it still
+    // ends at that position. That end is flushed, unless the topic exposes appended records.
     let position = if verdict == Verdict::Serve { part.next } else { part.start };
     let may_append = partition.follower.reconcile(position, verdict, start, *epoch)?;
     if !may_append {

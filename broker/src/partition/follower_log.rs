@@ -1,5 +1,5 @@
-//! A follower's operations on its log: appending the leader's batches, truncating divergent ones, and
-//! choosing the next fetch offset. Each fails once the leader epoch has changed.
+//! A follower's operations on its log: appending the leader's batches, truncating divergent batches, and
+//! choosing the next fetch offset. The operations fail once the leader epoch has changed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI32, Ordering};
@@ -32,18 +32,18 @@ impl FollowerLog {
         Self { log: Arc::clone(&replica.log), replica, remote, fetched_in: AtomicI32::new(i32::MIN) }
     }
 
-    /// Appends the batches of the leader of `epoch` without waiting; see [`Replica::flushed`].
+    /// Appends batches from the leader of `epoch`, without waiting for their flush; see [`Replica::flushed`].
     ///
     /// # Errors
     ///
-    /// The log's; `Closed` if the leader has changed.
+    /// The log's errors, and `Closed` if the leader has changed.
     pub fn copy(&self, batches: &[Batch], epoch: LeaderEpoch, now: Timestamp) -> Result<(), LogError> {
         let _turn = self.follows(epoch)?;
         let copied = self.log.append_as_follower(batches, now);
         let bytes: usize = batches.iter().map(Batch::len).sum();
         REPLICATION_BYTES_IN_TOTAL.increment(bytes as u64);
 
-        // A full disk may have taken some of the batches.
+        // Even after an error, such as a full disk, some of the batches may have been appended.
         let end = self.log.log_end();
         let exposes_appended = self.log.exposes_appended(&self.replica.config.read());
         self.replica.progress.change(|replication| {
@@ -53,7 +53,7 @@ impl FollowerLog {
         copied
     }
 
-    /// Holds the role of follower in `epoch` for as long as the guard lives.
+    /// Checks that this replica is a follower in `epoch`, and blocks role changes while the guard lives.
     fn follows(&self, epoch: LeaderEpoch) -> Result<RwLockWriteGuard<'_, ()>, LogError> {
         let turn = self.replica.turn.write();
         let replication = self.replica.replication();
@@ -82,16 +82,16 @@ impl FollowerLog {
         (self.reportable_end() >= end.offset).then_some(end)
     }
 
-    /// Truncates or restarts the log as the response of the leader of `epoch` requires; returns whether its
-    /// records can be appended. Waits for the disk.
+    /// Truncates or restarts the log as a response from the leader of `epoch` requires. Returns whether the
+    /// response's records can be appended. Waits for the disk.
     ///
-    /// The replica's turn is held throughout, so this replica can't become the leader or append meanwhile. A
-    /// response about another log end than the current one changes nothing. [`divergence::follower_action`]
-    /// says why the truncated records can go.
+    /// The `turn` lock is held throughout, so this replica can't become the leader or append meanwhile. A
+    /// response about an outdated log end changes nothing. [`divergence::follower_action`] explains why the
+    /// truncation is safe.
     ///
     /// # Errors
     ///
-    /// The log's; `Closed` if the leader has changed.
+    /// The log's errors, and `Closed` if the leader has changed.
     pub fn reconcile(
         &self,
         requested: FetchOffset,
@@ -105,7 +105,7 @@ impl FollowerLog {
         let action =
             match divergence::follower_action(requested, verdict, leader_start, self.log.as_ref(), latest) {
                 FollowerAction::Ignore => return Ok(false),
-                // The journal had no room for the emptying that the last truncation needs.
+                // The last truncation required emptying the compacted log, but the journal had no room then.
                 FollowerAction::Append if self.log.compaction().is_truncated_into_cleaned() => {
                     FollowerAction::CopyAnew
                 }
@@ -113,7 +113,7 @@ impl FollowerLog {
                 action => action,
             };
 
-        // An action that fails may have made the first of its changes.
+        // Update the replica even after an error, since a failed action may have changed the log in part.
         let truncated = self.truncate(action);
         self.replica.after_truncation();
         truncated.map(|()| false)
@@ -149,7 +149,7 @@ impl FollowerLog {
                 self.log.restart_at(offset)?;
             }
             FollowerAction::RestartAt(offset) => {
-                // That is how each new replica of a tiered partition begins.
+                // Every new replica of a tiered partition begins with such a restart, which needs no warning.
                 if !self.remote.has_head() || end > self.log.log_start() {
                     tracing::warn!(%topic, %partition, %offset, %end, "replica is out of the leader's range; restarting its log at the leader's log start");
                 }
@@ -173,14 +173,15 @@ impl FollowerLog {
         Ok(())
     }
 
-    /// Whether this follower is throttled: it is out of sync, and the topic's config lists it.
+    /// Whether this follower is throttled: the replica is out of sync, and listed in
+    /// `follower.replication.throttled.replicas`.
     pub fn is_throttled(&self, me: BrokerId) -> bool {
         let id = self.log.id().partition;
         let is_listed = self.replica.config.read().follower_replication_throttled_replicas.contains(id, me);
         is_listed && !self.replica.replication().role().isr.contains(&me)
     }
 
-    /// Whether this replica may fetch from the leader of `epoch`, or has to be repaired first.
+    /// Whether this replica may fetch from the leader of `epoch`. If not, the log must be repaired first.
     pub(super) fn may_fetch_in(&self, epoch: LeaderEpoch) -> bool {
         // A repair that is under way must not truncate once the leader counts on this replica.
         let _turn = self.replica.shared_turn();
@@ -191,15 +192,15 @@ impl FollowerLog {
         may_fetch
     }
 
-    /// Whether this replica is electable or may become so: one that has fetched in this leader epoch may be
-    /// on its way into the ISR.
+    /// Whether this replica is or may become electable. A replica that has fetched in this leader epoch may
+    /// be about to join the ISR.
     pub(super) fn is_candidate(&self) -> bool {
         let is_electable = self.replica.replication().is_electable();
         is_electable || self.fetched_in.load(Ordering::Acquire) == self.replica.leader().1.raw()
     }
 
-    /// Drops what the leader has deleted, and the part of a suspect log that leader epochs can't compare with
-    /// the leader's log. Returns whether there was such a part.
+    /// Deletes the records before the leader's log start, and drops any range of a suspect log that leader
+    /// epochs can't verify against the leader's log. Returns whether such a range existed.
     pub(super) fn compare(&self, leader_start: Offset, epoch: LeaderEpoch) -> Result<bool, LogError> {
         let uncertain = self.log.repairer().uncertain(leader_start);
         match uncertain {

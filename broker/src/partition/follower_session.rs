@@ -1,22 +1,23 @@
 //! A follower's side of an incremental fetch session (KIP-227) with one leader (decision 0044).
 //!
-//! Each partition that follows this leader is a *member*, and goes round these steps:
+//! Each partition that follows this leader is a *member* of the session, and cycles through these steps:
 //!
-//! 1. It waits until its whole log is flushed, and until any backoff or throttle has passed.
-//! 2. A request *starts* its *stream* at its log end. The leader compares that position with its own log.
-//! 3. Each response continues where the last one ended. Later requests only *report* the flushed end.
+//! 1. The member waits until its whole log is flushed, and until any backoff or throttle has passed.
+//! 2. A request *starts* the member's *stream* at the log end. The leader validates that position.
+//! 3. Each response continues where the previous response ended. Later requests only *report* the flushed
+//!    end.
 //! 4. Anything else ends the stream, such as an error, a truncation or a new epoch. The next request tells
 //!    the leader to forget the partition, which returns to step 1.
 //!
 //! # Why this is safe
 //!
-//! **The leader counts only records that are on this disk.** It acknowledges records by our fetch offset.
-//! That offset never exceeds the flushed end, which is read from the log for each start and each report.
-//! (In a topic that exposes appended records, appended counts as flushed.)
+//! **The leader counts only records that are on this disk.** The leader acknowledges records by the
+//! follower's fetch offset. That offset never exceeds the flushed end, which is read from the log for each
+//! start and each report. (In a topic that exposes appended records, appended counts as flushed.)
 //!
-//! **No response is applied to a log that it doesn't continue.** Several requests are in flight, so responses
-//! for a stream still arrive after it has ended. They arrive in the order of the requests, and a stream
-//! ignores those from before the request that started it. Besides, `FollowerLog::reconcile` checks the leader
+//! **A response is applied only to the log that it continues.** Several requests are in flight, so responses
+//! still arrive after their stream has ended. Responses arrive in the order of the requests, and a stream
+//! ignores the responses to requests before its start. Besides, `FollowerLog::reconcile` checks the leader
 //! epoch and the log end before each append or truncation.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -45,16 +46,17 @@ use super::pipelining;
 use super::{Partition, Table};
 use crate::planted::Bug;
 
-/// How long a partition is held back for a flush or by the throttle, before it is looked at again.
+/// The retry interval of a partition that waits for a flush or for the replication throttle.
 const HELD_WAIT: Duration = Duration::from_millis(20);
-/// The backoff of a partition whose fetch failed, perhaps because its leader doesn't know yet that it leads.
+/// The backoff after a partition's failed fetch, for example from a broker that has yet to learn of its
+/// election.
 const BACKOFF: Backoff = Backoff::from_millis(5, 320);
-/// The maximum bytes of a partition in a response, so large that a response can make up for what the last one
-/// left unused.
+/// The fetch's `partition_max_bytes`: large enough for a response to make up for the bytes that the previous
+/// response left unused.
 const PARTITION_BYTES: i32 = 2 << 20;
 /// The maximum bytes of a throttled partition, small enough for an even rate.
 const THROTTLED_BYTES: i32 = 256 << 10;
-/// The most partitions that one fetch starts, so that it blocks neither broker's thread for long.
+/// The most streams that one fetch starts, so that the request blocks neither broker's thread for long.
 const STARTS_MAX: usize = 1000;
 
 type Key = (TopicId, PartitionId);
@@ -68,12 +70,13 @@ struct Member {
     stream: Option<Stream>,
     /// Delays the next start after a failed fetch, or after a step of a catch-up.
     backoff: Option<Retry>,
-    /// The time under which the session's `held` lists this member.
+    /// The time under which [`FollowerSession`] lists this member in `held`.
     held_until: Option<Instant>,
     catch_up: CatchUp,
 }
 
-/// A member's stay in the leader's session.
+/// A partition's uninterrupted sequence of responses, from the request that adds the partition to the
+/// leader's session until the request that removes it.
 #[derive(Clone, Copy)]
 struct Stream {
     /// The number of the request that started this stream. Earlier responses are about an earlier stream.
@@ -88,7 +91,7 @@ struct Stream {
     reported: (Offset, Offset),
 }
 
-/// How much the leader sends for one start.
+/// How much the leader sends after a stream's start.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pace {
     /// Responses continue until the stream ends.
@@ -102,35 +105,35 @@ enum Pace {
 #[derive(Clone, Copy)]
 struct Retry {
     until: Instant,
-    /// The length of this backoff, from which the next one grows.
+    /// The length of this backoff, from which the next backoff grows.
     pause: Duration,
 }
 
-/// One partition of a response.
+/// One partition's data in a fetch response, with the positions of the partition's stream.
 pub struct Part {
     pub partition: Arc<Partition>,
     pub(super) epoch: LeaderEpoch,
     /// The position that the leader has compared with its log.
     pub(super) start: FetchOffset,
-    /// The position that the records continue.
+    /// The position at which the response's records are appended.
     pub(super) next: FetchOffset,
     pub(super) data: PartitionData,
 }
 
-/// What became of a [`Part`].
+/// The result of applying a [`Part`] to the follower's log.
 pub enum Outcome {
-    /// The part had no records.
+    /// The response had no records for the partition.
     Empty,
     Appended {
         bytes: usize,
         high_watermark: Offset,
     },
-    /// The log was truncated, or is not where the leader takes it to be.
+    /// The stream must start again: the log was truncated, or doesn't end where the leader assumes.
     Restart,
     Failed,
 }
 
-/// A follower's side of a session.
+/// The follower's side of an incremental fetch session.
 pub struct FollowerSession {
     me: BrokerId,
     broker_epoch: BrokerEpoch,
@@ -146,16 +149,16 @@ pub struct FollowerSession {
     to_report: BTreeSet<Key>,
     /// Members that may be able to start. `start` skips keys that have a stream or are no members any more.
     starting: VecDeque<Key>,
-    /// Members that can't start yet, by the time of their next attempt.
+    /// Members that can't start yet, ordered by the time of their next attempt.
     held: BTreeSet<(Instant, Key)>,
-    /// Partitions that the leader has yet to forget.
+    /// Partitions to remove from the leader's session with the next request.
     to_forget: Vec<Key>,
-    /// Each yields a partition that has flushed, and its bytes in the window.
+    /// The pending flushes. Each yields the partition, and the bytes to release from the window.
     flushes: FuturesUnordered<BoxFuture<'static, (Key, usize)>>,
 }
 
 impl FollowerSession {
-    /// A session of broker `me` with `leader`, on a new connection. While idle, it fetches once in
+    /// A session of broker `me` with `leader`, on a new connection. An idle session fetches once per
     /// `idle_interval`.
     pub fn new(me: BrokerId, leader: BrokerId, idle_interval: Duration) -> Self {
         Self::of_share(me, leader, idle_interval, FetcherShare::ALL)
@@ -184,7 +187,7 @@ impl FollowerSession {
         }
     }
 
-    /// Adds those of the `changed` partitions that follow this leader now, and removes the others.
+    /// Adds the `changed` partitions that now follow this leader, and removes the other changed partitions.
     pub fn update_members(&mut self, table: &Table, changed: PartitionSet) {
         let broker_epoch = table.epoch();
         if self.broker_epoch != broker_epoch {
@@ -283,12 +286,13 @@ impl FollowerSession {
             }
         }
 
-        // The window declines only a request without news, so no report or start is lost here.
+        // The window declines only requests that report and start nothing, so no report or start is lost
+        // here.
         let terms = self.window.send(news, now);
         debug_assert!(terms.is_some() || news == News::None, "a report or a start is never sent");
         let terms = terms?;
 
-        // The leader forgets before it adds, so one request can end a stream and start the next.
+        // The leader removes forgotten partitions first, so one request can end a stream and start the next.
         let mut forgotten = Vec::new();
         for key in self.to_forget.drain(..) {
             add_forgotten(&mut forgotten, key);
@@ -312,7 +316,7 @@ impl FollowerSession {
         Some(request)
     }
 
-    /// Starts a member's stream, or holds it back while it is backing off, throttled or not fully flushed.
+    /// Starts a member's stream, unless the member is backing off, throttled or not fully flushed.
     fn start(
         &mut self,
         key: Key,
@@ -358,7 +362,7 @@ impl FollowerSession {
         Some(entry)
     }
 
-    /// Waits until a log has flushed records of this session. Cancelling it loses nothing.
+    /// Waits until a log has flushed records of this session. Cancel-safe.
     pub async fn flushed(&mut self) {
         let flushed = poll_fn(|task| {
             let mut any = Poll::Pending;
@@ -373,7 +377,7 @@ impl FollowerSession {
             }
             any
         });
-        // The partitions of one flush share a request.
+        // Bypass Tokio's yield budget, so that all partitions of one flush are reported in one request.
         tokio::task::unconstrained(flushed).await;
     }
 
@@ -387,8 +391,8 @@ impl FollowerSession {
         self.held.first().map(|(until, _)| *until)
     }
 
-    /// The parts of the next response that belong to current streams. Their outcomes go to
-    /// [`applied`](Self::applied) before anything else is called.
+    /// The response's partitions that belong to current streams. The caller must pass their outcomes to
+    /// [`applied`](Self::applied) before any other call.
     pub fn parts_of(&mut self, response: FetchResponse, now: Instant) -> Vec<Part> {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let record_bytes =
@@ -411,7 +415,8 @@ impl FollowerSession {
         parts
     }
 
-    /// Notes what became of the parts of a response. `is_busy` is whether background work has to yield.
+    /// Records the outcome of each partition of a response. `is_busy` tells whether background work on a
+    /// device has to yield.
     pub fn applied(
         &mut self,
         outcomes: Vec<(Arc<Partition>, Outcome)>,
@@ -434,7 +439,8 @@ impl FollowerSession {
             if stream.pace == Pace::Throttled {
                 member.catch_up = CatchUp::default();
             } else if let Outcome::Appended { high_watermark, .. } = outcome {
-                // A step takes a round trip, which is too slow on a long link.
+                // Each step of a yielding catch-up takes a round trip, which is too slow on a high-latency
+                // link.
                 let should_yield = || {
                     !self.window.is_far()
                         && !partition.replica.is_in_sync()
@@ -473,8 +479,8 @@ impl FollowerSession {
         }
     }
 
-    /// Has the partition's log end flushed, and makes [`Self::flushed`] complete then. Returns how many of
-    /// `bytes` count against the window meanwhile.
+    /// Requests a flush up to the partition's log end, after which [`Self::flushed`] completes. Returns how
+    /// many of `bytes` count against the window meanwhile.
     fn await_flush(&self, partition: &Partition, bytes: usize) -> usize {
         let is_flushed = partition.follower.reportable_end() >= partition.log().log_end();
         if is_flushed {
@@ -483,14 +489,14 @@ impl FollowerSession {
         let Some(flushed) = partition.replica.flushed() else { return 0 };
 
         let key = (partition.topic_id(), partition.id());
-        // The result doesn't matter: what is reported is read from the log.
+        // The flush's result is ignored, because the reported offset is read from the log.
         self.flushes.push(flushed.map(move |_| (key, bytes)).boxed());
         bytes
     }
 }
 
 impl Member {
-    /// The entry for a flushed end or log start that the leader doesn't know yet.
+    /// The fetch entry that reports a new flushed end or log start to the leader, if either has changed.
     fn report(&mut self) -> Option<FetchPartition> {
         let mut stream = self.stream?;
         let flushed = self.partition.follower.reportable_end();
@@ -508,7 +514,7 @@ impl Member {
             self.partition.log().epoch_of(fetch_offset.plus(-1)).unwrap_or(LeaderEpoch::NONE)
         };
 
-        // Checked last, because only a later leader can have replaced the records that were looked at.
+        // Check the epoch last: only a later leader can have replaced the records that were read above.
         if self.partition.replica.leader().1 != self.epoch {
             return None;
         }

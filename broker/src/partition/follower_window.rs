@@ -1,45 +1,49 @@
-//! How many requests a follower keeps in flight to one leader, and how many bytes each may bring. That bounds
-//! its memory, and fills a long link. It also decides when the follower is idle. Pure.
+//! Flow control for a follower's pipelined fetches: how many requests are in flight to one leader, and how
+//! many bytes each may return. The window bounds the follower's memory, keeps a high-latency link full, and
+//! decides when the follower is idle. Pure.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::pipelining::{Header, IN_FLIGHT_MAX};
 
-/// The maximum wait of a fetch. It is short because a new high watermark waits for its end, and because a
-/// leader without a lease needs to hear from its followers.
+/// A fetch's `max_wait_ms`. The wait is short, because the follower learns a new high watermark only at the
+/// wait's end, and because a leader without a lease needs to hear from its followers.
 const FETCH_WAIT: Duration = Duration::from_millis(50);
-/// A follower is idle after so many *quiet* responses in a row.
+/// A follower is idle after this many consecutive *quiet* responses, which bring nothing new.
 const QUIET_RESPONSES: usize = 4;
-/// A far one needs more, because only requests that keep moving correct an overestimated round trip.
+/// A follower on a high-latency link needs more quiet responses, because only a steady flow of requests
+/// corrects an overestimated round trip.
 const QUIET_RESPONSES_FAR: usize = 2 * DEPTH_MAX;
-/// A request allows one part in so many of the window.
+/// A request's `max_bytes` is the window's size divided by this number.
 const RESPONSES_PER_WINDOW: usize = 4;
 /// The bounds of the depth: the requests for records that are kept in flight.
 const DEPTH_MIN: usize = 2;
 const DEPTH_MAX: usize = 12;
-/// While responses are small, each request is split into so many that share its bytes. An append uses up a
-/// request, so with few of them the next records would wait for the follower to send another.
+/// While responses are small, each request is replaced by this many smaller requests. Each append on the
+/// leader uses up a request, so with few requests the next records would wait for the follower to send
+/// another.
 const SMALL_REQUESTS_PER_REQUEST: usize = 4;
-/// The depth grows by one for so much round trip, which makes about 70 MB/s.
+/// The depth grows by one request for each such span of round-trip time, which sustains about 70 MB/s.
 const ROUND_TRIP_PER_REQUEST: Duration = Duration::from_millis(15);
-/// So many reports beyond the depth allow records, so that a busy follower needs no other requests.
+/// This many requests beyond the depth may return records if they report flushes, so that a busy follower
+/// needs no other requests.
 const SPARE_REQUESTS: usize = 2;
-/// From this round trip on, small responses are spread over it. Otherwise they would use up all requests at
-/// once, and later records would wait for a round trip.
+/// From this round-trip time on, a follower is *far*, and small responses are spread over the round trip.
+/// Otherwise they would use up all requests at once, and later records would wait for a round trip.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(40);
 
-/// What a request would tell the leader.
+/// The new information that a fetch request would carry to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum News {
     None,
     /// Flushed ends, which the leader applies on arrival, or partitions to forget.
     Reports,
-    /// Partitions to start, which it reads after it has responded to the earlier requests.
+    /// Streams to start, which the leader reads only after responding to the earlier requests.
     Starts,
 }
 
-/// The limits of a request.
+/// The size and wait limits of one fetch request, and its pipelining header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Terms {
     pub header: Header,
@@ -57,7 +61,7 @@ struct InFlight {
 
 #[derive(Debug)]
 pub(super) struct Window {
-    /// Requests allow no records while so many bytes wait for the disk.
+    /// The window's size. Requests ask for no records while this many bytes wait for the disk.
     bytes: usize,
     /// How often an idle follower fetches.
     idle_interval: Duration,
@@ -65,7 +69,8 @@ pub(super) struct Window {
     received: u64,
     /// The shortest time that a response has taken.
     round_trip: Option<Duration>,
-    /// The responses since one has had a partition or shortened the round trip, or a request has had news.
+    /// The number of responses since the last activity: a response with a partition or a shorter round trip,
+    /// or a request with [`News`].
     quiet_responses: usize,
     /// Whether the last response to a request for records would have filled half of a small request.
     are_responses_large: bool,
@@ -109,18 +114,20 @@ impl Window {
         self.received + self.in_flight.len() as u64
     }
 
-    /// Whether a request may be sent. The second needs the session id from the first response.
+    /// Whether a request may be sent. The second request must wait for the session id in the first response.
     pub fn is_open(&self) -> bool {
         let limit = if self.received > 0 { IN_FLIGHT_MAX } else { 1 };
         self.in_flight.len() < limit
     }
 
-    /// Whether the next request may start partitions. Only one in flight does, as it may exceed the depth.
+    /// Whether the next request may start streams. Only one such request may be in flight, because it may
+    /// exceed the depth.
     pub fn may_start(&self) -> bool {
         !self.in_flight.iter().any(|request| request.has_starts)
     }
 
-    /// Adds a request to an [open](Self::is_open) window, if one is worth sending.
+    /// Adds a request to an [open](Self::is_open) window and returns its limits, or `None` if no request is
+    /// worth sending.
     pub fn send(&mut self, news: News, now: Instant) -> Option<Terms> {
         if news != News::None {
             self.quiet_responses = 0;
@@ -142,13 +149,15 @@ impl Window {
             News::Starts => SPARE_REQUESTS + 1,
         };
 
-        // A far follower has many requests already, and a partition that starts may have a backlog.
+        // Use full-size requests for a far follower, which has many requests already, and for a starting
+        // partition, which may have a backlog.
         let is_far = self.is_far();
         let is_small = !self.are_responses_large && !is_far && news != News::Starts;
         let max_bytes = if is_small { self.small_response_bytes() } else { self.response_bytes() };
 
-        // Small requests go by their number. Behind a few large ones the follower would otherwise send
-        // nothing for long, and a leader without a lease needs to hear from its followers.
+        // Small requests are limited by count instead of bytes. Behind a few large requests the follower
+        // would otherwise send nothing for long, and a leader without a lease needs to hear from its
+        // followers.
         let allowed =
             self.in_flight.iter().map(|request| request.max_bytes as usize).filter(|bytes| *bytes > 0);
         let fits = if is_small {
@@ -161,10 +170,10 @@ impl Window {
             return None;
         }
 
-        // Reports pile up behind a request that waits, and must never find the window closed.
+        // Reports queue up behind a waiting request, so ask for prompt responses before the window closes.
         let is_urgent = news == News::Starts || self.in_flight.len() >= IN_FLIGHT_MAX / 2;
         let (min_bytes, max_wait) = if news == News::Starts {
-            // Its response measures the round trip, and lets the next partitions start.
+            // No wait: the response measures the round trip, and lets the next partitions start.
             (1, Duration::ZERO)
         } else if is_far {
             // All waits together are shorter than the round trip, so that an overestimate corrects itself.
@@ -219,7 +228,8 @@ mod tests {
 
     const IDLE_INTERVAL: Duration = Duration::from_millis(400);
 
-    /// Sends all that the window takes, and counts those that allow records and all.
+    /// Sends requests until the window declines. Returns the count of requests that ask for records, and the
+    /// total count.
     fn fill(window: &mut Window, news: News, now: Instant) -> (usize, usize) {
         let next = || window.is_open().then(|| window.send(news, now)).flatten();
         let sent: Vec<Terms> = std::iter::from_fn(next).collect();

@@ -1,15 +1,17 @@
-//! How far retention waits for share groups (decision 0064). The same rule serves segments and parts.
+//! Limits how long retention keeps records for share groups (decision 0064). The same rule applies to local
+//! segments and to parts in remote storage.
 //!
-//! A *hold* keeps the records from a group's first unfinished offset on. Those starts are read from the
-//! registry before each retention check. A *redrive* reopens finished records, and so can lower a start after
-//! it was read. All holds therefore reach down to the reopened offset for a while, which only keeps more.
+//! A *hold* keeps the records from a group's first unfinished offset on. These start offsets are read from
+//! the registry before each retention check. A *redrive* reopens finished records, and so can lower a start
+//! offset after the read. All holds therefore extend down to the reopened offset for a while, which is safe
+//! because it only keeps more records.
 
 use loggos_protocol::ids::{GroupId, Offset};
 use loggos_registry::{clock, lease::Moment};
 
 use crate::planted::Bug;
 
-/// A group's hold on the records of one partition.
+/// A share group's hold, which keeps one partition's unfinished records from retention.
 #[derive(Clone, Debug)]
 pub struct Hold {
     pub group: GroupId,
@@ -21,13 +23,15 @@ pub struct Hold {
     pub is_disk_filling: bool,
 }
 
-/// Longer than a retention check takes from reading the starts to applying them.
+/// How long the holds cover a reopened offset: longer than a retention check takes from reading the groups'
+/// start offsets to applying them.
 const REOPENED_MS: i64 = 60_000;
 
 #[derive(Default)]
 pub(super) struct Holds {
     pub groups: Vec<Hold>,
-    /// The lowest offset of the latest redrives, which the starts may lack, and when the last was.
+    /// The lowest offset that recent redrives reopened, which the groups' start offsets may not reflect yet,
+    /// and the time of the last redrive.
     reopened: Option<(Offset, Moment)>,
 }
 

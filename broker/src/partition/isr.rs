@@ -1,6 +1,6 @@
 //! Shrinks and expands the ISR of the partitions that this broker leads, by compare-and-set in the registry
-//! (KIP-497). A write whose response is lost is retried, because it may or may not have happened. A
-//! leader hands a partition over by the same write.
+//! (KIP-497). A write whose response is lost is retried, because its outcome is unknown. A leader hands its
+//! leadership over by the same kind of write.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,27 +26,28 @@ loggos_metrics::declare! {
         "Replicas that this leader removed from an ISR (shrink) or added to one (expand)";
 }
 
-/// How often the partitions are checked that wait for a follower to catch up, or for the outcome of a change.
+/// The interval between checks of partitions that wait for a follower to catch up, or for the outcome of an
+/// ISR change.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
-/// Those checks take at most one part in this many of the time, so that tens of thousands leave the
-/// processors to the followers that they wait for.
+/// With many waiting partitions, the interval between checks is this multiple of a check's duration, so that
+/// tens of thousands of partitions leave CPU time for their followers.
 const REST_FACTOR: u32 = 8;
 const REST_MAX: Duration = Duration::from_secs(1);
-/// Partitions with followers are checked this often per `replica.lag.time.max.ms`, after new verdicts, and
-/// when a broker joins or leaves.
+/// The sweeps of all partitions with followers per `replica.lag.time.max.ms`. A sweep also runs when
+/// followers are judged silent or stalled, and when a broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
-/// From [`MANY_PARTITIONS`] on, those sweeps take one part in this many of the time, but are no rarer than
-/// Kafka's.
+/// From [`MANY_PARTITIONS`] on, the interval between sweeps is this multiple of a sweep's duration, but no
+/// longer than Kafka's interval.
 const SWEEP_REST_FACTOR: u32 = 100;
 const SWEEPS_PER_LAG_MIN: u32 = 2;
-/// The most states in one registry write.
+/// The most partition states in one registry write.
 const STATES_MAX: usize = 250;
 /// The most concurrent writes.
 const CHANGES_MAX: usize = 4;
 
 /// Maintains the ISRs until the task is aborted.
 pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>, session_timeout: Duration) {
-    // The surveys go on while a write waits for the registry.
+    // Follower failure detection runs beside the ISR writes, so that a slow registry doesn't delay it.
     let (publish, surveys) = watch::channel(Verdicts::default());
     tokio::select! {
         biased;
@@ -97,7 +98,7 @@ async fn maintain(
         let began = Instant::now();
         let is_check_due = began >= next_check;
         if is_check_due {
-            // Where both have a partition, the subscription has the newer replica.
+            // If both sets have a partition, the entry in `candidates` wins, since that replica is newer.
             pending.append(&mut candidates);
             candidates = std::mem::take(&mut pending);
         }
@@ -109,7 +110,7 @@ async fn maintain(
             || view.links.verdict != links
             || swept.elapsed() >= sweep_interval;
         let mut candidates: Vec<_> = if is_sweep {
-            // They have followers, so the sweep has them too.
+            // Deferred idle partitions have followers, so the sweep includes them anyway.
             idle.partitions.clear();
             brokers = view.brokers.clone();
             links = view.links.verdict.clone();
@@ -148,15 +149,17 @@ async fn maintain(
     }
 }
 
-/// Partitions whose ISR change can wait, because no record does. Those without a leader serve nobody, and
-/// their elections share the registry with these changes.
+/// Partitions whose ISR change is deferred during a large failover, because no record waits for the change.
+/// Elections share the registry with ISR changes and are more urgent, since a leaderless partition serves
+/// nobody.
 #[derive(Default)]
 struct Idle {
     partitions: Vec<Arc<Partition>>,
 }
 
 impl Idle {
-    /// Takes the idle ones out of `candidates` while they `must_wait`, and returns those that no longer do.
+    /// While `must_wait`, moves idle partitions out of `candidates`. Puts partitions back once they need not
+    /// wait.
     fn sort_out(&mut self, candidates: &mut Vec<Arc<Partition>>, must_wait: bool, is_check_due: bool) {
         let is_idle = |partition: &Partition| partition.high_watermark() >= partition.log().log_end();
         if !must_wait && self.partitions.is_empty() {
@@ -164,7 +167,7 @@ impl Idle {
         }
 
         if !must_wait {
-            // One change must not be written twice at once.
+            // Deduplicate, so that no ISR change is written twice at once.
             let mut all = PartitionSet::new();
             changes::add(
                 &mut all,
@@ -189,7 +192,7 @@ impl Idle {
     }
 }
 
-/// The changes that are due. Adds the partitions that must be checked again soon to `pending`.
+/// Returns the ISR changes that are due. Adds the partitions that must be checked again soon to `pending`.
 async fn check(
     view: &View,
     partitions: Vec<Arc<Partition>>,
@@ -210,22 +213,22 @@ async fn check(
     found
 }
 
-/// An ISR change that is due.
+/// An ISR change that is ready to be written to the registry.
 pub struct Due {
     pub state: NewState,
-    /// The current state, which is written instead if a check fails.
+    /// The partition's current state, which is written instead if one of `checks` fails.
     pub unchanged: NewState,
     /// Checks that joining replicas still have the broker epoch in which they caught up (KIP-903).
     pub checks: Vec<Op>,
 }
 
-/// The change that is due for a partition, if this broker leads it.
+/// The ISR change that is due for a partition, if this broker is its leader.
 ///
 /// The write is conditional on the version of the state that the change is based on. So a deposed leader
 /// changes nothing, and a retry can't apply twice.
 pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts) -> Option<Due> {
     let broker_epoch_of = |broker: BrokerId| {
-        // An offline replica fetches no more than that of a dead broker.
+        // An offline replica doesn't fetch, and so counts like a replica on a dead broker.
         let live = view.brokers.get(&broker)?;
         let topic_of = || view.topic_by_id(partition.topic_id());
         if view.is_demoted(broker)
@@ -235,7 +238,7 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts)
         }
         view.is_online(broker, partition.topic_id(), partition.id()).then_some(live.epoch)
     };
-    // Behind a bad link, producers may be waiting for the handover.
+    // If this leader is demoted for a bad link, producers may be waiting for the leadership handover.
     let is_urgent = view.is_demoted(partition.replica.replication().role().leader);
     let mut change = partition.leader.isr_change(lag_ms, verdicts, is_urgent, broker_epoch_of)?;
     if Bug::ForgetsEligibleReplicas.is_planted() {
@@ -283,7 +286,7 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts)
     Some(Due { checks, state: new_state, unchanged: state(&no_change) })
 }
 
-/// Writes a batch of changes, and applies the successful ones to this broker's partitions.
+/// Writes a batch of ISR changes, and applies the successful changes to this broker's partitions.
 async fn write(registry: &Registry, table: &Table, due: &[Due]) {
     let states: Vec<NewState> = due.iter().map(|one| one.state.clone()).collect();
     let checks: Vec<Vec<Op>> = due.iter().map(|one| one.checks.clone()).collect();
@@ -296,11 +299,12 @@ async fn write(registry: &Registry, table: &Table, due: &[Due]) {
         }
     };
 
-    // The next view shows any later state, including our own write whose response was lost.
+    // A conflict needs no handling: the next view shows any later state, including an earlier write whose
+    // response was lost.
     let with = |fate| due.iter().zip(&fates).filter(move |(_, other)| **other == fate).map(|(one, _)| one);
     let written: Vec<NewState> = with(Fate::Written).map(|one| one.state.clone()).collect();
     if !written.is_empty() {
-        // Apply them now, so that producers needn't also wait for the next view.
+        // Apply the new states now, so that producers need not wait for the next view.
         table.learn(&written);
         tracing::info!(partitions = written.len(), "ISR changed");
     }

@@ -1,10 +1,11 @@
 //! Pipelined fetches between brokers: the tagged fields, and the leader's state (decision 0044). Pure.
 //!
-//! A follower keeps several requests in flight, and each response continues where the last one ended. The
-//! fetch offset of a partition is still the follower's flushed end, and only it counts as replicated.
+//! A follower keeps several requests in flight, and each response continues where the previous response
+//! ended. A partition's fetch offset is still the follower's flushed end, and only that offset counts as
+//! replicated.
 //!
-//! An *idle* follower lets the leader hold a response back for longer than the request's maximum wait, but
-//! only an empty one. So records and offsets reach it as soon as they reach a busy one.
+//! An *idle* follower lets the leader delay an empty response beyond the request's maximum wait. Other
+//! responses are not delayed, so records and offsets reach an idle follower as soon as a busy follower.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,22 +19,23 @@ use loggos_registry::lease::Moment;
 
 use super::fencing::Fencing;
 
-/// In a request: its [`Header`]. In a partition: that a [`Cursor`] starts at its fetch offset.
+/// The tagged field that holds a request's [`Header`]. On a partition, the same tag starts a [`Cursor`] at
+/// the fetch offset.
 const PIPELINING_TAG: i32 = PrivateTag::Pipelining as i32;
-/// The most requests that a follower has in flight, which is below a connection's limit on both sides.
+/// The most requests that a follower has in flight. The number is below both brokers' limits per connection.
 pub(super) const IN_FLIGHT_MAX: usize = 48;
 
-/// What marks a request as pipelined.
+/// The tagged field that marks a Fetch request as pipelined, with the follower's flow control state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// How many responses the follower had received on this connection when it sent the request.
     pub received: u64,
-    /// Whether the earlier requests are to stop waiting for records.
+    /// Whether the connection's earlier requests must stop waiting for records.
     pub is_urgent: bool,
     /// Whether the follower measures a long round trip.
     pub is_far: bool,
-    /// For how long after its last response the leader may hold an empty one back. It holds for all requests
-    /// in flight, until the next one arrives. It is zero unless the follower is idle.
+    /// How long after its last response the leader may delay an empty response. The value applies to all
+    /// requests in flight, until the next request arrives, and is zero unless the follower is idle.
     pub idle_wait: Duration,
 }
 
@@ -64,7 +66,8 @@ impl Header {
     }
 }
 
-/// Makes the leader start a cursor at this fetch offset. Without `reads_ahead` it sends records only once.
+/// Makes the leader start a cursor at this fetch offset. Without `reads_ahead`, the leader sends records only
+/// once.
 pub(super) fn mark_start(partition: &mut FetchPartition, reads_ahead: bool) {
     let value = Bytes::from_static(if reads_ahead { &[1] } else { &[0] });
     partition.unknown_tagged_fields.insert(PIPELINING_TAG, value);
@@ -75,16 +78,17 @@ pub fn is_report(partition: &FetchPartition) -> bool {
     !partition.unknown_tagged_fields.contains_key(&PIPELINING_TAG)
 }
 
-/// Where the leader continues a partition of a session.
+/// The offset from which the leader continues reading a partition in a pipelined fetch session.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Cursor {
     reads_ahead: bool,
-    /// The end of the records that were sent, while the fetch offset is below it.
+    /// The end of the records that were sent, as long as the fetch offset is below that end.
     next: Option<Offset>,
 }
 
 impl Cursor {
-    /// Applies the partition of a request, in the order of the requests.
+    /// Updates the cursor from a request's entry for its partition. Must be called in the order of the
+    /// requests.
     pub fn update(&mut self, partition: &FetchPartition) {
         match partition.unknown_tagged_fields.get(&PIPELINING_TAG) {
             Some(value) => *self = Self { reads_ahead: value.first() == Some(&1), next: None },
@@ -97,8 +101,8 @@ impl Cursor {
         self.next
     }
 
-    /// Notes that records were sent up to `end`; if that is unknown, they are sent again. Returns whether the
-    /// partition stays in the session.
+    /// Records that the leader has sent records up to `end`. If `end` is unknown, the records are sent again.
+    /// Returns whether the partition stays in the session.
     pub fn advance(&mut self, end: Option<Offset>) -> bool {
         self.next = end.or(self.next);
         self.reads_ahead
@@ -111,14 +115,14 @@ pub struct Pipeline {
     arrived: u64,
     /// The number of the last urgent request.
     urgent: u64,
-    /// That of the last request's header.
+    /// The `idle_wait` of the last request's header.
     idle_wait: Duration,
-    /// How long the last confirmation has taken, from the response to the request that has followed it.
+    /// The latest round-trip time, from sending a response until a request confirmed that response.
     confirmation_ms: i64,
     responded: u64,
     /// When the last responses were sent.
     response_times: VecDeque<Moment>,
-    /// The bytes that the requests have allowed, less those sent. An oversized batch makes it negative.
+    /// The bytes that the requests have allowed, minus the bytes sent. Negative after an oversized batch.
     balance: i64,
 }
 
@@ -133,14 +137,14 @@ impl Pipeline {
         self.arrived - 1
     }
 
-    /// When the last response was sent that the follower had before a request. The request's arrival proves
-    /// nothing, as it may have waited out a pause.
+    /// The send time of the last response that the follower had received before sending this request. The
+    /// request's arrival time proves nothing, since the request may have been queued during a process pause.
     pub fn followed_at(&self, header: Header) -> Option<Moment> {
         let later = usize::try_from(self.responded.checked_sub(header.received)?).ok()?;
         self.response_times.iter().rev().nth(later).copied()
     }
 
-    /// Notes that a request has confirmed the response that was `sent` then.
+    /// Records that a request has confirmed the response that was sent at `sent`.
     pub const fn note_confirmation(&mut self, sent: Moment, now: Moment) {
         self.confirmation_ms = now.since(sent);
     }
@@ -155,9 +159,11 @@ impl Pipeline {
         !self.idle_wait.is_zero()
     }
 
-    /// For how much longer an empty response may be held back, if at all. A renewed lease can extend that.
+    /// How much longer an empty response may be delayed, if at all. A renewal of the lease can extend the
+    /// time.
     pub fn idle_wait_left(&self, fencing: &Fencing, now: Moment) -> Option<Duration> {
-        // The response leaves early enough for its confirmation to arrive by then, also over a long link.
+        // Respond early enough for the follower's confirmation to arrive when due, even over a high-latency
+        // link.
         let confirmation_due = self.response_times.back()?.plus(self.idle_wait);
         let until_due_ms = confirmation_due.since(now).saturating_sub(self.confirmation_ms);
         let left_ms = until_due_ms.min(fencing.ms_until_followers_are_needed(now));
@@ -165,8 +171,8 @@ impl Pipeline {
         (left_ms > 0).then(|| Duration::from_millis(left_ms.unsigned_abs()))
     }
 
-    /// The bytes for the response to a request with `max_bytes`. Responses have whole batches, so the next
-    /// one makes up for what one has too few or too many.
+    /// The byte limit of the response to a request with `max_bytes`. Responses hold whole batches, so each
+    /// limit makes up for the previous response's shortfall or excess.
     pub fn allowance(&mut self, max_bytes: usize) -> usize {
         let max_bytes = i64::from(i32::try_from(max_bytes).unwrap_or(i32::MAX));
         if max_bytes == 0 {
@@ -177,7 +183,7 @@ impl Pipeline {
         usize::try_from(self.balance).unwrap_or(0)
     }
 
-    /// Notes a response with so many bytes of records.
+    /// Records that a response with `bytes` of records was sent.
     pub fn respond(&mut self, bytes: usize, now: Moment) {
         self.balance = self.balance.saturating_sub_unsigned(bytes as u64);
         self.responded += 1;

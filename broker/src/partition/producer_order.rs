@@ -1,14 +1,16 @@
-//! Keeps an idempotent producer's batches from overtaking one that it is about to retry. Pure.
+//! Keeps an idempotent producer's later batches from overtaking a batch that the producer is about to retry.
+//! Pure.
 //!
-//! A producer has up to five batches in flight. If the first is refused for a passing reason, the log's own
-//! check of the second does harm either way. A log without the producer's state appends it, and librdkafka
-//! then reports both as delivered. A log with the state responds OUT_OF_ORDER_SEQUENCE_NUMBER, on which
-//! librdkafka renumbers its unacknowledged batches, and duplicates those that were appended.
+//! A producer has up to five batches in flight. If the first is refused with a retriable error, the log's own
+//! sequence check of the second does harm either way. A log without the producer's state appends the second
+//! batch, and librdkafka then reports both as delivered. A log with the state responds
+//! OUT_OF_ORDER_SEQUENCE_NUMBER, on which librdkafka renumbers its unacknowledged batches, and so duplicates
+//! the batches that were appended.
 //!
-//! **The rule: after a refusal, a batch that skips sequences reaches the log only as the producer's oldest.**
-//! Any other gets a retriable error. After that error every client starts again from its oldest
-//! unacknowledged batch, and a connection keeps its requests in order. So what arrives next shows whether a
-//! batch was missing, however long it takes:
+//! **The rule: after a refusal, a batch that skips sequences reaches the log only if it is the producer's
+//! oldest.** Any other batch gets a retriable error. After that error every client starts again from its
+//! oldest unacknowledged batch, and a connection keeps its requests in order. So the next batch to arrive
+//! shows whether a batch was missing, however late that is:
 //!
 //! | Refused on this connection, in this leader epoch | The batch that skips sequences |
 //! |---|---|
@@ -17,9 +19,9 @@
 //! | This batch, and no earlier one | Is the oldest, and goes to the log |
 //! | Nothing, but an earlier leader may have refused one | Is refused, so that its retry is the oldest |
 //!
-//! The last row is needed because a producer can send its next batch to the new leader before it has handled
-//! the previous leader's error. A new connection needs no state from the old one, since a producer begins it
-//! with its oldest batch.
+//! The last row is needed because a producer can send its next batch to the new leader before handling the
+//! previous leader's error. A new connection needs no state from the old connection, since a producer begins
+//! each connection with its oldest batch.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -34,7 +36,7 @@ use super::replication::FIRST_EPOCH;
 use crate::log::{Producers, precedes};
 use crate::planted::Bug;
 
-/// With more entries than these and one for each replica, the connection is closed.
+/// A connection is closed if it tracks more entries than this limit plus one per replica on the broker.
 const ENTRIES_MAX: usize = 10_000;
 
 /// The refused batches of one connection, by topic partition, producer id and producer epoch.
@@ -43,7 +45,7 @@ pub struct ProducerOrder {
     refused: Mutex<BTreeMap<u64, Refused>>,
 }
 
-/// A producer's refused batches in one topic partition, named by their base sequences.
+/// A producer's refused batches in one topic partition, identified by their base sequences.
 #[derive(Clone, Copy, Debug)]
 struct Refused {
     /// In any later leader epoch, another leader may have appended these batches.
@@ -62,11 +64,11 @@ impl ProducerOrder {
         PartitionOrder { refused: &self.refused, target }
     }
 
-    /// Whether the connection must close before its next request. Dropping an entry instead could lose a
-    /// batch, while a close makes the producers start again in order.
+    /// Whether the connection tracks too many refusals, and must close before its next request. Dropping an
+    /// entry instead could lose a batch, while a close makes the producers start again in order.
     ///
-    /// One producer may need an entry for each of the broker's `replicas`, and would need them again on its
-    /// next connection.
+    /// The limit grows with the broker's `replicas`, because one producer may need an entry for each replica,
+    /// and would need them again on its next connection.
     pub fn is_full(&self, replicas: impl FnOnce() -> usize) -> bool {
         let entries = self.refused.lock().len();
         entries > ENTRIES_MAX && entries > ENTRIES_MAX + replicas()
@@ -101,15 +103,16 @@ impl PartitionOrder<'_> {
             return Ok(());
         }
         if refused.held_back.is_some_and(|held_back| !precedes(held_back, sequence)) {
-            // The producer has started again without the oldest batch. This error makes it begin a new epoch.
+            // The producer has started again without its oldest batch. This error makes the producer bump its
+            // epoch.
             return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
         }
         refused.held_back = Some(sequence);
         Err(refused.code)
     }
 
-    /// Notes a batch that was not appended, whatever refused it. Noting it twice changes nothing.
-    /// `leader_epoch` is `NONE` if this broker has no replica.
+    /// Records that a batch was refused, for any reason. Idempotent. `leader_epoch` is `NONE` if this broker
+    /// has no replica.
     pub fn refused(self, batch: &BatchHeader, code: ErrorCode, leader_epoch: LeaderEpoch) {
         if !batch.has_producer() || !code.retriable() {
             return;
@@ -135,7 +138,8 @@ impl PartitionOrder<'_> {
         }
     }
 
-    /// Notes that the log has a batch, so that neither it nor an earlier one is awaited any more.
+    /// Records that the log has a batch, so that no retry of this batch or of an earlier batch is awaited any
+    /// more.
     pub(super) fn appended(self, batch: &BatchHeader) {
         if !batch.has_producer() {
             return;
@@ -157,7 +161,7 @@ impl PartitionOrder<'_> {
         }
     }
 
-    /// A hash, because a request can name a topic that doesn't exist with 32 KiB.
+    /// The key is a hash, because a request can name a nonexistent topic with up to 32 KiB.
     fn key(self, batch: &BatchHeader) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.target, batch.producer_id.raw(), batch.producer_epoch.raw()).hash(&mut hasher);
@@ -165,10 +169,10 @@ impl PartitionOrder<'_> {
     }
 }
 
-/// Whether the producer has numbered records before this batch that the log doesn't know of.
+/// Whether the batch leaves a gap after the last sequence that the log knows of its producer.
 pub(super) fn skips_sequences(producers: &Producers, batch: &BatchHeader) -> bool {
     match producers.state(batch.producer_id) {
-        // The log fences the batch.
+        // The log rejects a batch of an old producer epoch anyway.
         Some(state) if batch.producer_epoch < state.epoch => false,
         Some(state) if batch.producer_epoch == state.epoch && state.has_sequence() => {
             precedes(state.next_sequence, batch.base_sequence)
@@ -177,7 +181,8 @@ pub(super) fn skips_sequences(producers: &Producers, batch: &BatchHeader) -> boo
     }
 }
 
-/// A refusal's own code tells the application why it waits, but only some codes are retried by every client.
+/// The error for batches behind a refused batch. The refusal's own code would tell the application the cause,
+/// but only some codes are retried by every client.
 const fn code_for_successors(code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR => code,

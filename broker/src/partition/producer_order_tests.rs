@@ -1,4 +1,4 @@
-//! The order of one producer's batches, against a log's real producer state.
+//! Tests the ordering of one producer's batches against a log's real producer state.
 
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{PartitionId, ProducerEpoch, ProducerId, Timestamp, TopicId};

@@ -1,7 +1,8 @@
-//! Holds producers back while a leader switches to its copy in another log directory. As in Kafka, a move
-//! then costs them time but no error, which one without retries could not bear.
+//! Pauses produces while a leader switches to its copy in another log directory. As in Kafka, a move then
+//! only delays producers, and causes no error, which would be fatal for a producer without retries.
 //!
-//! Safety doesn't depend on this: a request that gets past a pause finds the log frozen, and is rejected.
+//! Safety doesn't depend on the pause: a request that gets past a pause finds the log frozen, and is
+//! rejected.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -12,14 +13,15 @@ use tokio::time::{Instant, timeout_at};
 use crate::log::LogId;
 use crate::log_dirs::PartitionKey;
 
-/// A held request delays its connection's other partitions, so a switch that is stuck rejects instead.
+/// The longest pause. A paused request delays its connection's other partitions, so requests are rejected if
+/// a switch takes longer.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
-/// The paused logs, each with the latest end of its pause.
+/// The logs whose produces are paused, each with the deadline of its pause.
 #[derive(Default)]
 pub struct ProducerPauses(watch::Sender<BTreeMap<PartitionKey, (LogId, Instant)>>);
 
-/// Ends its pause when it is dropped.
+/// A guard that pauses the produces to one partition until dropped.
 pub struct Pause<'a> {
     pauses: &'a ProducerPauses,
     key: PartitionKey,

@@ -21,17 +21,17 @@ loggos_metrics::declare! {
 #[derive(Debug)]
 pub struct Read {
     pub slice: Option<LogSlice>,
-    /// Consumers see only the offsets before it.
+    /// The high watermark. Consumers see only the offsets below it.
     pub high_watermark: Offset,
-    /// Every transaction before it has ended.
+    /// The last stable offset. Every transaction below it has ended.
     pub last_stable_offset: Offset,
     /// The aborted transactions in the slice, for `read_committed`.
     pub aborted: Vec<AbortedTransaction>,
-    /// The first offset that can be read: for a broker, the local start.
+    /// The first offset that the fetcher can read. For a follower, that is the local log start offset.
     pub log_start: Offset,
-    /// If the fetcher's log diverges: the largest epoch that both may know, and its end offset.
+    /// If the fetcher's log diverges: the largest leader epoch that both logs may have, and its end offset.
     pub diverging: Option<(LeaderEpoch, Offset)>,
-    /// Whether the read waits for the tier; see
+    /// Whether the read needs data from remote storage; see
     /// [`ColdReads::read`](super::remote_log::cold::ColdReads::read).
     pub is_pending: bool,
 }
@@ -42,7 +42,7 @@ pub enum FetchOrigin {
     Consumer,
     /// A consumer that may be served by any replica (KIP-392).
     RackConsumer,
-    /// A tool that compares the replicas, and so reads each in any state.
+    /// A tool that compares the replicas, and so may read out-of-sync replicas too.
     Verifier,
     /// A broker that repairs its log, from a replica in any role.
     Repairer,
@@ -61,7 +61,8 @@ pub struct ReadRequest {
     pub offset: Offset,
     /// The epoch of the last fetched record; `NONE` if the request has none.
     pub last_epoch: LeaderEpoch,
-    /// Whether `offset` is where the last response to a follower ended, and not what it has flushed.
+    /// Whether `offset` is the end of the last response to a follower, rather than the follower's flushed
+    /// end.
     pub is_ahead: bool,
     /// A follower's log start offset.
     pub log_start: Offset,
@@ -74,7 +75,8 @@ pub struct ReadRequest {
 }
 
 impl ReadRequest {
-    /// A follower's fetch offset as a read without records, which is validated and counted like any other.
+    /// A read of zero bytes that only reports a follower's fetch offset. The offset is validated and counted
+    /// as in any other read.
     pub fn report(origin: FetchOrigin, entry: &FetchPartition) -> Self {
         Self {
             offset: Offset::new(entry.fetch_offset),
@@ -88,7 +90,8 @@ impl ReadRequest {
         }
     }
 
-    /// Moves this read to where `cursor` is. It needs no epoch, as the records before that are ours.
+    /// Moves this read to the position of `cursor`. That position needs no epoch check, because this leader
+    /// sent the preceding records.
     pub fn at(self, cursor: Cursor) -> Self {
         let ahead = |offset| Self { offset, last_epoch: LeaderEpoch::NONE, is_ahead: true, ..self };
         let last_epoch =
@@ -140,8 +143,8 @@ impl Partition {
         local
     }
 
-    /// Corrects a consumer's read for the offsets that only the tier has. That comes last, because eviction
-    /// can overtake the read.
+    /// Corrects a consumer's local read for the offsets that only remote storage has. The correction follows
+    /// the local read, because eviction can overtake that read.
     fn with_history(
         &self,
         local: Result<Read, ErrorCode>,
@@ -161,7 +164,8 @@ impl Partition {
 
         let log_start = self.log_start();
         match (leads, is_cold) {
-            // A follower's head may be old, so only the leader can tell what is out of range.
+            // A follower's view of the remote log may be stale, so only the leader can tell what is out of
+            // range.
             (false, true) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             (true, _) if request.offset < log_start => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
             (true, true) => Ok(Read { log_start, is_pending: true, ..self.empty_read() }),
@@ -178,19 +182,20 @@ impl Partition {
         if let FetchOrigin::Follower(broker, _) = request.origin
             && !self.replica.replication().role().replicas.contains(&broker)
         {
-            // Its view may be newer than ours, and only an error makes it repeat the position of an idle
-            // partition.
+            // The follower's metadata may be newer than the leader's, and only an error makes the follower
+            // resend the position of an idle partition.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
         let mut requested = FetchOffset { offset: request.offset, last_epoch: request.last_epoch };
         let is_follower = matches!(request.origin, FetchOrigin::Follower(..));
-        // The leader can look a consumer's last record up in the tier.
+        // The leader can look up the epoch of a consumer's last record in remote storage.
         let can_compare = || is_follower || (leads && self.log_start() < requested.offset);
         if requested.offset == self.log.log_start()
             && (!can_compare() || self.remote.epoch_before(requested.offset) == Some(requested.last_epoch))
         {
-            // Its last record is deleted, perhaps with its epoch, but it has missed nothing.
+            // The fetcher's last record is deleted, perhaps with its epoch, but the fetcher has missed
+            // nothing.
             requested.last_epoch = LeaderEpoch::NONE;
         }
 
@@ -217,8 +222,9 @@ impl Partition {
                 let epoch = request.last_epoch.max(LeaderEpoch::new(0));
                 return Ok(Read { diverging: Some((epoch, divergence::COPY_ANEW)), ..self.empty_read() });
             }
-            // Producers are acknowledged by this offset. It counts only now that the logs are known to agree
-            // before it, and only if the follower has reported it: sent records may not be flushed yet.
+            // The fetch offset advances the high watermark, and so acknowledges produces. The offset counts
+            // only now that the logs are known to agree below it, and only if the follower has reported it:
+            // records that were merely sent may not be flushed yet.
             if !request.is_ahead || Bug::CountsSentRecords.is_planted() {
                 self.replica.progress.change(|replication| {
                     replication.fetched(by, clock::moment());
@@ -245,12 +251,12 @@ impl Partition {
         Ok(Read { slice, aborted, ..read })
     }
 
-    /// Serves flushed and exposed records. That is safe in any role, because the repairer takes only batches
-    /// that its own log had.
+    /// Serves flushed and exposed records to a replica under repair. That is safe in any role, because the
+    /// repairing replica accepts only batches that its own log had.
     fn read_for_repair(&self, request: ReadRequest) -> Result<Read, ErrorCode> {
         let end = self.follower.reportable_end();
 
-        // A repairing leader may give up offsets for which it gets an empty response.
+        // Return an error, because a repairing leader may give offsets up as lost after an empty response.
         if (end..self.log.log_end()).contains(&request.offset) {
             return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
         }
@@ -272,10 +278,12 @@ impl Partition {
                 let by = Fetched { broker, broker_epoch, end: request.offset };
                 is_beyond && self.leader.yields_to(by, request.last_epoch)
             }
-            // The consumer would reset a position that a successor can serve.
+            // The consumer would reset its position, although a newer leader may be able to serve that
+            // position.
             _ if is_beyond => !self.leader.is_confirmed() || self.leader.awaits_comparison(),
             _ => {
-                // An open transaction gets its marker at the successor, so no consumer may wait for it here.
+                // An open transaction gets its marker on the new leader, so no consumer may wait for the
+                // marker on a deposed leader.
                 let is_at_end = request.offset >= self.high_watermark()
                     || (request.read_committed && request.offset >= self.empty_read().last_stable_offset);
                 is_at_end && self.leader.check_in_turns(current_epoch).is_err()
@@ -301,7 +309,7 @@ impl Partition {
         }
     }
 
-    /// Checks that a consumer may read this replica; returns whether it leads.
+    /// Checks that a consumer may read this replica, and returns whether the replica is the leader.
     fn check_replica(&self, origin: FetchOrigin, current_epoch: LeaderEpoch) -> Result<bool, ErrorCode> {
         if self.leads() {
             self.leader.check_committed(current_epoch)?;
@@ -318,12 +326,14 @@ impl Partition {
         Ok(false)
     }
 
-    /// Checks a slice that [isn't checked](LogSlice::is_checked). Waits for the disk.
+    /// Verifies a slice that [isn't checked yet](LogSlice::is_checked) against corruption. Waits for the
+    /// disk.
     pub fn check(&self, slice: &mut LogSlice) -> Result<(), ErrorCode> {
         slice.check().map_err(|error| self.read_error(&error))
     }
 
-    /// Kafka's code for a failed read. Clients retry it if another replica is about to lead.
+    /// Kafka's code for a failed read. Corruption gets a retriable code if another in-sync replica can take
+    /// over.
     fn read_error(&self, error: &LogError) -> ErrorCode {
         match code_of(error) {
             ErrorCode::CORRUPT_MESSAGE if self.replica.role().isr.len() > 1 => ErrorCode::KAFKA_STORAGE_ERROR,

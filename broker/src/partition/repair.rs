@@ -1,7 +1,7 @@
-//! Repairs a corrupt replica (decision 0028): it fills its holes from the other replicas, and truncates
-//! only what its leader can't confirm. Until then it doesn't fetch, and so joins no ISR.
+//! Repairs a corrupt replica (decision 0028): fills the log's holes from the other replicas, and truncates
+//! only what the leader can't confirm. Until repaired, the replica doesn't fetch, and so joins no ISR.
 //!
-//! A hole may come from a read error that has passed, so it is read again before its records are dropped.
+//! A hole may come from a transient read error, so the range is read again before its records are dropped.
 
 use std::ops::Range;
 
@@ -49,8 +49,8 @@ impl RepairResponse {
 pub type FetchFrom<'a> = dyn FnMut(BrokerId, Offset) -> RepairResponse + 'a;
 
 impl Partition {
-    /// Whether this replica is corrupt, and could still be elected. A leader without followers in sync stays,
-    /// and is repaired from those that are behind.
+    /// Whether this replica must leave the ISR and ELR, because it is corrupt and could still be elected. A
+    /// leader without in-sync followers stays, and is repaired from the lagging followers.
     pub fn must_leave(&self) -> bool {
         self.log.integrity().is_corrupt()
             && self.follower.is_candidate()
@@ -62,7 +62,7 @@ impl Partition {
     /// is this broker. Waits for the disk and for `fetch`.
     ///
     /// # Errors
-    /// The log's; `Closed` when the leader has changed.
+    /// The log's errors, and `Closed` if the leader has changed.
     pub fn repair(&self, me: BrokerId, dir: &LogDir, fetch: &mut FetchFrom<'_>) -> Result<bool, LogError> {
         if self.remote.must_upload_before_repair() {
             self.log.repairer().reread_holes(clock::now())?;
@@ -81,7 +81,7 @@ impl Partition {
             tracing::warn!(%topic, %partition, %end, "no other replica can confirm the end of a log that was recovered from corruption; leading with it");
             self.log.repairer().trust();
         } else if follows && self.log.integrity().is_corrupt() {
-            // The response to an offset that is out of range names the log start.
+            // Learn the leader's log start offset, which the response to an out-of-range fetch carries.
             let leader = fetch(role.leader, Offset::new(i64::MAX));
             if leader.is_complete() {
                 has_changed = self.follower.compare(leader.log_start, role.leader_epoch)?;
@@ -101,7 +101,8 @@ impl Partition {
                 let supplied = fetch(source, missing.start);
                 let batches = batch::validate(supplied.records.clone(), &Limits::replicated());
                 let is_complete = supplied.is_complete() && batches.is_ok();
-                // A replica that is behind may have diverged, so only batches that this log had count.
+                // A lagging replica may have diverged, so accept only batches that this log is known to have
+                // had.
                 let batches =
                     self.log.repairer().matching_prefix(missing.clone(), batches.unwrap_or_default());
                 if !batches.is_empty() {
@@ -120,7 +121,8 @@ impl Partition {
                 return Vec::new();
             }
 
-            // Once a round, since a hole can take many placeholders. The log checks again before its swap.
+            // Confirm the holes only once per call, since a hole can take many placeholders. The log checks
+            // again before swapping the segment.
             match is_loss_confirmed.get_or_insert_with(|| self.log.repairer().confirm_holes()) {
                 Ok(true) => self.give_up(missing),
                 _ => Vec::new(),

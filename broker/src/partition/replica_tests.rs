@@ -1,5 +1,5 @@
-//! A seeded simulation of one replica on a simulated disk. It leads under `acks=1`, stops cleanly or is
-//! killed, and then truncates to match a successor.
+//! A seeded simulation of one replica on a simulated disk. The replica leads under `acks=1`, stops cleanly or
+//! is killed, and then truncates to match a successor.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -24,9 +24,9 @@ const SUCCESSOR: BrokerId = BrokerId::new(2);
 /// One run of the broker's process.
 #[derive(Clone, Copy, Debug)]
 struct ProcessRun {
-    /// The batches that it acknowledges alone.
+    /// The number of batches that the leader acknowledges without its followers.
     acknowledged: usize,
-    /// The batches that arrive during its handover, and wait in vain for their commit.
+    /// The number of batches that arrive during the leadership handover, and are never committed.
     unacknowledged: usize,
     is_killed: bool,
 }

@@ -1,9 +1,9 @@
-//! Advances a partition's log start offset, by retention or DeleteRecords. With a tier it moves in the
-//! head first, so that no later leader brings deleted records back.
+//! Advances a partition's log start offset, by retention or DeleteRecords. In a tiered partition the head's
+//! start advances first, so that no later leader brings deleted records back.
 //!
-//! The *head* is the partition's record in the registry of which offsets the object store has, in objects
-//! called *parts*. It has a `root` exactly if there are any. The functions here only compute the next head,
-//! which their caller commits.
+//! The *head* is the partition's node in the registry that says which offsets the object store has, in
+//! objects called *parts*. The head has a `root` exactly if there are any parts. The functions here only
+//! compute the next head, which their caller commits.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,7 +22,8 @@ use super::replica::Replica;
 use crate::log::{Log, LogError, TopicConfig};
 use crate::planted::Bug;
 
-/// The time that retention goes by. With an unconfirmed clock it is 1970, so that only sizes count.
+/// The current time for retention. While the clock is unconfirmed, the time is 1970, so that only size limits
+/// apply.
 pub fn expiry_time() -> Timestamp {
     let now = clock::confirmed().unwrap_or(Timestamp::new(0));
     if Bug::ExpiresEarly.is_planted() { Timestamp::new(now.raw() + 500) } else { now }
@@ -41,7 +42,7 @@ impl Retention {
         Self { log: Arc::clone(&replica.log), replica, remote, leader, holds: Mutex::default() }
     }
 
-    /// Checks the offset of a DeleteRecords request, in which -1 is the high watermark.
+    /// Validates the offset of a DeleteRecords request, in which -1 means the high watermark.
     pub fn deletion_point(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         self.leader.check_leased(LeaderEpoch::NONE)?;
         let config = self.replica.config();
@@ -73,7 +74,7 @@ impl Retention {
         Ok(start)
     }
 
-    /// Sets the holds for the next retention check.
+    /// Sets the share groups' holds for the next retention check.
     pub fn set_holds(&self, holds: Vec<Hold>) {
         self.holds.lock().groups = holds;
     }
@@ -88,7 +89,8 @@ impl Retention {
         self.log.segments().learn_times();
 
         let now = expiry_time();
-        // A follower takes its log start from the leader, and a tiered leader moves it in the head first.
+        // Only an untiered leader expires segments here. A follower adopts the leader's log start, and a
+        // tiered leader advances the head's start first.
         let may_be_tiered =
             || self.remote.is_tiered() || (self.remote.has_head() && self.remote.head().is_none());
         let expired = if !self.replica.leads() || may_be_tiered() {
@@ -145,14 +147,15 @@ impl Retention {
         );
     }
 
-    /// The head after disabling has deleted the history, or after retention by the local segments alone;
-    /// `None` if it stays. It needs no store, so records expire during an outage too. Waits for the disk.
+    /// The next head after disabling tiered storage, or after retention judged by the local segments alone;
+    /// `None` if unchanged. The store isn't needed, so records expire during its outage too. Waits for the
+    /// disk.
     ///
     /// # Errors
     /// The log's.
     pub fn expire_locally(&self, head: Head, now: Timestamp) -> Result<Option<Head>, LogError> {
         let has_history = head.root.is_some() && head.start < self.log.log_start();
-        // Local records with old timestamps must not take younger history with them.
+        // Old timestamps in local records must not expire newer timestamps in the remote log before them.
         let adapt = |config: &mut TopicConfig| {
             if has_history
                 && let Some(ms) = config.retention_ms
@@ -173,7 +176,8 @@ impl Retention {
         Ok(Some(expired).filter(|expired| *expired != head))
     }
 
-    /// The head after retention of its parts; `None` if it stays. Waits for the disk and the store.
+    /// The next head after applying retention to the remote parts; `None` if unchanged. Waits for the disk
+    /// and the store.
     ///
     /// # Errors
     /// The log's and the store's.
@@ -189,7 +193,8 @@ impl Retention {
 
         let untiered_bytes = self.log.bytes_from(head.end.max(self.log.log_start()))?;
         let expire = |mut config: TopicConfig| {
-            // The size of a whole compacted log is the local one: its parts have superseded records too.
+            // A compacted log that is complete locally is measured by its local size, since its parts have
+            // superseded records too.
             if config.retention_bytes.is_some()
                 && config.cleanup_policy.compact
                 && self.log.log_start() <= head.start
@@ -208,8 +213,8 @@ impl Retention {
         Ok(Some(expired).filter(|expired| *expired != head))
     }
 
-    /// The end of the local segments that have expired and are not held. `adapt` adjusts each retention.
-    /// Nothing beyond the high watermark expires.
+    /// The end of the local segments that have expired and that no share group holds. `adapt` adjusts each
+    /// retention config before use. Nothing beyond the high watermark expires.
     fn expired_segments(
         &self,
         now: Timestamp,
@@ -225,16 +230,16 @@ impl Retention {
 
         let bounded = |bound| Ok(expire(bound, due)?.unwrap_or(Offset::ZERO));
         let held = self.held_start(due, &|| self.log.bytes_from(due), &bounded)?;
-        // Only whole segments go, because a partly deleted one would be rewritten.
+        // Round down to whole segments, because a partly deleted segment would be rewritten.
         Ok(if held < due { expire(own(), held)?.filter(|start| *start <= held) } else { Some(due) })
     }
 
-    /// The first offset to keep, if retention alone would keep `kept_bytes` from `due` on. `expire` gives the
-    /// log start under another retention.
+    /// The first offset to keep for share groups, given that retention alone would keep `kept_bytes` from
+    /// `due` on. `expire` computes the log start under another retention config.
     ///
-    /// A share group *holds* the records from its first unfinished offset on, but only those that a retention
-    /// longer by `max_ms` and larger by `max_bytes` would keep. The result is never after `due`, so a hold
-    /// can only delay a deletion.
+    /// A share group *holds* the records from its first unfinished offset on, but only within a retention
+    /// that is longer by `max_ms` and larger by `max_bytes`. The result is never after `due`, so a hold can
+    /// only delay a deletion.
     fn held_start<E>(
         &self,
         due: Offset,

@@ -1,10 +1,11 @@
-//! Judges a leader's followers by their progress, over all partitions that they follow (decision 0029). Pure.
+//! Detects failing followers by their progress across all partitions that they fetch from this broker
+//! (decision 0029). Pure.
 //!
 //! A follower makes *progress* when it confirms a response, and has flushed more or lacks nothing. So a
-//! reconnect or a repeated request is none. A follower without progress for a few seconds is *silent*.
+//! reconnect or a repeated request is no progress. A follower without progress for a few seconds is *silent*.
 //!
-//! A full link or a large record makes healthy followers silent too. So silence may shrink an ISR and delay
-//! `acks=1`, which loses nothing, but it never moves a leader.
+//! A saturated link or a large record makes healthy followers silent too. So silence may shrink an ISR and
+//! delay `acks=1`, which loses nothing, but never causes a leader change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,49 +13,52 @@ use std::time::Duration;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_registry::lease::Moment;
 
-/// A follower is silent after one part in so many of `replica.lag.time.max.ms`, but never sooner than this.
+/// The silence timeout is `replica.lag.time.max.ms` divided by this number, but at least `SILENCE_MIN`.
 const SILENCES_PER_LAG: u32 = 10;
 const SILENCE_MIN: Duration = Duration::from_secs(3);
-/// One partition may stall for so many silences, because partitions take turns in the responses.
+/// A single partition may stall for this many silence timeouts, because partitions take turns in the
+/// responses.
 const SILENCES_PER_STALL: i64 = 2;
-/// A silence takes at least so many surveys, however late they come.
+/// A follower counts as silent only after at least this many checks, however late the checks run.
 const SURVEYS_PER_SILENCE_MIN: i64 = 3;
 
 /// How long a leader waits for its followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timeouts {
-    /// For a follower that advances, but doesn't catch up: `replica.lag.time.max.ms`.
+    /// The timeout for a follower that advances, but doesn't catch up: `replica.lag.time.max.ms`.
     pub lag_ms: i64,
-    /// For a follower without progress.
+    /// The timeout for a follower that makes no progress.
     pub silence_ms: i64,
 }
 
 impl Timeouts {
-    /// A silence outlasts a session, so that a dead follower has lost its registration before it is judged.
+    /// The silence timeout is at least the session timeout, so that a dead follower loses its registration
+    /// before being judged silent.
     pub fn new(lag: Duration, session_timeout: Duration) -> Self {
         let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         let silence = (lag / SILENCES_PER_LAG).max(SILENCE_MIN).max(session_timeout);
         Self { lag_ms: millis(lag), silence_ms: millis(silence) }
     }
 
-    /// How much of the time between two surveys counts against the followers. A leader that was paused or
-    /// overloaded has not served them either.
+    /// How much of the time between two checks counts against the followers. The time is capped, since a
+    /// paused or overloaded leader has not served its followers either.
     pub(super) fn counted_ms(self, elapsed_ms: i64) -> i64 {
         elapsed_ms.min(self.silence_ms / SURVEYS_PER_SILENCE_MIN)
     }
 }
 
-/// How a follower has copied since the last survey: one partition, or all of them together.
+/// A follower's replication progress since the last check, in one partition or summed over all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Copying {
-    /// The latest broker epoch in which it has fetched.
+    /// The latest broker epoch in which the follower has fetched.
     pub fetched_in: Option<BrokerEpoch>,
     pub is_in_sync: bool,
-    /// Whether it has flushed more.
+    /// Whether the follower has flushed more records.
     pub has_advanced: bool,
-    /// For how long it has lacked records without flushing any, where it is in the ISR.
+    /// For how long the follower has lacked records without flushing any, in partitions where it is in the
+    /// ISR.
     pub stalled_ms: Option<i64>,
-    /// Whether it has left an ISR with such a stall, and has not advanced there since.
+    /// Whether the follower left an ISR while stalled, and has not advanced in that partition since.
     pub owes_records: bool,
 }
 
@@ -68,27 +72,29 @@ impl Copying {
     }
 }
 
-/// What a survey has found about a registered follower.
+/// What one check has observed about a registered follower.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Evidence {
     pub broker_epoch: BrokerEpoch,
-    /// When the last response was sent that it has confirmed.
+    /// The send time of the last response that the follower has confirmed.
     pub confirmed: Option<Moment>,
     pub copying: Copying,
 }
 
-/// What follows for the ISRs.
+/// The followers that failure detection has found silent or stalled, as input to ISR changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdicts {
-    /// The followers that leave every ISR which can spare them. Where an ISR has no others, `acks=1` waits.
+    /// The followers without progress. They leave every ISR that is large enough without them. If all
+    /// followers in an ISR are silent, `acks=1` produces wait.
     pub silent: BTreeSet<BrokerId>,
-    /// The followers that join no ISR which can spare them: the silent ones, until they have copied some of
-    /// what they lacked. A link that passes only small packets can catch up on an idle partition.
+    /// The followers that may join only an ISR that is too small without them: silent followers, until they
+    /// have copied some of the records that they lacked. Catching up is no proof, since a link that passes
+    /// only small packets can catch up on an idle partition.
     pub barred: BTreeSet<BrokerId>,
-    /// Whether several followers are silent and no other is left. They then stay in the ISRs.
+    /// Whether this broker has several followers, and all are silent. The followers then stay in the ISRs.
     pub are_all_silent: bool,
-    /// A follower that has stalled for longer in a partition leaves that ISR. `None` if no follower has, or
-    /// if none is prompt, as under overload.
+    /// A follower that has stalled for longer than this in a partition leaves that partition's ISR. `None` if
+    /// no follower has stalled so long, or if all followers are slow, as under overload.
     pub stall_max_ms: Option<i64>,
 }
 
@@ -96,19 +102,20 @@ pub struct Verdicts {
 struct Follower {
     broker_epoch: BrokerEpoch,
     confirmed: Option<Moment>,
-    /// The counted time since its last progress.
+    /// The time counted since the follower's last progress.
     quiet_ms: i64,
     is_barred: bool,
 }
 
-/// A leader's memory of its followers, from one survey to the next.
+/// The failure detector for a broker's followers. Keeps each follower's time without progress between checks.
 #[derive(Debug, Default)]
 pub(super) struct Judge {
     followers: BTreeMap<BrokerId, Follower>,
 }
 
 impl Judge {
-    /// Takes a survey, for which `step_ms` count. Followers without evidence are forgotten.
+    /// Updates the followers' state from one check, which counts as `step_ms` of time. Followers that are
+    /// missing from `found` are forgotten.
     pub fn judge(
         &mut self,
         found: &BTreeMap<BrokerId, Evidence>,
@@ -135,7 +142,8 @@ impl Judge {
                 known.quiet_ms += step_ms;
             }
 
-            // A follower that has yet to fetch, and for which nothing waits, may be opening its logs.
+            // A follower that has yet to fetch, and lacks no records, may be opening its logs, and gets the
+            // longer timeout.
             let is_expected = copying.fetched_in == Some(broker_epoch) || lacks_records;
             let timeout_ms =
                 if is_expected { timeouts.silence_ms } else { timeouts.lag_ms.max(timeouts.silence_ms) };
@@ -179,7 +187,7 @@ mod tests {
         owes_records: false,
     };
     const STALLED: Copying = Copying { stalled_ms: Some(7_000), ..IDLE };
-    /// It stalls in one partition, and advances in another.
+    /// A follower that stalls in one partition, and advances in another.
     const CRAWLING: Copying = Copying { has_advanced: true, ..STALLED };
 
     #[derive(Default)]
@@ -190,7 +198,8 @@ mod tests {
     }
 
     impl Leader {
-        /// Surveys each second. Each follower comes with whether it confirms responses.
+        /// Runs one check per second for `seconds`. Each follower's flag says whether the follower confirms
+        /// responses.
         fn after(&mut self, seconds: i64, followers: [(Copying, bool); 2]) -> Verdicts {
             let mut verdicts = Verdicts::default();
             for _ in 0..seconds {

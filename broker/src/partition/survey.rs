@@ -1,5 +1,5 @@
-//! Surveys this broker's partitions twice a second, for what no event shows: followers that make no progress,
-//! and requests that wait although the lease has ended.
+//! Checks this broker's partitions twice a second for conditions that cause no event: followers that make no
+//! progress, and requests that still wait after the lease has ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,11 +20,12 @@ use super::silence::{Copying, Evidence, Judge, Timeouts, Verdicts};
 use crate::metadata::{Metadata, View};
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// With very many partitions, the surveys take one part in this many of the time, up to an interval.
+/// With very many partitions, the pause between checks is this multiple of a check's duration, up to
+/// `INTERVAL_MAX`.
 const REST_FACTOR: u32 = 100;
 const INTERVAL_MAX: Duration = Duration::from_secs(2);
 
-/// Surveys until the task is aborted. It signals `verdicts` whenever an ISR may have to change.
+/// Runs the checks until the task is aborted. Signals `verdicts` whenever an ISR may have to change.
 pub(super) async fn run(
     metadata: &Metadata,
     table: &Table,
@@ -45,7 +46,8 @@ pub(super) async fn run(
         for follower in before.silent.difference(&found.silent) {
             tracing::info!(%follower, "a follower no longer counts as silent");
         }
-        // The verdicts don't name the stalled partitions, which may be others by now.
+        // Also signal an unchanged result with stalls: it doesn't name the stalled partitions, which may have
+        // changed.
         if found != before || found.stall_max_ms.is_some() {
             verdicts.send_replace(found);
         }
@@ -54,15 +56,15 @@ pub(super) async fn run(
     }
 }
 
-/// What one survey leaves to the next.
+/// Periodically checks this broker's followers and its lease, and keeps the state between checks.
 pub struct Surveyor {
     changes: Subscription,
     /// The partitions that this broker leads, and that have followers.
     followed: PartitionSet,
     judge: Judge,
-    /// Whether the last survey has found a silent follower.
+    /// Whether the last check found a silent follower.
     was_any_silent: bool,
-    /// This broker's epoch, in which alone the judge's memory holds.
+    /// The broker epoch for which the state in `judge` is valid.
     broker_epoch: BrokerEpoch,
     surveyed_at: Moment,
     standing: Standing,
@@ -81,8 +83,8 @@ impl Surveyor {
         }
     }
 
-    /// Ends the waits that have become pointless, and judges the followers. It waits for nothing, but yields
-    /// to other tasks.
+    /// Wakes or fails waiting requests if the lease's state has changed, and detects failing followers. Waits
+    /// for nothing, but yields to other tasks.
     pub async fn survey(&mut self, table: &Table, view: &View, timeouts: Timeouts) -> Verdicts {
         for (key, partition) in self.changes.take() {
             if partition.leader.has_followers() {
@@ -104,7 +106,8 @@ impl Surveyor {
             self.end_waits(table).await;
         }
 
-        // Without a lease, the view may list dead followers. And followers may share what slows this disk.
+        // Count no time against followers without a lease, since the view may list dead followers, or with an
+        // unhealthy disk, since the followers may share the cause.
         let has_healthy_disk = table.disk_health().borrow().state == DiskState::Healthy;
         let may_judge = standing == Standing::Leased && has_healthy_disk;
         let step_ms = if may_judge { timeouts.counted_ms(now.since(self.surveyed_at)) } else { 0 };
@@ -132,7 +135,7 @@ impl Surveyor {
         verdicts
     }
 
-    /// Passes the `silent` followers to the partitions, which delay or resume `acks=1` by them.
+    /// Passes the `silent` followers to the partitions, which delay or resume `acks=1` produces accordingly.
     async fn announce_silent(&mut self, silent: &BTreeSet<BrokerId>) {
         if silent.is_empty() && !self.was_any_silent {
             return;
@@ -145,8 +148,9 @@ impl Surveyor {
         }
     }
 
-    /// Has waiting requests meet the checks that a new one would. A fetch session reads an idle partition
-    /// only when it is notified, and a producer would wait for its request timeout.
+    /// Without a lease, makes waiting requests repeat the leadership checks of a new request. Otherwise a
+    /// fetch session would not read an idle partition again, and a produce would wait for its request
+    /// timeout.
     async fn end_waits(&self, table: &Table) {
         if self.standing == Standing::Leased {
             return;

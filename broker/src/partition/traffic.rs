@@ -1,4 +1,5 @@
-//! A partition's traffic counters. The Produce and Fetch handlers add to them, and `facts` drains them.
+//! A partition's traffic counters. The Produce and Fetch handlers add to the counters, and the broker's
+//! statistics drain them.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -59,7 +60,7 @@ impl TrafficCounters {
         self.bytes_in.fetch_add(bytes as u64, Relaxed);
     }
 
-    /// Counts the records of a fetch response.
+    /// Counts the record bytes of a fetch response.
     pub fn fetched(&self, bytes: usize, by_follower: bool) {
         let counter = if by_follower { &self.replication_bytes_out } else { &self.bytes_out };
         counter.fetch_add(bytes as u64, Relaxed);

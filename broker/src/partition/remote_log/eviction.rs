@@ -1,4 +1,4 @@
-//! Evicts the local segments that the tier has.
+//! Local retention for tiered partitions: deletes (*evicts*) local segments that remote storage has.
 
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_registry::clock;
@@ -7,7 +7,7 @@ use loggos_tier::Head;
 use super::RemoteLog;
 use crate::log::{LocalRetention, LogError};
 
-/// What eviction goes by of a log's disk.
+/// The size of a log's disk, and whether the disk is short of space, as inputs to eviction.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSpace {
     pub total_bytes: u64,
@@ -15,8 +15,8 @@ pub struct DiskSpace {
 }
 
 impl RemoteLog {
-    /// Deletes the local records before the head's start, and applies local retention if it `may_evict`.
-    /// Waits for the disk.
+    /// Deletes the local records before the head's start, and applies local retention if `may_evict`. Waits
+    /// for the disk.
     ///
     /// # Errors
     /// The log's.
@@ -31,11 +31,12 @@ impl RemoteLog {
         rolled.and(evicted)
     }
 
-    /// Applies local retention; on a disk that is `short` of space, it keeps nothing that the tier has. On
-    /// another disk a follower only rolls its log. Waits for the disk.
+    /// Applies local retention. If the disk `is_short` of space, evicts every segment that remote storage
+    /// has. Otherwise a follower only rolls its log. Waits for the disk.
     ///
-    /// Eviction stops at the end of a committed head, so the tier has every evicted record. It also stops at
-    /// the first local offset that the store is known to have lost, since an upload restores that from here.
+    /// Eviction stops at the end of a committed head, so remote storage has every evicted record. Eviction
+    /// also stops at the first local offset that the store is known to have lost, since an upload restores
+    /// that offset from this log.
     ///
     /// # Errors
     /// The log's.
@@ -56,14 +57,15 @@ impl RemoteLog {
         self.move_local_start(|| self.log.retention().evict(upto, retention, now))
     }
 
-    /// Keeps the active segment small beside a disk of `disk_bytes`, since only closed ones are evicted.
+    /// Rolls the active segment before it grows large relative to `disk_bytes`, since only closed segments
+    /// are evicted.
     fn roll_for_eviction(&self, disk_bytes: u64, now: Timestamp) -> Result<(), LogError> {
         let config = self.replica.config();
         if !config.remote_storage_enable || config.cleanup_policy.compact {
             return Ok(());
         }
 
-        // Nothing lies before offset 0, so this only rolls.
+        // Nothing lies before offset 0, so this call only rolls the segment.
         self.log.retention().evict(
             Offset::ZERO,
             LocalRetention { ms: None, bytes: Some(disk_bytes / 2) },
@@ -71,7 +73,8 @@ impl RemoteLog {
         )
     }
 
-    /// The offset before which the tier has a follower's records. Evicting others would hide a divergence.
+    /// The offset below which remote storage has this follower's records. Evicting later records would hide a
+    /// divergence.
     fn followed_tiered_end(&self) -> Offset {
         let agrees = |head: &Head| self.log.log_end() < head.end || self.continues(head);
         self.head()
@@ -79,7 +82,8 @@ impl RemoteLog {
             .map_or(Offset::ZERO, |head| head.end.min(self.replica.high_watermark()))
     }
 
-    /// Tells the followers of a new local start, since their fetches skip an idle partition.
+    /// Runs `change`, and wakes the followers' fetches if the local log start has moved, since fetch sessions
+    /// skip an idle partition.
     fn move_local_start<T>(&self, change: impl FnOnce() -> T) -> T {
         let before = self.log.log_start();
         let outcome = change();
@@ -89,8 +93,8 @@ impl RemoteLog {
         outcome
     }
 
-    /// Evicts the corrupt offsets that the tier has, since other replicas may have evicted them too; returns
-    /// whether there were any.
+    /// Evicts corrupt offsets that remote storage has, since the other replicas may have evicted them and so
+    /// can't repair them. Returns whether there were any.
     pub(in crate::partition) fn evict_holes(&self) -> Result<bool, LogError> {
         let upto = self.before_losses(self.evictable_end());
         let hole = self.log.integrity().holes().into_iter().rfind(|hole| hole.start < upto);
@@ -103,12 +107,13 @@ impl RemoteLog {
         Ok(true)
     }
 
-    /// Lowers `upto` to the first local record that the store has lost, since this may be its last copy.
+    /// Lowers `upto` to the first local record that the store has lost, since this log may have the last
+    /// copy.
     fn before_losses(&self, upto: Offset) -> Offset {
         self.repair_start().map_or(upto, |start| start.min(upto))
     }
 
-    /// The offset before which the tier has a leader's records; 0 for a follower.
+    /// The offset below which remote storage has this leader's records; 0 for a follower.
     fn evictable_end(&self) -> Offset {
         let Some((_, head)) = self.led_head() else { return Offset::ZERO };
         let is_emptied = self.state.lock().emptied == Some(head);
@@ -125,7 +130,8 @@ impl RemoteLog {
         Ok(())
     }
 
-    /// The base offset of the first segment, if it has deleted records. Evicted ones need no erasure.
+    /// The base offset of the first segment, if that segment holds deleted records. Records that are merely
+    /// evicted need no erasure.
     pub fn partly_deleted_segment(&self) -> Option<Offset> {
         let is_deleted = |base: &Offset| {
             !self.is_tiered() || self.head().is_some_and(|head| head.root.is_none() || head.start > *base)
@@ -133,7 +139,8 @@ impl RemoteLog {
         self.log.segments().partly_deleted_segment().filter(is_deleted)
     }
 
-    /// `head` without its history. Nothing is evicted below `head` from now on, as the commit may succeed.
+    /// Returns `head` without its parts, for disabling tiered storage. From now on nothing is evicted based
+    /// on `head`, since the commit may succeed.
     pub(in crate::partition) fn empty(&self, head: Head) -> Head {
         self.state.lock().emptied = Some(head);
         head.emptied(self.log.log_start().max(head.start))

@@ -1,4 +1,5 @@
-//! Lone leaders on simulated disks, which follow each other through the tier alone.
+//! Tests successive leaders without followers on simulated disks, which share records only through remote
+//! storage.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -50,7 +51,7 @@ pub(super) fn lone_leader(
     partition
 }
 
-/// The leader after `head`, which was elected with an empty disk.
+/// A leader that is elected with an empty disk, after its predecessor committed `head`.
 fn successor(history: &History, head: Head, policy: &str) -> (Arc<Partition>, LogDir) {
     successor_on(&SimDisk::new(0, Faults::default()), history, head, policy)
 }
@@ -148,7 +149,7 @@ fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
             leader.log().flush();
             let mut upload = Upload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
             if number == 0 {
-                // The first leader is lost between the part with its record and the one with its marker.
+                // The first leader is lost between uploading a transaction's record and uploading its marker.
                 upload.part_bytes = 1;
             }
             let built = upload.next(0, now).unwrap().unwrap();

@@ -1,9 +1,10 @@
-//! What a leader knows of its lost parts. It uploads the log anew from the first lost offset that it has.
+//! Tracks the parts that the object store has lost. The leader uploads its log again from the first lost
+//! offset that is still local.
 //!
 //! A *part* is an object in the store with a range of the log, and the *head* says which offsets the parts
 //! should have. A lost part's records may survive only in the local logs, so local retention stops at
-//! `repair_start` until that upload, a *rewrite*, is committed. A check that began before a rewrite is
-//! dropped, because it would report the replaced parts as lost again.
+//! `repair_start` until the new upload, a *rewrite*, is committed. The result of a check that began before a
+//! rewrite is dropped, because the check would report the replaced parts as lost again.
 
 use std::ops::Range;
 
@@ -16,16 +17,17 @@ use super::RemoteLog;
 #[derive(Default)]
 pub(super) struct Losses {
     found: Vec<Loss>,
-    /// The listing that the last check has followed.
+    /// The time of the store listing that triggered the last check for lost parts.
     listing: Option<Timestamp>,
-    /// Whether an upload has met a lost root since then.
+    /// Whether a new check is needed, as after an upload has found the manifest's root lost.
     pub is_suspected: bool,
-    /// Counts the rewrites, each of which outdates a running check.
+    /// The number of rewrites. Each rewrite invalidates a running check.
     rewrites: u64,
 }
 
 impl Losses {
-    /// Known losses hold eviction back until the next check, although another leader may have repaired them.
+    /// Requests a new check in a new leader epoch. Until then the known losses still block eviction, although
+    /// another leader may have repaired them.
     pub(super) fn begin_epoch(&mut self) {
         self.listing = None;
         self.is_suspected = !self.found.is_empty();
@@ -42,8 +44,8 @@ impl Losses {
 }
 
 impl RemoteLog {
-    /// Whether this leader has to look for losses. `listing` is the time of the store's last listing, if that
-    /// has missed objects.
+    /// Whether this leader must check for lost parts. `listing` is the time of the store's last listing, if
+    /// that listing lacked expected objects.
     pub fn suspects_losses(&self, listing: Option<Timestamp>) -> bool {
         let has_parts = self.led_head().is_some_and(|(_, head)| head.root.is_some());
         let known = &self.state.lock().losses;
@@ -76,7 +78,8 @@ impl RemoteLog {
         found
     }
 
-    /// Whether the tier has all corrupt offsets, but evicting those would take the only copy of others.
+    /// Whether remote storage has all corrupt offsets, but evicting them would also delete the only copy of
+    /// records that the store has lost.
     pub(in crate::partition) fn must_upload_before_repair(&self) -> bool {
         let Some(start) = self.repair_start() else { return false };
 
@@ -86,7 +89,7 @@ impl RemoteLog {
             && !self.replica.config().remote_log_copy_disable
     }
 
-    /// Whether the tier's copy of `offsets` can stand in for the local one.
+    /// Whether the remote copy of `offsets` can replace the local copy.
     pub(in crate::partition) fn can_supply(&self, offsets: &Range<Offset>) -> bool {
         let is_apart = |loss: &Loss| loss.offsets.end <= offsets.start || offsets.end <= loss.offsets.start;
 
@@ -95,7 +98,7 @@ impl RemoteLog {
             && !self.log.compaction().is_compacted()
     }
 
-    /// The offset from which an upload repairs the tier.
+    /// The offset from which an upload must start to replace the lost parts.
     pub(super) fn repair_start(&self) -> Option<Offset> {
         let local_start = self.log.log_start();
         let loss = self.losses().into_iter().find(|loss| loss.offsets.end > local_start)?;

@@ -1,10 +1,11 @@
-//! A replica of a tiered partition (decision 0049). The log holds the offsets from the *local start*
-//! on, and the head those before the *tiered end*. The leader evicts only below a committed head, and its
-//! followers follow its local start unless their disks fill.
+//! Tiered storage for one replica (decision 0049). The local log holds the offsets from the *local start* on,
+//! and remote storage holds the offsets before the *tiered end*. The leader evicts only below a committed
+//! head. Followers adopt the leader's local start, unless their disks fill.
 //!
-//! The *head* is the partition's record in the registry. It says that the object store has the offsets
-//! `start..end`, in objects called *parts*, and has a `root` exactly if there are any. A new leader serves
-//! only once it is *settled*: it has read the head, and made sure that its log continues it.
+//! The *head* is the partition's node in the registry. The head says that the object store has the offsets
+//! `start..end`, in objects called *parts*, and has a `root` exactly if there are any parts. A new leader
+//! serves only once *settled*: the leader has read the head, and made sure that the local log continues the
+//! remote log.
 //!
 //! | file | job |
 //! |---|---|
@@ -45,7 +46,7 @@ pub use eviction::DiskSpace;
 pub use settling::{Settler, Settling};
 pub use upload::{Backlog, Upload, UploadKind};
 
-/// Begins what is said about a read that the store fails.
+/// The prefix of messages about a failed read from the object store.
 const UNREADABLE: &str = "can't read from the tier";
 
 /// Why tiering of a partition makes no progress.
@@ -54,7 +55,7 @@ pub enum Obstacle {
     /// An object that a consumer needs is missing or corrupt.
     #[error("{UNREADABLE}: {0}")]
     LostObject(TierError),
-    /// Uploading, eviction or settling fails, as the message says.
+    /// An upload, an eviction or a new leader's reconciliation fails, with this message.
     #[error("{0}")]
     Task(String),
 }
@@ -63,7 +64,7 @@ pub enum Obstacle {
 pub enum TieringError {
     #[error(transparent)]
     Tier(#[from] TierError),
-    /// `Closed` when the leader has changed.
+    /// An error of the local log; `Closed` if the leader has changed.
     #[error(transparent)]
     Log(#[from] LogError),
     #[error("the log has no intact batch at offset {0}")]
@@ -74,25 +75,26 @@ pub enum TieringError {
 #[derive(Debug)]
 pub struct HeadCommit {
     pub leader: Leadership,
-    /// The version of the head that it replaces.
+    /// The version of the head that the commit replaces.
     pub version: Option<i32>,
     pub head: Head,
 }
 
-/// A replica's view of its partition in the tier.
+/// A replica's view of its partition's log in remote storage.
 pub struct RemoteLog {
     log: Arc<Log>,
     replica: Arc<Replica>,
     /// Whether the partition may have a head: the topic is tiered, or its history is being deleted.
     has_head: AtomicBool,
-    /// One more than the leader epoch in which this replica has compared its log with the head.
+    /// The last leader epoch in which this replica compared its log with the head, plus 1, so that 0 means
+    /// never.
     settled: AtomicI32,
     state: Mutex<TierState>,
 }
 
 #[derive(Default)]
 struct TierState {
-    /// `None` until it is read.
+    /// The latest known head; `None` until read from the registry.
     head: Option<StoredHead>,
     /// The leader epoch in which the log is being filled from the tier.
     downloading_in: Option<LeaderEpoch>,
@@ -100,7 +102,7 @@ struct TierState {
     losses: losses::Losses,
     /// Whether the log is being uploaded anew.
     is_rewriting: bool,
-    /// The head that disabling has replaced, in a commit whose outcome may be unknown.
+    /// The head that a commit to disable tiered storage has replaced. The commit's outcome may be unknown.
     emptied: Option<Head>,
     /// Why uploads, eviction or settling make no progress.
     obstacle: Option<Obstacle>,
@@ -113,7 +115,8 @@ impl RemoteLog {
     }
 
     pub(super) fn configure(&self, config: &TopicConfig) {
-        // A history that is being deleted must not return with the next enabling.
+        // Keep the head while it has parts, so that history under deletion doesn't return when tiering is
+        // enabled again.
         let has_history = self.state.lock().head.is_some_and(|stored| stored.head.root.is_some());
         let has_head = config.remote_storage_enable || config.remote_log_delete_on_disable || has_history;
         let had_head = self.has_head.swap(has_head, Ordering::AcqRel);
@@ -123,12 +126,14 @@ impl RemoteLog {
         }
     }
 
-    /// Whether the leader of `epoch` may serve.
+    /// Whether the leader of `epoch` may serve: the partition has no head, or the log is known to continue
+    /// it.
     pub(super) fn is_settled(&self, epoch: LeaderEpoch) -> bool {
         !self.has_head.load(Ordering::Acquire) || self.settled.load(Ordering::Acquire) == epoch.next().raw()
     }
 
-    /// A new partition has no head, and so serves at once. A fork begins in a later epoch.
+    /// Lets a new partition serve at once, since it has no head yet. A fork has a head, but begins in a later
+    /// epoch.
     pub(super) fn begin_epoch(&self, epoch: LeaderEpoch) {
         if epoch.raw() == 0 && self.log.log_end() == Offset::ZERO && self.has_head.load(Ordering::Acquire) {
             self.state.lock().head.get_or_insert_default();
@@ -141,14 +146,15 @@ impl RemoteLog {
         self.has_head.load(Ordering::Acquire)
     }
 
-    /// Whether the head decides the log start. After tiering is disabled, that lasts until the head is empty.
+    /// Whether the head determines the log start. After tiering is disabled, that remains true until the head
+    /// is empty.
     pub fn is_tiered(&self) -> bool {
         self.has_head()
             && (self.replica.config.read().remote_storage_enable
                 || self.head().is_some_and(|head| head.root.is_some()))
     }
 
-    /// The last head that this replica has seen. A leader that serves has one.
+    /// The last head that this replica has seen. Always present on a tiered partition's serving leader.
     pub fn head(&self) -> Option<Head> {
         if !self.has_head() {
             return None;
@@ -156,7 +162,7 @@ impl RemoteLog {
         self.state.lock().head.map(|stored| stored.head)
     }
 
-    /// Notes a head that was read or committed, unless a later one is known.
+    /// Stores a head that was read or committed, unless a later head is known.
     pub fn learn_head(&self, stored: StoredHead) {
         let mut state = self.state.lock();
         if self.has_head() && state.head.is_none_or(|known| known.version < stored.version) {
@@ -165,7 +171,7 @@ impl RemoteLog {
             drop(state);
 
             if has_moved {
-                // The lost records may be deleted now; if not, the next read reports them again.
+                // The lost records may be deleted now. If not, the next read reports them again.
                 if self.lost_object().is_some() {
                     self.set_obstacle(None);
                 }
@@ -176,18 +182,20 @@ impl RemoteLog {
 
     /// The first offset that a consumer can read, in either tier.
     pub fn log_start(&self) -> Offset {
-        // Read first, because the local start passes a tiered end only after a later head is known.
+        // Read the local start before the head: the local start passes a tiered end only after a later head
+        // is known.
         let local_start = self.log.log_start();
         self.head().filter(|head| head.end >= local_start).map_or(local_start, |head| head.start)
     }
 
-    /// The epoch of the record before `offset`, which the log forgets if it has evicted that record.
+    /// The leader epoch of the record before `offset`. Falls back to the head if that record is evicted.
     pub(super) fn epoch_before(&self, offset: Offset) -> Option<LeaderEpoch> {
         let tiered = || self.head().filter(|head| head.root.is_some() && head.end == offset);
         self.log.epoch_of(offset.plus(-1)).or_else(|| tiered().map(|head| head.last_epoch))
     }
 
-    /// What a commit needs, if this replica leads and serves in `epoch`.
+    /// The leadership and the head on which a commit is conditional, if this replica leads and serves in
+    /// `epoch`.
     pub fn leadership(&self, epoch: LeaderEpoch) -> Option<(Leadership, StoredHead)> {
         let state_version = {
             let replication = self.replica.replication();
@@ -230,7 +238,8 @@ impl RemoteLog {
         Some(HeadCommit { leader, version: stored.version, head })
     }
 
-    /// Notes the registry's `latest` head after an attempt to commit; returns whether it is the proposed one.
+    /// Stores the registry's `latest` head after an attempt to commit. Returns whether `latest` is the
+    /// proposed head.
     pub fn conclude(&self, commit: &HeadCommit, latest: StoredHead) -> bool {
         self.learn_head(latest);
         latest.head == commit.head
@@ -246,14 +255,15 @@ impl RemoteLog {
         self.state.lock().obstacle.as_ref().map(Obstacle::to_string)
     }
 
-    /// Notes why tiering makes no progress; returns whether that is news.
+    /// Records why tiering makes no progress. Returns whether the partition became blocked or unblocked.
     pub fn set_obstacle(&self, obstacle: Option<Obstacle>) -> bool {
         let is_obstructed = obstacle.is_some();
         let previous = std::mem::replace(&mut self.state.lock().obstacle, obstacle);
         previous.is_some() != is_obstructed
     }
 
-    /// The error of a missing or corrupt object which a consumer needs, if that is the partition's obstacle.
+    /// The error about a missing or corrupt object that a consumer needs, if such an object blocks the
+    /// partition.
     pub fn lost_object(&self) -> Option<TierError> {
         match &self.state.lock().obstacle {
             Some(Obstacle::LostObject(error)) => Some(error.clone()),
@@ -261,20 +271,21 @@ impl RemoteLog {
         }
     }
 
-    /// The head and the local start, if there are offsets before that.
+    /// The head and the local start, if some offsets are only in remote storage.
     pub(super) fn evicted(&self) -> Option<(Head, Offset)> {
-        // Read first, as in `log_start`.
+        // Read the local start before the head, for the reason given in `log_start`.
         let upto = self.log.log_start();
         self.head().filter(|head| head.start < upto && upto <= head.end).map(|head| (head, upto))
     }
 
-    /// The epoch in which this replica leads, if it doesn't serve yet.
+    /// The leader epoch, if this replica leads but has yet to reconcile its log with the head.
     pub fn unsettled_epoch(&self) -> Option<LeaderEpoch> {
         let epoch = self.replica.leader().1;
         (self.replica.leads() && !self.is_settled(epoch)).then_some(epoch)
     }
 
-    /// Whether the log reaches the tiered end, in the tier's last epoch. One leader writes each offset once.
+    /// Whether the local log reaches the tiered end, with the same leader epoch there as the remote log. That
+    /// suffices, because a single leader writes each offset of an epoch once.
     fn continues(&self, head: &Head) -> bool {
         self.log.log_end() >= head.end
             && (head.root.is_none()

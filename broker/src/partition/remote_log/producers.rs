@@ -1,5 +1,6 @@
-//! A replica that began at the leader's local start lacks the producer state of the evicted batches. It
-//! inherits that from the newest part, in the background, so that no election waits for the store.
+//! Loads the producer state of evicted batches, which a replica lacks if its log began at the leader's local
+//! start. The state comes from the newest part, in the background, so that no election waits for the object
+//! store.
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_tier::{Head, History, TierError};
@@ -38,7 +39,8 @@ impl RemoteLog {
         Ok(())
     }
 
-    /// Whether a batch is old enough to be the retry of an evicted one that this leader doesn't know yet.
+    /// Whether a batch is old enough to be the retry of an evicted batch whose producer state this leader has
+    /// yet to load.
     pub(in crate::partition) fn may_repeat_evicted(&self, batch: &BatchHeader) -> bool {
         batch.has_producer()
             && self
@@ -46,13 +48,15 @@ impl RemoteLog {
                 .is_some_and(|head| self.is_own(&head) && batch.max_timestamp <= head.newest)
     }
 
-    /// The head, if the producer state lacks earlier batches and the tier reaches to where that state begins.
+    /// The head, if the local producer state lacks earlier batches, and the remote log reaches the offset
+    /// where that state begins.
     fn head_with_lacking_producers(&self) -> Option<Head> {
         let from = self.log.producer_store().producers_from()?;
         self.head().filter(|head| head.end >= from)
     }
 
-    /// Whether this topic wrote the newest part. A producer numbers its batches for a fork from 0 again.
+    /// Whether this topic, rather than a fork's source, wrote the newest part. The source's producer state
+    /// doesn't apply, since a producer numbers its batches to a fork from 0 again.
     fn is_own(&self, head: &Head) -> bool {
         head.root.is_some_and(|root| root.part.topic_id == self.log.id().topic_id)
     }

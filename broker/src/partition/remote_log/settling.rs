@@ -1,9 +1,9 @@
-//! A new leader compares its log with the head before it serves. If the log ends before the tiered end or
-//! differs there, the tier wins: its records were committed, and consumers may have read them. That follows
-//! an unclean election, and it is how a fork and a restored partition begin.
+//! Reconciles a new leader's log with remote storage before the leader serves. If the log ends before the
+//! tiered end or differs there, remote storage wins: its records were committed, and consumers may have read
+//! them. Such a mismatch follows an unclean election, and is also how a fork and a restored partition begin.
 //!
-//! The *head* is the partition's record in the registry of which offsets the tier has. A read-only restore
-//! also has a *tail*: the backup's records after the tiered end, which the leader loads into its log.
+//! The *head* is the partition's node in the registry that says which offsets remote storage has. A read-only
+//! restore also has a *tail*: the backup's records after the tiered end, which the leader loads into its log.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -22,13 +22,14 @@ use crate::planted::Bug;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settling {
     Done,
-    /// A part was appended. The next call continues, best after [`Replica::flushed`].
+    /// A part was appended. The caller repeats the call, preferably after [`Replica::flushed`].
     Downloading,
-    /// The next call continues after [`Settler::append_tiered`] with the tail of a read-only restore.
+    /// The caller must pass the tail of a read-only restore to [`Settler::append_tiered`], and repeat the
+    /// call.
     LacksTail,
 }
 
-/// Settles the leader of one epoch.
+/// Reconciles the log of one epoch's leader with remote storage.
 #[derive(Clone)]
 pub struct Settler {
     log: Arc<Log>,
@@ -48,8 +49,8 @@ impl Settler {
         Self { log, replica, remote: Arc::clone(remote), epoch, head: stored.head, version: stored.version }
     }
 
-    /// Takes a head that was read; returns a settler if a new leader's log has to change for it. `unsettled`
-    /// is [`RemoteLog::unsettled_epoch`] from before the read.
+    /// Applies a head that was read from the registry. Returns a [`Settler`] if a new leader's log must
+    /// change to match the head. `unsettled` is [`RemoteLog::unsettled_epoch`] from before the read.
     pub fn after_read(
         remote: &Arc<RemoteLog>,
         unsettled: Option<LeaderEpoch>,
@@ -65,8 +66,8 @@ impl Settler {
         if is_settled { None } else { Some(settler) }
     }
 
-    /// Serves at once if the log continues the head. That holds after every clean election, and needs neither
-    /// the disk nor the store.
+    /// Lets the leader serve at once if its log continues the head. That is true after every clean election,
+    /// and the check needs neither the disk nor the store.
     pub fn try_settle(&self) -> bool {
         let is_settled = self.remote.continues(&self.head)
             && !self.lacks_tail()
@@ -83,7 +84,7 @@ impl Settler {
     /// store if the topic is compacted or the log lacks a marker.
     ///
     /// # Errors
-    /// The log's and the store's; it can be called again.
+    /// The log's and the store's errors. The call can be repeated.
     pub fn settle(&self, history: &History, now: Timestamp) -> Result<Settling, TieringError> {
         if !self.is_downloading()
             && (self.lacks_tail() || (!self.remote.continues(&self.head) && !self.has_last_batch()?))
@@ -99,11 +100,11 @@ impl Settler {
             return Ok(Settling::LacksTail);
         }
 
-        // A transaction with a tiered record is decided. If it is open here, this log lacks its marker.
-        // The tier's list of aborted transactions gives the outcome.
+        // A transaction with an uploaded record has ended. If the transaction is open in this log, the log
+        // lacks its marker. The part's list of aborted transactions gives the outcome.
         let mut markers = Vec::new();
         for (offset, marker) in self.undecided() {
-            // Only a part with a record of the transaction is certain to list it.
+            // Only a part with a record of the transaction is certain to list the transaction's abort.
             let parts = history.parts_from(&self.head, offset, 1)?;
             let part = parts.first().ok_or(TieringError::Unreadable(offset))?;
             let committed = !is_aborted(&history.body(part)?.aborted, marker.producer_id, offset);
@@ -141,7 +142,8 @@ impl Settler {
         self.replica.progress.waiters.moved();
     }
 
-    /// As [`RemoteLog::continues`], by the stored batch, since the epoch cache is inexact after a repair.
+    /// As [`RemoteLog::continues`], but reads the stored batch, since the leader epoch cache is inexact after
+    /// a repair.
     fn has_last_batch(&self) -> Result<bool, TieringError> {
         let last = self.head.end.plus(-1);
         if self.log.log_end() < self.head.end {
@@ -154,11 +156,12 @@ impl Settler {
         Ok(batch.header.leader_epoch == self.head.last_epoch)
     }
 
-    /// The transactions that are open here with records in the tier, which has only decided ones; each with
-    /// the offset of such a record, and its marker.
+    /// The transactions that are open in this log but have records in remote storage, which holds only ended
+    /// transactions. Each comes with the offset of such a record, and the marker to append.
     fn undecided(&self) -> Vec<(Offset, Marker)> {
         if self.replica.role().elr.high_watermark.is_some_and(|committed| committed > self.log.log_end()) {
-            // An eligible replica has more, and new markers would make this log look as long.
+            // An eligible leader replica has more records, and new markers would make this log look equally
+            // long.
             return Vec::new();
         }
 
@@ -176,7 +179,8 @@ impl Settler {
         open.collect()
     }
 
-    /// Empties the log. A compacted one begins at the log start, because it has to be whole.
+    /// Empties the log, and restarts it at the tiered end. A compacted log restarts at the log start instead,
+    /// because it must be complete locally.
     fn restart(&self) -> Result<(), LogError> {
         let _turn = self.hold_role()?;
         let start = self.log.log_start();
@@ -186,10 +190,12 @@ impl Settler {
             let tiered_end = self.head.end;
             tracing::warn!(%topic, %partition, %end, %tiered_end, "the new leader's log lacks records of the tier; restarting it from the tier");
 
-            // Records after the tiered end are suspect, and so is a last epoch that isn't the tier's.
+            // Records after the tiered end may diverge, and so may the log's last epoch if it differs from
+            // the remote log's.
             let last_epoch = self.log.epoch_of(end.plus(-1)).filter(|last| *last != self.head.last_epoch);
             let before = last_epoch.map(|last| self.log.epoch_end(LeaderEpoch::new(last.raw() - 1)));
-            // Only the manifest shows where the logs part, and an election never waits for the store.
+            // Save all that may diverge: only the manifest shows the exact offset, and an election never
+            // waits for the store.
             let suspect_from = before.map_or(self.head.end, |before| before.map_or(start, |(_, end)| end));
             self.replica.put_aside(suspect_from.min(self.head.end).max(start))?;
         }
@@ -218,7 +224,8 @@ impl Settler {
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
         let is_forked = part.location.part.topic_id != self.log.id().topic_id;
         for batch in &mut batches {
-            // Without their own marker, records would take the outcome of their producer's next transaction.
+            // Without their own marker, transactional records would get the outcome of their producer's next
+            // transaction.
             let may_lack_marker = batch.header.is_transactional()
                 && !batch.header.is_control()
                 && batch.header.last_offset() < self.head.evicted_end;
@@ -243,7 +250,8 @@ impl Settler {
         Ok(appended?)
     }
 
-    /// Followers are compared with the log from the tier, and not with the one that was elected.
+    /// Makes replication compare the followers with the downloaded log, instead of the log at the time of the
+    /// election.
     fn inherit_log(&self) {
         self.replica.replication().inherits(self.log.log_end());
         self.follow_log();
@@ -259,15 +267,16 @@ impl Settler {
         });
     }
 
-    /// Holds the role of an unsettled leader for as long as the guard lives.
+    /// Checks that this replica leads `epoch` and doesn't serve yet, and blocks role changes while the guard
+    /// lives.
     fn hold_role(&self) -> Result<RwLockWriteGuard<'_, ()>, LogError> {
         let turn = self.replica.turn.write();
         if self.remote.unsettled_epoch() == Some(self.epoch) { Ok(turn) } else { Err(LogError::Closed) }
     }
 }
 
-/// Leaves of a batch what a committed read shows. A fork may lack the markers of its source, and a
-/// producer's first batches to it must not be taken for retries.
+/// Reduces a batch to what `read_committed` would show, without its producer id. A fork may lack the markers
+/// of its source, and a producer's first batches to the fork must not be mistaken for retries.
 fn remove_producer(batch: &mut Batch, aborted: &[AbortedTransaction]) {
     let header = batch.header;
     if header.is_control()

@@ -1,10 +1,11 @@
-//! A leader's part in a snapshot: it packs the committed records that no part or earlier pack has.
+//! A leader's contribution to a backup snapshot: uploads the committed records that are in no part or earlier
+//! pack.
 //!
 //! A snapshot is a backup in the object store. The tier's *parts* have a partition's records up to
-//! `head.end`. Those from there to the high watermark are its *tail*, and are copied into objects called
-//! *packs*. The previous snapshot's tail is reused if the log has its last record in the same leader epoch,
-//! because the two then agree up to there. A tail that ends early is reported with the reason, its
-//! *shortfall*.
+//! `head.end`. The records from there to the high watermark are the partition's *tail*, and are copied into
+//! objects called *packs*. The previous snapshot's tail is reused if the log has that tail's last record in
+//! the same leader epoch, because both then agree up to that record. An incomplete tail is reported with the
+//! reason, its *shortfall*.
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_tier::pack::{PACK_BYTES, Packer};
@@ -15,22 +16,24 @@ use loggos_tier::{Head, PartBuffer, TierError};
 use super::{RemoteLog, TieringError, Upload};
 use crate::log::LogError;
 
-/// A longer tail waits for its parts, since packing it would only double the upload.
+/// The largest tail that is packed. A longer tail is about to be uploaded as parts, so packing would double
+/// the upload.
 const TAIL_BYTES_MAX: u64 = 64 << 20;
-/// Packing begins anew so often if eviction or the cleaner overtakes it.
+/// The most attempts to pack a tail, since eviction or the cleaner can overtake an attempt.
 const ATTEMPTS: usize = 3;
 
 impl RemoteLog {
-    /// Whether this replica leads, and knows a high watermark that no earlier leader's exceeds.
+    /// Whether this replica leads, and its high watermark is known to be at least that of every earlier
+    /// leader.
     pub fn can_pack(&self) -> bool {
         self.led_head().is_some() && self.replica.knows_high_watermark()
     }
 
-    /// Packs up to the high watermark; `None` unless it [`RemoteLog::can_pack`]. If it `is_late`, it only
+    /// Packs the tail up to the high watermark; `None` unless [`RemoteLog::can_pack`]. If `is_late`, only
     /// confirms the `previous` tail. Waits for the disk and the store.
     ///
     /// # Errors
-    /// The store's, after which the packer's ranges are void.
+    /// The store's errors, after which the ranges that the packer has returned are invalid.
     pub fn pack_tail(
         &self,
         previous: Option<&PartitionSnapshot>,
@@ -84,7 +87,8 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// What is left of the previous tail. An unclean election may have replaced its records.
+    /// Determines whether the previous snapshot's tail can be reused. An unclean election may have replaced
+    /// its records.
     fn confirm(&self, leader_epoch: LeaderEpoch) -> LedTail {
         let Self { remote: RemoteLog { log, .. }, previous, head, upto } = *self;
         let tail = previous.map(|previous| &previous.tail).filter(|tail| {
@@ -145,7 +149,8 @@ impl Attempt<'_> {
             led.added.push(packer.push(&batches, start..next)?);
         }
 
-        // The cleaner follows the tiered end, and may keep only a record that a restore truncates.
+        // Fail if the cleaner has reached the packed range by following the tiered end: for some key, it may
+        // have kept only a later record, which a restore truncates.
         if self.remote.head().is_some_and(|latest| latest.end > first)
             && log.compaction().has_cleaned_from(first)
         {

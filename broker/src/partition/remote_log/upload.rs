@@ -1,5 +1,5 @@
-//! When a leader's log goes into parts, and making them. Only flushed batches before the last stable offset
-//! are uploaded, so every transaction in a part is decided.
+//! Decides when a leader uploads its log to remote storage, and builds the parts. Only flushed batches before
+//! the last stable offset are uploaded, so every transaction in a part has ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,25 +17,26 @@ use crate::log::{LocalRetention, Log, LogError, LogId, LogSlice};
 use crate::partition::Partition;
 use crate::planted::Bug;
 
-/// The longest that a record waits for a part. Snapshots hold it meanwhile.
+/// The longest that a record waits for its upload in a part. Backup snapshots cover the record meanwhile.
 const WAIT_MAX_MS: i64 = 6 * 3_600_000;
-/// The shortest, so that a small `local.retention.ms` doesn't make a part of each batch.
+/// The shortest wait for an upload, so that a small `local.retention.ms` doesn't make a part of each batch.
 const WAIT_MIN_MS: i64 = 1_000;
-/// `max.compaction.lag.ms` has a log of over so many bytes uploaded anew at most once in so long.
+/// A size in bytes and an interval in milliseconds: `max.compaction.lag.ms` makes a larger log be uploaded
+/// again at most once per interval.
 const REWRITE_FLOOR: (u64, i64) = (256 << 10, 3_600_000);
 
-/// What is known of the records after the tiered end.
+/// The size and age of the records that wait for their upload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Waiting {
-    /// The offsets that were measured last, and their bytes.
+    /// The last measured range: its start offset, end offset and bytes.
     measured: (Offset, Offset, u64),
-    /// When the oldest was first seen.
+    /// When the oldest waiting record was first seen.
     since: Option<Moment>,
-    /// Everything before it is due.
+    /// An upload was explicitly requested for all records before this offset.
     requested: Offset,
 }
 
-/// The records that could be uploaded.
+/// The bytes that wait for an upload to remote storage, and which kind of upload is due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
     pub bytes: u64,
@@ -44,14 +45,14 @@ pub struct Backlog {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadKind {
-    /// As many full parts as there are.
+    /// Upload only full parts, and leave the remainder for later.
     FullParts,
     Everything,
-    /// The whole compacted log, as a new manifest; or any log from a lost part on.
+    /// Upload a whole compacted log again as a new manifest, or any log from a lost part on.
     Rewrite,
 }
 
-/// A series of parts. Any prefix can be committed, except of a rewrite.
+/// One upload of a series of parts. Any prefix of the series can be committed, except in a rewrite.
 pub struct Upload {
     /// The most bytes of batches in a part.
     pub part_bytes: usize,
@@ -60,23 +61,23 @@ pub struct Upload {
     /// The head that the parts continue or replace.
     base: Head,
     builder: Builder,
-    /// Where a repair reads the offsets that are corrupt on the disk.
+    /// The old parts, from which a rewrite reads the offsets that are corrupt on the local disk.
     fallback: Option<History>,
     start: Offset,
     upto: Offset,
-    /// The cleaner's last pass when a rewrite began.
+    /// The time of the cleaner's last pass, as of the start of a rewrite.
     last_cleaned: Option<Timestamp>,
 }
 
 impl RemoteLog {
-    /// Makes all stable records due; returns the tiered end that their upload will reach.
+    /// Requests an upload of all stable records. Returns the tiered end that the upload will reach.
     pub fn request_upload(&self) -> Offset {
         let upto = self.uploadable_end();
         self.state.lock().waiting.requested = upto;
         upto
     }
 
-    /// A leader's backlog. May wait for the disk.
+    /// Measures what this leader has yet to upload. May wait for the disk.
     ///
     /// # Errors
     /// The log's.
@@ -108,7 +109,8 @@ impl RemoteLog {
         let local_ms = LocalRetention::of(&config).ms.unwrap_or(i64::MAX);
         let wait_ms = WAIT_MAX_MS.min(local_ms).min(config.segment_ms).max(WAIT_MIN_MS);
         let waited = clock::moment().since(since);
-        // Eviction and the cleaner wait for a closed segment, but a busy log fills its parts first.
+        // Eviction and the cleaner wait for the upload of a closed segment. The minimum wait lets a busy log
+        // fill its parts first.
         let is_awaited = from < self.log.segments().active_base() && waited >= WAIT_MIN_MS;
 
         let due = if self.lacks_tombstones_for(&head, epoch) || self.repair_start().is_some() {
@@ -147,7 +149,8 @@ impl RemoteLog {
         let floor_ms = if local > REWRITE_FLOOR.0 { REWRITE_FLOOR.1 } else { 0 };
         let is_overdue =
             now.raw().saturating_sub(head.written.raw()) >= config.max_compaction_lag_ms.max(floor_ms);
-        // A first batch from before the log start counts only locally, so a rewrite never repeats itself.
+        // A first batch that begins before the log start counts only in `local`, so a rewrite never triggers
+        // another.
         Ok(head.bytes >= local.saturating_mul(2).max(1) || (is_overdue && head.bytes > local))
     }
 
@@ -156,8 +159,9 @@ impl RemoteLog {
         self.replica.last_stable_offset().min(self.log.flushed_end())
     }
 
-    /// The offset before which the cleaner may work, and whether it may remove tombstones and markers. The
-    /// tier gets every record before the cleaner does, so that each of its prefixes is complete.
+    /// The offset below which the cleaner may work, and whether the cleaner may remove tombstones and
+    /// markers. Every record is uploaded before being cleaned, so that each prefix of the remote log is
+    /// complete.
     pub(in crate::partition) fn cleaning_bounds(&self) -> (Offset, bool) {
         if !self.is_tiered() {
             return (Offset::new(i64::MAX), true);
@@ -168,13 +172,15 @@ impl RemoteLog {
             Some(stored) if !state.is_rewriting => stored.head,
             _ => Head::default(),
         };
-        // History that was evicted before the topic became compacted has the records that tombstones delete.
+        // Keep tombstones while history that was evicted before the topic became compacted may have their
+        // keys.
         (head.end, head.start >= self.log.log_start() && !state.is_rewriting)
     }
 }
 
 impl Upload {
-    /// Begins an upload for the bucket's owner `generation`; `None` if it can't now. May wait for the store.
+    /// Begins an upload as the bucket's owner `generation`; `None` if no upload is possible now. May wait for
+    /// the store.
     ///
     /// # Errors
     /// The store's.
@@ -196,7 +202,8 @@ impl Upload {
             let head = base.starting_at(remote.log_start());
             (head, history.root_to_continue(&head)?)
         };
-        // A root that lists the previous root as its last page may stand in for a lost one.
+        // A root that lists the previous root as its last page may be a substitute for a lost root, so check
+        // for losses.
         remote.state.lock().losses.is_suspected |=
             root.entries.last().is_some_and(|last| Some(last.location) == head.root);
 
@@ -217,7 +224,8 @@ impl Upload {
             last_cleaned: cleaner.last_pass().1,
         };
 
-        // A rewrite must reach the end of the head that it replaces, and read a log that no pass is changing.
+        // A rewrite must reach the end of the head that it replaces, and must not overlap with a compaction
+        // pass.
         let must_wait = is_rewrite && (upto < base.end || cleaner.last_pass().0);
         Ok((head.end >= local_start && !must_wait).then_some(upload))
     }
@@ -229,7 +237,7 @@ impl Upload {
     /// Reads and checks the next part; `None` after the last. Waits for the disk.
     ///
     /// # Errors
-    /// The log's, and `Unreadable` for a corrupt batch.
+    /// The log's errors, and `Unreadable` for a corrupt batch.
     pub fn next(&mut self, random: u64, now: Timestamp) -> Result<Option<Built>, TieringError> {
         let log = &self.partition.log;
         let first = self.builder.head.end;
@@ -267,7 +275,8 @@ impl Upload {
             return Ok(None);
         }
 
-        // Reading the next appends back from the disk would take its bandwidth from producers.
+        // Count as a fetch, so that new appends stay cached: reading them back would take disk bandwidth from
+        // producers.
         log.note_fetch();
         let mut batches = PartBuffer::for_batches(bytes.min(self.part_bytes as u64) as usize);
         let mut next = first;
@@ -278,7 +287,8 @@ impl Upload {
             next = Self::read(log, slice, next, &mut batches)?;
         }
 
-        // A part without timestamps ages from `now`, so a clock that is behind would make it expire at once.
+        // A part without timestamps ages from `now`, so a clock that is behind would make the part expire at
+        // once.
         if is_time_unknown
             && batch::scan(&batches).map_while(Result::ok).all(|view| view.header.max_timestamp.raw() < 0)
         {
@@ -286,7 +296,8 @@ impl Upload {
         }
 
         let aborted = log.producer_store().aborted_transactions(first..next)?;
-        // A deposed leader may have truncated its log meanwhile, and retention its aborted transactions.
+        // Meanwhile a deposed leader may have truncated its log, or retention may have dropped the aborted
+        // transactions.
         if self.partition.remote.leadership(self.epoch()).is_none() || log.log_start() > first {
             return Err(LogError::Closed.into());
         }
@@ -304,7 +315,8 @@ impl Upload {
         batches: &mut PartBuffer,
     ) -> Result<Offset, TieringError> {
         let at = batches.len();
-        // After a failed read the buffer may show an earlier part's batches, so that always ends in an error.
+        // After a failed read, the reused buffer may hold an earlier part's batches, so `!is_read` always
+        // ends in an error.
         let is_read = slice.file().read_exact_at(batches.grow(slice.len()), slice.position()).is_ok();
 
         let mut next = first;
@@ -319,7 +331,8 @@ impl Upload {
         }
 
         if !is_read || len == 0 || !is_usual {
-            // The log checks what the checksums leave out, and has corruption repaired.
+            // The log's own check covers the fields outside the checksums, and schedules a repair if they are
+            // corrupt.
             slice.invalidate();
             slice.check()?;
             if !is_read || len == 0 || slice.len() < len {
@@ -340,22 +353,24 @@ impl Upload {
         }
     }
 
-    /// Whether the head may move to `built`, whose part's PUT has ended with `put`. Parts come in order.
+    /// Whether the head may advance to `built`, given the result `put` of uploading its part. Must be called
+    /// in the order of the parts.
     ///
     /// # Errors
-    /// The PUT's. It ends the upload, so that no head reaches a missing part.
+    /// The PUT's error, which ends the upload, so that no head refers to a missing part.
     pub fn may_commit<E>(&self, built: &Head, put: Result<(), E>) -> Result<bool, E> {
         if !Bug::CommitsFailedUploads.is_planted() {
             put?;
         }
 
-        // A pass in between could remove a tombstone whose record is in an earlier part.
+        // A rewrite is committed only whole, and only if no compaction pass ran meanwhile. A pass could
+        // remove a tombstone whose record is in an earlier part.
         Ok(self.kind != UploadKind::Rewrite
             || (built.end >= self.upto && self.partition.cleaner.last_pass() == (false, self.last_cleaned)))
     }
 
-    /// The change of the head that commits `built`; it gives `None` if the head has changed in another way
-    /// than by a later start.
+    /// Returns the change of the head that commits `built`. The change yields `None` if the head has changed
+    /// meanwhile, other than by a later start.
     pub fn change_to(&self, built: Head) -> impl Fn(Head) -> Option<Head> + use<> {
         let base = self.base;
         move |current| {

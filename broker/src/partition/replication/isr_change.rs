@@ -1,4 +1,5 @@
-//! The changes that a leader proposes to the registry: of the ISR, the ELR, and the leadership itself.
+//! Computes the changes that a leader proposes to the registry: to the ISR, the eligible leader replicas
+//! (ELR), and the leadership itself.
 
 use std::collections::BTreeSet;
 
@@ -9,13 +10,13 @@ use loggos_registry::lease::Moment;
 use super::{ACKNOWLEDGEMENT_WAIT_MS, IsrChange, Replication};
 use crate::partition::silence::Verdicts;
 
-/// How long a new leader without enough replicas waits for an eligible one, before it commits its log without
-/// them.
+/// How long a new leader with too small an ISR waits for a replica in the ELR, before committing its log
+/// without the ELR.
 const ELR_WAIT_MS: i64 = 5_000;
 
 impl Replication {
-    /// The change that is due, if any. A joining replica counts towards the high watermark at once, until a
-    /// later state is seen.
+    /// The ISR change that is due, if any. The high watermark waits for a joining replica from now on, until
+    /// a later partition state is seen.
     pub fn isr_change(
         &mut self,
         now: Moment,
@@ -64,12 +65,12 @@ impl Replication {
         Some(change)
     }
 
-    /// The announced successor, once it has caught up.
+    /// The announced successor of a leadership handover, once that replica has caught up.
     pub fn ready_successor(&self) -> Option<BrokerId> {
         self.role.successor.filter(|successor| self.is_caught_up(*successor))
     }
 
-    /// Sets whether a handover waits for share groups, which it does for a limited time.
+    /// Sets whether a leadership handover waits, for a limited time, for share groups' acknowledgements.
     pub const fn set_awaits_acknowledgements(&mut self, awaits_acknowledgements: bool) {
         self.awaits_acknowledgements = awaits_acknowledgements;
     }
@@ -80,7 +81,7 @@ impl Replication {
         !self.is_replicated_to(follower) && now.since(caught_up) > lag_ms
     }
 
-    /// Whether a follower has stalled in this partition for longer than the verdicts allow.
+    /// Whether a follower has stalled in this partition for longer than `verdicts.stall_max_ms`.
     fn is_stalled(&self, follower: BrokerId, verdicts: &Verdicts) -> bool {
         verdicts.stall_max_ms.is_some() && self.stalls.get(&follower).copied() > verdicts.stall_max_ms
     }
@@ -92,8 +93,8 @@ impl Replication {
         self.role.isr.iter().copied().filter(stays).collect()
     }
 
-    /// Adds the followers that have caught up in their current broker epoch. One that has been silent or
-    /// stalled joins only an ISR that is too small without it.
+    /// Adds the followers that have caught up in their current broker epoch to `isr`. A follower that has
+    /// been silent or stalled joins only if the ISR would otherwise be too small.
     fn admit(
         &self,
         isr: &mut BTreeSet<BrokerId>,
@@ -102,8 +103,8 @@ impl Replication {
         verdicts: &Verdicts,
         broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) {
-        // Only an electable replica can show that our log is short, and another one in the ISR would end that
-        // chance.
+        // Only an electable replica can show that this leader's log is short, and adding another replica to
+        // the ISR would end that chance.
         let is_waiting = self.awaits_comparison()
             && now.since(self.led_since) <= ELR_WAIT_MS
             && self.in_sync_followers().chain(self.role.elr.replicas.iter().copied()).next().is_some();
@@ -111,7 +112,8 @@ impl Replication {
             return;
         }
 
-        // A joining replica becomes electable, so it needs all that we or an earlier leader have committed.
+        // A joining replica becomes electable, and so needs every record that this or an earlier leader has
+        // committed.
         let required_end = self.high_watermark.max(self.epoch_start);
         let mut last_resorts = Vec::new();
         for (&broker, known) in &self.followers {
@@ -135,9 +137,9 @@ impl Replication {
         isr.extend(last_resorts.into_iter().take(missing));
     }
 
-    /// Removes silent and stalled followers, as long as `min.insync.replicas` remain. If all are silent, the
-    /// cause is overload or our own link. They stay then, so that the controller can elect one if the probes
-    /// find the links bad.
+    /// Removes silent and stalled followers, as long as `min.insync.replicas` remain. If all followers are
+    /// silent, the cause is overload or the leader's own link. The followers then stay, so that the
+    /// controller can elect one of them if its probes find the links bad.
     fn drop_silent(&self, isr: &mut BTreeSet<BrokerId>, verdicts: &Verdicts) {
         if verdicts.are_all_silent {
             return;

@@ -1,5 +1,6 @@
-//! When a leader may acknowledge records that only it has (`acks=1`). A successor would truncate those, so
-//! the leader makes producers wait whenever one may be about to lead.
+//! Decides when a leader may acknowledge records that no follower has yet (`acks=1`), called acknowledging
+//! *alone*. A new leader would truncate such records, so producers must wait whenever an election may be
+//! near.
 
 use std::collections::BTreeSet;
 
@@ -7,23 +8,24 @@ use loggos_protocol::ids::{BrokerId, Offset};
 
 use super::Replication;
 
-/// The controller replaces a running leader for its links only if two other replicas can take over.
+/// The controller replaces a running leader with bad links only if two other replicas can take over.
 const REPLICAS_FOR_ELECTION: usize = 3;
 
 /// When a batch with `acks=1` is acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaderAck {
-    /// Once the leader has flushed it.
+    /// Once the leader has flushed the batch.
     Alone,
-    /// Once it is committed, or [released](Replication::release_delayed). All followers in the ISR are
-    /// silent, so the controller may replace this leader for its links.
+    /// Once the batch is committed or [released](Replication::release_delayed). All followers in the ISR are
+    /// silent, so the controller may replace this leader because of bad links.
     Delayed,
-    /// Once it is committed. The successor of a handover needs a fixed offset to reach, or would never lead.
+    /// Once the batch is committed. In a leadership handover, the successor needs a fixed offset to reach, or
+    /// would never catch up.
     Committed,
 }
 
 impl Replication {
-    /// Decides when the records before `end` are acknowledged, and notes that.
+    /// Decides when the `acks=1` records before `end` are acknowledged, and records the decision.
     pub fn leader_ack(&mut self, end: Offset) -> LeaderAck {
         debug_assert!(self.leads(), "a follower acknowledges records");
         debug_assert!(end <= self.own_end, "records are acknowledged before their append");
@@ -39,8 +41,8 @@ impl Replication {
         }
     }
 
-    /// Lets the delayed batches be acknowledged alone, if a new batch would be: a follower in the ISR makes
-    /// progress again, none is left, or too few replicas remain for an election.
+    /// Releases the delayed `acks=1` batches if a new batch would not be delayed: a follower in the ISR makes
+    /// progress again, the ISR has no followers left, or too few replicas remain for an election.
     pub fn release_delayed(&mut self) {
         let is_any_delayed = self.delayed_end > self.leader_acknowledged;
         if is_any_delayed && self.leads() && !self.is_handing_over() && !self.may_be_replaced() {
@@ -55,18 +57,19 @@ impl Replication {
         }
     }
 
-    /// The end of the records in our log that we have acknowledged alone, also as an earlier leader.
+    /// The end offset of the records that this replica has acknowledged without its followers, in any leader
+    /// epoch.
     pub const fn acknowledged_alone(&self) -> Offset {
         self.ever_acknowledged
     }
 
-    /// Notes that an earlier process may have acknowledged the records before `end` alone.
+    /// Records that an earlier process may have acknowledged the records before `end` without its followers.
     pub fn restore_acknowledged_alone(&mut self, end: Offset) {
         self.ever_acknowledged = self.ever_acknowledged.max(end);
     }
 
-    /// Whether `follower` is in sync, and has every record that was acknowledged with any `acks`. An earlier
-    /// leader may have acknowledged all that we inherited.
+    /// Whether `follower` is in sync, and has every record that was acknowledged with any `acks`. All records
+    /// from before this leadership count, since an earlier leader may have acknowledged them.
     pub fn is_caught_up(&self, follower: BrokerId) -> bool {
         let acknowledged = self.leader_acknowledged.max(self.inherited_end);
         let has_flushed = self.followers.get(&follower).is_some_and(|known| known.flushed >= acknowledged);
@@ -82,8 +85,9 @@ impl Replication {
         self.role.successor.is_some() || self.progress().is_resigning
     }
 
-    /// Whether an election for this leader's links could take the partition away. Replicas that a move adds
-    /// count, as they do for the controller. With fewer, only the leader's death loses what it acknowledges.
+    /// Whether the controller could replace this leader because of bad links. Replicas that a reassignment is
+    /// adding count, as they do for the controller. With too few replicas, only the leader's death loses
+    /// acknowledged records.
     fn may_be_replaced(&self) -> bool {
         self.role.replicas.len() >= REPLICAS_FOR_ELECTION && self.has_only_silent_followers()
     }

@@ -1,8 +1,8 @@
-//! The high watermark, which bounds consumers' reads and producers' acknowledgements (decision 0002):
-//! the least flushed end of all in-sync replicas. Pure.
+//! A replica's replication state machine. Computes the high watermark, which bounds consumers' reads and
+//! producers' acknowledgements (decision 0002): the lowest flushed end of all in-sync replicas. Pure.
 //!
-//! The minimum covers both the committed and the pending ISR: a shrink counts only once the registry has it,
-//! an expansion from the moment that it is proposed (KIP-497). Below `min.insync.replicas` the high watermark
+//! The minimum covers both the committed and the pending ISR: a shrink counts only once written to the
+//! registry, and an expansion as soon as proposed (KIP-497). Below `min.insync.replicas` the high watermark
 //! stops, so that the replicas that left last stay eligible to lead (KIP-966).
 //!
 //! | file | job |
@@ -23,27 +23,28 @@ use loggos_registry::lease::Moment;
 
 pub use leader_acks::LeaderAck;
 
-/// The leader epoch of a new partition. No earlier leader exists, and a restart of its leader ends it.
+/// The leader epoch of a new partition. No earlier leader exists, and a restart of the leader ends this
+/// epoch.
 pub(super) const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(0);
 
-/// How long a handover or a stop waits for the acknowledgements of share groups with order by key.
+/// How long a leadership handover or a shutdown waits for the acknowledgements of key-ordered share groups.
 pub const ACKNOWLEDGEMENT_WAIT_MS: i64 = 5_000;
 
-/// The role that the registry gives a replica.
+/// The partition state from the registry (leader, ISR and replicas), which determines a replica's role.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Role {
     pub leader: BrokerId,
     pub leader_epoch: LeaderEpoch,
     pub isr: BTreeSet<BrokerId>,
     pub elr: Elr,
-    /// The other replica in sync to which the leader is to hand the partition over.
+    /// The in-sync follower to which the leader is to hand over the leadership.
     pub successor: Option<BrokerId>,
     /// The leader epoch that the last unclean election has begun.
     pub unclean_epoch: Option<LeaderEpoch>,
     pub replicas: Vec<BrokerId>,
-    /// How many replicas there are without those that a reassignment is adding.
+    /// The number of replicas, excluding the replicas that a reassignment is adding.
     pub replication_factor: usize,
-    /// The version of the partition state, by which late views are ignored.
+    /// The version of the partition state, which identifies stale views.
     pub version: i32,
 }
 
@@ -56,7 +57,7 @@ impl Role {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// Whether appended counts as flushed.
+    /// Whether appended records count as flushed, so that consumers can see them before the flush.
     pub exposes_appended: bool,
     /// `min.insync.replicas`; a partition with fewer replicas needs all of them.
     pub min_in_sync: usize,
@@ -68,16 +69,17 @@ impl Default for Policy {
     }
 }
 
-/// A summary of a replica's state for its callers.
+/// How far a replica's records may be read and acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Progress {
-    /// Consumers see only the offsets before it.
+    /// The high watermark. Consumers see only the offsets below it.
     pub high_watermark: Offset,
-    /// The `acks=1` batches before it that have waited for silent followers may be acknowledged.
+    /// The offset below which `acks=1` batches that were delayed for silent followers may be acknowledged.
     pub released_end: Offset,
     /// Whether the ISR is large enough for `acks=all`.
     pub enough: bool,
-    /// Whether the leader is handing the partition over, so that records that only it has would be truncated.
+    /// Whether the leader has proposed another leader, which would truncate the records that only this
+    /// replica has.
     pub is_resigning: bool,
 }
 
@@ -99,16 +101,16 @@ struct Follower {
     start: Offset,
     /// When the follower was last caught up.
     caught_up: Moment,
-    /// Our log end at an earlier fetch, and when that was. Under steady load no follower reaches the current
-    /// end, so reaching this one counts as caught up at that time.
+    /// The leader's log end at an earlier fetch, and the time of that fetch. Under steady load no follower
+    /// reaches the current log end, so reaching this offset counts as caught up as of that time.
     goal: (Offset, Moment),
-    /// Whether `flushed` has grown since the last survey, or is its first.
+    /// Whether `flushed` has grown, or was first reported, since the last call of `survey`.
     has_advanced: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// The leader: another broker if that is the announced successor, or has a longer log.
+    /// The proposed leader: this broker, the announced successor, or a follower with a longer log.
     pub leader: BrokerId,
     pub isr: BTreeSet<BrokerId>,
     pub elr: Elr,
@@ -119,51 +121,53 @@ pub struct IsrChange {
 }
 
 /// Whether a log is known to have every committed record. A log can lose its end without a trace, as on a
-/// restored snapshot. Its own offsets prove nothing: an empty log may have lost all.
+/// restored disk snapshot. The log's own offsets prove nothing: an empty log may have lost everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Comparison {
-    /// Nothing has shown it since this process started. A leader takes no writes.
+    /// Nothing has confirmed the log since this process started. A leader accepts no writes.
     Awaited,
-    /// This leader has no replica left to wait for. It serves, but may still yield to a longer log.
+    /// This leader has no replica left to wait for. The leader serves, but may still hand over to a follower
+    /// with a longer log.
     Waived,
-    /// Another replica has shown it, or this one has committed records itself.
+    /// Another replica has confirmed the log, or this replica has committed records as the leader.
     Done,
 }
 
-/// One replica's view of its partition.
+/// One replica's replication state: its role, its high watermark, and the followers' progress if it leads.
 #[derive(Clone, Debug)]
 pub struct Replication {
     me: BrokerId,
     role: Role,
-    /// A change proposed to the registry, until a later state is seen.
+    /// The ISR change that was proposed to the registry, until a later partition state is seen.
     pending: Option<IsrChange>,
     own_flushed: Offset,
     own_end: Offset,
-    /// The leader's high watermark, as far as our log reached when it was announced. It is announced only
-    /// once, which can be before our flush.
+    /// The high watermark that the leader announced, capped at this log's end at that time. The value is kept
+    /// because the leader announces it only once, possibly before this follower's flush.
     announced: Offset,
-    /// The state of each follower, while we lead.
+    /// The state of each follower, while this replica leads.
     followers: BTreeMap<BrokerId, Follower>,
-    /// For how many milliseconds each stalled follower has been stalled, while we lead.
+    /// For how many milliseconds each stalled follower has been stalled, while this replica leads.
     stalls: BTreeMap<BrokerId, i64>,
     high_watermark: Offset,
-    /// Where our log ended when our leadership began: a replica in sync has all before it.
+    /// The log end when the current leader epoch began. A follower must reach this offset to join the ISR.
     epoch_start: Offset,
-    /// When our leadership began.
+    /// When the current leader epoch began.
     led_since: Moment,
     /// Since when the announced successor could have taken over.
     successor_ready_since: Option<Moment>,
-    /// Whether a share group with order by key waits for its members' acknowledgements.
+    /// Whether a key-ordered share group waits for its members' acknowledgements, which delays a handover.
     awaits_acknowledgements: bool,
-    /// Where our log ended when we took over from another leader, which may have committed all of it.
+    /// The log end when this replica took over from another leader, which may have committed all those
+    /// records.
     inherited_end: Offset,
-    /// The end of the last batch that a producer sent us with `acks=1`.
+    /// The end offset of the last `acks=1` batch that this leader may acknowledge without its followers.
     leader_acknowledged: Offset,
-    /// The end of the `acks=1` batches in our log, from any leadership, also of an earlier process.
+    /// As `leader_acknowledged`, but across all leaderships, including those of an earlier process.
     ever_acknowledged: Offset,
     /// The end of the last `acks=1` batch that had to wait for silent followers.
     delayed_end: Offset,
-    /// The followers that the last survey has found silent.
+    /// The followers that the last check found silent, that is, without progress.
     silent: BTreeSet<BrokerId>,
     comparison: Comparison,
     /// Whether this replica has led since this process started.
@@ -218,13 +222,13 @@ impl Replication {
         self.role.leader == self.me
     }
 
-    /// Consumers see only the offsets before it.
+    /// The high watermark. Consumers see only the offsets below it.
     pub const fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    /// Whether a new leader has reached its predecessor's high watermark; until then it must not report the
-    /// log end (KIP-207).
+    /// Whether a new leader has reached its predecessor's high watermark. Until then, the leader must not
+    /// report the latest offset (KIP-207).
     pub fn knows_high_watermark(&self) -> bool {
         if self.leads() && self.comparison == Comparison::Awaited {
             return false;
@@ -232,20 +236,20 @@ impl Replication {
         self.high_watermark >= self.role.elr.high_watermark.unwrap_or(self.inherited_end)
     }
 
-    /// Whether we lead with a recovered log that may have lost its end without a trace, as on a restored
-    /// snapshot.
+    /// Whether this replica leads with a recovered log that may have lost its end without a trace, as on a
+    /// restored disk snapshot.
     pub fn awaits_comparison(&self) -> bool {
         self.comparison != Comparison::Done && self.leads() && !self.knows_high_watermark()
     }
 
-    /// Where our log ended when we took over from another leader.
+    /// The log end when this replica took over from another leader.
     pub const fn inherited_end(&self) -> Offset {
         self.inherited_end
     }
 
-    /// A follower's log goes further than the one that we inherited. Returns whether it must not truncate
-    /// yet, because nothing has shown that we have every committed record. A replica that is known to have
-    /// them leads instead.
+    /// Handles a follower whose log extends beyond this leader's inherited log. Returns whether the follower
+    /// must not truncate yet, because this leader is not known to have every committed record. If the
+    /// follower is electable, and so has those records, proposes the follower as the leader.
     pub fn yields_to(&mut self, by: Fetched) -> bool {
         let has_acknowledged = self.leader_acknowledged > self.high_watermark;
         if self.comparison == Comparison::Done || has_acknowledged || !self.leads() {
@@ -274,7 +278,7 @@ impl Replication {
         self.role.is_electable(self.me)
     }
 
-    /// The least log start offset of the in-sync replicas, ours being `own`.
+    /// The lowest log start offset among the in-sync replicas. `own` is this replica's log start offset.
     pub fn low_watermark(&self, own: Offset) -> Offset {
         self.in_sync_followers()
             .map(|broker| self.followers.get(&broker).map_or(Offset::ZERO, |known| known.start))
@@ -290,7 +294,7 @@ impl Replication {
         }
     }
 
-    /// The high watermark, and whether it may be acknowledged.
+    /// The high watermark, with the conditions for acknowledging records.
     pub fn progress(&self) -> Progress {
         Progress {
             high_watermark: self.high_watermark,
@@ -300,8 +304,8 @@ impl Replication {
         }
     }
 
-    /// A replica that is being added raises no requirement, or each move of a partition with few replicas
-    /// would stop its writes until the copy is complete.
+    /// The effective `min.insync.replicas`. A replica that is being added doesn't raise the minimum, or else
+    /// reassigning a partition with few replicas would stop its writes until the copy is complete.
     fn min_in_sync(&self) -> usize {
         self.policy.min_in_sync.min(self.role.replication_factor)
     }
@@ -318,7 +322,7 @@ impl Replication {
         all.copied().filter(|broker| *broker != self.me)
     }
 
-    /// Applies a role from the registry; returns false if it is stale.
+    /// Applies a role from the registry. Returns false if the role is stale.
     pub fn set_role(&mut self, role: Role, now: Moment) -> bool {
         if role.leader_epoch < self.role.leader_epoch || role.version < self.role.version {
             return false;
@@ -347,7 +351,8 @@ impl Replication {
             self.successor_ready_since = None;
         }
 
-        // A late view from before our change says nothing about it.
+        // Only a newer partition state resolves the pending change. A late view says nothing about the
+        // outcome.
         self.pending.take_if(|pending| role.version > pending.version);
         self.role = role;
         self.has_led |= self.leads();
@@ -365,19 +370,19 @@ impl Replication {
         self.advance_high_watermark();
     }
 
-    /// Sets whether the next appends count before their flush. A lazy log flushes each append for a while
-    /// after its creation or a truncation.
+    /// Sets whether the next appends count before their flush. The value changes over time, since even a
+    /// lazily flushed log flushes each append for a while after its creation or a truncation.
     pub const fn expose_appended(&mut self, exposes_appended: bool) {
         self.policy.exposes_appended = exposes_appended;
     }
 
-    /// Our own log has flushed up to `end`.
+    /// Records that the local log is flushed up to `end`.
     pub fn flushed(&mut self, end: Offset) {
         self.own_flushed = self.own_flushed.max(end);
         self.advance_high_watermark();
     }
 
-    /// Our own log ends at `end`.
+    /// Records that the local log now ends at `end`.
     pub fn appended(&mut self, end: Offset, now: Moment) {
         if self.leads() {
             // A caught-up follower begins to lag now, however long the partition was idle.
@@ -389,7 +394,7 @@ impl Replication {
         self.advance_high_watermark();
     }
 
-    /// Our own log was truncated to `end`.
+    /// Records that the local log was truncated to `end`.
     pub fn truncated(&mut self, end: Offset) {
         self.own_end = end;
         self.own_flushed = self.own_flushed.min(end);
@@ -399,7 +404,8 @@ impl Replication {
         self.delayed_end = self.delayed_end.min(end);
     }
 
-    /// Our own log was replaced from the tier before we served, and ends at `end`.
+    /// Records that this leader replaced its log from remote storage before serving, and that the log ends at
+    /// `end`.
     pub fn inherits(&mut self, end: Offset) {
         debug_assert!(self.leads(), "a follower replaces its log from the tier");
 
@@ -407,14 +413,14 @@ impl Replication {
         self.inherited_end = end;
     }
 
-    /// Notes the fetch of a follower whose log agrees with ours.
+    /// Records the fetch of a follower whose log agrees with the leader's.
     pub fn fetched(&mut self, by: Fetched, now: Moment) {
         if !self.leads() || by.broker == self.me || !self.role.replicas.contains(&by.broker) {
             return;
         }
 
         if self.role.is_electable(by.broker) {
-            // The follower has every committed record, and its log is a prefix of ours.
+            // The follower has every committed record, and its log is a prefix of the leader's.
             self.comparison = Comparison::Done;
         }
 
@@ -451,7 +457,8 @@ impl Replication {
         self.advance_high_watermark();
     }
 
-    /// A change whose outcome in the registry is unknown: it is retried until that is known.
+    /// The proposed ISR change whose outcome in the registry is unknown. The caller retries the write until
+    /// the outcome is known.
     pub fn pending_change(&self) -> Option<&IsrChange> {
         self.pending.as_ref().filter(|pending| self.leads() && pending.version == self.role.version)
     }
@@ -459,7 +466,7 @@ impl Replication {
     /// Updates a follower's high watermark from its leader's.
     pub fn follow_high_watermark(&mut self, high_watermark: Offset) {
         if !self.leads() {
-            // A later leader also announces 0 while it doesn't know the high watermark.
+            // After the first epoch, 0 may only mean that the leader doesn't know the high watermark yet.
             let is_known = high_watermark > Offset::ZERO || self.role.leader_epoch == FIRST_EPOCH;
             if is_known && self.own_end >= high_watermark {
                 self.comparison = Comparison::Done;
@@ -470,15 +477,15 @@ impl Replication {
         }
     }
 
-    /// Whether we lead, and know that `follower` has flushed everything.
+    /// Whether this replica leads, and knows that `follower` has flushed the whole log.
     pub(super) fn is_replicated_to(&self, follower: BrokerId) -> bool {
         self.followers.get(&follower).is_some_and(|known| known.flushed >= self.own_end)
     }
 
-    /// How many records the slowest follower has yet to flush; 0 where we do not lead.
+    /// How many records the slowest follower has yet to flush; 0 unless this replica leads.
     pub fn replica_lag(&self) -> i64 {
         let followers = self.role.replicas.iter().filter(|replica| self.leads() && **replica != self.me);
-        // One that has not fetched in this epoch lacks at least this epoch's records.
+        // A follower that has not fetched in this epoch lacks at least this epoch's records.
         let flushed =
             followers.map(|id| self.followers.get(id).map_or(self.epoch_start, |known| known.flushed));
         flushed.min().map_or(0, |flushed| (self.own_end.raw() - flushed.raw()).max(0))
@@ -499,7 +506,8 @@ impl Replication {
         holders.into_iter().map(|(_, broker)| broker).collect()
     }
 
-    /// How far our own log may be exposed. A flush can be reported before its append is.
+    /// The offset up to which the local log may be exposed to consumers. Capped at the log end, because a
+    /// flush can be reported before its append.
     fn exposable(&self) -> Offset {
         if self.policy.exposes_appended { self.own_end } else { self.own_flushed.min(self.own_end) }
     }
@@ -512,8 +520,9 @@ impl Replication {
         self.role.elr.high_watermark >= Some(end) || (are_enough && self.in_sync_followers().all(has_flushed))
     }
 
-    /// Whether only a replica that has yet to fetch can show that this leader lacks committed records.
-    /// Nothing is committed before the first epoch, and a high watermark in the registry shows what is.
+    /// Whether this leader must hear from an electable replica to learn if its log lacks committed records.
+    /// That is unnecessary in the first epoch, before which nothing was committed, and if the registry
+    /// records a high watermark.
     fn needs_comparison(&self) -> bool {
         if self.role.leader_epoch == FIRST_EPOCH || self.role.elr.high_watermark.is_some() {
             return false;
@@ -522,7 +531,8 @@ impl Replication {
         candidates.any(|broker| *broker != self.me && !self.followers.contains_key(broker))
     }
 
-    /// Commits the records that every replica has which could be elected next. That acknowledges them.
+    /// Advances the high watermark over the records that every electable replica has, which acknowledges
+    /// those records.
     fn advance_high_watermark(&mut self) {
         let before = self.high_watermark.max(Offset::ZERO);
         if self.leads() {
@@ -533,11 +543,12 @@ impl Replication {
                 .fold(self.exposable(), Offset::min);
 
             let committed = if !self.role.elr.is_empty() {
-                // Eligible replicas may have no more than the registry has recorded.
+                // The ELR's replicas may have only the records below the high watermark that the registry has
+                // recorded.
                 self.role.elr.high_watermark.unwrap_or(Offset::ZERO).min(self.exposable())
             } else if self.pending.as_ref().is_some_and(|next| next.leader != self.me && !next.elr.is_empty())
             {
-                // The successor will serve only as far as the proposal records.
+                // The proposed leader will serve only up to the high watermark in the proposal.
                 self.high_watermark
             } else if self.role.isr.len() < self.min_in_sync() {
                 // Too few replicas commit nothing new, only what an earlier leader may have committed.
@@ -548,7 +559,7 @@ impl Replication {
             self.high_watermark = self.high_watermark.max(committed);
 
             if self.high_watermark > self.inherited_end {
-                // No other log can replace what we have committed ourselves.
+                // This leader has committed records itself, so no other log can replace its log.
                 self.comparison = Comparison::Done;
             } else if self.comparison == Comparison::Awaited && !self.needs_comparison() {
                 self.comparison = Comparison::Waived;

@@ -1,4 +1,5 @@
-//! Times the *stalls* of a partition's followers: they lack records, and flush none of them.
+//! Measures how long each follower of a partition has *stalled*: the follower lacks records, and flushes
+//! none.
 
 use loggos_protocol::ids::BrokerId;
 
@@ -8,14 +9,15 @@ use crate::partition::silence::Copying;
 impl Replication {
     /// Adds `step_ms` to each stall, and passes each follower's state to `note`.
     ///
-    /// A stall begins only in the ISR, since other replicas may be throttled or under repair. Outside it the
-    /// stall is forgotten after `lag_ms`, so that one stuck replica doesn't keep its broker out of all ISRs.
+    /// A stall begins only in the ISR, since other replicas may be throttled or under repair. Outside the ISR
+    /// a stall is forgotten after `lag_ms`, so that one stuck replica doesn't keep its broker out of all
+    /// ISRs.
     pub fn survey(&mut self, step_ms: i64, lag_ms: i64, mut note: impl FnMut(BrokerId, Copying)) {
         if !self.leads() {
             return;
         }
 
-        // No follower is expected to flush sooner than we do.
+        // No follower is expected to flush sooner than the leader.
         let expected_end = self.exposable();
         // In the first epoch, a follower may still be creating its log.
         let awaits_first_fetch = self.role.leader_epoch != FIRST_EPOCH

@@ -105,14 +105,14 @@ fn the_high_watermark_waits_for_eligible_replicas_whatever_the_minimum_becomes()
 /// The default `replica.lag.time.max.ms`.
 const LAG_MS: i64 = 30_000;
 
-/// The verdicts on a broker's two followers, of which these are silent.
+/// The result of failure detection for a broker with two followers, of which `followers` are silent.
 fn silent(followers: &[BrokerId]) -> Verdicts {
     let silent: BTreeSet<BrokerId> = followers.iter().copied().collect();
     let are_all_silent = silent.len() == 2;
     Verdicts { barred: silent.clone(), silent, are_all_silent, stall_max_ms: None }
 }
 
-/// A leader that has flushed offset 12. Its followers have offset 10, and those in `isr` are in sync.
+/// A leader that has flushed offset 12. Its followers have offset 10, and the brokers in `isr` are in sync.
 fn ahead_of_followers(isr: &[i32], min_in_sync: usize) -> Replication {
     let mut replica = replica(10, 10);
     replica.set_policy(Policy { exposes_appended: false, min_in_sync });
@@ -130,7 +130,7 @@ fn proposed(replica: &mut Replication, verdicts: &Verdicts) -> Option<(BrokerId,
     Some((change.leader, change.isr.into_iter().collect()))
 }
 
-/// Surveys after `step_ms`, and returns what that finds about the third broker.
+/// Advances the stall timers by `step_ms`, and returns the state of the third broker.
 fn survey(replica: &mut Replication, step_ms: i64) -> Copying {
     let mut found = BTreeMap::new();
     replica.survey(step_ms, LAG_MS, |follower, copying| {
@@ -251,7 +251,8 @@ fn a_delayed_batch_is_released_by_a_follower_that_is_heard_or_has_left_but_not_t
     assert_eq!(released_after(&hear_after(role(2, 4, &[2], 1))), (10, 0));
 }
 
-/// A leader that has acknowledged offset 12 alone when its successor is announced; all have offset 10.
+/// A leader that has acknowledged offset 12 without its followers when its successor is announced. All
+/// replicas have offset 10.
 fn handing_over(isr: &[i32], min_in_sync: usize) -> Replication {
     let mut replica = replica(10, 10);
     replica.set_policy(Policy { exposes_appended: false, min_in_sync });

@@ -1,8 +1,9 @@
-//! The part of a view that concerns all log directories: the configs, the leaders, and where new replicas go.
-//! Nothing here waits for a disk.
+//! Applies the parts of a metadata view that concern all log directories: the configs, the leaders, and the
+//! placement of new replicas. Nothing here waits for a disk.
 //!
-//! A replica's *home* is the one directory that may create, serve and delete its log. The home outlasts the
-//! assignment until the log is gone, so a replica that is assigned again can't get a second log elsewhere.
+//! A replica's *home* is the only directory that may create, serve and delete its log. An unassigned replica
+//! keeps its home until the log is gone, so a replica that is assigned again can't get a second log
+//! elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,14 +19,15 @@ use crate::partition::creation::adoptable_strays;
 
 #[derive(Default)]
 pub(super) struct Layout {
-    /// Empty on a broker with one directory.
+    /// The home directory of each replica. Empty on a broker with one directory.
     pub placement: Placement,
     /// Unassigned replicas, which keep their directories until their logs are gone.
     leaving: BTreeSet<PartitionKey>,
     /// The replicas that an offline directory may have; `None` before the first view.
     withheld: Option<BTreeSet<PartitionKey>>,
     pub moves: BTreeMap<PartitionKey, Move>,
-    /// The replicas that may be in two directories, each with its target.
+    /// The replicas at the end of a move, which may be in two directories, each with the target directory's
+    /// index.
     pub switching: BTreeMap<PartitionKey, usize>,
 }
 
@@ -38,7 +40,7 @@ impl Layout {
                     assert!(layout.placement.home(key).is_none(), "a start leaves one copy of a replica");
                     layout.placement.insert(key, dir.index);
 
-                    // No view is known yet. The first one takes the assigned replicas out again.
+                    // No view is known yet. The first view removes the assigned replicas from `leaving`.
                     layout.leaving.insert(key);
                 }
             }
@@ -52,7 +54,7 @@ impl Layout {
 }
 
 impl Table {
-    /// Takes `view` in, unless a newer one is known. Returns the newest view, with its configs.
+    /// Adopts `view`, unless a newer view is known. Returns the newest view, with its configs.
     pub(super) fn admit(&self, view: &Arc<View>) -> (Arc<View>, Arc<BrokerConfig>) {
         let mut layout = self.layout.lock();
         let last = self.view();
@@ -67,8 +69,8 @@ impl Table {
         *self.view.write() = Arc::clone(view);
 
         if !self.dirs.offline.is_empty() {
-            // Refilling a whole disk's replicas could fill the other disks, and it may be back soon
-            // (KIP-112).
+            // Don't recreate an offline disk's replicas: they could fill the other disks, and the disk may be
+            // back soon (KIP-112).
             let is_absent = |key: &PartitionKey| !self.dirs.open.iter().any(|dir| dir.holds(key.0, key.1));
             let absent = || self.mine(&changed).map(|(key, _)| key).filter(is_absent).collect();
             let withheld = layout.withheld.get_or_insert_with(absent);
@@ -94,8 +96,9 @@ impl Table {
         (Arc::clone(view), self.configs())
     }
 
-    /// The directory whose stray has the most of a replica, which it is then to adopt. A replica that is not
-    /// needed for a leader is rather copied anew than put on an unfit disk.
+    /// The directory with the longest stray log of a replica, which that directory will adopt. A sick or
+    /// cordoned directory qualifies only if the replica may be needed as the leader; otherwise the replica is
+    /// copied again.
     fn directory_with_stray(
         &self,
         key: PartitionKey,
@@ -157,7 +160,7 @@ impl Table {
         *self.configs.write() = Arc::new(configs);
     }
 
-    /// Whether it is up to `dir` to create, serve and delete this replica.
+    /// Whether `dir` is responsible for creating, serving and deleting this replica.
     pub(super) fn is_home(&self, dir: &Directory, key: PartitionKey) -> bool {
         let layout = self.layout.lock();
         if self.dirs.are_several() {
@@ -172,9 +175,10 @@ impl Table {
         self.is_home(dir, key) || self.layout.lock().switching.get(&key) == Some(&dir.index)
     }
 
-    /// Frees the unassigned replicas whose logs `dir` has deleted. The caller holds its `applying`.
+    /// Forgets the homes of the unassigned replicas whose logs `dir` has deleted. The caller holds the
+    /// directory's `applying` lock.
     pub(super) fn release_deleted(&self, dir: &Directory) {
-        // The journal of a failed directory may have the creation of a log that this process doesn't know.
+        // A failed directory's journal may record the creation of a log that this process doesn't know.
         if dir.failure().is_some() {
             return;
         }

@@ -1,5 +1,6 @@
-//! All partitions of this broker. `layout` gives each a log directory, `views` keeps each directory in line
-//! with the metadata, `moves` changes a replica's directory, and `offline` reports those without a log.
+//! The replica manager, which holds all replicas of this broker. `layout` assigns each replica a log
+//! directory, `views` keeps each directory in line with the metadata, `moves` changes a replica's directory,
+//! and `offline` reports replicas without a log.
 
 mod layout;
 mod moves;
@@ -35,7 +36,7 @@ use crate::metadata::View;
 use layout::Layout;
 pub use moves::Move;
 
-/// A timestamp further ahead than this is a mistake of its producer.
+/// A record timestamp further in the future than this counts as a producer's mistake.
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
@@ -43,7 +44,7 @@ type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 /// The table's state for one log directory, so that a hung disk delays only its own replicas' changes.
 #[derive(Default)]
 struct Shelf {
-    /// Whoever adds or removes the directory's replicas holds this lock.
+    /// Held while the directory's replicas are added or removed.
     applying: Mutex<Applied>,
     applied_version: AtomicU64,
     /// Topics with a log that could not be created yet.
@@ -52,7 +53,7 @@ struct Shelf {
     undeleted: Mutex<Vec<(Arc<Log>, Evidence)>>,
 }
 
-/// What a directory has last applied completely.
+/// The last view that a directory has applied completely, with the configs and the broker epoch at that time.
 #[derive(Default)]
 struct Applied {
     view: Arc<View>,
@@ -65,9 +66,9 @@ struct Applied {
 pub struct Table {
     me: BrokerId,
     dirs: LogDirs,
-    /// By the directories' indexes.
+    /// The state of each log directory, by the directory's index.
     shelves: Vec<Shelf>,
-    /// Locked after a shelf's `applying`, and never during I/O.
+    /// Locked after a directory's `applying` lock, and never during I/O.
     layout: Mutex<Layout>,
     pub(crate) producer_pauses: ProducerPauses,
     pub(crate) move_requests: watch::Sender<()>,
@@ -76,7 +77,7 @@ pub struct Table {
     configs: RwLock<Arc<BrokerConfig>>,
     epoch: watch::Sender<BrokerEpoch>,
     fencing: Arc<Fencing>,
-    /// The replication throttles (KIP-73). Only replicas that are not in sync count, so that a reassignment
+    /// The replication throttles (KIP-73). Only out-of-sync replicas are throttled, so that a reassignment
     /// shrinks no ISR.
     leader_throttle: Mutex<TokenBucket>,
     follower_throttle: Mutex<TokenBucket>,
@@ -87,7 +88,7 @@ pub struct Table {
     offline: watch::Sender<BTreeSet<(TopicId, PartitionId)>>,
     applied: watch::Sender<u64>,
     disk_health: watch::Sender<DiskHealth>,
-    /// How many of the replicas here each broker leads.
+    /// For each broker, how many of this broker's partitions it leads.
     leaders: Mutex<BTreeMap<BrokerId, usize>>,
     failover: Mutex<Failover>,
     subscribers: Subscribers,
@@ -143,14 +144,15 @@ impl Table {
         self.all().into_iter().filter(|partition| dir.owns(partition.log())).collect()
     }
 
-    /// The partitions in `dir` whose logs need a repair, and can take one.
+    /// The partitions in `dir` whose logs need a repair, and are neither failed nor closed.
     pub fn awaiting_repair(&self, dir: &Directory) -> Vec<Arc<Partition>> {
         let logs = dir.logs_to_repair().into_iter().filter(|log| log.failure().is_none() && !log.is_closed());
         let partitions = logs.filter_map(|log| self.get_by_id(log.id().topic_id, log.id().partition));
         partitions.filter(|partition| dir.owns(partition.log())).collect()
     }
 
-    /// The partitions that a task which serves all directories may touch: those of no hung one.
+    /// The partitions whose disks don't hang. A task that serves all directories may touch only these
+    /// partitions.
     pub(crate) fn responsive(&self) -> Vec<Arc<Partition>> {
         self.all().into_iter().filter(|partition| !partition.log().isolation().is_hung()).collect()
     }
@@ -159,7 +161,7 @@ impl Table {
         Arc::clone(&self.configs.read())
     }
 
-    /// The view that the configs are from. Never waits for the disk.
+    /// The latest metadata view, from which the current configs come. Never waits for the disk.
     pub fn view(&self) -> Arc<View> {
         Arc::clone(&self.view.read())
     }
@@ -173,7 +175,8 @@ impl Table {
         &self.dirs.open[0]
     }
 
-    /// Publishes how far the directories have applied the views. Nobody waits for a sick one beside others.
+    /// Publishes the view version that all directories have applied. Sick directories are ignored, unless all
+    /// are sick.
     fn publish_applied(&self) {
         self.applied.send_modify(|applied| {
             let version =
@@ -189,7 +192,8 @@ impl Table {
         self.applied.subscribe()
     }
 
-    /// All partitions, and afterwards those that change. [`Table::applied`] signals the changes.
+    /// Subscribes to all current partitions, and then to the partitions that change. [`Table::applied`]
+    /// signals the changes.
     pub fn subscribe(&self) -> Subscription {
         self.subscribers.subscribe(|| {
             let topics = self.topics.read();
@@ -211,14 +215,14 @@ impl Table {
         self.applied.send_modify(|_| ());
     }
 
-    /// Begins a shutdown, during which this broker follows only where it is in the ISR, and acknowledges no
-    /// record without its followers.
+    /// Begins a shutdown, during which this broker follows only partitions whose ISR includes it, and
+    /// acknowledges no record without its followers.
     pub(crate) fn begin_shutdown(&self) {
         self.fencing.begin_stop();
     }
 
-    /// Whether this broker is to replicate a partition that another leads. One that stops or has a sick disk
-    /// doesn't catch up, and so joins no ISR; but a hung disk may be better than too few replicas.
+    /// Whether this broker should fetch a partition from its leader. A broker that is stopping or has a sick
+    /// disk doesn't catch up, and so joins no ISR. The exception is a hung disk if the ISR is too small.
     pub fn follows(&self, partition: &Partition) -> bool {
         let disk = self.dirs.of(partition.log()).state();
         let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.replica.has_enough_in_sync());
@@ -229,12 +233,12 @@ impl Table {
         self.me
     }
 
-    /// The health of the healthiest directory: the broker is of use while one works.
+    /// The health of the healthiest directory, since the broker is useful while any directory works.
     pub fn disk_health(&self) -> watch::Receiver<DiskHealth> {
         self.disk_health.subscribe()
     }
 
-    /// Sets a directory's health and returns the previous one. Never waits for the disk.
+    /// Sets a directory's health, and returns the previous health. Never waits for the disk.
     pub fn set_disk_health(&self, dir: &Directory, health: DiskHealth) -> DiskHealth {
         let before = dir.health.borrow().clone();
         let state = health.state;
@@ -253,8 +257,8 @@ impl Table {
         before
     }
 
-    /// Begins a new broker epoch, in which the leaderships of the previous one are void. The next view
-    /// re-evaluates every role, and until then the lease covers none. Never waits for the disk.
+    /// Begins a new broker epoch, which voids the leaderships of the previous epoch. The next view
+    /// re-evaluates every role, and until then the lease covers no role. Never waits for the disk.
     pub fn set_epoch(&self, epoch: BrokerEpoch) {
         self.fencing.require(epoch);
         self.epoch.send_replace(epoch);
@@ -273,7 +277,7 @@ impl Table {
         self.fencing.lease()
     }
 
-    /// The evidence that this broker still leads, the lease among it.
+    /// The evidence that this broker still leads: its lease, and its followers' latest fetches.
     pub fn fencing(&self) -> &Fencing {
         &self.fencing
     }
@@ -306,13 +310,13 @@ impl Table {
         self.follower_throttle.lock().take(bytes as f64, Instant::now());
     }
 
-    /// The brokers that lead a partition of which this one has a replica.
+    /// The leaders of the partitions that have a replica on this broker.
     pub fn leaders(&self) -> BTreeSet<BrokerId> {
         self.leaders.lock().keys().copied().filter(|leader| *leader != BrokerId::NONE).collect()
     }
 
-    /// Whether this broker has many replicas, and the controller is replacing leaders of theirs that `view`
-    /// lacks.
+    /// Whether this broker has many replicas, and the controller is still replacing their leaders on brokers
+    /// that have left `view`.
     pub(crate) fn is_failing_over(&self, view: &View) -> bool {
         let leaders = self.leaders.lock();
         let is_lost = |leader: BrokerId| leader != BrokerId::NONE && !view.brokers.contains_key(&leader);
@@ -320,24 +324,26 @@ impl Table {
         self.failover.lock().observe(unelected, leaders.values().sum(), Instant::now())
     }
 
-    /// Waits for the end of a large failover. For a task that is about to visit every partition.
+    /// Waits for the end of a large failover. Tasks call this before visiting every partition.
     pub(crate) async fn yield_to_failover(&self) {
         while self.is_failing_over(&self.view()) {
             tokio::time::sleep(Failover::POLL_INTERVAL).await;
         }
     }
 
-    /// Applies states that this broker has written to the registry, before a view shows them.
+    /// Applies partition states that this broker has written to the registry, before a view shows them.
     pub fn learn(&self, states: &[NewState]) {
         for new in states {
             let Some(partition) = self.get_by_id(new.topic_id, new.partition) else { continue };
             if partition.log().isolation().is_hung() {
-                // A hung append would hold up the change of role, and with it those of other directories.
+                // A hung append would block this role change, and with it the role changes in other
+                // directories.
                 partition.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
                 continue;
             }
 
-            // They are void once the leadership has ended, as it does with a broker epoch.
+            // The written state no longer applies once the leadership has ended, as it does with a new broker
+            // epoch.
             partition.change_role(|replication| {
                 replication.leads().then(|| Role {
                     leader: new.state.leader,

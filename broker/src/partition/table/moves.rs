@@ -1,5 +1,5 @@
-//! The moves of replicas between log directories (KIP-113): which are requested, and the switch from a
-//! replica's log to its complete copy.
+//! Moves of replicas between log directories (KIP-113): tracks the requests, and switches a replica from its
+//! log to the completed future log.
 
 use std::sync::Arc;
 
@@ -10,17 +10,17 @@ use crate::log::{CompleteCopy, LogError};
 use crate::log_dirs::{Directory, PartitionKey};
 use crate::partition::Partition;
 
-/// A requested move, and how far its future log is.
+/// A requested move to another log directory, with the size and the lag of the future log.
 #[derive(Clone, Copy, Debug)]
 pub struct Move {
-    /// The index of the directory.
+    /// The index of the target directory.
     pub target: usize,
     pub size: u64,
     pub lag: i64,
 }
 
 impl Table {
-    /// Has a replica moved to `target`, in place of any earlier request.
+    /// Requests a replica's move to `target`, replacing any earlier request.
     pub(crate) fn request_move(&self, key: PartitionKey, target: &Directory) {
         let lag = self.get_by_id(key.0, key.1).map_or(0, |partition| partition.log().log_end().raw());
         let mut layout = self.layout.lock();
@@ -34,7 +34,7 @@ impl Table {
         self.move_requests.send_replace(());
     }
 
-    /// Has a replica that doesn't exist yet created in `target`.
+    /// Requests that a replica which doesn't exist yet be created in `target`.
     pub(crate) fn prefer(&self, topic: TopicName, partition: PartitionId, target: &Directory) {
         if self.dirs.are_several() {
             self.layout.lock().placement.prefer(topic, partition, target.index);
@@ -51,12 +51,13 @@ impl Table {
             .collect()
     }
 
-    /// Whether a replica is fit to be copied. The move of any other waits, perhaps for ever.
+    /// Whether a replica may be copied to another directory now. Otherwise its move waits, perhaps forever.
     pub(crate) fn may_move(&self, partition: &Partition) -> bool {
         let view = self.view();
         let state =
             view.topic_by_id(partition.topic_id()).and_then(|topic| topic.partitions.get(&partition.id()));
-        // The target may know the awaited incarnation, and would then vouch for a stale copy.
+        // Don't move a replica that its partition awaits: the target directory may know the awaited
+        // incarnation, and a stale copy would then count as complete.
         let is_awaited = state.is_none_or(|state| state.awaited.contains_key(&self.me()));
         let log = partition.log();
 
@@ -81,7 +82,8 @@ impl Table {
             .collect()
     }
 
-    /// Notes a move's progress, or with `None` its end, unless a later request has replaced it.
+    /// Records a move's progress, or its end if `progress` is `None`, unless a later request has replaced the
+    /// move.
     pub(crate) fn update_move(&self, key: PartitionKey, target: &Directory, progress: Option<Move>) {
         let moves = &mut self.layout.lock().moves;
         if moves.get(&key).is_some_and(|known| known.target == target.index) {
@@ -90,7 +92,8 @@ impl Table {
         }
     }
 
-    /// Reserves a replica for its switch to `target`. Until that ends, no other log of it is created.
+    /// Reserves a replica for its switch to `target`. Until the switch ends, no other log of the replica is
+    /// created.
     pub(crate) fn begin_switch(&self, partition: &Partition, target: &Directory) -> bool {
         let key = partition.key();
         let mut layout = self.layout.lock();
@@ -102,12 +105,13 @@ impl Table {
         true
     }
 
-    /// Ends a switch whose copy is deleted.
+    /// Cancels a switch whose future log has been deleted.
     pub(crate) fn cancel_switch(&self, key: PartitionKey) {
         self.layout.lock().switching.remove(&key);
     }
 
-    /// Closes a switching replica; false if a view has done so first. Waits for its disk.
+    /// Closes a switching replica. Returns false if a view has closed the replica first. Waits for the
+    /// replica's disk.
     pub(crate) fn close_for_switch(&self, partition: &Arc<Partition>) -> bool {
         let _applying = self.shelves[self.dirs.of(partition.log()).index].applying.lock();
         if partition.is_closed() {
@@ -124,11 +128,11 @@ impl Table {
     /// the last leader epoch in which the new replica may not lead. Waits for both disks, one after the
     /// other.
     ///
-    /// The deletion is safe because the copy is durable and has all records. It comes first, so that no start
-    /// can find a source that lacks later records.
+    /// The deletion is safe because the copy is durable and has all records. The source is deleted before the
+    /// copy serves, so that no restart can find a source that lacks later records.
     ///
     /// # Errors
-    /// That of the deletion. The replica is offline until a further call succeeds.
+    /// The deletion's error. The replica is offline until a further call succeeds.
     pub(crate) fn finish_switch(
         &self,
         closed: &Partition,

@@ -9,11 +9,13 @@ use loggos_registry::Registry;
 use super::Table;
 use crate::metadata::{Metadata, OfflineReplicas};
 
-/// The pause after a write, in which it reaches the view. Every broker reads each new list.
+/// The pause after a write, for the write to reach the view. The pause also limits the load, since every
+/// broker reads each new list.
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 
 impl Table {
-    /// Notes an attempt to open these replicas. Each is offline until it is in the table or unassigned.
+    /// Records an attempt to open these replicas. Each counts as offline until it is in the table or
+    /// unassigned.
     pub(super) fn update_offline(&self, attempted: &[(TopicId, PartitionId)]) {
         self.offline.send_if_modified(|offline| {
             let view = self.view();
@@ -29,14 +31,14 @@ impl Table {
 
     /// Keeps this broker's list in the registry current, until the broker stops.
     pub(crate) async fn report_offline(self: Arc<Self>, registry: Registry, metadata: Metadata) {
-        // This signals each new view, and each new broker epoch.
+        // `applied` signals each new view, and each new broker epoch.
         let mut applied = self.applied();
         let mut offline = self.offline.subscribe();
         loop {
             let view = metadata.view();
             let epoch = self.epoch();
             let list = OfflineReplicas::new(epoch, &offline.borrow_and_update());
-            // In another broker epoch, the id and its list may be another process's.
+            // In another broker epoch, the broker id and its list may belong to another process.
             let is_registered = view.brokers.get(&self.me).is_some_and(|me| me.epoch == epoch);
 
             if is_registered && view.offline.get(&self.me).map(Arc::as_ref) != list.as_ref() {

@@ -1,5 +1,5 @@
-//! Keeps the table in line with the metadata: adds the replicas that are assigned here, applies roles and
-//! configs, and deletes the replicas that no longer are. The work follows the difference between two views.
+//! Applies metadata views to the table: adds the replicas that are assigned to this broker, applies roles and
+//! configs, and deletes unassigned replicas. Only the difference between two views is processed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -31,8 +31,8 @@ impl Table {
         self.dirs.open.iter().try_for_each(|dir| self.apply_in(dir, view))
     }
 
-    /// Applies `view` to the partitions of `dir`. A replica whose directory can't be created blocks no
-    /// other, and is left to [`Table::retry`]. Waits for the disk.
+    /// Applies `view` to the partitions of `dir`. A replica whose log can't be created blocks no other
+    /// replica, and is left to [`Table::retry`]. Waits for the disk.
     ///
     /// # Errors
     ///
@@ -83,7 +83,7 @@ impl Table {
             return;
         }
 
-        // A stray that could not be moved may have one of their paths.
+        // Retry pending moves to `stray/` first, since such a log may occupy a new log's path.
         dir.move_to_stray(&[]);
         if let Err(error) = self.create_missing(dir, topics) {
             tracing::warn!(%error, "can't create partition logs; retrying");
@@ -91,8 +91,8 @@ impl Table {
         }
     }
 
-    /// Adds replicas whose logs were deferred, or moves unassigned ones to `stray/`. Those that are
-    /// still deferred become offline. Waits for the disk.
+    /// Adds replicas whose deferred recovery has ended, or moves their logs to `stray/` if unassigned.
+    /// Replicas that are still deferred become offline. Waits for the disk.
     pub fn add_recovered(
         &self,
         dir: &Directory,
@@ -118,7 +118,8 @@ impl Table {
         self.give_up(dir, unassigned, &view, &view)
     }
 
-    /// Serves a log that has moved to `dir`, and whose last replica had a role in the epoch `ended`.
+    /// Serves a log that has moved to `dir`. `ended` is the leader epoch in which the replica was closed for
+    /// the move.
     pub(super) fn add_moved(
         &self,
         dir: &Directory,
@@ -129,14 +130,15 @@ impl Table {
         let view = self.view();
         let LogId { topic_id, partition: id, .. } = log.id();
         if !Arc::ptr_eq(&applied.view, &view) {
-            // The directory's last view may not have this replica, so no difference would show its deletion.
+            // Force a full pass: the directory's last view may lack this replica, so no difference would show
+            // its deletion.
             applied.configs = None;
         }
 
         let topic = view.topic_by_id(*topic_id);
         let state = topic.and_then(|topic| topic.partitions.get(id)).filter(|state| self.is_mine(state));
         let Some((topic, state)) = topic.zip(state) else {
-            // It was unassigned during its switch.
+            // The replica was unassigned during its switch.
             dir.move_to_stray(std::slice::from_ref(log));
             return;
         };
@@ -169,7 +171,7 @@ impl Table {
         key @ (topic, id): (TopicId, PartitionId),
         state: &PartitionView,
     ) -> bool {
-        // In this order, because a switch ends by changing the replica's home.
+        // Check the switch before the home, because a switch ends by changing the replica's home.
         if self.is_switching(key) {
             self.shelves[dir.index].uncreated.lock().insert(topic);
             return false;
@@ -178,7 +180,8 @@ impl Table {
             return false;
         }
 
-        // The directory may know the awaited incarnation, and a new log would then pass for the awaited one.
+        // Create no log for a replica that its partition awaits: the directory may know the awaited
+        // incarnation, and the empty log would then count as the awaited replica.
         !state.awaited.contains_key(&self.me) || dir.holds(topic, id)
     }
 
@@ -222,7 +225,7 @@ impl Table {
         Ok(())
     }
 
-    /// Applies configs and roles to the replicas that exist, and wakes the tasks that follow them.
+    /// Applies configs and roles to the existing replicas, and wakes the tasks that subscribe to changes.
     fn update(&self, dir: &Directory, topics: &[ChangedTopic<'_>]) {
         let began = Instant::now();
         let mut taken = 0;
@@ -260,9 +263,9 @@ impl Table {
                 partition.set_config(Arc::clone(&config));
             }
 
-            // A leader that may have lost offsets since its election waits for a new leader epoch
-            // (decision 0005). So does one that has moved, as it has forgotten the ISR changes in
-            // flight.
+            // A leader that may have lost offsets since its election waits for a new leader epoch (decision
+            // 0005). So does a leader that has moved to another directory, since it has forgotten its pending
+            // ISR changes.
             let has_moved = partition.moved_in.get().is_some_and(|ended| view.leader_epoch <= *ended);
             let stale = view.leader == self.me && (view.is_older_than(leads_since) || has_moved);
             let led = partition.leads();
@@ -288,8 +291,8 @@ impl Table {
         (taken, given)
     }
 
-    /// Closes the replicas that are no longer this broker's, among those that `view` has `replaced` or else
-    /// among all, and returns their logs.
+    /// Closes the replicas that are no longer assigned to this broker, and returns their logs. Checks only
+    /// the `replaced` partitions if given, and otherwise all.
     fn close_unassigned(
         &self,
         dir: &Directory,
@@ -304,7 +307,8 @@ impl Table {
         }
         lost.retain(|(topic, id)| !self.is_assigned(view, *topic, *id));
         if lost.iter().any(|(topic, id)| dir.is_deferred(*topic, *id)) {
-            // The task that recovers them reports an error, and moves these to `stray/` once it succeeds.
+            // Ignore an error: the background recovery reports it, and moves these logs to `stray/` after
+            // succeeding.
             let _ = dir.recover(&lost);
         }
 
@@ -313,7 +317,7 @@ impl Table {
             None => dir.logs(),
         };
         logs.retain(|log| !log.is_closed() && !self.is_assigned(view, log.id().topic_id, log.id().partition));
-        // The copy of a replica that is switching to this directory is left to its mover.
+        // A future log that is switching to this directory is left to the task that moves it.
         logs.retain(|log| self.is_home(dir, (log.id().topic_id, log.id().partition)));
 
         let mut closed = Vec::new();
@@ -329,7 +333,8 @@ impl Table {
         unassigned
     }
 
-    /// Deletes the logs of unassigned replicas for which there is evidence, and moves the others to `stray/`.
+    /// Deletes the logs of unassigned replicas if the metadata proves the deletion safe, and moves the other
+    /// logs to `stray/`.
     fn give_up(
         &self,
         dir: &Directory,
@@ -370,8 +375,8 @@ impl Table {
         Ok(())
     }
 
-    /// A replica that is merely absent from `view` proves nothing: somebody may have removed its nodes, or
-    /// the registry may be an older one.
+    /// The proof that an unassigned replica may be deleted, if any. Mere absence from `view` proves nothing:
+    /// somebody may have removed the topic's nodes, or the registry may be an older copy.
     fn evidence_against(&self, replica: &Unassigned, last: &View, view: &View) -> Option<Evidence> {
         let id = replica.log.id();
         let Some(topic) = view.topic_by_id(id.topic_id) else {
@@ -390,7 +395,7 @@ impl Table {
 
     fn insert(&self, partition: Arc<Partition>) {
         let mut topics = self.topics.write();
-        // A directory that lags may still create a topic whose name a newer one has taken.
+        // A lagging directory may still create a deleted topic whose name a newer topic has taken.
         if self.view().topics.get(partition.topic()).is_none_or(|named| named.id == partition.topic_id()) {
             self.names.write().insert(partition.topic().clone(), partition.topic_id());
         }
@@ -411,7 +416,7 @@ impl Table {
     }
 }
 
-/// A topic's configs. The throttle of its reassignments covers all its replicas that are not in sync.
+/// A topic's configs. A reassignment's throttle applies to all out-of-sync replicas of the topic.
 fn topic_config(topic: &TopicView, configs: &BrokerConfig) -> Arc<TopicConfig> {
     let mut config = TopicConfig::new(&topic.configs, configs);
     if topic.placement.throttle.is_some() {
@@ -421,7 +426,7 @@ fn topic_config(topic: &TopicView, configs: &BrokerConfig) -> Arc<TopicConfig> {
     Arc::new(config)
 }
 
-/// Whether two views are of one session.
+/// Whether two views come from the same registry session.
 fn is_continuous(last: &View, view: &View) -> bool {
     view.session.is_some() && view.session == last.session
 }

@@ -1,7 +1,8 @@
-//! The cache's policy: what is downloaded next, and what makes room for it. Pure.
+//! The policy of the cache of remote log parts: which part is downloaded next, and which is evicted. Pure.
 //!
-//! Readers poll for what they want, and are served in the order of their first poll. A part stays until it is
-//! read, so with more readers than the cache holds they take turns and no part is downloaded twice.
+//! Readers poll for the parts that they want, and are served in the order of their first poll. A part stays
+//! cached until read. So if there are more readers than the cache can serve, readers take turns, and no part
+//! is downloaded twice.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::RangeBounds;
@@ -11,37 +12,41 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::lease::Moment;
 use loggos_tier::part::PART_BYTES;
 
-/// The most requests to the store at once. Failures halve that down to the minimum.
+/// The most concurrent requests to the object store. Each failure halves the limit, down to the minimum.
 pub const REQUESTS_MAX: usize = 32;
 const REQUESTS_MIN: usize = 2;
-/// What nobody has wanted for so long loses its turn, or its protection from eviction.
+/// A part that no reader has polled for this long loses its place in the queue, or its protection from
+/// eviction.
 const IDLE_MS: i64 = 10_000;
-/// A slow reader keeps a part from those that wait for at most so long.
+/// How long a slow reader can keep its part cached while other readers wait for room.
 const HOLD_MS: i64 = 30_000;
-/// How long an unused part is kept, and the result of a lookup.
+/// How long unused entries stay cached: a part, and the result of a manifest lookup.
 const KEEP_MS: (i64, i64) = (300_000, 60_000);
-/// A reader gets an error once it has waited so long for a store that fails.
+/// A reader gets an error after waiting this long for a failing object store.
 const OUTAGE_MS: i64 = 30_000;
 const REQUEST_TIMEOUT_MS: i64 = 60_000;
 /// The pause after a failure doubles between these bounds.
 const BACKOFF_MS: (i64, i64) = (100, 5_000);
-/// After a failed write to the disk, parts go into this much memory for so long.
+/// After a failed disk write, parts are cached in memory instead: the bytes allowed, and for how many
+/// milliseconds.
 const MEMORY: (u64, i64) = (2 * (PART_BYTES as u64 + (64 << 10)), 10_000);
-/// The most that is read ahead, if that is no more than half of the cache.
+/// The most bytes of read-ahead, which is also limited to half of the cache.
 const AHEAD_BYTES_MAX: u64 = 512 << 20;
-/// The most that is kept of parts that only one reader has read. The kernel then rarely writes a replay to
-/// the disk, where it would slow down producers.
+/// The most bytes cached of parts that only one reader has read. With this limit the kernel rarely writes a
+/// replay's parts to the disk, which would slow down producers.
 const READ_ONCE_BYTES_MAX: u64 = 128 << 20;
-/// A part counts as at least this share of the cache, which bounds the memory for small ones.
+/// The most cached parts. Each part is charged at least the cache's size divided by this number, which bounds
+/// the memory for small parts.
 const PARTS_MAX: u64 = 2048;
 const SLOTS_MAX: usize = 1 << 16;
-/// The interval of plans while something waits. The quota can be saved up for twice as long.
+/// The interval between plans while a download is queued. Unused download quota accumulates for two intervals
+/// at most.
 const PLAN_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why there is no result.
+/// Why a read or lookup in remote storage has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unready {
-    /// The partition's fetches are woken when the next step is done.
+    /// A download is needed first. The partition's fetches are woken when the download has finished.
     Pending,
     Failed(ErrorCode),
 }
@@ -54,7 +59,7 @@ impl From<ErrorCode> for Unready {
 
 #[derive(Clone, Copy, Debug)]
 pub struct CacheLimits {
-    /// The size of the cache. It always holds one part.
+    /// The size of the cache. One part always fits, whatever its size.
     pub bytes: u64,
     pub bytes_per_second: f64,
 }
@@ -73,9 +78,9 @@ pub(super) enum Failure {
 /// A reader's interest in a part, or in a lookup in a manifest.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Demand {
-    /// 0 for a lookup.
+    /// The part's size, or 0 for a lookup.
     pub bytes: u64,
-    /// How many parts the reader reads first.
+    /// How many other parts the reader will read first. Above 0, the demand is read-ahead.
     pub distance: usize,
 }
 
@@ -86,7 +91,7 @@ impl Demand {
     }
 }
 
-/// A download to begin.
+/// A download that the cache's plan has started, and that the caller must run.
 #[derive(Debug)]
 pub(super) struct Start<K, R> {
     pub key: K,
@@ -105,14 +110,14 @@ struct Slot<R, T> {
     reader: R,
     state: Download<T>,
     demand: Demand,
-    /// Orders the queue.
+    /// The slot's position in the download queue; lower tickets are served first.
     ticket: u64,
     wanted: Moment,
     /// When the current wait or the current use began.
     since: Moment,
     /// Whether the last reader is done with the part.
     is_read: bool,
-    /// How many readers have been done with the part.
+    /// How many readers have finished reading the part.
     readers: u32,
     failures: u32,
     retry_at: Moment,
@@ -120,16 +125,17 @@ struct Slot<R, T> {
     in_memory: bool,
 }
 
-/// How readily a part is evicted; the first go first.
+/// Why a part may be evicted. Earlier variants are evicted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Evictable {
     ReadOnce,
     Unused,
-    /// Only for a reader that waits.
+    /// A slow reader has held the part too long. The part is evicted only for a waiting reader, not for
+    /// read-ahead.
     HeldTooLong,
 }
 
-/// A part that may be evicted; the least goes first.
+/// A part that may be evicted. The sort order is the order of eviction.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Victim<K> {
     evictable: Evictable,
@@ -166,20 +172,20 @@ impl<R, T> Slot<R, T> {
     }
 }
 
-/// Values `T` by their keys `K`, each with a reader `R` to wake.
+/// The download queue and cache: values `T` by key `K`, each with a reader `R` to wake after the download.
 pub(super) struct Cache<K, R, T> {
     slots: BTreeMap<K, Slot<R, T>>,
-    /// What the next plan has to remove.
+    /// The evicted values, which the next plan returns for removal.
     evicted: Vec<T>,
-    /// Numbers tickets and attempts.
+    /// The source of ticket and attempt numbers.
     counter: u64,
     requests_max: usize,
     /// Whether the store has failed the last request.
     is_failing: bool,
     disk_failed: Option<Moment>,
-    /// The bytes that the quota allows, and when that was.
+    /// The bytes that the download quota still allows, and the time of its last refill.
     quota: (f64, Moment),
-    /// Whether a plan may now start something that the last one did not.
+    /// Whether a new plan may start a download that the last plan did not.
     pub has_changed: bool,
 }
 
@@ -202,7 +208,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         self.slots.range(range).map(|(key, _)| key)
     }
 
-    /// A value, without any effect.
+    /// Returns a cached value, without marking it as used or requesting a download.
     pub(super) fn peek(&self, key: &K) -> Option<T> {
         match &self.slots.get(key)?.state {
             Download::Ready(value) => Some(value.clone()),
@@ -210,7 +216,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         }
     }
 
-    /// Polls for a value.
+    /// Returns a cached value, or else queues its download. Readers must keep polling to keep their place.
     pub(super) fn want(&mut self, key: K, demand: Demand, reader: R, now: Moment) -> Result<T, Unready> {
         if self.slots.len() >= SLOTS_MAX && !self.slots.contains_key(&key) {
             return Err(Unready::Pending);
@@ -244,7 +250,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
 
         let hangs = match &slot.state {
             Download::Ready(value) => {
-                // There is room for another part ahead.
+                // The reader has reached a read-ahead part, which makes room for more read-ahead.
                 self.has_changed |= is_reached;
                 return Ok(value.clone());
             }
@@ -265,7 +271,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         }
     }
 
-    /// Has a value downloaded again if it `is_bad`. Returns whether it was.
+    /// Discards a cached value if `is_bad`, and queues its download again. Returns whether the value was
+    /// discarded.
     pub(super) fn discard(&mut self, key: &K, is_bad: impl FnOnce(&T) -> bool, now: Moment) -> bool {
         let Some(slot) = self.slots.get_mut(key) else { return false };
         let Download::Ready(value) = &slot.state else { return false };
@@ -325,7 +332,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         }
     }
 
-    /// How soon time alone can change the next plan.
+    /// The time until the next plan is due even without any event.
     pub(super) fn next_plan(&self) -> Option<Duration> {
         let waits = self.slots.values().any(|slot| matches!(slot.state, Download::Queued));
         let pause = if waits { PLAN_INTERVAL } else { Duration::from_millis(IDLE_MS as u64) };
@@ -386,7 +393,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         let mut starts = Vec::new();
         let mut is_blocked = false;
         for (distance, _, key) in queue {
-            // Read-ahead leaves some requests to the readers that wait.
+            // Read-ahead leaves some request slots free for waiting readers.
             let reserved = if distance > 0 { self.requests_max / 8 } else { 0 };
             if running >= self.requests_max - reserved {
                 break;
@@ -395,7 +402,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
             let demand = self.slots[&key].demand;
             let size = demand.size(capacity);
             if size > 0 {
-                // No part overtakes one that waits for room, which might then never get it.
+                // No part overtakes a part that waits for room, which could otherwise starve.
                 is_blocked = is_blocked || self.quota.0 < 0.0 || {
                     let upto = if distance > 0 { Evictable::Unused } else { Evictable::HeldTooLong };
                     let held = used - evictable_bytes(&victims, upto);
@@ -441,7 +448,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         self.quota = ((self.quota.0 + earned).min(saved_max), now);
     }
 
-    /// Times downloads out, and drops what is no longer wanted: on a full disk, all that is not in use.
+    /// Times out downloads, and evicts the entries that are no longer wanted. After a disk failure, evicts
+    /// all parts that are not in use.
     fn expire(&mut self, in_memory: bool, now: Moment) {
         let mut expired = Vec::new();
         let mut timed_out = Vec::new();

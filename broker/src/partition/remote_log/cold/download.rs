@@ -1,4 +1,5 @@
-//! The work of cold reads that waits for the store or the disk.
+//! The blocking jobs of reads from remote storage: downloading parts and manifest pages, and removing cached
+//! files.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
@@ -19,7 +20,7 @@ loggos_metrics::declare! {
         "Reads for consumers that found an object of the tier missing or corrupt";
 }
 
-/// Work that may run on any thread, and at any later time.
+/// A download or removal for the cache of remote log parts. The job may run on any thread, at any later time.
 pub struct Job(pub(super) Work);
 
 pub(super) enum Work {
@@ -34,8 +35,8 @@ enum DownloadError {
 }
 
 impl Job {
-    /// Waits for the store and the disk, and wakes the partition's fetches. Returns the part that it has
-    /// downloaded, if any.
+    /// Runs the job, which waits for the store and the disk, and wakes the partition's fetches. Returns the
+    /// downloaded part, if any.
     pub fn run(self) -> Option<Weak<CachedPart>> {
         match self.0 {
             Work::Remove(values) => {
@@ -71,7 +72,7 @@ impl ColdReads {
             Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
             Item::Part(part) => match self.download_part(&key, part, in_memory) {
                 Err(DownloadError::Tier(error))
-                    // A loss that the leader still lists has not been accepted, so it stays an error.
+                    // A loss that the leader still lists has not been accepted, and so stays an error.
                     if self.history.is_skipped(&head, &part.location, part.end, &error)
                         && partition.remote.losses().iter().all(|loss| loss.offsets.end != part.end) =>
                 {
@@ -102,7 +103,8 @@ impl ColdReads {
                 }
                 Err(Failure::Store)
             }
-            // Otherwise the object may have expired, or been replaced, and was collected.
+            // Report a loss only if the head's start is unchanged. Otherwise the object may have expired or
+            // been replaced, and then been garbage-collected.
             Err(DownloadError::Tier(error)) if current().is_some_and(|now| now.start == head.start) => {
                 TIER_CORRUPT_READS_TOTAL.increment(1);
                 let is_news = partition.remote.set_obstacle(Some(Obstacle::LostObject(error.clone())));
@@ -122,7 +124,7 @@ impl ColdReads {
         }
     }
 
-    /// Stands in for a lost part that readers skip.
+    /// Builds a part of placeholder batches, so that readers skip a lost part's offsets.
     fn empty_part(&self, part: Part, head: &Head) -> Result<Arc<CachedPart>, DownloadError> {
         let batches = loss::placeholders(part.start..part.end, head.last_epoch);
         let bytes = Vec::from_iter(batches.iter().flat_map(|batch| batch.to_bytes()));
@@ -131,7 +133,7 @@ impl ColdReads {
         writer.finish(crc32fast::hash(&bytes), part.end, Vec::new()).ok_or(DownloadError::Outdated)
     }
 
-    /// Streams a part's batches into the cache, and checks them on the way.
+    /// Streams a part's batches into the cache, and verifies the part's checksum on the way.
     fn download_part(
         &self,
         key: &Key,

@@ -1,9 +1,10 @@
-//! Lookups by leader epoch and by time across both tiers. They need the store only if the local log and the
-//! head leave the result open.
+//! Offset lookups by leader epoch and by timestamp, across the local log and remote storage. A lookup needs
+//! the object store only if the local log and the head don't determine the result.
 //!
-//! The *head* describes the tier's offsets, `head.start..head.end`. Those before the local log start,
-//! `evicted.upto`, are *evicted*: only the tier has them. A caller's `upto` is the high watermark or the last
-//! stable offset. It bounds only the local search, because only stable records are uploaded.
+//! The *head* describes the offsets in remote storage, `head.start..head.end`. The offsets before the local
+//! log start, `evicted.upto`, are *evicted*: only remote storage has them. A caller's `upto` is the high
+//! watermark or the last stable offset, and bounds only the local search, because only stable records are
+//! uploaded.
 
 use std::sync::Arc;
 
@@ -17,8 +18,9 @@ use crate::log::{Epochs, LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
 
 impl ColdReads {
-    /// The next record at an evicted offset; `None` if the log has that offset. No part is downloaded for it:
-    /// unless its part is cached, it is dated by the part's latest record. Waits for the disk.
+    /// Estimates the next record at an evicted offset; `None` if the local log has that offset. Nothing is
+    /// downloaded: unless the record's part is cached, the record gets the part's max timestamp. Waits for
+    /// the disk.
     pub fn estimate_next_record(&self, partition: &Arc<Partition>, from: Offset) -> Option<NextRecord> {
         let evicted = Evicted::of(partition).filter(|evicted| from < evicted.upto)?;
         let offset = from.max(evicted.head.start);
@@ -33,18 +35,18 @@ impl ColdReads {
         Some(parts.entries.first().map_or(NextRecord::Unknown, found))
     }
 
-    /// The largest leader epoch not above `epoch`, and where it ends.
+    /// The largest leader epoch not above `epoch`, and that epoch's end offset.
     ///
-    /// An epoch whose records have all been deleted ends where the log starts. A consumer takes "unknown" for
-    /// a truncation, resets its position, and skips what it hasn't read.
+    /// An epoch whose records have all been deleted ends at the log start. A consumer would mistake "unknown"
+    /// for a truncation, reset its position, and skip unread records.
     pub fn epoch_end(
         &self,
         partition: &Arc<Partition>,
         epoch: LeaderEpoch,
     ) -> Result<(LeaderEpoch, Offset), Unready> {
         let found = match (partition.log.epoch_end(epoch), Evicted::of(partition)) {
-            // All local epochs are above `epoch`, and no tiered one is. So the tier's last epoch is the
-            // largest that qualifies, and it ends where the tier does.
+            // All local epochs are above `epoch`, and no remote epoch is. So the last remote epoch is the
+            // largest that qualifies, and ends where the remote log ends.
             (None, Some(evicted)) if epoch >= evicted.head.last_epoch => {
                 Some((evicted.head.last_epoch, evicted.head.end))
             }
@@ -64,7 +66,7 @@ impl ColdReads {
     ) -> Result<Option<LeaderEpoch>, Unready> {
         match (partition.log.epoch_of(offset), Evicted::of(partition)) {
             (None, Some(evicted)) if offset < evicted.upto => match evicted.head.last_epoch {
-                // Epochs never fall, so all tiered records are of epoch 0 if the last one is.
+                // Epochs never decrease, so if the last remote record has epoch 0, all remote records do.
                 first if first.raw() == 0 => Ok(Some(first)),
                 _ => Ok(self.epochs(&evicted)?.of(offset)),
             },
@@ -87,7 +89,7 @@ impl ColdReads {
         at_one_start(partition, || {
             if let Some(evicted) = Evicted::of(partition).filter(|evicted| evicted.head.newest >= time) {
                 let mut from = evicted.head.start;
-                // A part's matching records may be deleted, or local.
+                // Try further parts, since a part's matching records may be deleted or still local.
                 while let Some(entry) =
                     self.query(&evicted, Query::Time { time, from, upto: evicted.upto }, 0)?.entries.first()
                 {
@@ -102,7 +104,7 @@ impl ColdReads {
         })
     }
 
-    /// The first of the records with the greatest time before `upto`. Waits for the disk.
+    /// The first record with the max timestamp among the offsets before `upto`. Waits for the disk.
     pub fn latest_by_time(
         &self,
         partition: &Arc<Partition>,
@@ -135,7 +137,8 @@ impl ColdReads {
     }
 }
 
-/// Runs a search of both tiers. It is repeated if eviction or retention moves records past it.
+/// Runs a search of the local and the remote log, and repeats the search if eviction or retention moved a log
+/// start offset meanwhile.
 fn at_one_start(
     partition: &Partition,
     search: impl Fn() -> Result<Option<TimedOffset>, Unready>,
@@ -148,7 +151,7 @@ fn at_one_start(
         let local_start = partition.log.log_start();
         let log_start = partition.log_start();
         if log_start > local_start {
-            // The log is about to follow the head's start.
+            // Retention has advanced the remote log's start, and the local log has yet to follow.
             return Err(Unready::Pending);
         }
 

@@ -1,4 +1,5 @@
-//! Cold reads: a leader serves the offsets between the log start and its local start from a cache of parts.
+//! Reads from remote storage (*cold reads*): a leader serves the offsets between the log start and its local
+//! log start from a cache of downloaded parts.
 //!
 //! | file | job |
 //! |---|---|
@@ -8,8 +9,8 @@
 //! | `query` | lookups in a manifest (pure) |
 //! | `download` | the [`Job`]s, which wait for the store |
 //!
-//! No read waits for the store: it is *pending*, and its caller repeats it. A driver calls
-//! [`ColdReads::plan`] and runs the jobs.
+//! No read blocks on the object store. A read that needs a download is *pending*, and its caller repeats the
+//! read. A background task calls [`ColdReads::plan`] and runs the jobs.
 
 mod cache;
 mod download;
@@ -48,7 +49,7 @@ loggos_metrics::declare! {
         "Bytes of the parts that are cached or being downloaded";
 }
 
-/// The most parts without a record that one read skips.
+/// The most parts without any record that one read skips.
 const SKIPPED_PARTS_MAX: usize = 4;
 const WARNING_INTERVAL_MS: i64 = 30_000;
 
@@ -76,9 +77,9 @@ enum Item {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     partition: (TopicId, PartitionId),
-    /// When the manifest began, so that no part is served after a rewrite has replaced it.
+    /// The manifest's creation time, so that no part is served after a rewrite has replaced the manifest.
     manifest: Timestamp,
-    /// A part's first offset, by which it is found without the manifest.
+    /// A part's first offset, by which the cache finds the part without the manifest.
     position: Offset,
     item: Item,
 }
@@ -98,7 +99,7 @@ impl Value {
     }
 }
 
-/// The offsets `head.start..upto` of a partition, which only the tier has.
+/// The offsets `head.start..upto` of a partition, which only remote storage has.
 struct Evicted<'a> {
     partition: &'a Arc<Partition>,
     head: Head,
@@ -123,7 +124,7 @@ impl<'a> Evicted<'a> {
         }
     }
 
-    /// The cached or wanted parts that begin at `offset` or before it, the last one first.
+    /// The cached or requested parts that begin at or before `offset`, in descending order.
     fn known_parts<'c>(&self, cache: &'c PartCache, offset: Offset) -> impl Iterator<Item = Part> + use<'c> {
         // A query sorts after every part.
         let first = self.key(Item::Query(Query::Parts(offset)));
@@ -142,7 +143,7 @@ impl<'a> Evicted<'a> {
 
 type PartCache = Cache<Key, Weak<Partition>, Value>;
 
-/// A broker's cold reads.
+/// Serves a broker's reads from remote storage, through one cache for all partitions.
 pub struct ColdReads {
     history: Arc<History>,
     files: PartFiles,
@@ -152,15 +153,15 @@ pub struct ColdReads {
 }
 
 impl ColdReads {
-    /// Empties the cache in `dir`. Waits for the disk.
+    /// Creates the cache in `dir`, deleting the files of any earlier cache. Waits for the disk.
     pub fn new(history: Arc<History>, dir: &LogDir) -> Arc<Self> {
         let files = PartFiles::new(dir);
         let cache = Mutex::new(Cache::new(clock::moment()));
         Arc::new(Self { history, files, cache, changed: Notify::new(), warned: Mutex::default() })
     }
 
-    /// As [`Partition::read`], from either tier. A read that [is pending](Read::is_pending) has to be
-    /// repeated within seconds to keep its turn.
+    /// As [`Partition::read`], from the local log or remote storage. A read that [is
+    /// pending](Read::is_pending) must be repeated within seconds to keep its place in the download queue.
     ///
     /// # Errors
     /// Also `KAFKA_STORAGE_ERROR`, if the part is missing or corrupt, or after 30 s of an outage.
@@ -176,7 +177,7 @@ impl ColdReads {
                 Ok(()) => TIER_CACHE_HITS_TOTAL.increment(1),
                 Err(Unready::Pending) => TIER_CACHE_MISSES_TOTAL.increment(1),
                 Err(Unready::Failed(code)) => {
-                    // A download that hangs reports nothing itself.
+                    // Warn here, because a hanging download logs nothing itself.
                     if code == ErrorCode::KAFKA_STORAGE_ERROR && self.may_warn() {
                         let topic = partition.topic();
                         let id = partition.id();
@@ -208,11 +209,13 @@ impl ColdReads {
             }
         }
 
-        // If a start has moved since the local read, the repeated read finds the records or the error.
+        // If a log start offset has moved since the local read, the repeated read finds the records or the
+        // error.
         let evicted = Evicted::of(partition).filter(|evicted| request.offset >= evicted.head.start);
         let evicted = evicted.ok_or(Unready::Pending)?;
         let mut from = request.offset;
-        // Some clients stall on a response without a record, as in `Log::read_records`.
+        // Skip parts without records, as `Log::read_records` does: some clients stall on a response without a
+        // record.
         for _ in 0..SKIPPED_PARTS_MAX {
             if from >= evicted.upto {
                 let local = ReadRequest { offset: from, last_epoch: LeaderEpoch::NONE, ..request };
@@ -253,7 +256,8 @@ impl ColdReads {
             Ok(Some((slice, aborted, is_last)))
         })?;
 
-        // Otherwise its first batch doesn't fit into this response, and the fetch has to repeat the read.
+        // `None` means that the first batch doesn't fit into this response, so the fetch has to repeat the
+        // read.
         if let Some((slice, aborted, is_last)) = found {
             let is_half_read = slice.position() + slice.len() as u64 >= part.bytes / 2;
             read.slice = Some(slice);
@@ -267,8 +271,9 @@ impl ColdReads {
         Ok(())
     }
 
-    /// Requests the parts after `part`: many more for each one before it that is still cached. So a seek
-    /// downloads no more than it needs, and read-ahead shrinks when the cache is short.
+    /// Requests the parts after `part`: the more of the preceding parts are still cached, the more are
+    /// requested. So a seek downloads only what it needs, and read-ahead shrinks when the cache is short of
+    /// space.
     fn read_ahead(&self, evicted: &Evicted<'_>, part: Part, is_half_read: bool) {
         let behind = self.with_cache(|cache| {
             let mut start = part.end;
@@ -280,7 +285,7 @@ impl ColdReads {
                 start = known.start;
                 adjoining += 1;
             }
-            // The first of them is `part` itself.
+            // Don't count `part` itself.
             adjoining.saturating_sub(1)
         });
         let count = match behind {
@@ -317,11 +322,11 @@ impl ColdReads {
         }
 
         let found = self.query(evicted, Query::Parts(offset), 0)?;
-        // There is none if retention has passed it.
+        // No part has the offset if retention has deleted it meanwhile.
         found.entries.first().filter(|entry| entry.start <= offset).map(Part::from).ok_or(Unready::Pending)
     }
 
-    /// The part with `offset`, if it needs no download.
+    /// The part that contains `offset`, if that part is cached.
     fn cached(&self, evicted: &Evicted<'_>, offset: Offset) -> Option<Arc<CachedPart>> {
         let cache = self.cache.lock();
         cache.peek(&evicted.key(Item::Part(evicted.known_part(&cache, offset)?)))?.part().cloned()
@@ -337,7 +342,7 @@ impl ColdReads {
         }
     }
 
-    /// Reads from a part. One whose file turns out bad is downloaded again.
+    /// Runs `read` on a cached part. A part whose cached file turns out corrupt is downloaded again.
     fn with_part<T>(
         &self,
         evicted: &Evicted<'_>,
@@ -355,7 +360,7 @@ impl ColdReads {
             }
         }
 
-        // Another reader may have got a good copy meanwhile, which stays.
+        // Discard only a corrupt copy: another reader may have downloaded a good copy meanwhile.
         let is_bad = |value: &Value| value.part().is_some_and(|cached| cached.is_bad());
         self.with_cache(|cache| cache.discard(&evicted.key(Item::Part(part)), is_bad, clock::moment()));
         Err(Unready::Pending)
@@ -377,8 +382,8 @@ impl ColdReads {
         self.with_cache(|cache| cache.release(&evicted.key(Item::Part(part))));
     }
 
-    /// The cached value of `item`; otherwise its download is requested. `distance` is the number of parts
-    /// that the reader reads first.
+    /// Returns the cached value of `item`, or else requests its download. `distance` is the number of parts
+    /// that the reader will read first.
     fn want(&self, evicted: &Evicted<'_>, item: Item, distance: usize) -> Result<Value, Unready> {
         let bytes = if let Item::Part(part) = item { part.bytes.max(1) } else { 0 };
         let key = evicted.key(item);
@@ -395,7 +400,7 @@ impl ColdReads {
         result
     }
 
-    /// Whether a warning is due. If so, the next is due only after `WARNING_INTERVAL_MS`.
+    /// Rate-limits warnings: returns true at most once per `WARNING_INTERVAL_MS`.
     fn may_warn(&self) -> bool {
         let mut warned = self.warned.lock();
         let now = clock::moment();
@@ -407,7 +412,7 @@ impl ColdReads {
         true
     }
 
-    /// The jobs that are due. Each must be run.
+    /// The downloads and removals that are due. The caller must run every job.
     pub fn plan(self: &Arc<Self>, limits: CacheLimits) -> Vec<Job> {
         let mut cache = self.cache.lock();
         let (evicted, starts) = cache.plan(limits, clock::moment());
@@ -422,7 +427,7 @@ impl ColdReads {
         self.changed.notified().await;
     }
 
-    /// When a plan is due without such a change; `None` while the cache is empty.
+    /// The time until a plan is due even without a change; `None` while the cache is empty.
     pub fn next_plan(&self) -> Option<Duration> {
         self.cache.lock().next_plan()
     }

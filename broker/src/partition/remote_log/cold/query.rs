@@ -1,4 +1,5 @@
-//! Lookups in a manifest. Each reads one path of pages, or two. Pure.
+//! Lookups in a manifest, the tree of pages that lists a partition's parts. Each lookup reads one or two
+//! paths of pages. Pure.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -9,22 +10,24 @@ use loggos_tier::{Entry, Head, History, Page};
 /// The most parts that are read ahead of a reader.
 pub(super) const AHEAD_PARTS_MAX: usize = 24;
 
-/// A lookup. Its result holds for every later head of the manifest, as the tier has all before `upto`.
+/// A lookup in a manifest. The result stays valid for later heads of the same manifest, because remote
+/// storage already has all offsets before `upto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Query {
-    /// The part with this offset, and the next ones that need no other page.
+    /// The part that contains this offset, and the following parts that need no other page.
     Parts(Offset),
     /// The first part with offsets in `from..upto` and a record at or after `time`.
     Time { time: Timestamp, from: Offset, upto: Offset },
-    /// Of the entries within `from..upto` the one with the greatest time, then the parts that cross a bound.
+    /// The entry with the max timestamp among those within `from..upto`, then the parts that cross either
+    /// bound.
     GreatestTime { from: Offset, upto: Offset },
     /// The leader epochs.
     Epochs { upto: Offset },
 }
 
 impl Query {
-    /// The walk visits entries in the order of their offsets. One of level 0 is a part, and any other is a
-    /// page, which `Continue(true)` descends into.
+    /// Runs the lookup by visiting the manifest's entries in offset order. An entry of level 0 is a part. Any
+    /// other entry is a page, which `Continue(true)` descends into.
     pub(super) fn run<E>(
         self,
         head: &Head,

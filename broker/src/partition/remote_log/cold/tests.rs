@@ -23,7 +23,7 @@ use crate::partition::remote_log::leader_tests::{lone_leader, open};
 
 const EPOCH: LeaderEpoch = LeaderEpoch::new(1000);
 
-/// Two leaders with the same batches; one has evicted some.
+/// Two leaders with the same batches, of which `tiered` has evicted some to remote storage.
 struct Twins {
     tiered: Arc<Partition>,
     whole: Arc<Partition>,
@@ -57,8 +57,8 @@ fn batches(random: &mut StdRng, count: usize) -> Vec<Batch> {
 }
 
 impl Twins {
-    /// Parts have two batches, so that their manifest has pages. `bounds` gives the log start and the local
-    /// start by the log end.
+    /// Parts have only two batches, so that the manifest needs pages. `bounds` maps the log end to the log
+    /// start and the local log start.
     fn new(batches: &[Batch], bounds: impl FnOnce(i64) -> (i64, i64)) -> Self {
         let disk = Arc::new(SimDisk::new(0, Faults::default()));
         let store = Arc::new(MemoryStore::default());
@@ -95,7 +95,7 @@ impl Twins {
         Self { tiered, whole, cold, disk, store, _dir: dir }
     }
 
-    /// Repeats a call, with the jobs in between, until it isn't pending.
+    /// Repeats `call`, running the download jobs in between, until the result is no longer pending.
     fn drive<T>(&self, call: impl Fn() -> Result<T, Unready>) -> Result<T, ErrorCode> {
         for _ in 0..10_000 {
             match call() {
