@@ -1,4 +1,4 @@
-//! Bounds text that a client chose before the broker keeps or logs it. Pure.
+//! Limits the length of text that a client chose, before the broker stores or logs the text. Pure.
 
 use loggos_protocol::printable::is_control;
 
@@ -14,7 +14,7 @@ pub fn one_line(text: &str, length: usize) -> String {
     text.chars().take(length).map(|character| if is_control(character) { ' ' } else { character }).collect()
 }
 
-/// A name as one bounded line.
+/// A client-chosen name as a single line of bounded length, safe to log.
 pub fn printable(text: &str) -> String {
     one_line(text, NAME_MAX)
 }

@@ -1,8 +1,8 @@
 //! How a broker connects to another, and proves that it is a broker (decision 0022).
 //!
-//! Where security is required, it shows the server certificate of the cluster's authority. Elsewhere it logs
-//! in with a random token whose digest is in its registration, which needs no secret and leaves replication
-//! on `sendfile`.
+//! Where security is required, a broker presents a server certificate of the cluster's authority. Otherwise
+//! the broker logs in with a random token whose digest is in its registration. A token needs no cluster
+//! secret, and no TLS, so replication can use `sendfile`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -30,17 +30,18 @@ use loggos_config::{Configs, LISTENER_KEYS, keys};
 
 /// The user name that goes with a broker's token.
 pub const TOKEN_USER: &str = "loggos:broker";
-/// How a broker's client id starts. It proves nothing, but lets the client try a token.
+/// The prefix of a broker's client id. The prefix proves nothing, but allows the client to log in with a
+/// broker token.
 pub const CLIENT_ID_PREFIX: &str = "broker-";
 /// How long a token's registration may take to reach this broker's view.
 const REGISTRATION_DEADLINE: Duration = Duration::from_secs(1);
 
-/// What a broker has besides the cluster's secret to identify itself.
+/// A broker's own credentials for connecting to other brokers, besides the cluster's secret.
 pub struct BrokerCredentials {
     token: Password,
-    /// TLS by the inter-broker listener's own stores.
+    /// The TLS settings from the inter-broker listener's own keystore and truststore.
     own_tls: Option<Security>,
-    /// Whether the token admits its holder to more than anybody gets.
+    /// Whether the token grants more access than an anonymous client has, and so must be kept secret.
     is_token_secret: bool,
 }
 
@@ -82,7 +83,7 @@ fn own_tls(configs: Arc<Reloadable>, listener: String) -> Result<Security, Confi
     let loaded = Mutex::new((configs.start.clone(), load(&configs.start)?));
     Ok(Security::tls_with(move || {
         let mut loaded = loaded.lock();
-        // The listener logs why its stores can't be reloaded.
+        // Ignore a failed reload here: the listener logs why its stores can't be reloaded.
         if let Ok(current) = configs.current()
             && current != loaded.0
             && let Ok(security) = load(&current)
@@ -111,7 +112,7 @@ pub enum Symptom {
     NoConnection,
 }
 
-/// The brokers whose links are to be probed.
+/// The brokers whose links have shown a symptom, and wait to be probed.
 #[derive(Default)]
 struct Suspects {
     symptoms: Mutex<BTreeMap<BrokerId, Symptom>>,
@@ -133,12 +134,13 @@ impl Dialer {
         Self { me, metadata, trust, credentials: Arc::new(credentials), suspects: Arc::default() }
     }
 
-    /// The broker whose connections these are.
+    /// The id of this broker, which opens the connections.
     pub const fn me(&self) -> BrokerId {
         self.me
     }
 
-    /// Has the link to `broker` probed. Only the probe decides, so a false alarm does no harm.
+    /// Requests a probe of the link to `broker`. Only the probe marks a link as bad, so a false alarm does no
+    /// harm.
     pub fn suspect(&self, broker: BrokerId, symptom: Symptom) {
         let mut symptoms = self.suspects.symptoms.lock();
         let worst = symptoms.entry(broker).or_insert(symptom);
@@ -146,7 +148,7 @@ impl Dialer {
         self.suspects.added.notify_one();
     }
 
-    /// Waits for suspects, and takes them. Cancelling it loses none.
+    /// Waits until links are suspected, and takes the suspicions. Cancel-safe.
     pub(crate) async fn suspects(&self) -> BTreeMap<BrokerId, Symptom> {
         self.suspects.added.notified().await;
         std::mem::take(&mut *self.suspects.symptoms.lock())
@@ -163,7 +165,8 @@ impl Dialer {
 
         if let Some(security) = self.by_certificate(&[&peer]) {
             let opened = Connection::open_expecting(address, &client_id, &security, expected, deadline).await;
-            // In an open cluster, the peer may have a keystore instead of the secret.
+            // In a cluster that doesn't require security, the peer may have a keystore instead of the
+            // cluster's secret, so fall back to the token.
             if opened.is_ok() || self.trust.mode() == Mode::Required {
                 return opened;
             }
@@ -181,7 +184,7 @@ impl Dialer {
         format!("{CLIENT_ID_PREFIX}{}", self.me)
     }
 
-    /// The settings that suit all live brokers in the current mode.
+    /// The security settings that work with all live brokers in the cluster's current security mode.
     pub fn security(&self) -> Security {
         let view = self.metadata.view();
         let peers: Vec<_> = view.brokers.values().collect();
@@ -196,7 +199,8 @@ impl Dialer {
 
         let trust = self.trust.clone();
         let first = self.trust.credentials()?;
-        // A client may outlive the secret, so each of its connections takes the current one.
+        // The cluster's secret may be rotated while the client lives, so each connection uses the current
+        // credentials.
         Some(Security::tls_with(move || Some(trust.credentials().as_ref().unwrap_or(&first).client_config())))
     }
 

@@ -1,7 +1,8 @@
-//! For how long brokers have been absent, and the set of brokers unchanged. Pure.
+//! Tracks how long each broker has been absent, and how long the set of brokers has been unchanged. Pure.
 //!
-//! Every broker keeps this, on its monotonic clock and only from what it has seen itself. So a new controller
-//! continues the count of the old one, and neither a wrong clock nor a start makes a broker look lost.
+//! Every broker keeps these times, on its own monotonic clock and only from its own observations. So a new
+//! controller continues where the old controller stopped, and neither a wrong clock nor a restart makes a
+//! broker look lost.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,13 +14,13 @@ use crate::metadata::View;
 
 #[derive(Clone, Debug)]
 pub struct Absences {
-    /// The session in which all of this was observed.
+    /// The registry session in which the other fields were observed.
     session: Option<i64>,
     live: BTreeMap<BrokerId, (BrokerEpoch, BrokerState)>,
     /// When `live` last changed.
     changed_at: Instant,
     absent_since: BTreeMap<BrokerId, Instant>,
-    /// Since when more than half of the brokers are live; `None` while they aren't.
+    /// Since when more than half of the brokers have been live; `None` while there is no such majority.
     majority_since: Option<Instant>,
     /// Since when `loggos balance --execute` is running.
     requested_since: Option<Instant>,
@@ -37,10 +38,11 @@ impl Absences {
         }
     }
 
-    /// Takes in the newest view.
+    /// Updates the times from the newest metadata view.
     pub fn observe(&mut self, view: &View, now: Instant) {
         if view.session.is_some() && view.session != self.session {
-            // Between two sessions, this broker may have missed any number of returns.
+            // Start over: between two registry sessions, this broker may have missed absent brokers
+            // returning.
             *self = Self { session: view.session, ..Self::new(now) };
         }
 
@@ -54,7 +56,7 @@ impl Absences {
         let is_requested = view.broker_states.is_balance_requested;
         self.requested_since = is_requested.then(|| self.requested_since.unwrap_or(now));
 
-        // Maintenance suspends the timeout, which begins anew at its end.
+        // Maintenance suspends a broker's timeout, which restarts when the maintenance ends.
         let counted =
             view.absent_brokers().filter(|id| view.broker_states.of(*id) != BrokerState::Maintenance);
         let since = |id| self.absent_since.get(&id).copied().unwrap_or(now);
@@ -81,7 +83,7 @@ impl Absences {
         delay.saturating_sub(now.saturating_duration_since(self.changed_at))
     }
 
-    /// The time until an absent broker is lost; `None` if it is live or in maintenance.
+    /// The time until an absent broker counts as lost; `None` if the broker is live or in maintenance.
     pub fn timeout_left(
         &self,
         broker: BrokerId,
@@ -95,7 +97,8 @@ impl Absences {
 
     /// What is left of `timeout` once a broker or a replica has been away for `elapsed`.
     ///
-    /// After an outage of half the cluster its brokers return one by one, so the last ones get `grace` more.
+    /// After an outage of half the cluster, the brokers return one by one. So absent brokers get `grace` from
+    /// the moment when a majority is live again.
     pub fn left_after(
         &self,
         elapsed: Duration,

@@ -1,4 +1,5 @@
-//! One round of the balancer, from a view and the brokers' reports to the registry writes. Pure.
+//! Decides one round of the balancer: derives the reassignments to begin from a metadata view and the
+//! brokers' disk reports. Pure.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -18,7 +19,8 @@ use crate::controller::election;
 use crate::controller::reassignment::{self, TopicSteps};
 use crate::metadata::{Fitness, PartitionView, TopicView, View};
 
-/// Replicas fall behind all the time. A status mentions a stall from this fraction of the timeout on.
+/// Replicas fall behind all the time, so the status mentions a stalled replica only after this fraction (1/N)
+/// of the broker timeout.
 const NOTABLE_STALL_FRACTION: u32 = 10;
 
 /// The balancer's configs.
@@ -44,15 +46,15 @@ impl From<&BrokerConfig> for Settings {
     }
 }
 
-/// All that a round knows.
+/// Everything that a round of the balancer bases its decision on.
 #[derive(Clone, Copy)]
 pub struct Inputs<'a> {
     pub view: &'a View,
-    /// The reports must be newer than the view. Then the bytes of a move count as in flight, as on its
-    /// target's disk, or as both, and never as neither.
+    /// The brokers' disk reports, which must be newer than the view. Then the bytes of a move count as in
+    /// flight, as stored on the target's disk, or as both, but are never missed.
     pub reports: &'a Reports,
     pub history: &'a History,
-    /// They have taken in the view and the reports.
+    /// The stalled replicas, already updated from `view` and `reports`.
     pub stalls: &'a Stalls,
     pub settings: Settings,
     pub now: Instant,
@@ -137,7 +139,8 @@ fn left_after(inputs: Inputs<'_>, elapsed: Duration) -> Duration {
     inputs.history.absences.left_after(elapsed, broker_timeout, delay, inputs.now)
 }
 
-/// Whether a fault that has lasted for `elapsed` has timed out. One that was seen only once has not.
+/// Whether a fault that has lasted for `elapsed` has timed out. A fault that was observed only once never
+/// has.
 fn has_timed_out(inputs: Inputs<'_>, elapsed: Option<Duration>) -> bool {
     elapsed.is_some_and(|elapsed| !elapsed.is_zero() && left_after(inputs, elapsed).is_zero())
 }
@@ -160,7 +163,8 @@ fn cluster(inputs: Inputs<'_>) -> Cluster {
     }
     for id in view.absent_brokers() {
         let is_lost = timeout_left(inputs, id) == Some(Duration::ZERO);
-        // A broker that is empty and long gone is of no interest, though its state stays for its return.
+        // Leave out a lost broker without replicas. Its declared state stays in the registry, in case it
+        // returns.
         if is_lost && !view.replica_counts.contains_key(&id) {
             continue;
         }
@@ -188,7 +192,7 @@ fn cluster(inputs: Inputs<'_>) -> Cluster {
     }
 }
 
-/// What each broker that takes replicas lacks, with the first topic that needs it.
+/// The brokers that can't take some replicas: what each broker lacks, and the first topic that needs it.
 pub(super) fn unfit_brokers(view: &View, cluster: &Cluster) -> Vec<Unfit> {
     let mut examples = BTreeMap::new();
     for (id, broker) in &cluster.brokers {
@@ -206,7 +210,7 @@ pub(super) fn unfit_brokers(view: &View, cluster: &Cluster) -> Vec<Unfit> {
         }
     }
 
-    // A retiring broker that lacks the tier can't be emptied.
+    // Ignore retiring brokers, unless a lack of tiered storage keeps such a broker from being emptied.
     let matters = |unfit: &Unfit| {
         let is_held_up = unfit.lack == Lack::Tier && view.replica_counts.contains_key(&unfit.broker);
         !view.is_retiring(unfit.broker) || is_held_up
@@ -223,7 +227,7 @@ fn partition(inputs: Inputs<'_>, topic: &TopicView, id: PartitionId, known: &Par
     let is_online = |broker: &BrokerId| inputs.view.is_online(*broker, topic.id, id);
     let size_on = |broker: &BrokerId| inputs.reports.get(broker)?.size(&topic.name, id);
 
-    // A replica that is not in sync may be nearly empty, so its size alone proves nothing.
+    // Trust the sizes only if an in-sync replica has reported: a replica outside the ISR may be nearly empty.
     let isr: Replicas = known.isr.iter().copied().filter(is_online).collect();
     let is_reported = isr.iter().any(|broker| size_on(broker).is_some());
     let bytes = if is_reported { known.replicas.iter().filter_map(size_on).max() } else { None };
@@ -251,8 +255,8 @@ fn partition(inputs: Inputs<'_>, topic: &TopicView, id: PartitionId, known: &Par
 
 /// The registry writes that begin `moves`, one for each topic.
 ///
-/// None of them drops one of a partition's original replicas: `reassignment::complete` does that once all
-/// successors are in sync. A write fails if its topic has changed since `view`, so a move never overrides a
+/// No write drops any of a partition's original replicas: `reassignment::complete` does that once all new
+/// replicas are in sync. A write fails if its topic has changed since `view`, so a move never overrides a
 /// user's reassignment or another controller's.
 pub fn steps(view: &View, moves: &[Move]) -> BTreeMap<TopicName, TopicSteps> {
     let mut writes = BTreeMap::<TopicName, TopicSteps>::new();
@@ -265,7 +269,8 @@ pub fn steps(view: &View, moves: &[Move]) -> BTreeMap<TopicName, TopicSteps> {
 
         let Ok(mut step) = reassignment::begin(partition, &planned.to, is_online) else { continue };
         if planned.reason == Reason::EvenLeaders && step.state.is_none() {
-            // The write only announces the successor, which the leader elects once it has caught up.
+            // The write only announces the next leader. The current leader hands over once that replica has
+            // caught up.
             let reordered = PartitionView { replicas: step.assignment.replicas.clone(), ..partition.clone() };
             step.state = election::prefer(&reordered, |broker| view.may_lead(broker, topic.id, id)).ok();
         }
@@ -277,18 +282,19 @@ pub fn steps(view: &View, moves: &[Move]) -> BTreeMap<TopicName, TopicSteps> {
     writes
 }
 
-/// Whether a request to balance once has nothing left to do, or nothing that it can do.
+/// Whether `loggos balance --execute` is finished: no move of the balancer is in progress, and none can
+/// begin.
 pub fn is_finished(decision: &Decision) -> bool {
     let mut partitions = decision.cluster.topics.iter().flat_map(|topic| &topic.partitions);
     let has_own_move = partitions.any(|partition| partition.is_reassigning() && partition.reason.is_some());
     decision.plan.moves.is_empty() && !has_own_move
 }
 
-/// The disks that new partitions are to avoid.
+/// The nearly full disks, which new partitions should avoid.
 pub fn nearly_full_disks(cluster: &Cluster) -> BTreeMap<BrokerId, Disk> {
     let disks = cluster.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.disk?)));
 
-    // A disk that is barely below the mark is no better a place.
+    // If no disk has ample room, avoid none: a disk just below the threshold is no better a place.
     if !disks.clone().any(|(_, disk)| disk.has_ample_room()) {
         return BTreeMap::new();
     }

@@ -1,6 +1,8 @@
-//! The brokers that each partition has lately been moved away from, so that no move is undone. Pure.
+//! Remembers the brokers that each partition was recently moved away from, so that the balancer doesn't undo
+//! its own moves. Pure.
 //!
-//! Every broker reads this off its views, so a new controller knows the moves of the old one.
+//! Every broker derives this history from its metadata views, so a new controller knows the old controller's
+//! moves.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,21 +14,21 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
 use crate::metadata::{TopicView, View};
 
-/// After so long, traffic and retention have made the cluster another one.
+/// How long a move is remembered. After a day, traffic and retention may justify the opposite move.
 pub const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 /// How often expired entries are dropped.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 
 #[derive(Clone, Debug, Default)]
 pub struct Departures {
-    /// When a partition has left a broker.
+    /// When each partition was moved away from each broker.
     left_at: OrdMap<(TopicId, PartitionId, BrokerId), Instant>,
     pruned_at: Option<Instant>,
     /// The view that was observed last.
     view: Arc<View>,
 }
 
-/// The brokers of a cluster. One that restarts stays among them, unless it has no replica.
+/// The brokers that belong to the cluster. A stopped broker still belongs as long as it has a replica.
 fn members(view: &View) -> BTreeSet<BrokerId> {
     view.brokers.keys().chain(view.replica_counts.keys()).copied().collect()
 }
@@ -36,11 +38,12 @@ fn has_expired(left_at: Instant, now: Instant) -> bool {
 }
 
 impl Departures {
-    /// Takes in the newest view.
+    /// Records the moves between the last observed view and `view`.
     pub fn observe(&mut self, view: &Arc<View>, now: Instant) {
         let before = std::mem::replace(&mut self.view, Arc::clone(view));
 
-        // Other brokers, other states or a request to balance may each call for the opposite of a move.
+        // Forget all moves if the brokers or their states have changed, or balancing was requested: each of
+        // these may justify reversing a move.
         if members(view) != members(&before) || view.broker_states.has_requests_since(&before.broker_states) {
             self.left_at.clear();
         }
@@ -73,8 +76,9 @@ impl Departures {
 
             let target = partition.target();
             for broker in earlier.target() {
-                // A copy that is given up was never a replica. A replica on an absent broker has not been
-                // moved but replaced, and that broker is to get its share again if it returns.
+                // A cancelled copy doesn't count, since it never was a replica. Nor does a replica on an
+                // absent broker: it was replaced and not moved, and the broker should get its share again if
+                // it returns.
                 let has_left = !target.contains(&broker) && !earlier.adding.contains(&broker);
                 if has_left && self.view.brokers.contains_key(&broker) {
                     self.left_at.insert((after.id, *id, broker), now);
@@ -100,7 +104,7 @@ mod tests {
 
     const PARTITION: PartitionId = PartitionId::new(0);
 
-    /// Brokers 1 to 3, of which one has the only replica.
+    /// A view of brokers 1 to 3, in which the broker `replica` has the only replica.
     fn view_with(replica: i32) -> View {
         let partition = PartitionView { replicas: vec![BrokerId::new(replica)], ..PartitionView::default() };
         let name = TopicName::new("orders");

@@ -20,7 +20,7 @@ impl History {
         Self { absences: Absences::new(now), departures: Departures::default(), quotas: Quotas::default() }
     }
 
-    /// Takes in the newest view.
+    /// Updates the history from the newest metadata view.
     pub fn observe(&mut self, view: &Arc<View>, now: Instant) {
         self.absences.observe(view, now);
         self.departures.observe(view, now);

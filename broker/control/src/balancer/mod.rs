@@ -1,6 +1,6 @@
-//! The balancer keeps replicas where `loggos-planner` says that they belong (decision 0074). Every
-//! broker has one, which takes requests and explains the cluster. Only the controller's begins moves, and
-//! those are ordinary reassignments.
+//! The balancer keeps replicas where `loggos-planner` says that they belong (decision 0074). Every broker
+//! runs a balancer, which accepts operators' requests and reports the status. Only the controller's balancer
+//! begins moves, which are ordinary reassignments.
 //!
 //! | File | Job |
 //! |---|---|
@@ -55,22 +55,23 @@ use stalls::Stalls;
 const MODE: &str = keys::broker::loggos_balance_mode.name;
 /// How long a round or a plan waits for a broker's report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a status waits for one. A silent broker must not hold up the console.
+/// How long a status query waits for a broker's report. A silent broker must not block the console.
 const STATUS_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a status is served again while the view is the same, besides the time that it took to plan.
+/// How long a status is cached while the view is unchanged. The time that planning took is added.
 const STATUS_LIFETIME: Duration = Duration::from_millis(500);
 
 /// The default of `loggos.balance.mode`, which depends on how the cluster began.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefaultMode {
-    /// The broker's configs have the mode, or the cluster was founded with a balancer.
+    /// The config's own value applies: the broker's configs set the mode, or the cluster was created by a
+    /// release with a balancer.
     AsConfigured,
-    /// Nobody has asked an upgraded or imported cluster to move its replicas.
+    /// The balancer is off, because nobody has asked an upgraded or imported cluster to move its replicas.
     Off,
 }
 
 impl DefaultMode {
-    /// The default of a broker with these `startup` configs.
+    /// Determines the default mode for a broker with these `startup` configs.
     #[boxed]
     pub async fn read(registry: &Registry, startup: &Configs) -> Result<Self, RegistryError> {
         if startup.contains_key(MODE) || registry.session().get(path::BALANCED_BY_DEFAULT).await?.is_some() {
@@ -80,7 +81,7 @@ impl DefaultMode {
         }
     }
 
-    /// A broker's configs with this default, which DescribeConfigs then reports too.
+    /// Applies this default to a broker's configs, so that DescribeConfigs reports it too.
     pub fn apply_to(self, configs: BrokerConfig) -> BrokerConfig {
         if self == Self::AsConfigured {
             return configs;
@@ -102,7 +103,8 @@ pub struct Balancer {
     history: Mutex<History>,
     stalls: Arc<Mutex<Stalls>>,
     tracker: Arc<Mutex<Tracker>>,
-    /// Its lock also makes clients' queries take turns, so that together they use one thread at most.
+    /// The cached status. The lock also serializes clients' queries, so that together they use one thread at
+    /// most.
     last_status: tokio::sync::Mutex<Option<KeptStatus>>,
 }
 
@@ -112,7 +114,7 @@ struct KeptStatus {
     expires_at: Instant,
 }
 
-/// The cluster at one moment, with what a round would do about it.
+/// A snapshot of the cluster, with the balancer's decision and status for that snapshot.
 struct Survey {
     view: Arc<View>,
     decision: Decision,
@@ -170,7 +172,7 @@ impl Balancer {
         (view, history.clone())
     }
 
-    /// Takes in the brokers' reports, and returns what they and the earlier ones show.
+    /// Updates the inferred disk quotas from the brokers' reports, and returns the quotas.
     fn observe_quotas(&self, view: &View, reports: &Reports) -> Quotas {
         let mut samples = Vec::new();
         for (id, report) in reports {
@@ -249,8 +251,8 @@ impl Balancer {
     }
 }
 
-/// Plans on a thread that elections and requests preempt. A panic fails only this plan: it has changed
-/// nothing, and the next controller would meet the same input.
+/// Runs planning on a low-priority thread, which elections and requests preempt. A panic fails only this plan
+/// and not the broker: planning changes nothing, and the next controller would panic on the same input.
 async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, AdminError> {

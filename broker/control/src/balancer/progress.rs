@@ -1,4 +1,5 @@
-//! Follows the reassignments in progress: how far each is, when it will end, and whether all stall. Pure.
+//! Tracks the reassignments in progress: how far each has got, when it will end, and whether all are stalled.
+//! Pure.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -10,7 +11,7 @@ use loggos_protocol::ids::{TopicName, TopicPartition};
 use super::decision::milliseconds;
 use super::report::{GAP_MAX, Reports};
 
-/// What is known of one reassignment.
+/// The observed progress of one reassignment.
 #[derive(Clone, Copy, Debug)]
 struct Course {
     first_seen: Instant,
@@ -22,12 +23,12 @@ struct Course {
 pub struct Tracker {
     observed_at: Option<Instant>,
     courses: BTreeMap<TopicPartition, Course>,
-    /// Since when work is due and none of it has advanced.
+    /// Since when moves or repairs have been due without any progress.
     stalled_since: Option<Instant>,
 }
 
 impl Tracker {
-    /// Takes in the reassignments in progress, and sets their times left.
+    /// Records the progress of the reassignments in `moving`, and sets each one's estimated time left.
     pub fn observe(&mut self, moving: &mut [Progress], obstacles: &[Obstacle], now: Instant) {
         if self.observed_at.is_some_and(|at| now.saturating_duration_since(at) > GAP_MAX) {
             *self = Self::default();
@@ -65,7 +66,8 @@ impl Tracker {
     }
 }
 
-/// An uneven cluster, or one that is too small for a topic to grow, may stay so for good.
+/// Whether an obstacle blocks a repair, and so counts as a stall. Other obstacles don't count, since a
+/// cluster may stay uneven, or too small for a topic to grow, forever.
 const fn blocks_repair(obstacle: &Obstacle) -> bool {
     matches!(obstacle.reason, Reason::LostReplica | Reason::Retirement | Reason::FullDisk)
 }
@@ -81,7 +83,7 @@ pub const fn missing_bytes(progress: &Progress) -> u64 {
     progress.reassignment.bytes.saturating_sub(progress.copied_bytes)
 }
 
-/// All reassignments in progress, without their times left.
+/// All reassignments in progress, without estimates of the time left.
 pub fn moving(cluster: &Cluster, reports: &Reports) -> Vec<Progress> {
     let mut moving = Vec::new();
     for topic in &cluster.topics {

@@ -1,14 +1,16 @@
-//! How large a broker's logs were when its disk refused writes although the file system had space, as under a
-//! quota. Evening out would otherwise refill that broker after each relief. Pure.
+//! Infers disk quotas. If a broker's disk refuses writes although the file system has space, the size of its
+//! logs is taken as a quota. Otherwise the balancer would refill the broker each time after relieving it.
+//! Pure.
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
-/// A file system with less than this fraction available explains why writes are refused.
+/// If less than this fraction (1/N) of a file system is available, refused writes mean a full disk and no
+/// quota.
 const SCARCE_FRACTION: u64 = 20;
 
-/// What a broker has reported in one round.
+/// One broker's disk usage, as reported in one round of the balancer.
 #[derive(Clone, Copy, Debug)]
 pub struct Sample {
     pub epoch: BrokerEpoch,
@@ -29,7 +31,8 @@ pub struct Quotas(BTreeMap<BrokerId, Quota>);
 
 impl Quotas {
     pub fn observe(&mut self, broker: BrokerId, sample: Sample) {
-        // A restart, or logs that have grown past a quota, suggest that it was raised.
+        // Forget a quota after the broker's restart, or if its logs have outgrown the quota: it was probably
+        // raised.
         let is_outdated = |quota: &Quota| quota.epoch != sample.epoch || quota.log_bytes < sample.log_bytes;
         if self.0.get(&broker).is_some_and(is_outdated) {
             self.0.remove(&broker);
@@ -53,7 +56,8 @@ mod tests {
 
     use super::*;
 
-    /// The quota after reports of the broker epoch, the available bytes of 1,000, a full disk and the logs.
+    /// The inferred quota after these reports: (broker epoch, available bytes of 1,000, is full, bytes of
+    /// logs).
     fn quota_after(reports: &[(i64, u64, bool, u64)]) -> Option<u64> {
         let broker = BrokerId::new(1);
         let mut quotas = Quotas::default();

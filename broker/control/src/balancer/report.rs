@@ -1,4 +1,4 @@
-//! One broker's disk and replica sizes, as a round knows them. Pure.
+//! One broker's disk space and replica sizes, as input to a round of the balancer. Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -6,16 +6,17 @@ use std::time::Duration;
 use loggos_planner::{Disk, RoomPerDisk};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 
-/// Reports that are further apart say nothing about the time between them.
+/// The longest gap between two observations. After a longer gap, the tracking of progress starts over.
 pub(super) const GAP_MAX: Duration = Duration::from_secs(120);
 
 /// What a broker has reported of its disk and its replicas.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
-    /// The sum of the file systems that work.
+    /// The total space of the broker's working file systems.
     pub disk: Option<Disk>,
     pub room_per_disk: Option<RoomPerDisk>,
-    /// Whether all refuse writes for lack of space, which a quota can do while the file system has some.
+    /// Whether all disks refuse writes for lack of space. A quota can cause that while the file system has
+    /// space.
     pub is_full: bool,
     pub sizes: BTreeMap<TopicName, BTreeMap<PartitionId, u64>>,
     /// The disk space that replicas reserve beyond their sizes.
@@ -23,7 +24,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// The disk as far as the broker can use it.
+    /// The disk space that the broker can use: none is available while writes are refused.
     pub(super) fn usable_disk(&self) -> Option<Disk> {
         let disk = self.disk?;
         if self.is_full { Some(Disk { available_bytes: 0, ..disk }) } else { Some(disk) }

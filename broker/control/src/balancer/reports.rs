@@ -46,7 +46,8 @@ impl DiskCondition {
     }
 }
 
-/// The value of [`HEALTH_TAG`] in a partition of a response: the disk space that it reserves beyond its size.
+/// The value of [`HEALTH_TAG`] in a partition of a response: the disk space that the replica reserves beyond
+/// its size.
 pub fn reserved_field(bytes: u64) -> Bytes {
     Bytes::copy_from_slice(&bytes.to_be_bytes())
 }
@@ -85,7 +86,8 @@ fn report(response: &DescribeLogDirsResponse) -> Option<Report> {
     Some(report)
 }
 
-/// A report without sizes. A sick directory costs the broker only its own space.
+/// Builds a report of the disk space, without replica sizes. A failing log directory removes only its own
+/// space from the broker's total.
 fn capacity(directories: &[DescribeLogDirsResult]) -> Report {
     let mut writable = Vec::new();
     let mut full = Vec::new();
@@ -106,7 +108,7 @@ fn capacity(directories: &[DescribeLogDirsResult]) -> Report {
         available_bytes: sum.available_bytes.saturating_add(one.available_bytes),
     };
     if writable.is_empty() {
-        // The bytes that still seem available tell a quota from a full disk.
+        // Keep the bytes that still seem available, since they distinguish a quota from a full disk.
         return Report { is_full: !full.is_empty(), disk: full.into_iter().reduce(add), ..Report::default() };
     }
 
@@ -138,7 +140,8 @@ fn disk(directory: &DescribeLogDirsResult, condition: &DiskCondition) -> Option<
 
     match condition.health.state {
         DiskState::Healthy | DiskState::Slow => Some(disk),
-        // A disk that works again is still reported as full for a while, and its broker fetches nothing.
+        // A full disk counts only while it refuses writes. A disk that works again is still reported as full
+        // for a while, during which its broker fetches nothing.
         DiskState::Full if condition.refuses_writes => Some(disk),
         _ => None,
     }

@@ -1,5 +1,5 @@
-//! What operators request of the balancer. Any broker writes it to the registry, where the controller finds
-//! it.
+//! Operators' requests to the balancer. Any broker writes a request to the registry, where the controller
+//! finds it.
 
 use std::time::Duration;
 
@@ -14,13 +14,14 @@ use super::{Balancer, REPORT_TIMEOUT};
 use crate::controller::AdminError;
 use crate::metadata::{BrokerStates, View};
 
-/// The attempts at a write that conflicts with concurrent ones.
+/// How often to try a write that conflicts with concurrent writes.
 const ATTEMPTS: usize = 10;
 /// How long a write may take to appear in this broker's view.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl Balancer {
-    /// Declares a broker's state, and returns once this broker's view has it.
+    /// Sets a broker's state, such as retiring or maintenance, and returns once this broker's view shows the
+    /// state.
     #[boxed]
     pub async fn set_state(&self, broker: BrokerId, state: BrokerState) -> Result<(), AdminError> {
         self.check_known(broker).await?;
@@ -31,7 +32,8 @@ impl Balancer {
                 return Ok(());
             }
 
-            // The write fails if another state has changed since `before`, so this check still holds then.
+            // The write fails if any broker's state has changed since `before`, so this check can't be
+            // outdated.
             if state == BrokerState::Retiring {
                 let survey = self.survey(REPORT_TIMEOUT).await?;
                 check_retirement(&survey.decision.cluster, broker)?;
@@ -47,12 +49,13 @@ impl Balancer {
         Err(contended())
     }
 
-    /// While this is set, the controller balances whatever the mode and the delay. It clears it once nothing
-    /// is left to move.
+    /// Sets or clears the request to balance once. While the request is set, the controller balances
+    /// regardless of the mode and the delay, and clears the request once nothing is left to move.
     #[boxed]
     pub async fn set_balance_requested(&self, is_requested: bool) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS {
-            // It is written also if it is unchanged, so that a controller which is about to clear it fails.
+            // Write even an unchanged request, so that a controller that is about to clear the request fails
+            // its write.
             let mut states = self.metadata.view().broker_states.clone();
             states.is_balance_requested = is_requested;
             if self.write_states(&states).await? {
@@ -62,8 +65,8 @@ impl Balancer {
         Err(contended())
     }
 
-    /// Writes changed states, and waits for a view with newer ones. Returns false if another write came
-    /// first.
+    /// Writes the brokers' states, and waits until the view has newer states. Returns false if another write
+    /// came first.
     pub(super) async fn write_states(&self, states: &BrokerStates) -> Result<bool, RegistryError> {
         let is_written = match states.write(&self.registry).await {
             Ok(()) => true,
@@ -94,13 +97,15 @@ impl Balancer {
 /// Whether `requested` replaces the `current` state of `broker`.
 fn is_change(broker: BrokerId, current: BrokerState, requested: BrokerState) -> Result<bool, AdminError> {
     match (current, requested) {
-        // The end of the maintenance would end the retirement too.
+        // Refuse maintenance for a retiring broker, because ending the maintenance would end the retirement
+        // too.
         (BrokerState::Retiring, BrokerState::Maintenance) => {
             let message =
                 format!("Broker {broker} is retiring; `loggos broker retire {broker} --cancel` ends that.");
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, message))
         }
-        // A drain ends at a restart, which the other states must outlast.
+        // Only an active broker is marked as drained: a drain ends at a restart, but the other states must
+        // survive one.
         (_, BrokerState::Drained) => Ok(current == BrokerState::Active),
         _ => Ok(current != requested),
     }

@@ -1,6 +1,6 @@
-//! The controller's rounds: survey the cluster, begin the next few moves, and wait for a reason to look
-//! again. A round keeps nothing but what it writes to the registry, so a new controller simply begins with
-//! its own.
+//! The balancer's loop on the controller. Each round inspects the cluster, begins the next few moves, and
+//! waits for a reason to look again. A round's only lasting state is in the registry, so a new controller
+//! simply starts with a fresh round.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,14 +26,16 @@ loggos_metrics::declare! {
         "For how long a repair or reassignment has been due without progress; 0 unless this broker is the controller";
 }
 
-/// The least pause before a round. The change that calls for one often calls for elections, which go first.
+/// The shortest pause before a round. A change that triggers a round often also needs leader elections, which
+/// go first.
 const PAUSE_MIN: Duration = Duration::from_millis(300);
 /// The pause is at least this multiple of the last round's planning, which bounds the balancer's share of a
 /// core.
 const PAUSE_PER_PLANNING: u32 = 4;
 /// The time between rounds while something moves, or waits for a leader or a report.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between rounds otherwise. Only disks that fill and new topics wait for it.
+/// The time between rounds while nothing moves. Only filling disks and new topics wait this long to be
+/// noticed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Balancer {
@@ -51,7 +53,8 @@ impl Balancer {
             }
             tokio::time::sleep(pause).await;
 
-            // A survey has every broker describe all its logs, and no partition moves without a leader.
+            // Wait out a failover: a round makes every broker describe all its logs, and a partition without
+            // a leader can't move anyway.
             while is_failing_over(&self.metadata.view(), &mut failover) {
                 tokio::time::sleep(Failover::POLL_INTERVAL).await;
             }
@@ -74,7 +77,8 @@ impl Balancer {
         }
     }
 
-    /// A lone broker has nothing to move, and so costs nothing.
+    /// Whether this broker should run rounds. A single broker has nothing to move, and so runs none unless
+    /// asked to.
     fn is_in_charge(&self, view: &View) -> bool {
         let has_others = view.brokers.len() > 1 || view.replica_counts.keys().any(|id| *id != self.me);
         view.controller == Some(self.me) && (has_others || view.broker_states.is_balance_requested)
@@ -101,8 +105,8 @@ impl Balancer {
         let survey = self.survey(REPORT_TIMEOUT).await?;
         publish(&survey.status);
 
-        // The reports took time. The brokers or their states may have changed, and that calls for another
-        // round.
+        // Collecting the reports took time. If the brokers or their states have changed meanwhile, leave the
+        // work to the next round.
         let newest = self.metadata.view();
         let is_current = newest.controller == Some(self.me)
             && newest.brokers == survey.view.brokers
@@ -120,15 +124,15 @@ impl Balancer {
 
     async fn begin_moves(&self, view: &View, moves: &[Move]) -> Result<(), RegistryError> {
         for (name, write) in decision::steps(view, moves) {
-            // A successor's round doesn't know the rest of these moves, and would count on the same disk
-            // space.
+            // Stop if this broker is no longer the controller: the new controller doesn't know the remaining
+            // moves, and would count on the same disk space.
             if self.metadata.view().controller != Some(self.me) {
                 break;
             }
 
             match self.admin.write_steps(view, &view.topics[&name], &write).await {
                 Ok(()) => {}
-                // The topic has changed since the view, and the next round plans it again.
+                // The topic has changed since the view, and the next round plans its moves again.
                 Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => {
                     continue;
                 }
@@ -148,28 +152,28 @@ impl Balancer {
         Ok(())
     }
 
-    /// Ends a request to balance once, and tells all brokers which disks are nearly full.
+    /// Clears a finished request to balance, and publishes which disks are nearly full.
     async fn tidy_states(&self, survey: &Survey) -> Result<(), RegistryError> {
         let mut states = survey.view.broker_states.clone();
         if decision::is_finished(&survey.decision) {
             states.is_balance_requested = false;
         }
 
-        // Sizes change all the time, so only a disk that crosses the mark is worth a write.
+        // Sizes change all the time, so write only when the set of nearly full disks changes.
         let nearly_full = decision::nearly_full_disks(&survey.decision.cluster);
         if nearly_full.keys().ne(states.nearly_full_disks.keys()) {
             states.nearly_full_disks = nearly_full;
         }
 
         if states != survey.view.broker_states {
-            // This fails if the states have changed since the survey, so it undoes no newer request.
+            // The write fails if the states have changed since the survey, so it can't undo a newer request.
             self.write_states(&states).await?;
         }
         Ok(())
     }
 
-    /// Gives the topics that have three replicas in sync the `min.insync.replicas` of a new topic. Any
-    /// earlier, it would stop writes while the new replicas catch up.
+    /// Gives each growing topic the `min.insync.replicas` of a new topic once it has three replicas in sync.
+    /// Raising the config earlier would block producers while the new replicas catch up.
     async fn finish_growth(&self, view: &View) -> Result<(), AdminError> {
         for topic in view.topics.values().filter(|topic| decision::is_growing(topic)) {
             let has_grown = topic

@@ -1,6 +1,8 @@
-//! For how long replicas have been out of sync without advancing, and brokers without a working disk. Pure.
+//! Tracks how long replicas have been out of sync without advancing, and how long brokers have had no working
+//! disk. Pure.
 //!
-//! Only the reports show whether a replica advances, so a new controller counts from its first round.
+//! Only the brokers' reports show whether a replica advances, so a new controller counts from its own first
+//! round.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,8 +21,8 @@ pub struct Stalls {
     lagging: BTreeMap<BrokerId, Lagging>,
     /// Since when each live broker has reported no working disk.
     diskless_since: BTreeMap<BrokerId, Instant>,
-    /// Each broker's longest stall as the target of a move. It outlasts that move, so that the next ones
-    /// don't choose this broker again.
+    /// Each broker's longest stall as the target of a move. The entry outlasts the move, so that later moves
+    /// don't choose the same broker again.
     stalled_copies: BTreeMap<BrokerId, StalledCopy>,
 }
 
@@ -34,9 +36,10 @@ struct StalledCopy {
 /// A broker's replicas that are out of sync although they have a leader.
 #[derive(Debug, Default)]
 struct Lagging {
-    /// When one of them last grew. The others may only be waiting for their turn, as under a throttle.
+    /// When any of the broker's lagging replicas last grew. The other replicas may just be waiting for their
+    /// turn, as under a throttle.
     advanced_at: Option<Instant>,
-    /// Whether one has grown between the last two reports.
+    /// Whether any of these replicas has grown between the last two reports.
     has_grown: bool,
     replicas: BTreeMap<(TopicId, PartitionId), Replica>,
 }
@@ -44,9 +47,10 @@ struct Lagging {
 #[derive(Clone, Copy, Debug)]
 struct Replica {
     lags_since: Instant,
-    /// Since when it is offline. Such a replica waits for no turn, whatever its broker's other disks do.
+    /// Since when the replica is offline. An offline replica counts as stalled even while the broker's other
+    /// replicas advance.
     offline_since: Option<Instant>,
-    /// Its last reported size.
+    /// The replica's last reported size.
     bytes: Option<u64>,
 }
 
@@ -66,7 +70,7 @@ impl Lagging {
 }
 
 impl Stalls {
-    /// Takes in a view, and the reports that followed it.
+    /// Updates the stalls from a view, and from the reports that were collected after that view.
     pub fn observe(&mut self, view: &View, reports: &Reports, now: Instant) {
         let continues = self.observed.is_some_and(|(at, session)| {
             session == view.session && now.saturating_duration_since(at) <= GAP_MAX
@@ -74,7 +78,7 @@ impl Stalls {
         let earlier = if continues { std::mem::take(self) } else { Self::default() };
         *self = Self { observed: Some((now, view.session)), ..Self::default() };
 
-        // Maintenance suspends the timeout, which begins anew at its end.
+        // Maintenance suspends a broker's timeout, which restarts when the maintenance ends.
         let is_timed = |id: &BrokerId| view.broker_states.of(*id) != BrokerState::Maintenance;
         for id in view.brokers.keys().filter(|id| is_timed(id)) {
             if reports.get(id).is_none_or(|report| report.disk.is_none()) {
@@ -107,8 +111,8 @@ impl Stalls {
         self.note_copies(view, now);
     }
 
-    /// A stalled copy counts against its broker until that restarts, a replica of it advances, or a day has
-    /// passed.
+    /// Records the stalled targets of moves. A stalled copy counts against its broker until the broker
+    /// restarts, one of its replicas advances, or a day has passed.
     fn note_copies(&mut self, view: &View, now: Instant) {
         self.stalled_copies.retain(|id, stalled| {
             let is_same_run = view.brokers.get(id).is_some_and(|broker| broker.epoch == stalled.epoch);
@@ -147,7 +151,7 @@ impl Stalls {
 
         let new = Replica { lags_since: now, offline_since: None, bytes };
         let known = earlier.and_then(|earlier| earlier.replicas.get(&key)).copied().unwrap_or(new);
-        // A first size says nothing of the time before it, so it counts as an advance.
+        // A replica's first reported size counts as an advance, since nothing is known of the time before.
         if bytes > known.bytes {
             lagging.advanced_at = Some(now);
             lagging.has_grown |= known.bytes.is_some();

@@ -11,7 +11,8 @@ use super::decision::{self, Decision, Inputs, milliseconds};
 use super::progress::{self, Tracker};
 use crate::metadata::View;
 
-/// The status without a whole plan. The tracker takes in its reassignments.
+/// Builds the balancer's status, without the full plan. Also updates `tracker` with the reassignments in
+/// progress.
 pub fn describe(inputs: Inputs<'_>, decision: &Decision, tracker: &mut Tracker) -> Status {
     let Decision { cluster, plan, waits } = decision;
 

@@ -1,4 +1,5 @@
-//! The clients that push to this broker: when each may push again, and its latest values. Pure.
+//! The client instances that push metrics to this broker: when each may push again, and its latest values.
+//! Pure.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,9 +11,10 @@ use uuid::Uuid;
 use super::otlp::Values;
 use super::subscription::{Client, Terms};
 
-/// Clients beyond this number are throttled.
+/// The most client instances that are tracked. Further clients are throttled.
 const INSTANCES_MAX: usize = 16_384;
-/// Values of all clients together. A push that would exceed it is acknowledged and dropped.
+/// The most metric values of all clients together. A push that would exceed the limit is acknowledged and
+/// dropped.
 const VALUES_MAX: usize = 65_536;
 /// Characters of a client id that are kept.
 const CLIENT_ID_MAX: usize = 255;
@@ -27,7 +29,7 @@ pub struct ClientReport {
     pub metrics: Values,
 }
 
-/// The header of a push.
+/// The header fields of a PushTelemetry request.
 #[derive(Clone, Copy, Debug)]
 pub struct Push {
     pub subscription_id: i32,
@@ -57,7 +59,7 @@ pub struct Instances {
 }
 
 impl Instances {
-    /// Decides whether a push is read at all, with the errors in Kafka's order.
+    /// Decides whether a PushTelemetry request is accepted. The errors are checked in Kafka's order.
     pub fn admit(&mut self, now: Duration, id: Uuid, terms: &Terms, push: Push) -> Result<(), ErrorCode> {
         self.sweep(now);
 

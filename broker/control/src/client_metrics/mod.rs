@@ -32,12 +32,13 @@ use subscription::Subscription;
 
 use loggos_config::Configs;
 
-/// A subscription that was changed through another broker applies here after this long.
+/// How long subscriptions are cached. A change made through another broker takes up to this long to apply.
 const CACHE_AGE: Duration = Duration::from_secs(5);
-/// Later requests of the connection wait behind a refresh, so a slow registry is not waited for.
+/// The timeout for refreshing the subscriptions. It is short, because the connection's later requests wait
+/// behind the refresh.
 const REFRESH_DEADLINE: Duration = Duration::from_millis(250);
 
-/// The subscriptions and the clients of one broker.
+/// One broker's client metrics subscriptions, and the values that its clients have pushed.
 pub struct ClientMetrics {
     registry: Registry,
     started: Instant,
@@ -48,7 +49,7 @@ pub struct ClientMetrics {
 struct Cache {
     read_at: Option<Instant>,
     subscriptions: Arc<[Subscription]>,
-    /// Whether `subscriptions` are an operator's, and not the default.
+    /// Whether an operator has created `subscriptions`; false for the built-in default.
     is_subscribed: bool,
 }
 
@@ -131,14 +132,15 @@ impl ClientMetrics {
         self.cache.lock().is_stale()
     }
 
-    /// The current subscriptions; the last known ones while the registry does not respond.
+    /// The current subscriptions, or the last known subscriptions while the registry does not respond.
     #[boxed]
     pub async fn subscriptions(&self) -> Arc<[Subscription]> {
         let is_stale = {
             let mut cache = self.cache.lock();
             let is_stale = cache.is_stale();
             if is_stale && cache.read_at.is_some() {
-                // One request refreshes for all, once there is something for the others to use.
+                // Mark the cache as fresh, so that only this request reloads it and other requests use the
+                // old values.
                 cache.read_at = Some(Instant::now());
             }
             is_stale

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use prost::{DecodeError, Message};
 
-/// Metrics of one push that are kept.
+/// The most metrics that are kept from one push.
 const METRICS_MAX: usize = 512;
 /// Metrics with longer names are dropped.
 const NAME_BYTES_MAX: usize = 160;
@@ -54,7 +54,7 @@ struct Point {
     integer: Option<i64>,
 }
 
-/// The value of each metric that `is_subscribed`.
+/// Decodes an OTLP payload into one value for each metric that `is_subscribed` accepts.
 pub fn decode(payload: &[u8], is_subscribed: impl Fn(&str) -> bool) -> Result<Values, DecodeError> {
     let scopes = MetricsData::decode(payload)?.resources.into_iter().flat_map(|resource| resource.scopes);
     let mut values = BTreeMap::<String, Vec<f64>>::new();
@@ -70,14 +70,15 @@ pub fn decode(payload: &[u8], is_subscribed: impl Fn(&str) -> bool) -> Result<Va
     Ok(combine_all(values))
 }
 
-/// One value for each metric that has any.
+/// Combines each metric's samples into one value. Metrics without samples are left out.
 pub(super) fn combine_all(samples: BTreeMap<String, Vec<f64>>) -> Values {
     let combined =
         samples.into_iter().filter_map(|(name, values)| combine(&name, &values).map(|value| (name, value)));
     combined.take(METRICS_MAX).collect()
 }
 
-/// Several values of one metric as one, in the way that the end of its name suggests.
+/// Combines several values of one metric by maximum, minimum, average or sum, as the suffix of its name
+/// suggests.
 fn combine(name: &str, values: &[f64]) -> Option<f64> {
     let sum = values.iter().copied().reduce(|sum, value| sum + value);
     let combined = match name.rsplit('.').next() {

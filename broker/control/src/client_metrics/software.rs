@@ -1,9 +1,10 @@
-//! Which clients are offered the telemetry APIs. Kafka doesn't offer them by default, so client bugs in this
-//! area would first show here. Pure.
+//! Decides which clients are offered the telemetry APIs in ApiVersions. Kafka doesn't offer them by default,
+//! so clients' telemetry bugs would first show with Loggos. Pure.
 
-/// librdkafka 2.5.0 aborts, and up to 2.10.0 it sends invalid pushes.
+/// The first librdkafka with working telemetry: 2.5.0 aborts, and versions up to 2.10.0 send invalid pushes.
 const LIBRDKAFKA_MIN: [u32; 3] = [2, 10, 1];
-/// Earlier consumers can wait 30 s for a last push when they close (KAFKA-17731).
+/// The first Java client with working telemetry. Earlier consumers can wait 30 s for a last push when they
+/// close (KAFKA-17731).
 const JAVA_MIN: [u32; 3] = [3, 8, 1];
 /// [`JAVA_MIN`] in the numbering of Confluent's builds, such as `7.8.1-ccs`.
 const CONFLUENT_JAVA_MIN: [u32; 3] = [7, 8, 1];
@@ -12,15 +13,16 @@ const CONFLUENT_JAVA_MIN: [u32; 3] = [7, 8, 1];
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Offer {
     Always,
-    /// Once an operator has created a subscription.
+    /// Offered only once an operator has created a subscription.
     IfSubscribed,
     Never,
 }
 
 impl Offer {
-    /// For a client that names this software in ApiVersions.
+    /// The offer for a client that sends this software name and version in ApiVersions.
     pub fn to(name: &str, version: &str) -> Self {
-        // Bindings append librdkafka's version to their own; Confluent's share its numbering.
+        // Language bindings append librdkafka's version to their own version. Confluent's bindings use
+        // librdkafka's numbering directly.
         let librdkafka = match version.rsplit_once("rdkafka-") {
             Some((_, version)) => Some(version),
             None if name.contains("rdkafka") || name.starts_with("confluent-kafka") => Some(version),
@@ -33,7 +35,8 @@ impl Offer {
             (Some(version), _) if is_at_least(version, LIBRDKAFKA_MIN) => Self::Always,
             (Some(_), _) => Self::Never,
             (None, "apache-kafka-java") if is_at_least(version, java_min) => Self::Always,
-            // Our own client never pushes, nor does one that is too old to name itself.
+            // Offering is harmless: Loggos's own client never pushes, nor does a client too old to name
+            // itself.
             (None, "loggos" | "") => Self::Always,
             (None, _) => Self::IfSubscribed,
         }

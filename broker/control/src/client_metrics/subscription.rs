@@ -1,4 +1,4 @@
-//! Subscriptions: their configs, and what they request from a client.
+//! Client metrics subscriptions (KIP-714): their configs, and which metrics they request from a client.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,10 +26,10 @@ pub const KEYS: &[Key] = &[INTERVAL, MATCH, METRICS];
 
 /// The prefix that stands for every metric.
 const ALL: &str = "*";
-/// How often a client that no subscription matches polls for one.
+/// How often a client that matches no subscription asks for subscriptions again.
 const UNMATCHED_INTERVAL: Duration = Duration::from_secs(300);
-/// The interval and the metrics while no subscription is configured: a few that Java and librdkafka both
-/// have.
+/// The push interval and the metrics that apply while no subscription is configured. Java and librdkafka both
+/// have these metrics.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(60);
 const DEFAULT_METRICS: [&str; 6] = [
     "org.apache.kafka.consumer.coordinator.assigned.partitions",
@@ -40,7 +40,7 @@ const DEFAULT_METRICS: [&str; 6] = [
     "org.apache.kafka.producer.request.latency.avg",
 ];
 
-/// What subscriptions can match.
+/// The attributes of a client that a subscription's `match` config can test.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub instance_id: Uuid,
@@ -128,8 +128,9 @@ impl Terms {
         Self { metrics, interval: matching().map(|terms| terms.interval).min().unwrap_or(UNMATCHED_INTERVAL) }
     }
 
-    /// The subscription id. It is derived, so that any broker accepts a client's push. The default's is 0:
-    /// with any other, every librdkafka client logs a line that users take for an error.
+    /// The subscription id. It is a checksum of the metrics and interval, so that any broker accepts a
+    /// client's push. The default subscription has id 0: with any other id, every librdkafka client logs a
+    /// line that users mistake for an error.
     pub fn id(&self) -> i32 {
         self.checksum() ^ Self::default().checksum()
     }
@@ -167,7 +168,8 @@ fn parse(configs: &Configs) -> Result<Subscription, SubscriptionError> {
     Ok(Subscription { conditions: conditions.collect::<Result<_, _>>()?, terms })
 }
 
-/// The valid ones of the stored subscriptions, or the default if none is stored.
+/// Parses the stored subscriptions, skipping invalid ones. Returns the default subscription if none is
+/// stored.
 pub(super) fn parse_all(stored: &BTreeMap<String, Configs>) -> Vec<Subscription> {
     if stored.is_empty() {
         return vec![Subscription { conditions: Vec::new(), terms: Terms::default() }];

@@ -30,14 +30,15 @@ loggos_metrics::declare! {
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How often an unchanged view is processed again, to retry failed writes.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The controller waits so much longer for its view, for each state that it has written.
+/// For each partition state that the controller has written, it waits this much longer for its view to catch
+/// up.
 const VIEW_TIMEOUT_PER_STATE: Duration = Duration::from_millis(1);
-/// The most states in one registry write.
+/// The most partition states in one registry write.
 pub(super) const STATES_MAX: usize = 400;
-/// The most concurrent writes.
+/// The most concurrent registry writes of partition states.
 pub(super) const CHANGES_MAX: usize = 4;
 
-/// Runs for election, and does the controller's work while elected.
+/// Each broker's candidate for controller: runs for election, and does the controller's work while elected.
 pub struct Controller {
     me: BrokerId,
     registry: Registry,
@@ -65,7 +66,8 @@ impl Controller {
     pub async fn run(self) {
         let mut views = self.metadata.changes();
         loop {
-            // A controller behind a bad link may not get its elections to the registry.
+            // Don't run for controller while demoted: behind a bad link, leader elections may not reach the
+            // registry.
             let is_closed = views.wait_for(|view| !view.yields_coordination(self.me)).await.is_err();
             if is_closed {
                 return;
@@ -96,12 +98,12 @@ impl Controller {
         }
     }
 
-    /// Works until another broker is elected or the session ends.
+    /// Acts as the controller until another broker is elected or the registry session ends.
     async fn lead(&self, fence: &Fence, views: &mut watch::Receiver<Arc<View>>) {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
 
-        // We may have been elected before our view shows it.
+        // This broker may have been elected before its view shows the election.
         let seen = self.metadata.wait_for(RECHECK_INTERVAL, |view| view.controller == Some(self.me)).await;
         if seen.is_none() {
             return;
@@ -144,8 +146,8 @@ impl Controller {
         }
     }
 
-    /// Does the work that `view` calls for. `settled` is the last view that called for none: only the
-    /// partitions that differ from it are examined.
+    /// Does the controller's work for `view`. `settled` is the last view that needed no work: only partitions
+    /// that have changed since then are examined.
     async fn process(
         &self,
         view: &Arc<View>,
@@ -211,8 +213,9 @@ impl Controller {
         Ok(())
     }
 
-    /// Holds the unclean elections that topics' configs allow. It runs beside the clean ones, because it
-    /// waits for the candidates' log ends. An election that fails stays due, and is announced again.
+    /// Holds the unclean elections that topics' configs allow. This loop runs concurrently with the clean
+    /// elections, because it waits for the candidates' log ends. An election that fails stays due, and is
+    /// announced again.
     async fn elect_uncleanly(&self, fence: &Fence, mut announced: watch::Receiver<Vec<TopicPartition>>) {
         while announced.changed().await.is_ok() {
             let partitions = announced.borrow_and_update().clone();
@@ -243,11 +246,13 @@ impl Controller {
         }
     }
 
-    /// Deletes the marked topics. It runs beside the elections, because a wide topic takes many writes.
+    /// Deletes the topics that are marked for deletion. This loop runs concurrently with the elections,
+    /// because a wide topic takes many writes.
     ///
     /// The view only says where to look. Each write requires the topic's mark and this controller's epoch in
     /// the registry, so an outdated view can't delete a topic that was created again, and a deposed
-    /// controller deletes nothing. The mark goes with the last write, so a successor finds what is left.
+    /// controller deletes nothing. The mark is removed by the last write, so the next controller finds what
+    /// is left.
     async fn complete_deletions(&self, fence: &Fence) {
         let mut views = self.metadata.changes();
         loop {
@@ -256,7 +261,8 @@ impl Controller {
 
             for name in &marked {
                 match complete_deletion(&self.registry, name, fence).await {
-                    // The broker that got the request is deleting too; if it stops, the next pass finishes.
+                    // A conflict means that the broker that got the request is deleting the topic too. If
+                    // that broker stops, the next pass finishes the deletion.
                     Ok(()) | Err(RegistryError::Conflict) => {}
                     Err(error) => {
                         tracing::warn!(topic = %name, %error, "can't delete a topic; retrying");
@@ -292,8 +298,9 @@ impl Controller {
         Ok(())
     }
 
-    /// Writes states and waits until the view shows them, because an older view would repeat the writes. The
-    /// registry rejects a repeated batch once for each retry, and all those writes delay the view further.
+    /// Writes partition states and waits until the view shows them, because an older view would repeat the
+    /// writes. The registry rejects a repeated batch once for each retry, and all those writes delay the view
+    /// further.
     ///
     /// Each write is conditional on the controller's epoch, and on the version of the state that the election
     /// read. So a deposed controller elects nobody, and neither does a view with an outdated ISR.
@@ -309,8 +316,9 @@ impl Controller {
             let (states, checks): (Vec<NewState>, Vec<Vec<Op>>) =
                 chunk.into_iter().map(|one| (one.state, one.checks)).unzip();
             match self.registry.set_states_apart(&states, &checks, &[fence.check()]).await {
-                // A state that a leader changed meanwhile is reconsidered with the next view.
-                // A chunk's states are written in one `multi`, so its last written one stands for all.
+                // A state that a leader changed meanwhile is reconsidered with the next view. A chunk's
+                // states are written in one `multi`, so waiting for the last written state covers the whole
+                // chunk.
                 Ok(fates) => Ok(states.into_iter().zip(fates).rfind(|(_, fate)| *fate == Fate::Written)),
                 Err(RegistryError::Refused { .. }) => Err(Interrupted::Deposed),
                 Err(error) => Err(error.into()),
@@ -346,7 +354,7 @@ impl Controller {
                 tracing::info!(topic = %topic.name, partitions = changed.len(), "reassignments are complete");
                 Ok(true)
             }
-            // Part 0 is the check of the controller's epoch.
+            // Operation 0 of the `multi` checks the controller epoch, so this controller has been replaced.
             Err(RegistryError::Refused { part: 0, .. }) => Err(Interrupted::Deposed),
             // The topic changed concurrently, and the next view has the result.
             Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => Ok(true),
@@ -367,13 +375,14 @@ impl From<RegistryError> for Interrupted {
     }
 }
 
-/// Whether `view` has this state or a later one, or has lost its partition.
+/// Whether `view` has this partition state or a later state, or no longer has the partition.
 pub(super) fn shows(view: &View, new: &NewState) -> bool {
     let partition = view.topic_by_id(new.topic_id).and_then(|topic| topic.partitions.get(&new.partition));
     partition.and_then(|partition| partition.state_version).is_none_or(|version| version > new.version)
 }
 
-/// Whether the state keeps the partition's leader, has none, or elects one that has every committed record.
+/// Whether the new state is a clean election: it keeps the leader, has no leader, or elects a replica that
+/// has every committed record.
 fn is_clean(view: &View, new: &NewState) -> bool {
     let leader = new.state.leader;
     let before = view.topics.get(&new.topic).and_then(|topic| topic.partitions.get(&new.partition));
@@ -454,7 +463,7 @@ mod tests {
             let whole = found.partitions.values().filter(|partition| partition.state.is_some()).count();
             assert_eq!(whole, made.replicas.len(), "after {waits} waits");
         }
-        // A deletion marker without a topic would delete the next one of that name.
+        // A deletion marker without a topic would delete the next topic of that name.
         let error = fast.mark_deleted(&name, None).await.expect_err("there is none");
         assert!(matches!(error.root(), RegistryError::Absent), "{error}");
         coordinator.shutdown().await;
@@ -485,7 +494,8 @@ mod tests {
             fast.resign().await.expect("a response");
         }
 
-        // And at each step of an election that it repeats, as after a lost response.
+        // The controller is also replaced at each step of an election that it repeats, as after a lost
+        // response.
         for waits in 0..6 {
             slow.elect(id, 0).await.expect("a response").expect("there is no controller");
             let mut election = Box::pin(slow.elect(id, 0));

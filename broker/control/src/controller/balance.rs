@@ -11,8 +11,8 @@ use crate::metadata::View;
 /// An election of a partition's preferred replica.
 type Due = (TopicName, PartitionId, Elected);
 
-/// The preferred elections for each broker of whose partitions more than `percentage` percent are led by
-/// others.
+/// The preferred leader elections that are due. A broker qualifies if other brokers lead more than
+/// `percentage` percent of the partitions for which it is the preferred replica.
 pub fn due(view: &View, percentage: i64) -> Vec<Due> {
     let mut preferred: BTreeMap<BrokerId, (i64, Vec<Due>)> = BTreeMap::new();
     let topics = view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));

@@ -19,7 +19,7 @@ static NO_CONFIGS: Configs = Configs::new();
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entity {
     Topic(TopicName),
-    /// A broker, or all of them.
+    /// One broker, or with `None` the cluster-wide default for all brokers.
     Broker(Option<BrokerId>),
     Group(GroupId),
 }
@@ -50,7 +50,7 @@ impl Entity {
     }
 }
 
-/// Logs each config that differs, so that an operator can find when and from what it was changed.
+/// Logs each changed config with its former value, so that an operator can trace the change.
 fn log_changes(path: &str, before: &Configs, after: &Configs) {
     let resource = path.trim_prefix("/config/");
     let names: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
@@ -73,8 +73,8 @@ fn logged_value<'a>(configs: &'a Configs, name: &str) -> &'a str {
 }
 
 impl Admin {
-    /// Checks a topic's configs against each other and against the cluster, and adds those that they imply.
-    /// A new topic had none `before`.
+    /// Checks a topic's configs against each other and against the cluster, and adds the configs that they
+    /// imply. For a new topic, `before` is empty.
     pub(super) async fn check_topic_configs(
         &self,
         topic: &TopicName,
@@ -86,19 +86,19 @@ impl Admin {
         self.check_tiering(topic, before, after).await
     }
 
-    /// Refuses the deletion of a topic with `loggos.protected`. It reads the registry, since this broker's
-    /// view may lack a change that another broker has acknowledged.
+    /// Refuses the deletion of a topic with `loggos.protected`. The config is read from the registry, since
+    /// this broker's view may lack a change that another broker has acknowledged.
     ///
     /// # Errors
     ///
-    /// `POLICY_VIOLATION`, and those of the registry.
+    /// `POLICY_VIOLATION`, and errors of the registry.
     #[boxed]
     pub async fn check_deletable(&self, topic: &TopicView) -> Result<(), AdminError> {
         let name = &topic.name;
         self.registry.session().sync().await?;
         let (stored, version) = self.registry.configs_at(&path::topic_config(name)).await?;
 
-        // A topic whose node has vanished keeps the configs that the view has given it.
+        // If the topic's config node has vanished, use the configs that the view still remembers.
         let configs = if version.is_some() { &stored } else { &topic.configs };
         if !loggos_protected.is_enabled(configs) {
             return Ok(());
@@ -110,11 +110,12 @@ impl Admin {
         Err(AdminError::new(ErrorCode::POLICY_VIOLATION, message))
     }
 
-    /// Replaces an entity's configs by what `change` derives from them; returns the new ones if they differ.
+    /// Replaces an entity's configs by what `change` derives from them; returns the new configs if they
+    /// differ.
     ///
     /// # Errors
     ///
-    /// Those of `change` and of the registry.
+    /// The errors of `change` and of the registry.
     pub async fn change_configs(
         &self,
         entity: &Entity,
@@ -154,7 +155,7 @@ impl Admin {
         for _ in 0..ATTEMPTS {
             // The write requires this version, so the checks hold for exactly the configs that it replaces.
             let (mut before, version) = self.registry.configs_at(path).await?;
-            // A topic whose node has vanished keeps the configs that the view has given it.
+            // If the topic's config node has vanished, use the configs that the view still remembers.
             if version.is_none()
                 && let Some(known) = topic.and_then(|name| self.metadata.view().topics.get(name).cloned())
             {

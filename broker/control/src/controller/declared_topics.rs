@@ -1,8 +1,8 @@
 //! Keeps the topics of a server's `--apply` file from being auto-created until the file is applied. With the
-//! defaults, such a topic could lose the records that its declared configs would keep.
+//! default configs, such a topic could lose the records that its declared configs would keep.
 //!
-//! A client may reach any broker, so the server lists those topics in an ephemeral node. If it stops before
-//! its file is applied, the other brokers are thus free again.
+//! A client may reach any broker, so the server lists those topics in an ephemeral node. If the server stops
+//! before its file is applied, the node disappears, and other brokers may auto-create the topics again.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,11 +17,11 @@ use tokio::sync::watch;
 use super::{Admin, AdminError, CheckedTopic, TopicSpec};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The most bytes of one broker's list. The coordinator takes requests below 1 MiB.
+/// The most bytes of one broker's list of declared topics. The coordinator accepts only requests below 1 MiB.
 const LIST_BYTES_MAX: usize = 900_000;
 
-/// The topics that this server has yet to create from its file. Clones share them, so they outlast a restart
-/// of the broker within the process.
+/// The topics that this server has yet to create from its `--apply` file. Clones share the set, so it
+/// survives a restart of the broker within the process.
 #[derive(Clone, Debug)]
 pub struct DeclaredTopics(watch::Sender<BTreeSet<TopicName>>);
 
@@ -36,7 +36,8 @@ impl DeclaredTopics {
         Self(watch::Sender::new(names))
     }
 
-    /// Lets all be auto-created again, but those whose creation the cluster has `rejected`.
+    /// Allows auto-creation of the declared topics again, except for topics whose creation the cluster has
+    /// `rejected`.
     pub fn release_except(&self, rejected: BTreeSet<TopicName>) {
         self.0.send_replace(rejected);
     }
@@ -52,11 +53,12 @@ impl Admin {
         Self { declared_topics, ..self }
     }
 
-    /// As [`Self::check_topic`], for a topic that is created only because something needs it.
+    /// As [`Self::check_topic`], for an auto-created topic.
     ///
     /// # Errors
     ///
-    /// Also `LEADER_NOT_AVAILABLE` while a server's file declares it. Clients retry that until their timeout.
+    /// Also `LEADER_NOT_AVAILABLE` while a server's file declares the topic. Clients retry that error until
+    /// their timeout.
     #[boxed]
     pub async fn check_auto_created_topic(&self, spec: &TopicSpec) -> Result<CheckedTopic, AdminError> {
         if self.is_declared(&spec.name).await? {
@@ -76,7 +78,7 @@ impl Admin {
         let own_path = path::declared_topics(self.me);
         for broker in session.children(path::DECLARED_TOPICS).await? {
             let path = format!("{}/{broker}", path::DECLARED_TOPICS);
-            // This broker's own node may lag behind a release.
+            // Skip this broker's own node, which may still list topics that were just released.
             if path == own_path {
                 continue;
             }
@@ -89,7 +91,8 @@ impl Admin {
         Ok(false)
     }
 
-    /// Keeps this broker's node current, over all its sessions. Returns once nothing is declared any more.
+    /// Keeps this broker's node of declared topics up to date, across registry sessions. Returns once no
+    /// topic is declared any more.
     #[boxed]
     pub async fn publish_declared_topics(self) {
         let mut changes = self.declared_topics.0.subscribe();
@@ -131,8 +134,8 @@ impl Admin {
         let session = self.registry.session();
         let path = path::declared_topics(self.me);
 
-        // The node may be an earlier session's, and would vanish with that. One change replaces it, so that
-        // no broker finds it absent in between.
+        // An existing node may belong to an earlier session, and would vanish when that session expires.
+        // Replace the node in one `multi`, so that no broker finds it absent in between.
         let mut change = Vec::new();
         if session.get_latest(&path).await?.is_some() {
             change.push(Op::Delete { path: path.clone(), version: None });
@@ -147,7 +150,8 @@ impl Admin {
         Ok(())
     }
 
-    /// A line for each of `names` that doesn't exist. At most restarts there is none, and nothing is written.
+    /// One line for each topic in `names` that doesn't exist yet. At most restarts all exist, so nothing is
+    /// written.
     fn list_of_missing(&self, names: &BTreeSet<TopicName>) -> String {
         let view = self.metadata.view();
         let mut list = String::new();

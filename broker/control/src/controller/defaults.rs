@@ -1,4 +1,5 @@
-//! Fills in what a request for a new topic leaves open. The rules are in `durability`.
+//! Fills in the partition count, replication factor and configs that a request for a new topic leaves open.
+//! The rules are in `durability`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,12 +15,13 @@ use super::{Admin, AdminError, Entity, Placement, TopicSpec, placement, schemas}
 use crate::metadata::{TopicView, View};
 use loggos_config::{Configs, keys, layers};
 
-/// How long after its own start a broker holds creations for brokers that started with it.
+/// For how long after its own start a broker delays topic creations, to wait for brokers that started with
+/// it.
 const FORMING: Duration = Duration::from_secs(5);
 
 impl Admin {
-    /// The topic with its number of partitions, its replication factor and the configs that go with them; and
-    /// the view that these fit.
+    /// Fills in a new topic's partition count, replication factor and the configs that these imply. Also
+    /// returns the view that the defaults are based on.
     pub(super) async fn with_defaults(&self, spec: &TopicSpec) -> Result<(TopicSpec, Arc<View>), AdminError> {
         let mut view = self.metadata.view();
         let Placement::Automatic { partitions, factor } = spec.placement else {
@@ -32,7 +34,8 @@ impl Admin {
             given => given,
         };
 
-        // With a requested or configured factor, the topic doesn't grow, and the size has no effect.
+        // With a requested or configured replication factor, the topic never grows, and the cluster's size is
+        // irrelevant.
         let mut size = ClusterSize::default();
         let mut configs = spec.configs.clone();
         let mut grows = false;
@@ -60,8 +63,8 @@ impl Admin {
         ))
     }
 
-    /// What to store for a topic whose user replaces its overrides by `overrides`. A topic that loses its own
-    /// `min.insync.replicas` gets the one that it would get as a new topic.
+    /// The configs to store when a user replaces a topic's overrides with `overrides`. A topic that loses its
+    /// own `min.insync.replicas` gets the value that a new topic would get.
     pub fn with_overrides(&self, topic: &TopicName, stored: &Configs, overrides: &Configs) -> Configs {
         let mut after = layers::with_overrides(stored, overrides);
 
@@ -95,7 +98,8 @@ impl Admin {
             return Ok((ClusterSize { live, in_use: live, ever: live, ..ClusterSize::default() }, view));
         }
 
-        // Both are read now, and not at the start, so that all brokers give a topic the same configs.
+        // Read both counts now, and not at the broker's start, so that all brokers give a topic the same
+        // configs.
         let registered = self.registry.session().children(path::BROKER_LIVES).await?;
         let coordinators = self.registry.serving_member_count().await?;
 
@@ -106,8 +110,8 @@ impl Admin {
         Ok((ClusterSize { live, in_use, ever, coordinators }, view))
     }
 
-    /// Fits the implied configs of `topic` to a user's `steps`, if those choose a replication factor below
-    /// three. It comes before the steps are written, so that a request which fails midway can be repeated.
+    /// Adjusts the implied configs of `topic` if a user's reassignment `steps` choose a replication factor
+    /// below three. Runs before the steps are written, so that a request which fails midway can be repeated.
     pub(super) async fn fit_to_steps(
         &self,
         topic: &TopicView,
@@ -139,8 +143,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Replaces the mark of a topic that has got its missing replicas by the `min.insync.replicas` of a new
-    /// one.
+    /// Finishes the growth of a topic that has got its missing replicas: removes `loggos.replicas.grow`, and
+    /// sets the `min.insync.replicas` of a new topic.
     pub(crate) async fn finish_growth(&self, topic: &TopicName) -> Result<(), AdminError> {
         let finish = |mut configs: Configs| {
             if configs.remove(GROW).is_some() && !self.has_min_in_sync() {

@@ -12,7 +12,7 @@ pub(super) const MIN_INSYNC_REPLICAS: &str = keys::topic::min_insync_replicas.na
 /// What is known of the cluster's size.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ClusterSize {
-    /// The registered brokers that take replicas.
+    /// The number of live brokers that accept new replicas.
     pub live: usize,
     /// The brokers that are registered or hold a replica. A decommissioned broker holds none.
     pub in_use: usize,
@@ -28,8 +28,9 @@ impl ClusterSize {
         self.live.clamp(1, REPLICAS)
     }
 
-    /// Whether a topic with `factor` replicas, which grows if it has too few, is to require two in sync from
-    /// the start. A cluster that stays at two brokers could then not restart one.
+    /// Whether a new topic with `factor` replicas gets `min.insync.replicas=2` from the start. `grows` says
+    /// that the topic gains replicas as brokers join. Requires evidence of a third broker, because a cluster
+    /// that stays at two brokers could not restart either without blocking producers.
     pub fn requires_two_in_sync(self, factor: usize, grows: bool) -> bool {
         // `ever` also counts brokers that are gone for good, and a coordination server may have no broker, so
         // neither is enough alone.
@@ -38,15 +39,15 @@ impl ClusterSize {
     }
 }
 
-/// Sets `min.insync.replicas`, unless the topic has it.
+/// Sets `min.insync.replicas=2`, unless the topic has that config already.
 pub(super) fn require_two_in_sync(configs: &mut Configs) {
     configs.entry(MIN_INSYNC_REPLICAS.to_owned()).or_insert_with(|| MIN_IN_SYNC.to_string());
 }
 
-/// Removes what Loggos has implied for three replicas from a topic for a partition of which a user has
-/// chosen fewer. `widest` is the factor of its widest partition afterwards.
+/// Removes the configs that Loggos has implied for three replicas, after a user has chosen fewer replicas for
+/// a partition. `widest` is the highest replication factor among the topic's partitions afterwards.
 pub(super) fn fit_to_lowered(configs: &mut Configs, widest: usize) {
-    // The balancer would add the replica again.
+    // Stop the topic's growth, or the balancer would add the removed replica again.
     if layers::is_implied(configs, GROW) {
         configs.remove(GROW);
     }

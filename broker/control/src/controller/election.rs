@@ -1,5 +1,5 @@
-//! Chooses a partition's leader: after a broker has left, returned or restarted, or in place of one that
-//! works. Pure.
+//! The rules for electing a partition's leader: after a broker has left, returned or restarted, or to replace
+//! a working leader. Pure.
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch};
 use loggos_protocol::registry::record::{Elr, PartitionState};
@@ -11,12 +11,13 @@ pub struct Elected {
     pub leader: BrokerId,
     pub leader_epoch: LeaderEpoch,
     pub isr: Vec<BrokerId>,
-    /// The other replicas that have every committed record. They are recorded only if the ISR is too small.
+    /// The eligible leader replicas (ELR): replicas outside the ISR that have every committed record. They
+    /// are stored only while the ISR is too small.
     pub elr: Elr,
 }
 
 impl Elected {
-    /// The next epoch, in which the replicas that leave the ISR are eligible.
+    /// The state of the next leader epoch, in which the replicas that leave the ISR join the ELR.
     fn next(partition: &PartitionView, leader: BrokerId, isr: Vec<BrokerId>) -> Self {
         let elr = partition.elr.joined_by(partition.isr.iter().copied(), |broker| !isr.contains(broker));
 
@@ -30,7 +31,8 @@ impl Elected {
             elr.replicas.iter().all(|broker| !isr.contains(broker)),
             "a replica is in the ISR and the ELR"
         );
-        // A stored state may have a leader outside its ISR, which is then not this election's choice.
+        // A stored state may already have a leader outside its ISR. An election may keep such a leader, but
+        // never choose one.
         debug_assert!(
             leader == BrokerId::NONE || leader == partition.leader || isr.contains(&leader),
             "a new leader is not in sync"
@@ -40,11 +42,11 @@ impl Elected {
     }
 }
 
-/// Elects a leader; `None` if the current one stays.
+/// Elects a leader; `None` if the current leader stays.
 ///
-/// The first live replica of the ISR leads, or else of the ELR. Without one the partition is offline and
-/// keeps its last ISR. A leader that `has_restarted` gets a new epoch, because it may have lost unflushed
-/// offsets (decision 0005).
+/// The first live replica of the ISR leads, or else of the ELR. Without such a replica, the partition is
+/// offline and keeps its last ISR. A leader that `has_restarted` gets a new epoch, because it may have lost
+/// unflushed offsets (decision 0005).
 ///
 /// A clean election picks a replica that has received every committed record: a record is committed only when
 /// the whole ISR has it, and nothing was committed since a member of the ELR left the ISR. Each election
@@ -79,9 +81,10 @@ pub fn elect(
     }
 }
 
-/// The state after `broker` has started on another data directory than that of its last `incarnation`: it
-/// leaves the ISR and the ELR. If no leader could have accepted records without it, that directory is
-/// awaited, since it has all acknowledged records. `None` if the broker was in neither set.
+/// The partition's state after `broker` has started on a different data directory than in its last
+/// `incarnation`: the broker leaves the ISR and the ELR. If no leader could have accepted records without the
+/// broker, the partition awaits the old directory, which has all acknowledged records. `None` if the broker
+/// was in neither set.
 pub fn disown(
     state: &PartitionState,
     broker: BrokerId,
@@ -98,8 +101,8 @@ pub fn disown(
     Some(next)
 }
 
-/// The state of a partition once the replica of `broker` is unconfirmed: it is neither in sync, eligible
-/// nor awaited. `None` when it was none of these, or when no other replica could ever lead.
+/// The partition's state once the replica on `broker` may lack acknowledged records: the replica is no longer
+/// in the ISR, in the ELR or awaited. `None` if it was none of these, or if no other replica could ever lead.
 pub fn distrust(
     state: &PartitionState,
     broker: BrokerId,
@@ -138,7 +141,7 @@ fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     if state.leader == broker {
         next.leader = BrokerId::NONE;
     }
-    // A new epoch in any case, as in `leave`.
+    // Always bump the leader epoch, for the same reason as in `leave`.
     next.leader_epoch = state.leader_epoch.next();
 
     debug_assert!(
@@ -148,8 +151,8 @@ fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     Some(next)
 }
 
-/// The awaited replicas that have returned; `is_back` checks whether a broker runs on an incarnation's data
-/// directory.
+/// The replicas that a leaderless partition has been waiting for, and that have returned. `is_back` checks
+/// whether a broker runs on the data directory of a given incarnation.
 pub fn returned(partition: &PartitionView, is_back: impl Fn(BrokerId, &str) -> bool) -> Vec<BrokerId> {
     if partition.leader != BrokerId::NONE {
         return Vec::new();
@@ -175,11 +178,12 @@ pub enum NotElected {
     NoneEligible,
 }
 
-/// Elects the preferred replica, the first one. It must be in the ISR, so it has every committed record.
+/// Elects the preferred replica, which is the first in the replica list. The replica must be in the ISR, so
+/// it has every committed record.
 ///
 /// # Errors
 ///
-/// It leads already, or is dead or out of sync.
+/// The preferred replica leads already, or is dead or out of sync.
 pub fn prefer(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Result<Elected, NotElected> {
     let preferred = partition.replicas.first().copied().unwrap_or(BrokerId::NONE);
     if partition.leader == preferred {
@@ -192,7 +196,7 @@ pub fn prefer(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) ->
 }
 
 /// Elects the first other replica in sync that `may_lead`, in place of a leader that stays in the ISR. Like
-/// every member of the ISR, it has every committed record. `None` if there is no such replica.
+/// every member of the ISR, the new leader has every committed record. `None` if there is no such replica.
 pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool) -> Option<Elected> {
     let is_successor = |replica: &BrokerId| {
         *replica != partition.leader && partition.isr.contains(replica) && may_lead(*replica)
@@ -208,8 +212,9 @@ pub fn end_handover(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bo
     Elected::next(partition, successor.unwrap_or(partition.leader), partition.isr.clone())
 }
 
-/// Removes `broker` from the ISR, for a shutdown or a sick disk. `None` if it is not a member, or the only
-/// one. If it leads, its successor comes from the rest of the ISR, and so has every committed record.
+/// Removes `broker` from the ISR, for a shutdown or a failing disk. `None` if the broker is not in the ISR,
+/// or is its only member. If the broker leads, its successor comes from the rest of the ISR, and so has every
+/// committed record.
 pub fn leave(
     partition: &PartitionView,
     broker: BrokerId,
@@ -227,8 +232,8 @@ pub fn leave(
         partition.leader
     };
 
-    // The epoch always rises, so that this state can't pass for the election of a leader that has restarted
-    // meanwhile (decision 0005).
+    // Always bump the leader epoch, so that this state is not mistaken for the election of a leader that has
+    // restarted meanwhile (decision 0005).
     Some(Elected::next(partition, leader, isr))
 }
 
@@ -248,7 +253,8 @@ pub fn keep_only(
     }
 
     let may_lead = |broker: &BrokerId| isr.contains(broker) && is_alive(*broker);
-    // Also a replica outside the ISR: the leader may be about to add it, and that write must fail.
+    // Dropping a replica outside the ISR needs a new state too: the leader may be about to add that replica
+    // to the ISR, and the leader's write must fail.
     let keeps_all =
         partition.replicas.iter().chain(&partition.elr.replicas).all(|broker| kept.contains(broker));
     if kept.contains(&partition.leader) && isr.len() == partition.isr.len() && keeps_all {

@@ -1,13 +1,16 @@
-//! Decides when work that visits every partition gives way to the elections after a broker's failure. Pure.
+//! Decides when background work that visits every partition must wait for the elections after a broker's
+//! failure. Pure.
 //!
 //! A partition without a leader serves nobody, and its election shares the processors and the registry with
-//! that work. A fixed delay would end in the middle of a large failover, so the wait follows its progress.
+//! that work. A fixed delay would end in the middle of a large failover, so the wait lasts as long as the
+//! elections make progress.
 
 use std::time::{Duration, Instant};
 
-/// With fewer partitions, a visit of all costs too little to delay other work.
+/// With fewer partitions than this, visiting all of them is too cheap to delay other work.
 pub const MANY_PARTITIONS: usize = 5000;
-/// Nothing waits for elections that have made no progress for so long, as without a controller.
+/// Background work stops waiting once the elections have made no progress for this long, as without a
+/// controller.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The progress of the elections that replace lost leaders.

@@ -1,5 +1,5 @@
-//! Times the announced handovers, so that none waits for ever for a leader that is registered but does not
-//! act, as on a hung disk. Pure.
+//! Times out planned leader handovers, so that no handover waits forever for a leader that is registered but
+//! does not act, as on a hung disk. Pure.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,15 +8,15 @@ use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId};
 
 use crate::metadata::TopicView;
 
-/// The time for a leader to see an announcement, and to write the election.
+/// Extra time for a leader to see that a handover was announced, and to write the election.
 const MARGIN: Duration = Duration::from_secs(10);
 
-/// When this controller first saw each announcement, which has a leader epoch of its own.
+/// When this controller first saw each announced handover. Each announcement has its own leader epoch.
 #[derive(Default)]
 pub(super) struct Handovers(BTreeMap<(TopicId, PartitionId, LeaderEpoch), Instant>);
 
 impl Handovers {
-    /// Notes the handovers in `topics`, forgets all others, and returns the overdue ones.
+    /// Notes the handovers in `topics`, forgets all others, and returns the overdue partitions.
     ///
     /// A leader that acts is never overdue. Its successor catches up or leaves the ISR within `lag`, which is
     /// `replica.lag.time.max.ms`, and the leader checks that at least twice in that time.

@@ -1,4 +1,4 @@
-//! Requests the log ends of an unclean election's candidates.
+//! Asks the candidates of an unclean election for their log end offsets, so that the longest log can win.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,14 +15,16 @@ use super::states::Due;
 use super::unclean::{Contest, Trigger};
 use crate::metadata::{Metadata, View};
 
-/// How long an election waits for a live replica's end. A broker registers before it serves its logs.
+/// How long an unclean election waits for a live replica's log end. A broker registers before it serves its
+/// logs.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The first version of DescribeLogDirs with tagged fields.
 const VERSION: i16 = 2;
 
-/// The controller's way to other brokers. Their connections are authenticated by code that uses the
-/// controller, so the controller can't name them itself.
+/// Lets the controller send DescribeLogDirs to other brokers. This is a trait because the code that
+/// authenticates inter-broker connections depends on the controller, and a direct call would be a dependency
+/// cycle.
 pub trait LogDirsSource: Send + Sync {
     /// The broker's response; `None` if the call has failed.
     fn describe_log_dirs<'a>(
@@ -33,7 +35,8 @@ pub trait LogDirsSource: Send + Sync {
     ) -> BoxFuture<'a, Option<DescribeLogDirsResponse>>;
 }
 
-/// A replica, for as long as its log can't change: no leader was elected, and its broker has not restarted.
+/// Identifies a replica for as long as its log can't change: until a leader is elected or its broker
+/// restarts.
 type Replica = (TopicId, PartitionId, LeaderEpoch, BrokerId, BrokerEpoch);
 
 /// What a broker has responded about one replica.
@@ -42,17 +45,17 @@ enum Report {
     End(LogEnd),
     /// The broker has yet to recover or open the log, and will know its end then.
     Recovering,
-    /// The broker is of an older version, or its disk hangs.
+    /// The broker can't report the log end: it runs an older release, or its disk hangs.
     Unable,
 }
 
-/// The responses so far.
+/// The log ends that the candidates have reported so far.
 #[derive(Default)]
 pub(super) struct LogEnds(BTreeMap<Replica, Report>);
 
 impl LogEnds {
-    /// Requests the ends that the unclean elections of `partitions` need, until all are there or the
-    /// `deadline` has passed. Returns them with the newest view, in which the elections are to be held.
+    /// Requests the log ends that the unclean elections of `partitions` need, until all have arrived or
+    /// `deadline` has passed. Also returns the newest view, on which the elections must be based.
     #[boxed]
     pub async fn request(
         peers: &dyn LogDirsSource,
@@ -62,7 +65,7 @@ impl LogEnds {
         deadline: Instant,
     ) -> (Arc<View>, Self) {
         let mut ends = Self::default();
-        // The first round is made however short the time is.
+        // Always send the first round of requests, however short the time is.
         let mut retry_at = Instant::now().min(deadline);
         loop {
             let view = metadata.view();
@@ -94,8 +97,8 @@ impl LogEnds {
         }
     }
 
-    /// A candidate that is still recovering its log. The election must wait for it: that log may be the
-    /// longest.
+    /// A candidate that is still recovering its log, if any. The election must wait, since that log may be
+    /// the longest.
     pub fn recovering(&self, view: &View, contest: &Contest<'_>) -> Option<BrokerId> {
         let is_recovering =
             |broker: &BrokerId| self.report(view, contest, *broker) == Some(Report::Recovering);
@@ -106,7 +109,7 @@ impl LogEnds {
         self.0.get(&replica_of(view, contest, broker)?).copied()
     }
 
-    /// The write of an unclean election, which it logs.
+    /// Chooses the winner of an unclean election, logs a warning, and returns the state to write.
     pub fn elect(&self, view: &View, contest: &Contest<'_>, controller_epoch: i32) -> Option<Due> {
         let end_of = |broker: BrokerId| match self.report(view, contest, broker)? {
             Report::End(end) => Some(end),
@@ -129,7 +132,8 @@ impl LogEnds {
         contest.elect(leader, controller_epoch)
     }
 
-    /// Each broker's replicas that have yet to report. A sole candidate wins whatever its log has.
+    /// For each broker, the replicas that have yet to report their log end. A sole candidate is not asked,
+    /// since it wins anyway.
     fn missing(
         &self,
         view: &View,

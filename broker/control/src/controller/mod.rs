@@ -12,7 +12,7 @@
 //! | `upgrade` | What waits until all brokers support it |
 //! | `schemas` | What protects a writable `_schemas` (pure) |
 //! | `active` | The controller's loop |
-//! | `failover` | When other work gives way to elections (pure) |
+//! | `failover` | When other work must wait for elections (pure) |
 //! | `handovers` | The deadline of a leader's handover (pure) |
 //! | `states` | The partition states that elections lead to (pure) |
 //! | `unclean`, `log_ends` | Who wins an unclean election (pure); requests the log ends that decide it |
@@ -71,7 +71,7 @@ pub use upgrade::FeatureError;
 
 /// The size of a broker's block of producer ids.
 const PRODUCER_ID_BLOCK: i64 = 1000;
-/// The attempts at a write that conflicts with concurrent ones.
+/// How often to try a write that conflicts with concurrent writes.
 const ATTEMPTS: usize = 10;
 /// The pause before retrying a write whose connection was lost.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -79,8 +79,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const VIEW_TIMEOUT: Duration = Duration::from_secs(2);
 /// The most partitions of one topic.
 const PARTITIONS_MAX: i32 = 100_000;
-/// The most bytes of a topic's replica lists. They are one node, and the coordinator takes requests below 1
-/// MiB.
+/// The most bytes of a topic's replica lists. The lists are stored in one node, and the coordinator accepts
+/// only requests below 1 MiB.
 const ASSIGNMENT_BYTES_MAX: usize = 1_000_000;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -125,12 +125,12 @@ impl From<schemas::SchemasError> for AdminError {
 pub enum Placement {
     /// The broker assigns the replicas.
     Automatic {
-        /// Partitions; -1 for the broker's default.
+        /// The number of partitions; -1 for the broker's default.
         partitions: i32,
-        /// Replicas; -1 for the broker's default.
+        /// The replication factor; -1 for the broker's default.
         factor: i16,
     },
-    /// The request assigns them.
+    /// The request lists each partition's replicas.
     Explicit(Vec<(PartitionId, Vec<BrokerId>)>),
 }
 
@@ -139,7 +139,8 @@ pub struct TopicSpec {
     pub name: TopicName,
     pub placement: Placement,
     pub configs: Configs,
-    /// Whether it is Loggos's own, and by default replicated as widely as any cluster allows.
+    /// Whether this is an internal topic of Loggos, which ignores `default.replication.factor` and gets as
+    /// many replicas as the cluster allows, up to three.
     pub is_internal: bool,
 }
 
@@ -165,7 +166,7 @@ pub struct Admin {
     metadata: Metadata,
     producer_ids: Arc<Mutex<std::ops::Range<i64>>>,
     placer: Arc<parking_lot::Mutex<Placer>>,
-    /// The configs that the broker was started with, and when.
+    /// The configs that the broker was started with, and the time of that start.
     start: Arc<Configs>,
     started: Instant,
     /// Whether the registry is known to have the node that finalizes share and streams groups.
@@ -249,8 +250,9 @@ impl Admin {
         Ok(CheckedTopic { topic: NewTopic { name: spec.name.clone(), id, replicas, configs }, notes })
     }
 
-    /// Refuses a name whose directories would be another topic's on some broker. Any broker counts, because a
-    /// reassignment can bring the two topics together there.
+    /// Rejects a topic name that differs from an existing name only in case, if any broker's file system
+    /// ignores case. Every broker counts, because a reassignment can bring the two topics together on that
+    /// broker.
     async fn check_case(&self, view: &View, name: &str) -> Result<(), AdminError> {
         let ignoring = view.brokers.iter().find(|(_, broker)| broker.features.contains(IGNORES_CASE));
         let Some((broker, _)) = ignoring else { return Ok(()) };
@@ -267,19 +269,19 @@ impl Admin {
         Err(AdminError::new(ErrorCode::INVALID_TOPIC_EXCEPTION, message))
     }
 
-    /// Creates a validated topic. It checks the outcome of an attempt whose response was lost, and removes
-    /// the remains of an interrupted one.
+    /// Creates a validated topic. Also checks the outcome of an attempt whose response was lost, and removes
+    /// the remains of an interrupted creation.
     ///
     /// # Errors
     ///
-    /// `TOPIC_ALREADY_EXISTS` after a concurrent creation; the registry's.
+    /// `TOPIC_ALREADY_EXISTS` after a concurrent creation; errors of the registry.
     #[boxed]
     pub async fn create_topic(&self, topic: &CheckedTopic) -> Result<(), AdminError> {
         self.create_topic_in(topic, LeaderEpoch::new(0), &[]).await
     }
 
-    /// A topic that the broker writes itself, which is created if it is missing. `None` if it is not in the
-    /// view after `timeout`.
+    /// Returns a topic that the broker itself writes to, and creates the topic if it is missing. `None` if
+    /// the topic is not in the view after `timeout`.
     #[boxed]
     pub async fn ensure_topic(
         &self,
@@ -296,7 +298,8 @@ impl Admin {
         Ok(view.and_then(|view| view.topics.get(&spec.name).cloned()))
     }
 
-    /// Creates a validated topic with the first leaders in `epoch`, if `checks` hold.
+    /// Creates a validated topic whose first leaders have the leader epoch `epoch`, if the registry `checks`
+    /// hold.
     #[boxed]
     pub async fn create_topic_in(
         &self,
@@ -360,12 +363,12 @@ impl Admin {
         for _ in 0..ATTEMPTS {
             let fence = self.registry.current_fence().await?;
             match complete_deletion(&self.registry, name, &fence).await {
-                // The controller is deleting it too, or a new one was elected.
+                // The controller is deleting the topic too, or a new controller was elected.
                 Err(RegistryError::Conflict) => tokio::time::sleep(RETRY_PAUSE).await,
                 other => return other.map_err(AdminError::from),
             }
         }
-        // The controller completes a deletion once it is marked.
+        // The topic is marked for deletion, so the controller will finish the cleanup.
         Ok(())
     }
 
@@ -480,7 +483,8 @@ fn name_error(name: &str) -> Option<String> {
     }
 }
 
-/// Rejects replica lists that don't fit into their topic's node, where each is `"7":[1,2,3],`.
+/// Rejects replica lists that don't fit into their topic's node, where each list is encoded as
+/// `"7":[1,2,3],`.
 fn check_assignment_size<'a>(
     lists: impl IntoIterator<Item = (&'a PartitionId, &'a Vec<BrokerId>)>,
     code: ErrorCode,
@@ -503,7 +507,7 @@ fn check_assignment_size<'a>(
     Err(AdminError::new(code, message))
 }
 
-/// Rejects new replicas on a retiring broker, whose machine may go at any time once it is empty.
+/// Rejects new replicas on a retiring broker, whose machine may be shut down at any time once it is empty.
 fn check_not_retiring<'a>(
     view: &View,
     brokers: impl IntoIterator<Item = &'a BrokerId>,
@@ -578,14 +582,15 @@ fn assign_added(
     let first = topic.partitions.values().map(|partition| partition.replicas.first());
     let leaders: Vec<BrokerId> = first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
 
-    // The topic's own brokers stay candidates, so that one which lacks the tier stops no other work.
+    // Brokers that already host the topic stay candidates, so that a broker without tiered storage doesn't
+    // block adding partitions.
     let unfit = &Fitness::new(view).unfit_for(topic) - &topic.holders();
     let candidates: BTreeSet<BrokerId> = view.staying_brokers().filter(|id| !unfit.contains(id)).collect();
     let live = factor.min(candidates.len());
     let lists = placer.place(view, &candidates, &leaders, added, live);
     let mut lists = lists.ok_or_else(|| too_few(view, &candidates, factor))?;
 
-    // The topic's stopped brokers follow where the live ones are too few.
+    // If there are too few live brokers, fill up the replica lists with the topic's stopped brokers.
     let replicas = topic.partitions.values().take(1).flat_map(|partition| &partition.replicas);
     let is_stopped = |id: &BrokerId| !view.brokers.contains_key(id) && !view.is_retiring(*id);
     let stopped = Vec::from_iter(replicas.copied().filter(is_stopped).take(factor - live));

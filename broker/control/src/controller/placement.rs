@@ -1,4 +1,4 @@
-//! The replicas of new partitions: the planner's choice, or a check of the user's. Pure.
+//! Assigns the replicas of new partitions through the planner, or validates a user's manual assignment. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,8 +7,9 @@ use loggos_protocol::ids::{BrokerId, PartitionId};
 
 use crate::metadata::{Fitness, View};
 
-/// The live brokers that a new topic may be placed on. A newcomer without a usual listener is none of them.
-/// A broker that has replicas is, because a listener may be on its way through a rolling restart.
+/// The live brokers that a new topic may be placed on. A new broker that lacks one of the cluster's usual
+/// listeners is excluded. A broker that already has replicas is included, because a rolling restart may be
+/// adding the listener.
 pub(super) fn takers(view: &View) -> BTreeSet<BrokerId> {
     let unfit = Fitness::new(view).unfit_for_new_topics();
     view.staying_brokers().filter(|id| !unfit.contains(id) || view.replica_counts.contains_key(id)).collect()
@@ -22,7 +23,7 @@ pub struct Placer {
 }
 
 impl Placer {
-    /// Places `count` more partitions of a topic whose preferred leaders are `had`, given the newest view.
+    /// Places `count` more partitions of a topic whose existing partitions have the preferred leaders `had`.
     /// `None` if fewer than `factor` of the `candidates` take replicas.
     pub fn place(
         &mut self,
@@ -42,7 +43,8 @@ impl Placer {
 
         let mut brokers = view.live_brokers_for_planner();
         brokers.retain(|id, broker| candidates.contains(id) && broker.state != BrokerState::Retiring);
-        // Like a drained broker, an unfit one is the last resort, and leads nothing.
+        // Treat a broker that can't lead like a drained broker: it gets replicas only as a last resort, and
+        // no leaders.
         for id in Fitness::new(view).unfit_to_lead_new_partitions() {
             brokers.entry(id).and_modify(|broker| broker.state = BrokerState::Drained);
         }
@@ -75,7 +77,8 @@ pub(super) enum AssignmentError {
     Count { added: i32, given: usize },
 }
 
-/// Validates replica lists of `factor` replicas each, or as many as the first has.
+/// Validates manual replica lists. Each must have `factor` replicas, or without `factor` as many as the first
+/// list.
 pub(super) fn check(
     lists: &[Vec<BrokerId>],
     factor: Option<usize>,
@@ -102,7 +105,8 @@ pub(super) fn check(
     Ok(())
 }
 
-/// A new topic's partitions as a request assigns them, if they are numbered from 0 on, each once.
+/// Validates a new topic's manual assignment, whose partitions must be numbered from 0 without gaps or
+/// duplicates.
 pub(super) fn numbered(
     assigned: &[(PartitionId, Vec<BrokerId>)],
     is_registered: impl Fn(&BrokerId) -> bool,

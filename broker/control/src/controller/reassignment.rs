@@ -1,6 +1,7 @@
-//! Partition reassignment (KIP-455): the replicas are first the old and new ones together, and the new ones
-//! alone once the added ones are in sync. The topic's node holds all state, so any controller can resume or
-//! cancel it. No step drops a live leader: that hands the partition over first. Pure.
+//! Partition reassignment (KIP-455). A partition first has the old and the new replicas together, and only
+//! the new replicas once the added replicas are in sync. The topic's node holds all state, so any controller
+//! can resume or cancel a reassignment. No step removes a live leader: the leader hands the partition over
+//! first. Pure.
 
 use std::collections::BTreeMap;
 
@@ -24,8 +25,8 @@ impl Step {
         partition.replicas == *replicas && partition.adding == *adding && partition.removing == *removing
     }
 
-    /// Whether the step begins a reassignment to `target`, or with `None` cancels one. Otherwise it only
-    /// prepares that by a handover.
+    /// Whether the step begins a reassignment to `target`, or with `None` cancels a reassignment. If not, the
+    /// step is only a preparatory handover of leadership.
     pub fn fulfils(&self, target: Option<&[BrokerId]>) -> bool {
         let Assignment { replicas, adding, removing } = &self.assignment;
         match target {
@@ -35,7 +36,7 @@ impl Step {
     }
 }
 
-/// The steps of one topic's partitions, with the notes that the topic has after them.
+/// The reassignment steps of one topic's partitions, with the topic's placement notes after these steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicSteps {
     pub steps: BTreeMap<PartitionId, Step>,
@@ -43,7 +44,7 @@ pub struct TopicSteps {
 }
 
 impl TopicSteps {
-    /// No steps yet.
+    /// An empty set of steps, with the topic's current placement notes.
     pub fn new(topic: &TopicView) -> Self {
         Self { steps: BTreeMap::new(), notes: topic.placement.clone() }
     }
@@ -59,8 +60,9 @@ fn drops_leader(partition: &PartitionView, kept: &[BrokerId], is_alive: impl Fn(
     partition.leader != BrokerId::NONE && is_alive(partition.leader) && !kept.contains(&partition.leader)
 }
 
-/// The step to `assignment`, after which only `kept` are in sync. If that would drop a live leader, which may
-/// alone have acknowledged records, the step only hands the partition over, and the caller tries again.
+/// The step to `assignment`, after which only `kept` stay in the ISR. A live leader may be the only replica
+/// with some acknowledged records. So if the step would remove the leader, it only hands the partition over,
+/// and the caller tries again.
 fn step_to(
     partition: &PartitionView,
     assignment: Assignment,
@@ -103,15 +105,15 @@ pub fn begin(
     );
     assert!(adding.iter().all(|broker| !removing.contains(broker)), "a replica is both added and removed");
 
-    // With brokers of an older version, a removed replica may have returned to the ISR. It has deleted its
-    // log, and must not become electable by being added again.
+    // With brokers of an older version, a removed replica may have returned to the ISR. Such a replica has
+    // deleted its log, and must not become electable by being added again.
     let staying: Vec<BrokerId> =
         replicas.iter().copied().filter(|broker| partition.replicas.contains(broker)).collect();
     step_to(partition, Assignment { replicas, adding, removing }, &staying, is_alive)
 }
 
-/// Whether a reassignment can do without the replicas that it removes. It may keep a replica that is stopped
-/// or behind, but never in place of one that is in sync.
+/// Whether a reassignment can now remove its old replicas. The target may include a replica that is stopped
+/// or behind, but such a replica never replaces an in-sync replica.
 pub fn is_ready(partition: &PartitionView, min_in_sync: usize, is_alive: impl Fn(BrokerId) -> bool) -> bool {
     if !partition.is_reassigning() || !partition.adding.iter().all(|added| partition.isr.contains(added)) {
         return false;
@@ -124,15 +126,16 @@ pub fn is_ready(partition: &PartitionView, min_in_sync: usize, is_alive: impl Fn
     let without_move = in_sync(&original(partition));
     let for_writes = min_in_sync.min(in_sync(&partition.replicas));
 
-    // A lower replication factor needs no more than all of its replicas, and any partition needs a leader.
+    // A lowered replication factor can't need more in-sync replicas than it has, and every partition needs a
+    // leader.
     let needed = without_move.max(for_writes).min(target.len()).max(1);
     in_sync(&target) >= needed
 }
 
 /// Completes a reassignment that [`is_ready`], once no live leader is among the replicas that it removes.
 ///
-/// Those can go then: a replica of the target is in the ISR, and so has every committed record, and the
-/// leader keeps the records that it has acknowledged alone.
+/// Removing those replicas is safe: a replica of the target is in the ISR, and so has every committed record,
+/// and the leader keeps the records that it has acknowledged alone.
 pub fn complete(
     partition: &PartitionView,
     min_in_sync: usize,

@@ -1,5 +1,5 @@
-//! Protects `_schemas` while the schema registry writes it: a lost record would let an id be given twice.
-//! Pure.
+//! Protects the topic `_schemas` while the schema registry writes it: a lost record would let a schema id be
+//! assigned twice. Pure.
 
 use loggos_config::Configs;
 use loggos_config::keys::topic::loggos_schemas_writable as WRITABLE;
@@ -33,12 +33,14 @@ pub fn is_writable(configs: &Configs) -> bool {
     WRITABLE.is_enabled(configs)
 }
 
-/// Rejects a deletion or more partitions. Truncation and retention are off in every compacted topic.
+/// Rejects deleting a writable `_schemas` or adding partitions to it. Truncation and retention need no check,
+/// since they are off in every compacted topic.
 pub fn check_unprotected(configs: &Configs) -> Result<(), SchemasError> {
     if is_writable(configs) { Err(SchemasError::Protected) } else { Ok(()) }
 }
 
-/// Adds the pinned configs to a topic that becomes writable, and keeps them while it is.
+/// Adds the required configs when `_schemas` becomes writable, and rejects changes to them while it stays
+/// writable.
 pub fn pin(
     topic: &TopicName,
     partitions: usize,
@@ -54,7 +56,8 @@ pub fn pin(
                 return Err(SchemasError::Pinned(name, value));
             }
         }
-        // AlterConfigs drops all that it doesn't name.
+        // AlterConfigs drops every config that it doesn't name, so require the protection to be turned off
+        // explicitly.
         (true, false) if !after.contains_key(WRITABLE.name) => return Err(SchemasError::Protected),
         (_, false) => {}
     }

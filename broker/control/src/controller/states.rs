@@ -12,16 +12,16 @@ use crate::metadata::{Link, PartitionView, TopicView, View};
 #[derive(Clone, Debug)]
 pub struct Due {
     pub state: NewState,
-    /// Further preconditions of the write.
+    /// Further conditions that the registry write requires.
     pub checks: Vec<Op>,
 }
 
-/// The write of an election; `None` if the partition has no state's node. It requires the version that
-/// `topic` shows, so it fails if the ISR has changed since the election read it.
+/// The registry write for an election; `None` if the partition has no state node. The write requires the
+/// version that `topic` shows, so it fails if the ISR has changed since the election read it.
 ///
 /// An election that replaces a working leader and leaves it in the ISR is a planned handover. That leader may
-/// alone have records that it acknowledged with `acks=1`, so the state only announces the successor. The
-/// leader elects it once it has them (decision 0013).
+/// be the only replica with records that it acknowledged with `acks=1`, so the state only announces the
+/// successor. The leader elects the successor once the successor has those records (decision 0013).
 pub fn new_state(
     view: &View,
     topic: &TopicView,
@@ -58,7 +58,7 @@ pub fn overdue_handover(
 ) -> Option<NewState> {
     let partition = topic.partitions.get(&id)?;
     if !has_working_leader(view, topic.id, id, partition) {
-        // An election is due anyway.
+        // The leader is gone, so an ordinary election is due anyway.
         return None;
     }
 
@@ -82,7 +82,8 @@ fn state_of(
         "an offline replica is elected"
     );
 
-    // With enough replicas in sync, records are committed again, which the eligible ones would lack.
+    // Clear the ELR once enough replicas are in sync: records are then committed again, which the ELR would
+    // lack.
     let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replication_factor());
     let elr = if is_enough || Bug::ForgetsEligibleReplicas.is_planted() { Elr::NONE } else { elr };
 
@@ -93,8 +94,8 @@ fn state_of(
     Some(NewState { topic: topic.name.clone(), topic_id: topic.id, partition: id, state, version })
 }
 
-/// The topics that may need the controller, each with only those partitions that may. `settled` is an earlier
-/// view in which none did.
+/// The topics that may need the controller's attention, each reduced to the partitions that may. `settled` is
+/// an earlier view in which no partition needed attention.
 pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
     // A change of the brokers can affect any partition, so then all are examined.
     let settled = settled.filter(|settled| {
@@ -137,7 +138,7 @@ pub fn due_elections(view: &View, topic: &TopicView, controller_epoch: i32) -> V
     elected.collect()
 }
 
-/// The clean election of a leader for a partition whose own is not online, with the checks of its write.
+/// A clean election for a partition whose leader is not online, with the checks that its write requires.
 /// `None` if no live replica is known to have every committed record.
 pub(super) fn clean_successor(
     view: &View,
@@ -152,11 +153,11 @@ pub(super) fn clean_successor(
 pub fn departure(view: &View, topic: &TopicView, id: PartitionId, me: BrokerId) -> Option<Elected> {
     let is_alive = |broker: BrokerId| broker != me && view.is_online(broker, topic.id, id);
     let elected = election::leave(topic.partitions.get(&id)?, me, is_alive)?;
-    // Staying is better than an offline partition.
+    // Stay in the ISR if leaving would take the partition offline.
     (elected.leader != BrokerId::NONE).then_some(elected)
 }
 
-/// The last steps of those reassignments of a topic that can be completed.
+/// The final steps for the topic's reassignments that are ready to complete.
 pub fn due_completions(view: &View, topic: &TopicView) -> Vec<(PartitionId, Step)> {
     let reassigning = topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning());
     let steps = reassigning.filter_map(|(id, partition)| {
@@ -166,7 +167,8 @@ pub fn due_completions(view: &View, topic: &TopicView) -> Vec<(PartitionId, Step
     steps.collect()
 }
 
-/// Whether the leader is online, and was elected in its present broker epoch or in one that it continues.
+/// Whether the leader is online, and was elected in its present broker epoch or in an earlier epoch whose
+/// leaderships it has kept.
 fn has_working_leader(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
     view.is_online(partition.leader, topic, id) && !has_restarted_leader(view, partition)
 }
@@ -182,12 +184,12 @@ fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &Part
 }
 
 /// Replaces a leader that is demoted and reaches none of its followers, as if it were dead. No successor
-/// could catch up with it, so records that it alone has acknowledged go to `aside/`, as in a failover. The
-/// election is clean: a replica in the ISR or the ELR has every committed record.
+/// could catch up with it, so records that only the leader has acknowledged go to `aside/`, as in a failover.
+/// The election is clean: a replica in the ISR or the ELR has every committed record.
 ///
-/// The leader stays unless the others can do better, for which it takes two of them, and
-/// `min.insync.replicas`. It also stays while one of its links is only on probation: probes fail now and then
-/// on a link that is merely full, and followers can still copy over that.
+/// The leader stays unless at least two other replicas, and at least `min.insync.replicas`, can take over.
+/// The leader also stays while one of its links is only on probation: probes fail now and then on a link that
+/// is merely full, and followers can still copy over such a link.
 fn cut_off_election(
     view: &View,
     topic: &TopicView,
@@ -240,7 +242,8 @@ fn planned_election(
         return elected;
     }
 
-    // The reassignment doesn't wait for the end of its target's maintenance.
+    // Fall back to a target replica in maintenance, so that the reassignment doesn't wait for the maintenance
+    // to end.
     election::hand_over(partition, |broker| stays(broker) && is_online(broker) && is_reached(broker))
 }
 
@@ -267,13 +270,14 @@ fn elect(
         })
     };
     let returned = election::returned(partition, holds);
-    // It may have gone since, and its id may belong to another data directory: then the write must fail.
+    // A returned broker may have stopped since, and its id may now belong to another data directory. The
+    // write must then fail, so check the broker's incarnation.
     let incarnations =
         returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.incarnation_count)));
     let checks = incarnations.map(|(broker, count)| Registry::check_life(broker, count)).collect();
 
     let mut elected = election::elect(&election::rejoined(partition, &returned), is_alive, has_restarted)?;
-    // Any replica of the new ISR has every committed record, so a broker that is demoted comes last.
+    // Every replica of the new ISR has all committed records, so prefer one whose broker is not demoted.
     if view.is_demoted(elected.leader) {
         let other = elected.isr.iter().copied().find(|broker| !view.is_demoted(*broker));
         elected.leader = other.unwrap_or(elected.leader);

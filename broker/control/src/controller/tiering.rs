@@ -60,7 +60,8 @@ pub(super) fn check_tier_store<'a>(
     ))
 }
 
-/// A broker without the shared store that a new topic can't do without.
+/// A broker that lacks the shared tier store, but that a new topic's placement can't avoid; `None` if there
+/// is none.
 fn unavoidable_without_store(view: &View, assignment: &Placement) -> Option<BrokerId> {
     let fitness = Fitness::new(view);
     let without = fitness.without_tier();
@@ -77,8 +78,8 @@ fn unavoidable_without_store(view: &View, assignment: &Placement) -> Option<Brok
 }
 
 impl Admin {
-    /// Tiers a new topic if this broker has `--tier`, the request leaves it open, and its brokers can have
-    /// it.
+    /// Enables tiered storage for a new topic if this broker has `--tier`, the request doesn't set
+    /// `remote.storage.enable`, and the topic's brokers have the shared store.
     pub(super) async fn tier_by_default(
         &self,
         topic: &TopicName,
@@ -108,7 +109,7 @@ impl Admin {
         Ok(())
     }
 
-    /// Checks a change of a topic's configs; a new topic had none.
+    /// Checks a change of a topic's tiering configs. For a new topic, `before` is empty.
     pub(super) async fn check_tiering(
         &self,
         topic: &TopicName,
@@ -132,8 +133,9 @@ impl Admin {
         self.check_brokers(topic).await
     }
 
-    /// Only a lone broker tiers without a shared store. A live broker that has none doesn't count if the
-    /// topic is not on it, since it will get no replica.
+    /// Checks that the brokers can tier the topic. Only a single-broker cluster may tier without a shared
+    /// store. A live broker without the store is ignored if it has no replica of the topic, since it will
+    /// never get one.
     async fn check_brokers(&self, topic: &TopicName) -> Result<(), AdminError> {
         let mut view = View::clone(&self.metadata.view());
         let has_others = view.brokers.keys().chain(view.replica_counts.keys()).any(|id| *id != self.me);

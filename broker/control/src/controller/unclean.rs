@@ -12,7 +12,7 @@ use super::election::Elected;
 use super::states::{self, Due};
 use crate::metadata::{PartitionView, TopicView, View};
 
-/// Who has accepted the loss of records.
+/// What has triggered an unclean election, and so who has accepted the loss of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Trigger {
     /// The topic's `unclean.leader.election.enable`.
@@ -21,12 +21,14 @@ pub enum Trigger {
     Request,
 }
 
-/// What the registry shows of a replica outside the ISR and the ELR, the most promising first.
+/// What the registry reveals about the log of a replica outside the ISR and the ELR. The variants are ordered
+/// from the most to the least likely to have the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Remains {
     /// The log of a replica that has fallen out of sync.
     Outdated,
-    /// The copy that a reassignment is making. The state doesn't tell whether it was ever complete.
+    /// The copy that a reassignment is making. The partition's state doesn't tell whether the copy was ever
+    /// complete.
     Unfinished,
     /// The log of a data directory that has replaced an awaited one: empty, stale, or a complete copy.
     Replaced,
@@ -44,7 +46,7 @@ impl Remains {
     }
 }
 
-/// An unclean election that can be held.
+/// An unclean election that can be held, with its candidates.
 pub struct Contest<'a> {
     view: &'a View,
     pub topic: &'a TopicView,
@@ -54,13 +56,13 @@ pub struct Contest<'a> {
     pub candidates: Vec<BrokerId>,
 }
 
-/// The offline partitions of `topic` that its config gives an unclean leader.
+/// The unclean elections that `unclean.leader.election.enable` allows for the offline partitions of `topic`.
 pub fn due<'a>(view: &'a View, topic: &'a TopicView, configs: &BrokerConfig) -> Vec<Contest<'a>> {
     let offline = topic.partitions.iter().filter(|(_, partition)| partition.leader == BrokerId::NONE);
     let contests =
         Vec::from_iter(offline.filter_map(|(id, _)| Contest::of(view, topic, *id, Trigger::Config)));
 
-    // Most topics have none, so the configs are resolved last.
+    // Most topics have no offline partition, so resolve the configs only if needed.
     let is_enabled = || {
         TopicConfig::new(&topic.configs, configs).unclean_leader_election_enable
             || Bug::ElectsUncleanly.is_planted()
@@ -69,7 +71,8 @@ pub fn due<'a>(view: &'a View, topic: &'a TopicView, configs: &BrokerConfig) -> 
 }
 
 impl<'a> Contest<'a> {
-    /// `None` if the partition has a live leader, can get one cleanly, or has no replica that may win.
+    /// The unclean election for a partition. `None` if the partition has a live leader, can elect one
+    /// cleanly, or has no replica that may win.
     pub fn of(view: &'a View, topic: &'a TopicView, id: PartitionId, trigger: Trigger) -> Option<Self> {
         let partition = topic.partitions.get(&id)?;
         let is_alive = |broker: &BrokerId| view.is_online(*broker, topic.id, id);
@@ -84,8 +87,8 @@ impl<'a> Contest<'a> {
         (!candidates.is_empty()).then_some(Self { view, topic, id, partition, candidates })
     }
 
-    /// The candidate whose log goes furthest. If one has not reported its end, the logs can't be compared,
-    /// and the registry's `Remains` decide.
+    /// The candidate with the longest log. If any candidate has not reported its log end, the logs can't be
+    /// compared, and the order of `Remains` decides.
     pub fn winner(&self, end_of: impl Fn(BrokerId) -> Option<LogEnd>) -> BrokerId {
         let candidates = self.candidates.iter().copied();
         let logs: Option<Vec<_>> =
@@ -97,17 +100,19 @@ impl<'a> Contest<'a> {
         winner.expect("a contest has a candidate")
     }
 
-    /// The write that makes `winner` the leader, and the only replica that has what it commits.
+    /// The write that makes `winner` the leader, and the only member of the ISR.
     ///
-    /// It requires the state's version, so it fails once a complete replica has returned and been elected. It
-    /// also fails if the winner has restarted, perhaps on another directory than the one that was ranked.
+    /// The write requires the state's version, so it fails once a complete replica has returned and been
+    /// elected. The write also fails if the winner has restarted, perhaps on another directory than the one
+    /// that was ranked.
     pub fn elect(&self, winner: BrokerId, controller_epoch: i32) -> Option<Due> {
         assert!(self.candidates.contains(&winner), "the winner of an unclean election is no candidate");
 
         let leader_epoch = self.partition.leader_epoch.next();
         let elected = Elected { leader: winner, leader_epoch, isr: vec![winner], elr: Elr::NONE };
         let mut state = states::new_state(self.view, self.topic, self.id, elected, controller_epoch)?;
-        // By this, the other replicas know that the records which they truncate may be acknowledged.
+        // The unclean epoch tells the other replicas that records which they truncate may have been
+        // acknowledged.
         state.state.unclean_epoch = Some(leader_epoch);
 
         let check = Registry::check_life(winner, self.view.brokers.get(&winner)?.incarnation_count);
@@ -115,11 +120,11 @@ impl<'a> Contest<'a> {
     }
 }
 
-/// Whether a replica may win an election that nobody has requested: never a copy that was not in sync,
-/// because all other replicas would truncate their logs to it.
+/// Whether a replica may win an automatic unclean election. A reassignment's unfinished copy never may,
+/// because all other replicas would truncate their logs to match that copy.
 ///
-/// A replaced directory wins only if all replicas are on one, so that no stopped broker can bring records
-/// back. The topic's config is then how an operator accepts their loss.
+/// A replica on a replaced data directory wins only if all replicas are on replaced directories, so that no
+/// stopped broker can bring records back. The topic's config is then how an operator accepts the loss.
 fn may_win_unrequested(partition: &PartitionView, replica: BrokerId) -> bool {
     match Remains::of(partition, replica) {
         Remains::Outdated => true,

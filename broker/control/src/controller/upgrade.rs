@@ -1,4 +1,5 @@
-//! What waits until all brokers have a feature, and the marker of share and streams groups (decision 0058).
+//! Feature gates for rolling upgrades: checks that all brokers support a feature, and creates the node that
+//! enables share and streams groups (decision 0058).
 
 use std::sync::atomic::Ordering;
 
@@ -24,8 +25,8 @@ pub enum FeatureError {
 }
 
 impl Admin {
-    /// Succeeds if the live brokers of `view` name `feature`, and the stopped ones that hold replicas did so
-    /// in their last run. A broker that has never run, as after an import, doesn't count.
+    /// Succeeds if the live brokers of `view` advertise `feature`, and the stopped brokers that hold replicas
+    /// did so in their last run. A broker that has never run, as after an import, doesn't count.
     #[boxed]
     pub async fn require(&self, view: &View, feature: &'static str) -> Result<(), FeatureError> {
         if let Some(broker) = view.brokers.keys().copied().find(|id| view.lacks(*id, feature)) {
@@ -100,7 +101,8 @@ mod tests {
         const NEXT: &str = "loggos.next";
         let dir = tempfile::tempdir().expect("a directory");
         let (coordinator, _, registry) = two_sessions(&dir).await;
-        // Broker 2 last ran a version that recorded no features, 3 one with the feature, and 4 never ran.
+        // Broker 2 last ran a release that recorded no features, broker 3 a release with the feature, and
+        // broker 4 never ran.
         let upgraded = format!(r#"{{"version":1,"life":"a","features":["{NEXT}"]}}"#);
         for (node, data) in [("", ""), ("/2", ""), ("/3", &upgraded)] {
             let path = format!("{}{node}", path::BROKER_LIVES);

@@ -1,4 +1,4 @@
-//! Chooses the brokers to demote, so that the others have no bad link among them. Pure.
+//! Chooses which brokers to demote, so that no bad network link remains between the other brokers. Pure.
 
 use std::collections::BTreeSet;
 
@@ -6,11 +6,12 @@ use loggos_protocol::ids::BrokerId;
 
 use crate::metadata::Link;
 
-/// An end of each of the `bad` links; `None` if that would take half of the live `brokers` or more. The fault
-/// is then the network's and no broker's, and the few that would remain could not do the work of all.
+/// The brokers to demote: at least one end of each `bad` link. `None` if that would be half of the live
+/// `brokers` or more. The fault is then in the network and not in a broker, and the few remaining brokers
+/// could not do the work of all.
 ///
-/// The brokers that are `demoted` already stay so as long as they suffice, because each change moves
-/// clients. Otherwise the broker with the most bad links goes first, and among equals the highest in `rank`.
+/// The brokers that are `demoted` already stay so as long as they suffice, because each change moves clients.
+/// Otherwise the broker with the most bad links is demoted first, and among equals the highest in `rank`.
 pub(super) fn choose<Rank: Ord>(
     bad: &BTreeSet<Link>,
     brokers: usize,
@@ -46,7 +47,7 @@ fn remaining(bad: &BTreeSet<Link>, demoted: &BTreeSet<BrokerId>) -> Vec<Link> {
     bad.iter().copied().filter(|link| !link.ends().iter().any(|end| demoted.contains(end))).collect()
 }
 
-/// Takes out each broker that has bad links only to others that are demoted, or none.
+/// Removes from `demoted` each broker that has no bad link, or has bad links only to other demoted brokers.
 fn without_needless(bad: &BTreeSet<Link>, mut demoted: BTreeSet<BrokerId>) -> BTreeSet<BrokerId> {
     for broker in demoted.clone() {
         let mut peers = bad.iter().filter_map(|link| link.other_end(broker));

@@ -1,4 +1,5 @@
-//! Turns the brokers' reports into a verdict, and keeps a link in it until it has worked for a while. Pure.
+//! The failure detector for links between brokers. Turns the brokers' reports into a verdict: the bad links,
+//! and the brokers to demote. A link stays bad until it has worked for a probation period. Pure.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,15 +12,16 @@ use loggos_protocol::ids::BrokerId;
 use super::choice::choose;
 use crate::metadata::{Link, LinkVerdict, View};
 
-/// How long a link must work before it is relied on again: twice as long after each relapse. The first time
-/// exceeds that of a probe, so that a broker which has restarted can repeat its report.
+/// The probation: how long a link must work before it is trusted again. The time doubles after each relapse.
+/// The first probation is longer than a probe, so that a restarted broker can repeat its report.
 const PROBATION: Backoff = Backoff::from_millis(5_000, 160_000);
-/// A failure after so long is no relapse, and a broker that has been absent for so long is not awaited.
+/// How long a link's history is kept. A failure after this time is no relapse, and a demoted broker that has
+/// been absent this long no longer keeps its links bad.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
-/// What this broker has seen of a link that is bad, or lately was.
+/// What this broker has seen of a link that is bad, or was bad recently.
 struct History {
-    /// Whether a recorded verdict has had the link since it last began to fail.
+    /// Whether a verdict in the registry has listed the link since it last began to fail.
     was_recorded: bool,
     bad_at: Instant,
     reported_at: Instant,
@@ -34,8 +36,8 @@ pub(super) struct Judge {
 }
 
 impl Judge {
-    /// The verdict that should replace that of `view`. Call it for each view, and about once a second while
-    /// a link is bad.
+    /// The verdict that should replace the verdict in `view`. Call this method for each view, and about once
+    /// a second while a link is bad.
     pub fn verdict(&mut self, view: &View, now: Instant) -> LinkVerdict {
         let recorded = &view.links.verdict;
         let links = self.bad_links(view, now);
@@ -52,14 +54,16 @@ impl Judge {
         in_use.retain(|link| link.ends().iter().all(is_live));
         let mut chosen = choose(&in_use, view.brokers.len(), &recorded.demoted, rank);
         if chosen.is_none() {
-            // Links that work again must not keep a broker from being demoted for those that don't.
+            // Retry without the links on probation: they work again, and must not prevent a demotion for the
+            // links that still fail.
             in_use.retain(|link| view.links.is_reported(*link));
             chosen = choose(&in_use, view.brokers.len(), &recorded.demoted, rank);
         }
 
         debug_assert!(chosen.iter().flatten().all(is_live), "a broker that is down is chosen for demotion");
 
-        // A broker that has lost its session returns to where it stood.
+        // A demoted broker that has lost its session stays demoted, so that it is still demoted when it
+        // returns.
         let mut demoted = chosen.unwrap_or_default();
         let ends = links.iter().flat_map(|link| link.ends());
         demoted.extend(ends.filter(|end| !is_live(end) && recorded.demoted.contains(end)));
@@ -69,11 +73,11 @@ impl Judge {
         LinkVerdict { links, demoted }
     }
 
-    /// The links that fail now, and those of the last verdict that are still on probation.
+    /// The links that fail now, and the last verdict's links that are still on probation.
     fn bad_links(&mut self, view: &View, now: Instant) -> BTreeSet<Link> {
         let recorded = &view.links.verdict;
         let mut links = &view.failing_links() | &recorded.links;
-        // A stored verdict may have any pair of numbers.
+        // Drop invalid links: a stored verdict may have any pair of broker ids.
         links.retain(|link| link.is_between_two());
 
         self.histories.retain(|_, history| now.duration_since(history.bad_at) < FORGET_AFTER);
@@ -138,7 +142,7 @@ mod tests {
             Self { view: cluster(3), judge: Judge::default(), now, changes: 0 }
         }
 
-        /// Who is demoted after these `failures` have been reported for some `seconds`.
+        /// The demoted brokers after these `failures` have been reported for some `seconds`.
         fn after(&mut self, seconds: u64, failures: &[(BrokerId, BrokerId)]) -> Vec<BrokerId> {
             self.view.links.reports.clear();
             for (from, to) in failures {

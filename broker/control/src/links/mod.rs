@@ -1,5 +1,6 @@
-//! Finds bad links between brokers that all have their sessions, and demotes one end of each
-//! (decision 0083). What that means for partitions, groups and transactions follows from the view.
+//! Detects bad network links between live brokers, and demotes one broker of each such link (decision 0083).
+//! The *verdict* in the registry lists the bad links and the demoted brokers. Other modules read the verdict
+//! from the view, and move partitions, groups and transactions away from demoted brokers.
 //!
 //! | File | Job |
 //! |---|---|
@@ -39,21 +40,22 @@ loggos_metrics::declare! {
         "1 while this broker leaves its partitions, groups and transactions to others, because of a bad link";
 }
 
-/// A broker contradicts a report once it has run for so long beside it. The reporter tries each second, so it
-/// would have reached a broker that was only slow.
+/// How long a broker must keep running while it is reported as unreachable, before it contradicts the report.
+/// The reporter probes each second, so by then it would have reached a broker that was only slow.
 const CONTRADICT_AFTER: Duration = Duration::from_millis(1500);
-/// The pause before a report is written, in which probes that began together end.
+/// The pause before a link report is written, so that probes that began together end up in one report.
 const REPORT_PAUSE: Duration = Duration::from_millis(150);
 /// How often the verdict is reconsidered while a link is bad.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
-/// How long the write of a verdict is awaited. In a lost session it would take longer to fail.
+/// The timeout for writing a verdict. In a lost registry session, the write would take longer to fail by
+/// itself.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The brokers that report this one, each with the `since` of its report.
+/// The brokers that report this broker as unreachable, each with the `since` of its report.
 type Reporters = BTreeMap<BrokerId, Timestamp>;
 
-/// Watches one broker's links. It must run only while that broker serves its port: one that is starting or
-/// stopping is unreachable for a good reason.
+/// Monitors one broker's links to the other brokers. Must run only while the broker serves its port: a broker
+/// that is starting or stopping is unreachable for a good reason.
 pub struct LinkWatcher {
     pub me: BrokerId,
     pub epochs: watch::Receiver<BrokerEpoch>,
@@ -79,7 +81,8 @@ impl LinkWatcher {
         );
     }
 
-    /// Lists the reports about this broker that go on while it is running.
+    /// Publishes the reports that call this broker unreachable although it keeps running. Such a report
+    /// points to a bad link, and not to a stalled broker.
     async fn contradict(&self, contradicted: watch::Sender<Reporters>) {
         let reporters = |view: &View| -> Reporters {
             let failures = view.links.reports.keys().map(|id| (*id, view.links.failure(*id, self.me)));
@@ -107,8 +110,8 @@ impl LinkWatcher {
         }
     }
 
-    /// Keeps this broker's report in the registry current. It compares with its last write and not with the
-    /// view, because behind a wrong MTU no further view may arrive.
+    /// Keeps this broker's link report in the registry up to date. Compares with the last write and not with
+    /// the view, because behind a wrong MTU no further view may arrive.
     async fn keep_report(
         &self,
         mut unreachable: watch::Receiver<BTreeMap<BrokerId, LinkFailure>>,
@@ -140,13 +143,15 @@ impl LinkWatcher {
             let report = if is_empty { None } else { Some(report) };
             is_write_due |= report != written;
 
-            // In another broker epoch, the id and its report may be another process's.
+            // Write only in the registered broker epoch: in another epoch, the broker id and its report may
+            // belong to another process.
             let registered = self.metadata.view().brokers.get(&self.me).map(|me| me.epoch);
             if !is_write_due || registered != Some(broker_epoch) {
                 continue;
             }
 
-            // A write in a lost session fails only seconds after the next one has begun.
+            // Abort the write when the broker epoch changes: a write in a lost session fails only seconds
+            // after the next session has begun.
             let result = tokio::select! {
                 result = LinkReport::write(&self.registry, self.me, report.as_ref()) => result,
                 Ok(()) = epochs.changed() => Err(RegistryError::Expired),
@@ -161,7 +166,8 @@ impl LinkWatcher {
         }
     }
 
-    /// Every broker judges, so that a new controller knows which links have relapsed.
+    /// Keeps the verdict up to date. Every broker computes verdicts, so that a new controller knows which
+    /// links have relapsed.
     async fn keep_verdict(&self) {
         let mut views = self.metadata.changes();
         let mut judge = Judge::default();
@@ -180,10 +186,12 @@ impl LinkWatcher {
         }
     }
 
-    /// Writes a changed verdict if this broker is the controller. A verdict against the controller is written
-    /// by any broker and deposes it, because its own bad link may keep it from reading or writing.
+    /// Writes a changed verdict if this broker is the controller. Any broker may write a verdict that demotes
+    /// the controller, and thereby deposes the controller, whose bad link may keep it from reading or
+    /// writing.
     ///
-    /// No verdict is unsafe. It only says whom to prefer, and each move is fenced as after a broker's start.
+    /// No verdict is unsafe. A verdict only says which brokers to prefer, and each move is fenced as after a
+    /// broker's start.
     async fn record(&self, view: &View, verdict: &LinkVerdict) {
         let Some(controller) = view.controller else { return };
         let deposes = verdict.demoted.contains(&controller);
@@ -206,9 +214,11 @@ impl LinkWatcher {
         self.metadata.wait_for(JUDGE_INTERVAL, |later| later.links.version != view.links.version).await;
     }
 
-    /// Deletes the node of `controller` together with the write of `verdict`, unless it has a successor.
+    /// Deletes the controller's node in the same `multi` that writes `verdict`, unless `controller` has
+    /// already been replaced.
     async fn depose(&self, controller: BrokerId, verdict: Op) -> Result<(), RegistryError> {
-        // The epoch is read first: if the controller is the same afterwards, that epoch is no successor's.
+        // Read the controller epoch first: if the controller is still the same afterwards, the epoch can't
+        // belong to a newer controller.
         let fence = self.registry.current_fence().await?;
         if self.registry.controller().await? != Some(controller) {
             return Err(RegistryError::Conflict);

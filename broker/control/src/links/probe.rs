@@ -21,24 +21,25 @@ pub const PADDING_BYTES: usize = 9216;
 
 /// A probe fails after this time.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Until then it tries again on a new connection after each such pause, so that a few lost packets, or one
-/// connection that a firewall has forgotten, make no bad link.
+/// The pause between a probe's attempts. Each further attempt uses a new connection, so that a few lost
+/// packets, or one connection that a firewall has forgotten, don't mark the link as bad.
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 const ATTEMPTS: u32 = 3;
-/// The timeout that connections get. It is longer than any probe, which counts its own time.
+/// The timeout of a probe's connections and calls. It is longer than any probe, because a probe measures its
+/// own time.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// The step in which [`run_for`] sleeps, and the most that a late one counts for.
+/// The step in which [`run_for`] sleeps, and the most time that one delayed step counts for.
 const TICK: Duration = Duration::from_millis(100);
 const TICK_MAX: Duration = Duration::from_millis(250);
 /// The first version of ApiVersions with tagged fields.
 const VERSION: i16 = 3;
 
-/// The connections to one peer that stay open between probes. A peer that is flooded with new clients
-/// responds on those, however long a new connection would wait.
+/// The connections to one peer that stay open between probes. A peer that is flooded with new clients still
+/// responds on these connections, however long a new connection would wait.
 #[derive(Default)]
 pub(super) struct Connections {
     for_probes: Option<Connection>,
-    /// Carries only small requests, and so still works when large packets are lost.
+    /// A connection that carries only small requests, and so still works when large packets are lost.
     spare: Option<Connection>,
 }
 
@@ -54,7 +55,8 @@ pub(super) async fn probe(
     connections: &mut Connections,
     must_connect: bool,
 ) -> Outcome {
-    // The spare connection is closed after minutes of idleness. So from time to time a probe connects anew.
+    // The peer closes the idle spare connection after some minutes. The probe's connection then becomes the
+    // spare, and the probe connects anew.
     let mut open = connections.for_probes.take().filter(|connection| !connection.is_broken());
     if connections.spare.as_ref().is_none_or(Connection::is_broken) {
         connections.spare = open.take();
@@ -97,7 +99,7 @@ pub(super) async fn probe(
     }
 }
 
-/// Sends the padding there and back, and returns the connection that has carried it.
+/// Sends the padding to the peer, which echoes it. Returns the connection that was used.
 async fn echo(dialer: &Dialer, peer: BrokerId, open: Option<Connection>) -> Result<Connection, ClientError> {
     static PADDING: [u8; PADDING_BYTES] = [0; PADDING_BYTES];
 
@@ -110,8 +112,9 @@ async fn echo(dialer: &Dialer, peer: BrokerId, open: Option<Connection>) -> Resu
     Ok(connection)
 }
 
-/// Whether the peer responds to a small request in the middle of a probe. One that is merely slow responds
-/// to the probe first, which it has had for longer and which has another second left.
+/// Whether the peer responds to a small request in the middle of a probe, which suggests that only large
+/// packets are lost. A peer that is merely slow would answer the probe first, since the probe was sent
+/// earlier and has another second left.
 async fn responds_meanwhile(spare: Option<&Connection>) -> bool {
     let Some(spare) = spare else { return false };
     run_for(ATTEMPT_PAUSE).await;
@@ -129,8 +132,8 @@ fn small_request() -> ApiVersionsRequest {
         .with_client_software_version(StrBytes::from_static_str(env!("CARGO_PKG_VERSION")))
 }
 
-/// Waits until this broker's network threads have been running for `time`. While they are paused or starved
-/// it hardly advances, so a broker doesn't blame a link for its own slowness.
+/// Waits until this broker's network threads have been running for `time`. Time in which the threads are
+/// paused or starved hardly counts, so a broker doesn't blame a link for its own slowness.
 pub(super) async fn run_for(time: Duration) {
     let mut left = time;
     while !left.is_zero() {

@@ -1,6 +1,6 @@
-//! Decides when to probe which peer, and keeps the list of those that are unreachable.
+//! Decides when to probe which peer, and keeps the list of unreachable peers.
 //!
-//! A link in use shows its own failure, and is probed on suspicion. The others are probed in turn at a fixed
+//! A link in use shows its own failure, and is probed on suspicion. Idle links are probed in turn at a fixed
 //! rate, so that an idle broker's cost doesn't grow with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,15 +20,15 @@ use super::suspicions::{PAUSE, Suspicion, Suspicions};
 use crate::dialer::{Dialer, Symptom};
 use crate::metadata::{LinkFailure, Metadata, View};
 
-/// The pause between two turns of routine probes.
+/// The pause between two turns of routine probes. Each turn probes the next few peers, round-robin.
 const TURN_PAUSE: Duration = Duration::from_secs(4);
-/// The peers of one turn. A first suspicion begins a turn too. If the fault is this broker's own, its first
-/// report then has several links, and the verdict doesn't fall on the first peer.
+/// How many peers one turn probes. A first suspicion begins a turn too. If the fault is this broker's own,
+/// its first report then lists several links, and the first suspected peer is not wrongly demoted.
 const PEERS_PER_TURN: usize = 2;
 
 struct Peer {
     epoch: BrokerEpoch,
-    /// `None` while a probe has them.
+    /// The connections to the peer; `None` while a probe is using them.
     connections: Option<Connections>,
     probed_at: Instant,
 }
@@ -44,22 +44,22 @@ struct Probed {
 
 pub(super) struct Prober {
     me: BrokerId,
-    /// This broker's own epochs.
+    /// This broker's own broker epoch, which changes with each new registration.
     epochs: watch::Receiver<BrokerEpoch>,
     /// When this broker last registered anew.
     registered_at: Instant,
     dialer: Dialer,
-    /// The other live brokers, but for older ones, which would not send the padding back.
+    /// The other live brokers.
     peers: BTreeMap<BrokerId, Peer>,
     probes: FuturesUnordered<BoxFuture<'static, Probed>>,
-    /// The last peer that has had its turn.
+    /// The peer that was probed last in the round-robin of routine probes.
     turn: BrokerId,
     /// When the last turn began.
     turned_at: Instant,
     /// When the next routine turn begins.
     next_turn: Instant,
     suspicions: Suspicions,
-    /// The peers that are demoted or report this broker, in the last view.
+    /// The peers that are demoted, or that report this broker as unreachable, in the last view.
     suspected: BTreeSet<BrokerId>,
     unreachable: watch::Sender<BTreeMap<BrokerId, LinkFailure>>,
 }
@@ -117,7 +117,7 @@ impl Prober {
                     self.next_turn = Instant::now() + TURN_PAUSE;
                     self.take_turn();
 
-                    // A link on probation has to show that it works.
+                    // Also probe this broker's links on probation, which have to show that they work.
                     let view = metadata.view();
                     for link in &view.links.verdict.links {
                         if let Some(peer) = link.other_end(self.me) {
@@ -129,7 +129,7 @@ impl Prober {
         }
     }
 
-    /// Probes the peers that are new in `view`, or newly suspected, and forgets those that have left.
+    /// Probes the peers that are new in `view`, or newly suspected, and forgets peers that have left.
     fn follow(&mut self, view: &View) {
         let me = self.me;
         let is_peer = |id: &BrokerId| *id != me && view.brokers.contains_key(id);
@@ -154,7 +154,7 @@ impl Prober {
 
         let mut suspected = view.links.verdict.demoted.clone();
         suspected.extend(view.links.reports.keys().filter(|id| view.links.failure(**id, me).is_some()));
-        // Some probe has failed for these, so they don't back off.
+        // Some broker's probe has already failed for these peers, so probe them without backoff.
         for peer in &suspected - &self.suspected {
             if self.probe_suspect((peer, Symptom::Silence)) {
                 self.take_turn();
@@ -163,8 +163,9 @@ impl Prober {
         self.suspected = suspected;
     }
 
-    /// Peers refuse the new connections of a broker without a registration, and keep its open ones. So small
-    /// requests that passed meanwhile show no bad link.
+    /// Handles a new registration of this broker. While the broker was unregistered, peers refused its new
+    /// connections but kept its open connections. So small requests that passed meanwhile are no evidence of
+    /// a bad link.
     fn note_registration(&mut self) {
         self.registered_at = Instant::now();
         self.unreachable.send_modify(|unreachable| {
@@ -173,7 +174,7 @@ impl Prober {
             }
         });
 
-        // A bad link may be what has cost the session.
+        // Probe at once, since a bad link may have caused the loss of the session.
         self.take_turn();
     }
 
@@ -186,7 +187,8 @@ impl Prober {
             }
 
             if self.suspicions.is_repeated(suspicion) {
-                // All repeated suspicions share their turns, so the cost of those doesn't grow with the load.
+                // Repeated suspicions only bring the next routine turn forward, so the number of probes
+                // doesn't grow with the load.
                 self.next_turn = self.next_turn.min(self.turned_at + PAUSE.max);
             } else {
                 self.take_turn();
@@ -195,7 +197,7 @@ impl Prober {
         }
     }
 
-    /// Begins a probe and returns true, unless one is under way or has just begun.
+    /// Begins a probe of a suspected peer and returns true, unless a probe is under way or has just begun.
     fn probe_suspect(&mut self, (id, symptom): Suspicion) -> bool {
         let is_due = |peer: &Peer| peer.connections.is_some() && peer.probed_at.elapsed() >= PAUSE.first;
         if !self.peers.get(&id).is_some_and(is_due) {
@@ -216,7 +218,7 @@ impl Prober {
         }
     }
 
-    /// Begins a probe, unless one is under way.
+    /// Begins a probe of a peer, unless a probe is already under way.
     fn begin_probe(&mut self, id: BrokerId, must_connect: bool) {
         let Some(peer) = self.peers.get_mut(&id) else { return };
         let Some(mut connections) = peer.connections.take() else { return };
@@ -259,7 +261,7 @@ impl Prober {
             unreachable.insert(id, failure) != Some(failure)
         });
 
-        // Probes follow each other until one passes, so that a report ends as soon as its cause does.
+        // Keep probing until a probe passes, so that the report ends as soon as the link works again.
         self.begin_probe(id, false);
     }
 }

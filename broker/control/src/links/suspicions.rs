@@ -16,11 +16,11 @@ use crate::dialer::Symptom;
 /// takes about a second to show. So the longest pause costs one more second, and a bad link is still avoided
 /// within ten.
 pub(super) const PAUSE: Backoff = Backoff::from_millis(500, 2_000);
-/// After this time without a probe on suspicion, the next suspicion is a first one again.
+/// After this time without a probe on suspicion, the next suspicion starts without backoff.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// A peer with a symptom. A probe on an open connection says nothing about new ones, so each symptom has its
-/// own backoff.
+/// A peer with a symptom. A probe on an open connection says nothing about new connections, so each symptom
+/// has its own backoff.
 pub(super) type Suspicion = (BrokerId, Symptom);
 
 /// The last probe for a suspicion.
@@ -31,7 +31,7 @@ struct LastProbe {
 
 #[derive(Default)]
 pub(super) struct Suspicions {
-    /// The suspicions that wait for a probe, each with the time at which that is due.
+    /// The suspicions that wait for a probe, each with the time when its probe is due.
     waiting: BTreeMap<Suspicion, Instant>,
     probed: BTreeMap<Suspicion, LastProbe>,
 }
@@ -50,7 +50,7 @@ impl Suspicions {
         self.waiting.values().copied().min()
     }
 
-    /// Takes the suspicions that are due. Of one peer's, the worse symptom comes first.
+    /// Takes the suspicions that are due. If a peer has several, the worse symptom comes first.
     pub fn take_due(&mut self, now: Instant) -> Vec<Suspicion> {
         let due = self.waiting.iter().rev().filter(|(_, due)| **due <= now);
         let due = Vec::from_iter(due.map(|(suspicion, _)| *suspicion));
@@ -85,7 +85,7 @@ mod tests {
     const SILENT: Suspicion = (PEER, Symptom::Silence);
     const TICK_MS: u64 = 100;
 
-    /// Raises suspicions at these milliseconds, and returns those at which they are probed.
+    /// Raises suspicions at these times in milliseconds, and returns the times of the resulting probes.
     fn probes_for(raised: &[u64]) -> Vec<u64> {
         let start = Instant::now();
         let mut suspicions = Suspicions::default();

@@ -1,4 +1,4 @@
-//! Preferred and unclean elections on request.
+//! Serves ElectLeaders: preferred and unclean leader elections on an operator's request.
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::{BrokerId, PartitionId};
@@ -16,25 +16,25 @@ use crate::controller::unclean::{Contest, Trigger};
 use crate::controller::{Admin, AdminError};
 use crate::metadata::{PartitionView, TopicView, View};
 
-/// What a requested election takes.
+/// What a requested election still needs.
 enum Election {
-    /// The write of a state, which names the winner as the leader or as its successor.
+    /// A partition state must be written, which names the winner as the leader or as the leader's successor.
     Due(Due),
-    /// Only the end of a handover.
+    /// A handover to the winner is already announced, and only has to finish.
     UnderWay(Handover),
 }
 
-/// An announced handover.
+/// A handover of leadership that is announced in the partition's state.
 #[derive(Clone, Copy)]
 struct Handover {
     successor: BrokerId,
-    /// The version of a state that announces it.
+    /// The node version of a partition state that announces the handover.
     version: i32,
 }
 
 impl Admin {
-    /// Holds preferred or unclean elections, and returns each partition's result. Without a list, it covers
-    /// all partitions that need one. It waits until `deadline` for the leaders that have to hand over.
+    /// Holds preferred or unclean elections, and returns each partition's result. Without `requested`, covers
+    /// all partitions that need an election. Waits until `deadline` for the leaders that have to hand over.
     #[boxed]
     pub async fn elect_leaders(
         &self,
@@ -161,7 +161,7 @@ fn find<'a>(view: &'a View, (name, id): &TopicPartition) -> Option<&'a Partition
     view.topics.get(name)?.partitions.get(id)
 }
 
-/// A partition with its topic, unless that is being deleted.
+/// Looks up a partition and its topic. A topic that is being deleted counts as unknown.
 fn find_in_use<'a>(
     view: &'a View,
     (name, id): &TopicPartition,
@@ -174,7 +174,7 @@ fn find_in_use<'a>(
     Ok((topic, topic.partitions.get(id).ok_or_else(unknown)?))
 }
 
-/// Gives a partition without a live leader one, and cleanly if it can.
+/// Elects a leader for a partition that has no live leader, by a clean election if possible.
 fn unclean_election(
     view: &View,
     topic: &TopicView,
@@ -215,7 +215,7 @@ fn preferred_election(
     let new = new_state(view, topic, id, elected, fence.epoch).ok_or_else(unknown)?;
 
     match new.state.successor {
-        // Another announcement would restart the handover's deadlines.
+        // Don't announce the same handover again, which would restart its deadlines.
         Some(successor) if partition.successor == Some(successor) => {
             Ok(Election::UnderWay(Handover { successor, version: new.version }))
         }

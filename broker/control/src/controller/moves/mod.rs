@@ -27,19 +27,22 @@ pub type TopicPartition = (TopicName, PartitionId);
 /// A reassignment's target replicas; `None` cancels the one in progress.
 pub type Target = Option<Vec<BrokerId>>;
 
-/// What a request says about its reassignments besides their targets. Kafka's tools say nothing.
+/// Loggos's own options of a reassignment request. Kafka's tools send none of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Terms {
-    /// Without it, a partition is pinned if the request changes its replicas.
+    /// Whether to pin the partitions against the balancer. With `None`, a partition is pinned if the request
+    /// changes its replicas.
     pub pin: Option<Pin>,
-    /// In bytes per second and broker, until the topic's last reassignment has ended.
+    /// The replication throttle, in bytes per second and broker. It lasts until the topic's last reassignment
+    /// ends.
     pub throttle: Option<u64>,
-    /// Whether the user has named the replication factor, also if it stays as it is.
+    /// Whether the user has given the replication factor explicitly, even if the factor is unchanged.
     pub sets_factor: bool,
 }
 
 impl Terms {
-    /// Whether a partition's move is stored with these terms, and not as the balancer's.
+    /// Whether the registry has a partition's reassignment with these options, and not as a move of the
+    /// balancer.
     fn are_stored_for(self, topic: &TopicView, id: PartitionId) -> bool {
         let notes = &topic.placement;
         let pin = self.pin.unwrap_or(Pin::Set);
@@ -73,14 +76,15 @@ impl Admin {
                     topic.partitions.get(id).is_some_and(|partition| step.is_applied_to(partition));
                 let is_cancellation = targets[id].is_none();
 
-                // Another writer may have begun the same move on other terms.
+                // Compare the options too: another writer may have begun the same move with different
+                // options.
                 if is_applied && (is_cancellation || terms.are_stored_for(topic, *id)) {
                     steps.remove(id);
                     results.insert(*id, Ok(()));
                 }
             }
 
-            // A leader that the request drops hands its partition over first.
+            // If the request removes the current leader, that leader must hand the partition over first.
             let (steps, handovers): (BTreeMap<_, _>, BTreeMap<_, _>) =
                 steps.into_iter().partition(|(id, step)| step.fulfils(targets[id].as_deref()));
             if !handovers.is_empty() && Instant::now() < deadline {
@@ -98,7 +102,8 @@ impl Admin {
                 return results;
             }
 
-            // A drain keeps the pins, and the configs too: the topic grows again with the next broker.
+            // A drain (`Pin::Keep`) leaves the implied configs alone, so that the topic grows again when a
+            // broker joins.
             if terms.pin != Some(Pin::Keep)
                 && let Err(error) = self.fit_to_steps(topic, &steps, terms.sets_factor).await
             {
@@ -112,7 +117,8 @@ impl Admin {
                 return results;
             };
 
-            // A step that this view shows already would look written for as long as the view stays stale.
+            // Don't remember a step that this view already shows: while the view is stale, the step would
+            // look written.
             let changes =
                 write.steps.into_iter().filter(|(id, step)| !step.is_applied_to(&topic.partitions[id]));
             attempted.extend(changes);
@@ -139,7 +145,8 @@ impl Admin {
         let patience = super::VIEW_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
         let newer = self.metadata.wait_for(patience, |newer| newer.version > view.version).await;
         if newer.is_none() {
-            // The wait ends at once if there will be no more views.
+            // Without this pause the caller would spin, since the wait ends at once if there will be no more
+            // views.
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -156,7 +163,7 @@ impl Admin {
     ) -> Result<(), AdminError> {
         let error = match error {
             RegistryError::Refused { .. } | RegistryError::Conflict => {
-                // Our view was stale, so wait for the next one.
+                // This broker's view was stale, so wait for the next view.
                 self.metadata.wait_for(super::VIEW_TIMEOUT, |view| view.version > used.version).await;
                 AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing this topic; try again")
             }
@@ -171,7 +178,7 @@ impl Admin {
         if Instant::now() < deadline { Ok(()) } else { Err(error) }
     }
 
-    /// Writes steps of a topic, unless it has changed since `view`.
+    /// Writes reassignment steps of a topic, unless the topic has changed since `view`.
     pub(crate) async fn write_steps(
         &self,
         view: &View,
@@ -261,7 +268,7 @@ fn steps_of(
     (steps, rejected)
 }
 
-/// A user's steps, with what the balancer must know of them.
+/// Adds to a user's reassignment steps the notes that the balancer needs: pins and the throttle.
 fn with_notes(
     topic: &TopicView,
     steps: BTreeMap<PartitionId, Step>,
@@ -277,7 +284,8 @@ fn with_notes(
         let partition = &topic.partitions[id];
         let changes_nothing = step.is_applied_to(partition) && !partition.is_reassigning();
         let pin = match (is_cancelled, was_balancers) {
-            // Kafka's tool submits the present replicas before each move between log directories.
+            // Don't pin by default if nothing changes: Kafka's tool submits the present replicas before each
+            // move between log directories.
             (false, _) if changes_nothing => terms.pin.unwrap_or(Pin::Keep),
             (false, _) => terms.pin.unwrap_or(Pin::Set),
             // Without a pin, the balancer would begin the cancelled move again.

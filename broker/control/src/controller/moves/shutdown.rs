@@ -1,7 +1,8 @@
-//! The writes with which a broker that stops gives up its leaderships and its registration.
+//! Controlled shutdown: the registry writes with which a stopping broker gives up its leaderships and its
+//! registration.
 //!
-//! The broker announces no successors, because it is the leader itself. Its callers pass `is_caught_up`,
-//! which tells whether a follower has every record that this broker has acknowledged.
+//! The broker announces no successors, because it is the leader itself. Callers pass `is_caught_up`, which
+//! tells whether a follower has every record that this broker has acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -18,8 +19,8 @@ use crate::controller::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, VIEW_TIMEOUT};
 use crate::metadata::{PartitionView, View};
 
 impl Admin {
-    /// Transfers this broker's leaderships, passing each batch of new states to `written`, and returns their
-    /// number. Rejected ones, and those without a follower that has caught up, are left to
+    /// Transfers this broker's leaderships, and returns how many were transferred. Each batch of new states
+    /// is passed to `written`. Rejected writes, and partitions without a caught-up follower, are left to
     /// [`Admin::deregister`].
     pub async fn transfer_leaderships(
         &self,
@@ -59,9 +60,9 @@ impl Admin {
         Ok(count)
     }
 
-    /// Transfers the remaining leaderships, and in the same write as the last of them deregisters this broker
-    /// and resigns as controller. So clients learn of the successors together with its departure, and other
-    /// leaders shrink their ISRs while it still follows. Returns the new states.
+    /// Transfers the remaining leaderships. The last write also deregisters this broker and resigns as
+    /// controller. So clients learn of the new leaders together with the broker's departure, and other
+    /// leaders shrink their ISRs while the broker still follows. Returns the new states.
     pub async fn deregister(
         &self,
         is_caught_up: impl Fn(TopicId, PartitionId, BrokerId) -> bool,
@@ -81,7 +82,8 @@ impl Admin {
                 parts.push(Registry::abdicate());
             }
 
-            // Every write has the fence, and only the last one deregisters. It is made even without states.
+            // Every write checks the controller epoch, and only the last write deregisters. The last write
+            // happens even if there are no states to write.
             let last = due.len().saturating_sub(1) / STATES_MAX;
             let mut chunks = due.chunks(STATES_MAX).enumerate();
             let rejected = loop {
@@ -130,7 +132,8 @@ impl Admin {
                 let lossless = election::leave(partition, self.me, is_ready);
                 let lossless = lossless.filter(|elected| elected.leader != BrokerId::NONE);
 
-                // A follower that is behind would be elected after the stop anyway, only later.
+                // If no follower has caught up, elect one that is behind: it would be elected after the stop
+                // anyway.
                 let elected = lossless.or_else(|| departure(view, topic, *id, self.me));
                 due.extend(elected.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
             }

@@ -1,4 +1,4 @@
-//! What a reassignment pins, and what it reports when its first attempt conflicts with another writer.
+//! Tests what a reassignment pins, and what it reports when its first attempt conflicts with another writer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -137,7 +137,7 @@ async fn a_wide_cancellation_that_conflicts_midway_succeeds_for_every_partition(
     begin_moves(&theirs, &broker.topic).await;
     broker.catch_up(all_are_moving).await;
 
-    // This fails the second batch, and the retry finds no move in the partitions of the first.
+    // This write makes the second batch fail, and the retry finds no move in the first batch's partitions.
     let concurrent = both_in_sync(&broker.topic, PartitionId::new(599), 1);
     theirs.set_states(&[concurrent], &[]).await.expect("no other writer");
 
