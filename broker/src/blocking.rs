@@ -1,9 +1,9 @@
-//! Runs work that may wait for the disk from a task of a network thread.
+//! Runs work that may block on the disk without stalling the other tasks of a network thread.
 
 use tokio::runtime::{Handle, RuntimeFlavor};
 
-/// Runs `work`. With `may_block`, another thread takes over this one's tasks meanwhile. A call within `work`
-/// costs no further change of threads.
+/// Runs `work`. With `may_block`, another thread takes over the current thread's tasks meanwhile. A nested
+/// call within `work` causes no further handover.
 pub(crate) fn blocking_if<T>(may_block: bool, work: impl FnOnce() -> T) -> T {
     let has_other_threads = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
     if may_block && Handle::try_current().is_ok_and(has_other_threads) {

@@ -1,5 +1,5 @@
-//! The log cleaner: compacts a log directory's replicas, the most urgent first, on one thread of low
-//! priority. It also erases deleted records from the segments that have them.
+//! The log cleaner: compacts a log directory's replicas, the most urgent first, on one low-priority thread.
+//! The cleaner also rewrites segments to erase records below the log start offset.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,19 +29,20 @@ loggos_metrics::declare! {
         "Age of the oldest record that is not compacted yet";
 }
 
-/// How long a round waits for the checkpoint that its passes need.
+/// How long a round of compaction waits for the checkpoint that its passes need.
 const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(10);
 const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
 /// The shortest pause between rounds, whatever `log.cleaner.backoff.ms` says.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
-/// The first segments that have deleted records, each with the time since when.
+/// The partitions' first segments that still contain deleted records, each with the time when that was first
+/// seen.
 #[derive(Default)]
 struct PartlyDeleted(HashMap<(TopicId, PartitionId, Offset), Instant>);
 
 impl PartlyDeleted {
-    /// The partitions whose segment has lasted for `delay`. A segment that retention is about to delete isn't
-    /// worth rewriting.
+    /// The partitions whose first segment has contained deleted records for `delay`. The delay avoids
+    /// rewriting a segment that retention is about to delete.
     fn due(&mut self, partitions: &[Arc<Partition>], delay: Duration) -> Vec<Arc<Partition>> {
         let before = std::mem::take(&mut self.0);
         let mut due = Vec::new();
@@ -58,7 +59,7 @@ impl PartlyDeleted {
     }
 }
 
-/// Runs a round every `log.cleaner.backoff.ms`.
+/// Runs a round of compaction for `dir` every `log.cleaner.backoff.ms`.
 pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
     let mut has_backlog = false;
     let mut partly_deleted = PartlyDeleted::default();
@@ -73,7 +74,8 @@ pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
         }
 
         let mut partitions = table.all_in(&dir);
-        // A move would have to copy each rewritten segment again.
+        // Skip replicas that are moving to another log directory, because the move would have to copy each
+        // rewritten segment again.
         partitions.retain(|partition| !table.is_moving(partition.key()));
         let erased = partly_deleted.due(&partitions, table.configs().loggos_checkpoint_interval / 2);
         partitions.retain(|partition| partition.config().cleanup_policy.compact);
@@ -84,7 +86,7 @@ pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
         let paused = pause_reason(&table);
         let table = Arc::clone(&table);
         let (done, outcome) = oneshot::channel();
-        // A shutdown ends the thread by closing the logs.
+        // The thread isn't joined at shutdown: closing the logs ends it.
         let spawned =
             thread::Builder::new().name(CLEANER_THREAD.to_owned()).spawn(tasks::blocking_child(move || {
                 loggos_scheduler::lower_priority();
@@ -109,7 +111,7 @@ fn pause_reason(table: &Table) -> Option<&'static str> {
     None
 }
 
-/// Cleans the partitions that are due; returns whether one of them needs another pass at once.
+/// Compacts the partitions that are due. Returns whether any partition needs another pass immediately.
 fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static str>) -> bool {
     let mut due: Vec<(f64, &Arc<Partition>)> = partitions
         .iter()
@@ -132,13 +134,13 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
     has_backlog
 }
 
-/// Rewrites first segments without their deleted records.
+/// Rewrites each partition's first segment without its deleted records.
 fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
     let deadline = Instant::now() + CHECKPOINT_DEADLINE;
     loop {
         partitions.retain(|partition| match partition.log().cleaner().erase_deleted(&mut throttle(table, partition)) {
             Ok(is_done) => !is_done,
-            // A hole is reported by the repairer.
+            // Don't warn about missing offsets, which the repair task reports.
             Err(LogError::Closed | LogError::Missing { .. }) => false,
             Err(error) => {
                 tracing::warn!(topic = %partition.topic(), partition = %partition.id(), %error, "can't erase deleted records; retrying");
@@ -153,7 +155,8 @@ fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
     }
 }
 
-/// Counts each read, and sleeps for the scheduler and for `log.cleaner.io.max.bytes.per.second`.
+/// The cleaner's read throttle: counts each read, and sleeps as the I/O scheduler and
+/// `log.cleaner.io.max.bytes.per.second` require.
 fn throttle(table: &Table, partition: &Partition) -> impl FnMut(usize) {
     let device = partition.log().device();
     let mut last_read = Instant::now();

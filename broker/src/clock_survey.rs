@@ -1,5 +1,5 @@
-//! Compares this broker's wall clock with the other brokers', which sets the time of the whole process
-//! (decision 0055).
+//! Detects clock skew by comparing this broker's wall clock with the other brokers' clocks. The result sets
+//! the time reference of the whole process (decision 0055).
 
 use std::time::Duration;
 
@@ -20,14 +20,15 @@ loggos_metrics::declare! {
         "Whether this broker expires nothing by time, because no majority of brokers confirms its clock";
 }
 
-/// The pause between two checks for a step.
+/// The pause between two checks for a jump of the wall clock.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The longest that a start waits for the majority's time. Brokers that start together can't respond yet.
+/// The longest that startup waits for the majority's time. The wait is short because brokers that start
+/// together can't answer each other yet.
 const START_DEADLINE: Duration = Duration::from_millis(200);
 const START_PAUSE: Duration = Duration::from_millis(2);
 
-/// How many clocks count: those of the live brokers. The last one left is no majority while a stopped one
-/// has replicas.
+/// The number of clocks of which a majority must agree: those of the live brokers. If this is the last live
+/// broker and a stopped broker has replicas, returns 2, so that this clock alone is no majority.
 pub fn servers(me: BrokerId, view: &View) -> usize {
     let peers = view.brokers.keys().filter(|broker| **broker != me).count();
     let mut partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
@@ -35,7 +36,8 @@ pub fn servers(me: BrokerId, view: &View) -> usize {
     1 + peers + usize::from(is_left)
 }
 
-/// Enters a peer's response in the running survey: its `wall` clock, and whether that is confirmed.
+/// Adds a peer's response to the running comparison: the peer's `wall` clock, and whether a majority has
+/// confirmed that clock.
 pub fn record(agreement: &mut Agreement, wall: Timestamp, is_confirmed: bool) {
     agreement.record(wall.raw(), clock::reading());
     if is_confirmed {
@@ -48,13 +50,13 @@ pub fn reference_of(agreement: &Agreement) -> Reference {
     if Bug::TrustsOwnClock.is_planted() { Reference::Unchecked } else { agreement.reference() }
 }
 
-/// Suspends expiry, and returns the task that confirms the clock.
+/// Suspends all expiry by time, and returns the task that confirms the clock and so resumes expiry.
 pub(crate) fn start(me: BrokerId, metadata: Metadata, peers: Peers) -> impl Future<Output = ()> {
     clock::set_reference(Reference::Unknown);
     run(me, metadata, peers)
 }
 
-/// Waits briefly for the first survey, so that the first timestamps are right too.
+/// Waits briefly for the first comparison of clocks, so that the broker's first timestamps are right too.
 pub(crate) async fn await_first() {
     let known = async {
         while clock::reference() == Reference::Unknown {
@@ -102,7 +104,7 @@ async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
     }
 }
 
-/// A broker's wall clock, and whether that is confirmed.
+/// Asks `broker` for its wall clock, and whether a majority has confirmed that clock.
 async fn wall_clock_of(peers: &Peers, broker: BrokerId) -> Option<(Timestamp, bool)> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_field(facts::TAG, Query::default().to_bytes())

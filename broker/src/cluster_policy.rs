@@ -1,7 +1,8 @@
 //! Connects a broker to the registry, and follows the cluster's security mode and secret.
 //!
-//! In a combined server the coordinator applies the policy. A standalone broker reads it from the registry.
-//! Both report its epoch, which `loggos security` waits for.
+//! The mode and the secret form the *policy*. In a combined server, the coordinator applies the policy. A
+//! standalone broker reads the policy from the registry. Either way, the broker reports the policy's epoch,
+//! which `loggos security` waits for.
 
 use std::time::{Duration, Instant};
 
@@ -17,10 +18,11 @@ use crate::tasks;
 const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure that a reconnect doesn't fix.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
-/// How long a combined server's broker waits for a session. Its address can't be wrong, but its coordinator
-/// responds to nobody while it catches up, as after joining anew.
+/// How long the broker of a combined server waits for a session. The wait is long because the coordinator's
+/// address can't be wrong, and the coordinator doesn't respond while it catches up, for example after
+/// rejoining the ensemble.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a standalone broker opens new sessions while the coordinator responds, and the sessions expire.
+/// How long a standalone broker keeps retrying while the coordinator is reachable but new sessions fail.
 const STANDALONE_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn open_session(
@@ -35,7 +37,7 @@ async fn open_session(
         let connecting = Box::pin(async move { Registry::connect_with(&ensemble, session).await });
 
         match loggos_scheduler::on_coordination_thread(connecting).await {
-            // `--coordinator` may be wrong, and the attempt itself has waited for a response.
+            // Don't retry: `--coordinator` may be wrong, and the attempt has already waited for a response.
             Err(error @ RegistryError::Unreachable { .. }) if is_standalone => return Err(error),
             Err(error) if error.retriable() && Instant::now() < deadline => {
                 tracing::warn!(%error, "the broker has no session yet; retrying");
@@ -46,7 +48,7 @@ async fn open_session(
     }
 }
 
-/// Opens the broker's session.
+/// Opens the broker's session with the coordinator.
 pub(crate) async fn connect(options: &BrokerOptions, trust: &Trust) -> Result<Registry, BrokerError> {
     let is_standalone = options.local_coordinator.is_none();
     if is_standalone
@@ -76,7 +78,7 @@ fn has_secret(trust: &Trust) -> bool {
     trust.credentials().is_some_and(|own| !own.secret().is_witness())
 }
 
-/// Puts the cluster's policy in force on a standalone broker. It may be repeated after any failure.
+/// Applies the cluster's security policy on a standalone broker. The call may be repeated after any failure.
 pub(crate) async fn adopt(
     options: &BrokerOptions,
     trust: &Trust,
@@ -95,7 +97,8 @@ pub(crate) async fn adopt(
             .await?
             .is_some_and(|record| Policy::claimed_mode(&record) == Some(Mode::Required))
     {
-        // Without the secret the record can't be verified, but believing it only refuses a start.
+        // Without the secret, the policy record can't be verified. Trusting it is still safe, because a
+        // forged record can only prevent a start.
         return Err(BrokerError::SecretMissing);
     }
     Ok(())
@@ -141,7 +144,7 @@ async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     stored.map_err(BrokerError::StorePolicy)
 }
 
-/// Follows the policy until the task is aborted.
+/// Applies changes of the security policy and reports its epoch, until the task is aborted.
 pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_standalone: bool) {
     let mut reported = None;
     while trust.mode() != Mode::Local {
@@ -172,7 +175,8 @@ pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_st
     }
 }
 
-/// The report follows the ACLs, so an interrupted update of them is repeated.
+/// Reports the policy's epoch. On an external ZooKeeper, the znode ACLs are updated first, so that an
+/// interrupted update is repeated.
 async fn report(id: BrokerId, registry: &Registry, epoch: u64) -> Result<(), BrokerError> {
     if registry.session().is_external()
         && registry.reported_policy_epoch(id).await?.map_or(0, |(_, last)| last) != epoch

@@ -1,4 +1,5 @@
-//! Finds the memory of the smallest coordination server, which the default limit of offsets follows.
+//! Finds the smallest memory among the coordination servers, from which the default limit on stored offsets
+//! is derived.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,12 +10,13 @@ use loggos_registry::Registry;
 
 use crate::group::ownership::table::Groups;
 
-/// Each query opens a few connections to every coordination server.
+/// The interval between queries. It is long because each query opens a few connections to every coordination
+/// server.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// While a server's memory is unknown, the pauses begin with this one, and double up to the interval.
+/// While a server's memory is unknown, queries are retried after this pause, which doubles up to `INTERVAL`.
 const FIRST_RETRY: Duration = Duration::from_secs(1);
 
-/// The last reported bytes of each member that serves clients, by its id.
+/// The last reported memory limit in bytes of each coordination server that serves clients, by server id.
 type MemberMemory = BTreeMap<i32, Option<u64>>;
 
 pub(crate) async fn run(registry: Registry, groups: Arc<Groups>) {
@@ -24,7 +26,7 @@ pub(crate) async fn run(registry: Registry, groups: Arc<Groups>) {
         if registry.session().is_external() {
             groups.set_coordinator_memory(CoordinatorMemory::Unreported);
         } else if let Ok(ensemble) = registry.ensemble().await {
-            // A witness has no address, and holds no registry.
+            // Skip witnesses, which have no client address and don't store the registry.
             let serving = ensemble.servers.iter().filter(|server| server.address.is_some());
             let reported = serving.map(|server| (server.id, server.memory.map(|(_, limit)| limit)));
             members = updated(&members, reported);
@@ -40,7 +42,8 @@ pub(crate) async fn run(registry: Registry, groups: Arc<Groups>) {
     }
 }
 
-/// A member that is down keeps its last value: it must hold the registry again when it returns.
+/// Merges new reports into `known`. A server that is down keeps its last value, because it must hold the
+/// registry again when it returns.
 fn updated(known: &MemberMemory, reported: impl Iterator<Item = (i32, Option<u64>)>) -> MemberMemory {
     reported.map(|(id, bytes)| (id, bytes.or_else(|| known.get(&id).copied().flatten()))).collect()
 }

@@ -1,8 +1,8 @@
 //! Lets a broker send requests on behalf of a user, as its console does (decision 0025).
 //!
 //! The broker connects as itself, and names the user and the user's address in its client id. Such a request
-//! is authorized, limited and audited as that user's. Only servers may do this, and they can only give up
-//! rights.
+//! is authorized, limited and audited as that user's request. Only servers of the cluster may do this, and
+//! doing so can only reduce their rights.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::security::{Identity, Principal};
 /// Separates the broker's own client id from the user.
 const SEPARATOR: &str = " console ";
 
-/// The client id with which a broker, whose own is `own`, acts for `principal` at `host`.
+/// The client id with which a broker acts for `principal` at `host`. `own` is the broker's own client id.
 pub fn client_id(own: &str, principal: &Principal, host: IpAddr) -> String {
     match principal {
         Principal::Server => own.to_owned(),
@@ -22,7 +22,8 @@ pub fn client_id(own: &str, principal: &Principal, host: IpAddr) -> String {
     }
 }
 
-/// The identity and the address that a request is authorized by.
+/// The identity and the address with which a request is authorized: the delegated user's, or else the
+/// connection's.
 pub(crate) fn sender(
     identity: Arc<Identity>,
     peer: SocketAddr,

@@ -1,5 +1,5 @@
-//! Requests the moves that relieve a nearly full log directory, one at a time. The cluster's balancer sees
-//! only the sum of a broker's disks.
+//! Relieves a nearly full log directory by moving replicas to the broker's other directories, one at a time.
+//! The cluster's balancer can't do this, because it sees only the sum of a broker's disks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,10 +14,10 @@ use crate::log_dirs::relief::{self, Usage};
 use crate::log_dirs::{Directory, PartitionKey};
 use crate::partition::Table;
 
-/// The pause before each decision, in which the space that the last move has freed is measured.
+/// The pause before each decision, which leaves time to measure the space that the last move has freed.
 const INTERVAL: Duration = Duration::from_secs(10);
 const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a replica stays after its move, which may have failed or been cancelled.
+/// How long a replica is not chosen again after an attempt to move it, whether or not the move succeeded.
 const COOLDOWN: Duration = Duration::from_secs(3600);
 
 pub(crate) async fn run(table: Arc<Table>) {
@@ -27,7 +27,7 @@ pub(crate) async fn run(table: Arc<Table>) {
         sleep(INTERVAL).await;
         recent.retain(|_, ended| ended.elapsed() < COOLDOWN);
 
-        // A move in progress takes space that no measurement shows yet.
+        // Wait for moves in progress to end, because they take space that no measurement shows yet.
         let has_moves = dirs.iter().any(|dir| !table.moves_to(dir).is_empty());
         if !is_enabled(&table) || has_moves || !dirs.iter().any(|dir| is_nearly_full(dir)) {
             continue;
@@ -41,7 +41,8 @@ pub(crate) async fn run(table: Arc<Table>) {
     }
 }
 
-/// Requests a move and awaits its end. Cancels it if it would stall, or only fill another disk.
+/// Requests a move and waits until it ends. Cancels the move if it would stall, or would only fill the target
+/// disk.
 async fn move_replica(table: &Table, key: PartitionKey, target: &Directory) {
     let Some(partition) = table.get_by_id(key.0, key.1) else { return };
     tracing::info!(log = %partition.log().id(), dir = target.name, "moving a replica off a nearly full disk");
@@ -53,7 +54,7 @@ async fn move_replica(table: &Table, key: PartitionKey, target: &Directory) {
             && may_receive(table, target)
             && !is_nearly_full(target);
         if !may_continue {
-            // A switch that has begun still completes.
+            // Cancel the move. If its final switch has already begun, the move still completes.
             table.update_move(key, target, None);
         }
         sleep(MOVE_CHECK_INTERVAL).await;

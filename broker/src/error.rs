@@ -21,7 +21,7 @@ pub enum BrokerError {
     /// The port is taken, or the address isn't this machine's.
     #[error("--listen: can't listen on {address}: {source}; stop what listens there, or give another port")]
     Listen { address: SocketAddr, source: std::io::Error },
-    /// As `Listen`, for one of the `listeners` config.
+    /// Like `Listen`, for a listener from the `listeners` config.
     #[error("--set listeners: {name} can't listen on {address}: {source}")]
     NamedListen { name: String, address: SocketAddr, source: std::io::Error },
     #[error(transparent)]
@@ -34,7 +34,7 @@ pub enum BrokerError {
     InterBrokerListener(#[source] ConfigError),
     #[error(transparent)]
     SuperUsers(#[from] SuperUsersError),
-    /// The session's TLS or login can't be set up.
+    /// TLS or the login for the coordinator session can't be set up.
     #[error("{0}")]
     RegistrySecurity(#[source] ConfigError),
     #[error(
@@ -121,10 +121,12 @@ impl BrokerError {
         }
     }
 
-    /// The fault with which one log directory of several stays offline.
+    /// Converts this error to the reason why one log directory of several stays offline while the broker
+    /// starts.
     ///
     /// # Errors
-    /// This one, if it shows a mistake of the operator, and no fault of one disk.
+    /// Returns `self` if the error is an operator's mistake rather than a fault of one disk. The start must
+    /// then fail.
     pub(crate) fn into_fault(self) -> Result<Fault, Self> {
         let cause = match &self {
             Self::Directory(error) => error.to_string(),
@@ -149,19 +151,20 @@ impl BrokerError {
 #[derive(Clone, Debug)]
 pub(crate) struct Fault {
     pub cause: String,
-    /// Whether it is a [passing fault](BrokerError::is_passing_disk_fault).
+    /// Whether the cause is a [transient fault](BrokerError::is_passing_disk_fault).
     pub may_pass: bool,
 }
 
-/// How a log directory differs in age from its server's other parts.
+/// How a log directory's state is from a different point in time than the server's other data, as after a
+/// partial restore from a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AgeDifference {
     OlderRegistry,
-    /// It is from before the last start.
+    /// The log directory is from before the server's last start.
     OlderDirectory,
-    /// It is from before the last clean stop.
+    /// The log directory is from before the server's last clean stop.
     CopiedWhileRunning,
-    /// The last run did not stop cleanly, and only some of its parts are copies.
+    /// The last run did not stop cleanly, and only some of the server's directories are copies.
     CopiedApart,
     Journal {
         path: PathBuf,
@@ -217,7 +220,7 @@ pub enum IdentityError {
     OtherId { stored: BrokerId, requested: BrokerId },
 }
 
-/// Why one log directory is offline, or why the list of them is refused.
+/// Why a log directory is offline, or why the list of log directories is refused.
 #[derive(Debug, Error)]
 pub enum DirectoryError {
     #[error("{} is or lies in {}; list each directory once, and none inside another", inner.display(), outer.display())]
@@ -246,7 +249,7 @@ pub enum DirectoryError {
     #[error("none can be used: {}", causes.join("; "))]
     NoneLeft {
         causes: Vec<String>,
-        /// Whether one of them is a [passing fault](BrokerError::is_passing_disk_fault).
+        /// Whether any of the causes is a [transient fault](BrokerError::is_passing_disk_fault).
         may_pass: bool,
     },
     #[error("{} belongs to broker {broker} of cluster {cluster}", path.display())]

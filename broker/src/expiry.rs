@@ -1,4 +1,4 @@
-//! The timers that expire records by retention, and idle producers.
+//! The periodic tasks that delete records by retention and expire idle producers.
 
 use std::sync::Arc;
 
@@ -12,7 +12,8 @@ pub(crate) async fn expire_records(table: Arc<Table>, dir: Arc<Directory>, regis
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
         let partitions = table.all_in(&dir);
-        // Only these partitions expire: one that is added meanwhile doesn't know its holds yet.
+        // Expire only the partitions listed above. A partition that is added meanwhile has not yet loaded the
+        // share groups' holds on its retention.
         share_delivery::holds::refresh(&registry, &table, &partitions).await;
         let table = Arc::clone(&table);
         let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;

@@ -1,4 +1,5 @@
-//! The gauges that are sampled, because they need a visit of every partition or change with time.
+//! Updates the gauges that must be sampled periodically, because they need a visit of every partition or
+//! change with time.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -34,7 +35,8 @@ loggos_metrics::declare! {
 
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The interval per partition while no log and no role changes, and its limit.
+/// While no log and no role changes, the gauges are refreshed after the first duration per partition, but at
+/// least once per the second duration.
 const IDLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
 pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
@@ -46,11 +48,11 @@ pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
         let state = (ends, *table.applied().borrow());
         if seen.replace(state.clone()) != Some(state) || Instant::now() >= due {
             let table = Arc::clone(&table);
-            // It visits every partition and segment.
+            // Run on a background thread, because this visits every partition and segment.
             due = Instant::now()
                 + tasks::spawn_in_background(move || set_gauges(&table)).await.unwrap_or_default();
         }
-        // Strays come and go without a change of `state`.
+        // Always update this gauge, because stray logs appear and disappear without a change of `state`.
         STRAY_BYTES.set(stray_bytes(&table) as f64);
         quarantine.set_metrics(Instant::now());
         tokio::time::sleep(INTERVAL).await;
@@ -62,7 +64,8 @@ fn stray_bytes(table: &Table) -> u64 {
     strays.filter(Stray::needs_attention).map(|stray| stray.bytes).sum()
 }
 
-/// Keeps the space of one of several directories current, so that nothing else has to wait for its disk.
+/// Measures the free space of one of several log directories periodically, so that nothing else has to wait
+/// for that disk.
 pub(crate) async fn measure_space(dir: Arc<Directory>) {
     loop {
         tokio::time::sleep(SPACE_INTERVAL).await;
@@ -71,7 +74,7 @@ pub(crate) async fn measure_space(dir: Arc<Directory>) {
     }
 }
 
-/// Sets the gauges, and returns how long they may stand on an idle broker.
+/// Sets the gauges. Returns how long they stay valid if the broker is idle.
 fn set_gauges(table: &Table) -> Duration {
     let partitions = table.all();
     let leading = partitions.iter().filter(|partition| partition.leads()).count();

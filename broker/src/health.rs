@@ -27,11 +27,12 @@ loggos_metrics::declare! {
     BROKERS_EXPECTED: Gauge(Count) = "loggos_brokers_expected", "Brokers that are registered or hold replicas";
 }
 
-/// How often the gauges are set when the view doesn't change.
+/// How often the gauges are set while the cluster metadata doesn't change.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The pause after a change, in which elections usually follow.
+/// The least pause after a metadata change, since more changes usually follow from elections.
 const DEBOUNCE: Duration = Duration::from_millis(500);
-/// That pause lasts so many times as long as counting took, which would otherwise slow elections.
+/// The pause after a metadata change is this many times as long as counting the partitions took, so that
+/// counting doesn't slow down elections.
 const REST_FACTOR: u32 = 30;
 /// The most partitions that a message names.
 const NAMED_MAX: usize = 5;
@@ -39,12 +40,13 @@ const NAMED_MAX: usize = 5;
 /// The cluster's problems, as seen by the broker that was started last in this process.
 static PROBLEMS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
-/// The problems of this broker's cluster that don't keep it from serving.
+/// Messages about the cluster's problems that don't keep this broker from serving.
 pub fn problems() -> Vec<String> {
     PROBLEMS.lock().clone()
 }
 
-/// Partition counts by state. Those of led partitions are to be summed over the brokers.
+/// Partition counts by state. The counts that cover only the partitions led here can be summed over the
+/// brokers.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct States {
     led: usize,
@@ -53,18 +55,19 @@ struct States {
     under_min_isr: usize,
     reassigning: usize,
     not_preferred: usize,
-    /// This broker's replicas outside the ISR. Those that a reassignment adds never were in it, and those
-    /// without a leader can't join it.
+    /// This broker's replicas that are outside the ISR. Excludes replicas that a reassignment is adding,
+    /// which never were in sync, and replicas without a leader, which can't catch up.
     out_of_sync: BTreeSet<TopicPartition>,
-    /// Over the whole cluster, each with the brokers that would have to return.
+    /// The leaderless partitions of the whole cluster, each with the brokers that would have to return.
     no_leader: BTreeMap<TopicPartition, BTreeSet<BrokerId>>,
 }
 
 impl States {
-    /// Turns the counts of `before` into those of `view`, for broker `me`. `min_isr` gives a topic's
-    /// `min.insync.replicas`, as it did for `before`.
+    /// Updates broker `me`'s counts from the metadata `before` to `view`. `min_isr` gives a topic's
+    /// `min.insync.replicas`, and must be the same function that `before` was counted with.
     fn update(&mut self, before: &View, view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) {
-        // The counts of unchanged topics hold only while the same brokers are live.
+        // If the set of live brokers has changed, recount everything, because the counts of unchanged topics
+        // are stale too.
         let empty = View::default();
         let before = if before.brokers.keys().eq(view.brokers.keys()) {
             before
@@ -86,7 +89,7 @@ impl States {
         }
     }
 
-    /// Adds or removes partitions of a topic.
+    /// Adds a topic's changed partitions to the counts, or subtracts them if `is_added` is false.
     fn count(
         &mut self,
         view: &View,
@@ -108,7 +111,8 @@ impl States {
                 }
             } else if partition.leader == me {
                 step(&mut self.led, true);
-                // As in Kafka, a replica that a reassignment is adding is not missed.
+                // As in Kafka, a replica that a reassignment is adding doesn't make the partition
+                // under-replicated.
                 step(&mut self.under_replicated, partition.isr.len() < partition.replication_factor());
                 step(
                     &mut self.under_min_isr,
@@ -137,7 +141,7 @@ fn awaited(view: &View, partition: &PartitionView) -> BTreeSet<BrokerId> {
     offline.chain(partition.awaited.keys()).copied().collect()
 }
 
-/// The first partitions by name, and the number of the others.
+/// Formats the first few partitions by name, followed by the number of the others.
 pub(crate) fn list<'a>(partitions: impl ExactSizeIterator<Item = &'a TopicPartition>) -> String {
     let more = (partitions.len() > NAMED_MAX).then(|| format!("{} more", partitions.len() - NAMED_MAX));
     partitions.take(NAMED_MAX).map(ToString::to_string).chain(more).collect::<Vec<_>>().join(", ")
@@ -162,13 +166,14 @@ fn leaderless_message(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) 
     (count > 0).then(|| format!("{count} {noun} {verb} no leader ({}): {remedy}", list(no_leader.keys())))
 }
 
-/// A message for each of the first links between brokers that fail.
+/// A message for each failing link between brokers, up to `NAMED_MAX`.
 fn failing_links(view: &View) -> Vec<String> {
     let failing = view.bad_links().into_iter().filter(|link| link.is_failing);
     failing.take(NAMED_MAX).map(|link| format!("{link}: check the network between the two")).collect()
 }
 
-/// A message if another broker advertises this one's address, so that clients reach only one of the two.
+/// A message if another broker advertises the same address as this broker, so that clients reach only one of
+/// the two.
 fn shared_address(view: &View, me: BrokerId) -> Option<String> {
     let own = view.brokers.get(&me)?;
     let (other, _) = view
@@ -186,7 +191,7 @@ fn shared_address(view: &View, me: BrokerId) -> Option<String> {
 pub enum ReplicaSync {
     /// The broker is starting, or is not registered.
     Unknown,
-    /// So many deferred logs are not served yet.
+    /// This many logs, whose recovery was deferred at startup, are not served yet.
     Recovering(usize),
     /// Some replicas are outside the ISR of a partition that has a leader.
     Behind {
@@ -212,7 +217,8 @@ pub async fn run(
     let mut configs = table.configs();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
-        // Topics must be subtracted with the `min.insync.replicas` that they were added with.
+        // Recount after a config change, because a topic must be subtracted with the same
+        // `min.insync.replicas` that it was added with.
         if !Arc::ptr_eq(&configs, &table.configs()) {
             states = States::default();
             counted = Arc::default();
@@ -270,7 +276,8 @@ pub async fn run(
 }
 
 fn set_gauges(states: &States, view: &View, has_quorum: bool) {
-    // Without a quorum the view is stale, and would report health. A gauge that is NaN has no sample.
+    // Without a quorum, the metadata is stale and would falsely show a healthy cluster. A gauge set to NaN is
+    // left out of the metrics.
     let if_current = |count: usize| if has_quorum { count as f64 } else { f64::NAN };
     for (state, count) in [
         ("led", states.led as f64),
@@ -289,7 +296,7 @@ fn set_gauges(states: &States, view: &View, has_quorum: bool) {
     BROKERS_EXPECTED.set(if_current(view.brokers.len() + absent));
 }
 
-/// What is wrong with the disks of a broker that is ready nonetheless.
+/// Messages about disk problems that don't keep the broker from being ready.
 fn disk_problems(me: BrokerId, dirs: &LogDirs) -> Vec<String> {
     let mut problems = Vec::new();
     for dir in &dirs.open {

@@ -1,11 +1,11 @@
-//! Watches the links to the other brokers for as long as this one serves its port.
+//! Probes the network links to the other brokers for as long as this broker serves clients.
 
 use loggos_control::links::LinkWatcher;
 use tokio::sync::watch;
 
 use crate::api::Context;
 
-/// The task that does so, until `stopping` changes.
+/// The task that probes the links until `stopping` changes.
 pub(crate) fn task(
     context: &Context,
     mut stopping: watch::Receiver<bool>,

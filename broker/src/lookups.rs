@@ -1,5 +1,5 @@
-//! Looks up the other brokers' names ahead of a failover, and reports those whose DNS lookups are slow or
-//! fail.
+//! Resolves the other brokers' host names ahead of a failover, and reports the brokers whose DNS lookups are
+//! slow or fail.
 
 use std::time::Duration;
 
@@ -24,7 +24,8 @@ pub(crate) async fn run(me: BrokerId, metadata: Metadata) {
     }
 }
 
-/// The other brokers whose lookups are in trouble. It starts the lookups that are due, and waits for none.
+/// The other brokers whose DNS lookups are slow or fail. Starts the lookups that are due, without waiting for
+/// them.
 pub(crate) fn problems(me: BrokerId, view: &View) -> Vec<NetworkProblem> {
     let mut problems = Vec::new();
     for (id, broker) in view.brokers.iter().filter(|(id, _)| **id != me) {

@@ -1,8 +1,8 @@
 //! Moves replicas to one log directory from the others, one at a time (KIP-113, decision 0078).
 //!
-//! A replica is copied into a *future log* while it serves. The *switch* then freezes the source, makes the
-//! copy complete and durable, deletes the source, and only then serves the copy. Nothing is appended while
-//! both logs exist, so after a crash either has every acknowledged record.
+//! A replica is copied into a *future log* while it keeps serving. The *switch* then freezes the source log,
+//! makes the copy complete and durable, deletes the source, and only then serves the copy. Nothing is
+//! appended while both logs are complete, so after a crash either log has every acknowledged record.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,16 +28,17 @@ loggos_metrics::declare! {
 }
 
 const STEP_BYTES: usize = 1 << 20;
-/// The pause while the throttle, a disk or the registry holds a move up.
+/// The pause between attempts while a move waits for the throttle, a disk or the registry.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long a leader's switch waits for its followers, before and afterwards.
+/// How long a leader's switch waits for the followers, both before and after the switch.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The task that moves replicas into the log directory `target`.
 pub(crate) struct Mover {
     pub table: Arc<Table>,
     pub target: Arc<Directory>,
     pub admin: Admin,
-    /// `replica.alter.log.dirs.io.max.bytes.per.second`, for all directories together.
+    /// The throttle of `replica.alter.log.dirs.io.max.bytes.per.second`, which all log directories share.
     pub throttle: Arc<Mutex<TokenBucket>>,
 }
 
@@ -83,22 +84,23 @@ impl Mover {
         }
     }
 
-    /// Keeps a future log for exactly the requested moves, by which a restart knows them too. Returns whether
-    /// there are any.
+    /// Creates and discards future logs so that exactly the requested moves have one. The future logs also
+    /// tell a restarted broker which moves to resume. Returns whether any move is requested.
     async fn follow_requests(&self, copies: &mut BTreeMap<PartitionKey, Copying>) -> bool {
         let requested = BTreeMap::from_iter(self.table.moves_to(&self.target));
         let ended: Vec<_> = copies
             .extract_if(.., |key, one| !requested.contains_key(key) || one.partition.is_closed())
             .collect();
         for (_, copying) in ended {
-            // Only the discarding of a complete copy can fail.
+            // Ignore the result: discarding can fail only for a complete copy, and this copy is incomplete.
             let _ = copying.run(FutureLog::discard).await;
         }
 
         for &key in requested.keys() {
             match self.table.get_by_id(key.0, key.1) {
                 _ if copies.contains_key(&key) => {}
-                // It is yet to be recovered, or switches to another directory.
+                // The replica is assigned here but not open: its recovery is pending, or it is switching to
+                // another directory.
                 None if self.table.is_assigned(&self.table.view(), key.0, key.1) => {}
                 Some(partition) if !self.target.owns(partition.log()) => {
                     let target = Arc::clone(&self.target);
@@ -122,14 +124,16 @@ impl Mover {
         let rate = self.table.configs().replica_alter_log_dirs_io_max_bytes_per_second as f64;
 
         self.table.may_move(partition)
-            // After its switch a leader needs the registry, for a new epoch.
+            // Require the lease, because after its switch a leader must write a new epoch to the registry.
             && self.table.lease().holds(clock::moment())
             && self.throttle.lock().has_token(rate, Instant::now())
     }
 
-    /// Copies some batches, and switches once there are no more. Returns whether the replica has moved.
+    /// Copies some batches, and switches to the copy once it has caught up. Returns whether the replica has
+    /// moved.
     async fn step(&self, copying: &mut Copying) -> Result<bool, LogError> {
-        // A failed source could not delete its log.
+        // Give up if either directory has failed. A failed source directory could not delete its log after
+        // the switch.
         if let Some(error) =
             self.table.dirs().of(copying.partition.log()).failure().or_else(|| self.target.failure())
         {
@@ -155,7 +159,8 @@ impl Mover {
             return Ok(false);
         }
         if !copying.has_caught_up {
-            // This leaves little to the switch's checkpoint, during which the replica takes no appends.
+            // Checkpoint now, so that the checkpoint during the switch, which blocks appends, has little to
+            // do.
             let target = Arc::clone(&self.target);
             blocking(LogError::Closed, move || target.checkpoint()).await?;
             copying.has_caught_up = true;
@@ -174,19 +179,21 @@ impl Mover {
         Ok(true)
     }
 
-    /// Switches between two requests of the producers, as far as the followers keep up.
+    /// Switches a leader replica while its producers are paused, so that no request fails unless the
+    /// followers lag.
     async fn switch_leader(&self, copying: &Copying) -> Result<(), LogError> {
         let source = &copying.partition;
         let log = source.log();
         let _pause = self.table.producer_pauses.begin(log.id());
 
-        // Closing the replica would fail the requests that await their acknowledgement.
+        // Let pending appends be acknowledged first, because closing the replica would fail their requests.
         log.flush_for_waiter();
         let awaits_flush = || log.flushed_end() < log.log_end() && !log.exposes_appended(&source.config());
         settle(|| source.high_watermark() >= log.log_end() && !awaits_flush()).await;
         self.switch(copying).await?;
 
-        // The new replica takes appends once a follower has compared its log.
+        // Keep the producers paused until the moved replica accepts appends, which it does once a follower
+        // has compared its log.
         if let Some(moved) = self.table.get_by_id(source.topic_id(), source.id()) {
             settle(|| moved.leader.check_writable(LeaderEpoch::NONE).is_ok()).await;
         }
@@ -207,9 +214,9 @@ impl Mover {
         let copy = match completed.await {
             Ok(copy) => copy,
             Err(error) => {
-                // The source stays frozen until the copy is deleted, because a start would prefer the copy.
-                // On a failed target this lasts until the restart, and the replica is demoted with that
-                // disk.
+                // The source stays frozen until the copy is deleted, because a restart would prefer the copy.
+                // If the target disk has failed, this lasts until the restart, and the replica leaves the ISR
+                // with that disk's other replicas.
                 while copying.run(FutureLog::discard).await.is_err() {
                     sleep(PAUSE).await;
                 }
@@ -229,7 +236,7 @@ impl Mover {
                     return Ok(());
                 }
                 Err(error) if error.takes_offline() => {
-                    // The deletion may be durable, so the copy must stay.
+                    // The source's deletion may already be durable, so the copy must be kept.
                     tracing::error!(log = %partition.log().id(), %error, "a disk failed at the end of a move; the replica is offline until the broker restarts");
                     self.table.update_move(partition.key(), &self.target, None);
                     return Ok(());
@@ -239,10 +246,12 @@ impl Mover {
         }
     }
 
-    /// Raises the leader epoch past `ended`, if this broker leads. Leader, ISR and ELR stay, and the write is
-    /// conditional on the state that they are from, so it undoes no other change.
+    /// Raises the leader epoch past `ended`, if this broker is the leader. This is safe: leader, ISR and ELR
+    /// stay the same, and the write is conditional on the state that they were read from, so it undoes no
+    /// other change.
     ///
-    /// The moved replica doesn't lead in `ended`, because it has forgotten the ISR changes in flight.
+    /// The moved replica must not lead in the epoch `ended`, because it has forgotten the ISR changes that
+    /// were in flight.
     async fn renew_leadership(&self, moved: &Partition, ended: LeaderEpoch) {
         loop {
             let view = self.table.view();
@@ -276,7 +285,8 @@ impl Mover {
     }
 }
 
-/// Waits for `is_settled`, within a timeout. The first pause lets requests that are under way reach the log.
+/// Waits until `is_settled` holds, for at most `SETTLE_TIMEOUT`. The first pause lets requests in progress
+/// reach the log.
 async fn settle(is_settled: impl Fn() -> bool) {
     let began = Instant::now();
     loop {

@@ -24,38 +24,39 @@ pub struct BrokerOptions {
     pub data_dir: PathBuf,
     /// The log directories; empty for `data_dir` alone.
     pub log_dirs: Vec<PathBuf>,
-    /// The volume for the log directories' journals; `None` keeps each in its own directory.
+    /// The volume for the log directories' journals; `None` keeps each journal in its log directory.
     pub journal_dir: Option<PathBuf>,
-    /// Where clients connect; port 0 takes a free one.
+    /// The address on which the broker listens for clients; port 0 takes a free port.
     pub listen: SocketAddr,
-    /// The address advertised to clients. `None` is the listen address or, on a wildcard, `host`. A lone
-    /// server on a wildcard gives each client the address that it connected to.
+    /// The address advertised to clients. With `None`, the broker advertises the listen address, or `host` if
+    /// that is a wildcard. A single server on a wildcard gives each client the address that the client
+    /// connected to.
     pub advertise: Option<(String, u16)>,
     /// This machine's name or address, which is registered if the broker listens on a wildcard address.
     pub host: Option<String>,
-    /// Without a `host`, finds this machine's address towards `coordinator`. It is called only once the
-    /// ensemble has responded, because the network may come up after the broker.
+    /// Without a `host`, finds this machine's address on the route to `coordinator`. The function is called
+    /// only after the coordinator has responded, because the network may come up after the broker.
     pub find_host: fn(&str) -> Option<IpAddr>,
     /// The address advertised to other brokers; `None` for the clients' address.
     pub replication_advertise: Option<(String, u16)>,
-    /// The ensemble, as `host:port,…[/chroot]`.
+    /// The coordinator's servers, as `host:port,…[/chroot]`.
     pub coordinator: String,
     /// The coordinator in this process, if there is one.
     pub local_coordinator: Option<LocalCoordinator>,
-    /// The broker's id; `None` for the stored one, or else one that the registry assigns.
+    /// The broker's id. With `None`, the id stored on disk is used, or else the registry assigns an id.
     pub broker_id: Option<BrokerId>,
-    /// The id of a cluster that this broker founds on its local coordinator; `None` for a random one.
+    /// The id for a new cluster that this broker creates on its local coordinator; `None` for a random id.
     pub cluster_id: Option<String>,
     pub rack: Option<String>,
-    /// The store of tiered topics; `None` for the directory `tier` beside `data_dir`.
+    /// The object store of tiered storage; `None` for the directory `tier` beside `data_dir`.
     pub tier: Option<Arc<dyn Store>>,
-    /// The store's URL, which tools show.
+    /// The object store's URL, which tools show.
     pub tier_url: String,
     pub configs: BTreeMap<String, String>,
-    /// The files that some of their values were read from. Those of TLS stores are read again when they
-    /// change.
+    /// The files from which some values in `configs` were read, by config name. The files of TLS stores are
+    /// read again when they change.
     pub config_files: BTreeMap<String, PathBuf>,
-    /// The timeout of its session in the ensemble.
+    /// The timeout of the broker's session with the coordinator.
     pub session_timeout: Duration,
     /// Lets administrators change the log levels by request.
     pub log_levels: Option<LogLevels>,
@@ -94,7 +95,8 @@ impl Default for BrokerOptions {
 }
 
 impl BrokerOptions {
-    /// The place of the broker's files that must not depend on one of several log directories.
+    /// The directory for the broker's own files, which must stay available if one of several log directories
+    /// fails.
     pub(crate) fn state_dir(&self) -> &Path {
         match self.data_dir.parent() {
             Some(parent) if !self.log_dirs.is_empty() => parent,
@@ -140,12 +142,12 @@ impl BrokerOptions {
         Ok(all)
     }
 
-    /// The coordinator's address, unless one of its servers runs in this process.
+    /// The coordinator's address; `None` if a coordination server runs in this process.
     pub fn external_coordinator(&self) -> Option<String> {
         self.local_coordinator.is_none().then(|| self.coordinator.clone())
     }
 
-    /// Whether the coordinator in this process is one of several.
+    /// Whether the coordination server in this process is one of several in its ensemble.
     pub fn has_peer_servers(&self) -> bool {
         self.local_coordinator.as_ref().is_some_and(|local| local.address != self.coordinator)
     }
@@ -159,7 +161,7 @@ impl BrokerOptions {
     pub fn registered(&self, bound: SocketAddr) -> (String, u16) {
         let host = || match &self.host {
             Some(host) if bound.ip().is_unspecified() => host.clone(),
-            // At least local clients can reach the loopback address.
+            // If no address is found, fall back to loopback, which at least local clients can reach.
             _ if bound.ip().is_unspecified() => {
                 (self.find_host)(&self.coordinator).unwrap_or(Ipv4Addr::LOCALHOST.into()).to_string()
             }
@@ -172,11 +174,11 @@ impl BrokerOptions {
 #[derive(Clone, Debug)]
 pub struct LocalCoordinator {
     pub server: u16,
-    /// The coordinator's name in the ensemble, and the one under which it joined.
+    /// The coordination server's name in the ensemble. `joined_as` is the name under which it joined.
     pub name: String,
     pub joined_as: String,
     /// The coordinator's client address, as `host:port`.
     pub address: String,
-    /// The file descriptors that those clients may take.
+    /// The file descriptors that are reserved for the coordinator's clients.
     pub descriptors: usize,
 }

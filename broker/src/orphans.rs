@@ -1,5 +1,6 @@
-//! Ends hanging transactions: those that are open in a partition although no coordinator will send a marker,
-//! as after an unclean election or a restored registry. They would block `read_committed` consumers forever.
+//! Ends hanging transactions, which are open in a partition although no coordinator will send a marker, for
+//! example after an unclean election or a restore of the registry. They would block `read_committed`
+//! consumers forever.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,14 +23,15 @@ loggos_metrics::declare! {
 const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// A transaction that has been open for longer than any may be.
+/// A transaction that has been open for longer than `transaction.max.timeout.ms`.
 struct Overdue {
     partition: Arc<Partition>,
     producer_id: ProducerId,
     state: ProducerState,
 }
 
-/// Checks the partitions that this broker leads, until it is aborted.
+/// Periodically checks the partitions that this broker leads for hanging transactions, until the task is
+/// aborted.
 pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
     loop {
         let limit = table.configs().transaction_max_timeout;
@@ -40,8 +42,9 @@ pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
             continue;
         }
 
-        // Age alone ends nothing: the registry's transaction records decide, with one outcome for each of
-        // `open`. `end_orphan` refuses if the producer has written or got a marker since.
+        // Age alone never ends a transaction: the transaction records in the registry decide, with an outcome
+        // for each entry of `open`. `end_orphan` refuses if the producer has since written or received a
+        // marker.
         let open: Vec<_> = overdue.iter().map(Overdue::as_open_transaction).collect();
         match transactions.find_orphans(&open).await {
             Ok(outcomes) => {

@@ -1,4 +1,5 @@
-//! The disk states of other brokers, which decide whether a partition is better off there (decision 0029).
+//! Queries the other brokers' disk health, which decides whether a partition is better off on another broker
+//! (decision 0029).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,26 +10,27 @@ use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 
 use crate::transaction::Peers;
 
-/// A broker that takes longer to respond has reported nothing.
+/// A broker that takes longer than this to respond counts as not having reported.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The first version of DescribeLogDirs with tagged fields.
 const VERSION: i16 = 2;
 
 /// What the other brokers have reported of their disks.
 pub struct PeerDisks {
-    /// The brokers with a healthy disk, and none that stalls.
+    /// The brokers that have a healthy disk and no slow or hung disk.
     pub healthy: BTreeSet<BrokerId>,
-    /// Whether some have reported, and none of them is healthy.
+    /// Whether at least one broker has reported, and none of the reporting brokers is healthy.
     pub are_slow: bool,
 }
 
 impl PeerDisks {
-    /// `reports` has the states of the log directories of each broker that has responded.
+    /// Evaluates `reports`, which has the log directories' states of each broker that has responded.
     pub fn of(reports: &[(BrokerId, Vec<DiskState>)]) -> Self {
         let mut healthy = BTreeSet::new();
         for (broker, states) in reports {
             let has = |state: DiskState| states.contains(&state);
-            // The replicas of a failed or full directory leave the ISRs, and so take nothing over.
+            // A failed or full directory doesn't disqualify a broker: its replicas leave the ISRs, and so
+            // never take over a partition.
             if has(DiskState::Healthy) && !has(DiskState::Slow) && !has(DiskState::Hung) {
                 healthy.insert(*broker);
             }
@@ -36,7 +38,7 @@ impl PeerDisks {
         Self { are_slow: healthy.is_empty() && !reports.is_empty(), healthy }
     }
 
-    /// Requests the reports of `brokers`.
+    /// Asks each of `brokers` for its disk health, with DescribeLogDirs.
     pub(crate) async fn request(peers: &Peers, brokers: Vec<BrokerId>) -> Self {
         let request = &DiskHealth::request().with_topics(Some(Vec::new()));
         let calls = brokers.into_iter().map(|broker| async move {

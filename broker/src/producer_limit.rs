@@ -18,12 +18,14 @@ loggos_metrics::declare! {
         "Producer states that were evicted at loggos.producer.states.max";
 }
 
-/// States are counted whenever one part in so many of the limit has been added.
+/// The producer states are recounted whenever they have grown by the limit divided by this.
 const STEPS: usize = 8;
-/// They are also counted at this interval, because expiry, recovery and configs change them without appends.
+/// The producer states are also recounted at this interval, because expiry, recovery and config changes
+/// affect them without appends.
 const INTERVAL: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
-/// A state takes about 256 bytes. With four times as many recent ones, they get an eighth of the memory.
+/// The memory limit needed per allowed producer state. A state takes about 256 bytes, recent producers may
+/// add four times as many states, and all states together may take an eighth of the memory.
 const MEMORY_PER_STATE: u64 = 256 * 5 * 8;
 
 pub(crate) async fn run(table: Arc<Table>) {
@@ -51,8 +53,9 @@ pub(crate) async fn run(table: Arc<Table>) {
     }
 }
 
-/// A memory limit lowers only the built-in default. That is no part of the brokers' agreement, or a large
-/// founder's default would exhaust the memory of a small broker.
+/// The effective limit on producer states. A memory limit lowers only the built-in default. The default is
+/// not shared across the cluster, because the value of a large broker would exhaust the memory of a small
+/// broker.
 fn limit_under(configs: &BrokerConfig) -> usize {
     let limit = configs.loggos_producer_states_max;
     if configs.sources().is_built_in(loggos_producer_states_max, limit) {

@@ -1,7 +1,7 @@
 //! Repairs corruption (decision 0028): removes corrupt replicas from the ISR, and fetches their missing
 //! records from other replicas.
 //!
-//! The decisions are in `partition::repair`.
+//! This module does the I/O. The decisions are made in `partition::repair`.
 
 use std::collections::btree_map::{BTreeMap, Entry};
 use std::sync::Arc;
@@ -32,20 +32,21 @@ loggos_metrics::declare! {
     REPAIRS: Counter(Count) = "loggos_broker_mended_total", "Repairs of corrupt logs";
 }
 
-/// Bytes fetched at once.
+/// The most bytes that one repair fetch requests.
 const CHUNK_BYTES: usize = 1 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// How often holes that can't be repaired are logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// The pause before a directory that could not be created is retried.
+/// The pause before retrying to create a log whose directory could not be created.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const FETCH_VERSION: i16 = 17;
-/// Kafka's debugging replica id, which reads from any replica. An earlier version ignores the tag, and serves
-/// what a consumer may see.
+/// Kafka's debugging replica id, which may read from any replica. A broker of an earlier release ignores the
+/// repair tag, and serves only what a consumer may see.
 const DEBUGGING_REPLICA_ID: i32 = -2;
 
-/// Repairs corrupt logs, and retries the logs whose directories could not be created.
+/// The task that repairs a log directory's corrupt logs, and retries the logs whose directories could not be
+/// created.
 pub struct Repairer {
     pub me: BrokerId,
     pub registry: Registry,
@@ -55,7 +56,7 @@ pub struct Repairer {
     pub dialer: Dialer,
 }
 
-/// The connections of one round; `None` for a broker that has failed in it.
+/// The connections to other brokers during one round; `None` for a broker that has failed in this round.
 type Connections = BTreeMap<BrokerId, Option<Connection>>;
 
 impl Repairer {
@@ -72,7 +73,7 @@ impl Repairer {
             }
 
             let mut partitions = self.table.awaiting_repair(&self.dir);
-            // Leaving comes first, because a repair truncates no replica that could still be elected.
+            // Leave the ISRs first, because a repair never truncates a replica that could still be elected.
             self.leave_isr(&partitions).await;
 
             let mut connections = Connections::new();
@@ -80,7 +81,8 @@ impl Repairer {
                 self.repair(partition, &mut connections).await;
             }
             if !partitions.is_empty() {
-                // The fetchers skip a corrupt replica, and no view tells them that it is repaired.
+                // Wake the replica fetchers: they skip a corrupt replica, and no metadata change tells them
+                // that it is repaired.
                 self.table.notify(&partitions);
             }
 
@@ -110,7 +112,7 @@ impl Repairer {
         }
     }
 
-    /// Runs a repair on another thread, and sends its fetches.
+    /// Repairs a partition on a blocking thread, and sends the fetches that the repair asks for.
     async fn repair(&self, partition: &Arc<Partition>, connections: &mut Connections) {
         let (requests, mut requested) = mpsc::channel(1);
         let me = self.me;

@@ -1,5 +1,5 @@
-//! Finds corruption in data that nobody reads: rereads all logs from the disk after each start, and then
-//! every few hours. `repair` handles what it finds.
+//! The scrubber finds corruption in data that nobody reads: it rereads all logs from the disk after each
+//! start, and then every few hours. The module `repair` handles the corruption that is found.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,17 +17,17 @@ loggos_metrics::declare! {
         "Bytes of logs that were read again to find corruption";
 }
 
-/// Bytes read at once.
+/// The most bytes that the scrubber reads at once.
 const CHUNK_BYTES: usize = 1 << 20;
-/// A smaller read counts as this many bytes against the rate, because it costs as much.
+/// A smaller read counts as this many bytes against the rate limit, because it costs the disk as much.
 const READ_COST_BYTES: usize = 64 << 10;
-/// The first pass leaves the disk to the start for so long.
+/// The delay before the first pass, which leaves the disk to the broker's startup.
 const START_DELAY: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_secs(10);
-/// How often the position is stored during a pass.
+/// How often the scrubber saves its position during a pass.
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Runs until it is aborted.
+/// Scrubs the logs of `dir` repeatedly, until the task is aborted.
 pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
     let mut scrubber = Scrubber { table, dir, saved_at: Instant::now() };
     scrubber.pause(START_DELAY).await;
@@ -52,7 +52,7 @@ impl Scrubber {
         while let Ok(Ok(())) = timeout(left(), applied.changed()).await {}
     }
 
-    /// In bytes per second. Waits while the scrubber is disabled.
+    /// The scrubbing rate in bytes per second. Waits while the scrubber is disabled.
     async fn rate(&self) -> f64 {
         let mut applied = self.table.applied();
         loop {
@@ -87,7 +87,8 @@ impl Scrubber {
         self.save(None).await;
     }
 
-    /// Holds the log only during a read, so that a deletion frees its space. Returns where it failed.
+    /// Scrubs one log from the given position. Returns the position to retry from after a failure. The log is
+    /// held only during each read, so that deleting the log frees its space.
     async fn scrub(&mut self, (topic_id, partition, mut at): ScrubPosition) -> Option<ScrubPosition> {
         let mut end = None;
         let mut surveyed = None;
@@ -97,7 +98,7 @@ impl Scrubber {
                 return Some((topic_id, partition, at));
             }
             let log = self.dir.log(topic_id, partition)?;
-            // A log can grow faster than it is scrubbed.
+            // Stop at the log end as of the first read, because a log can grow faster than it is scrubbed.
             if at.max(log.log_start()) >= *end.get_or_insert(log.flushed_end()) {
                 return None;
             }
@@ -118,10 +119,10 @@ impl Scrubber {
                     let cost = bytes.max(READ_COST_BYTES);
                     sleep(loggos_scheduler::pause_after(device, began.elapsed(), cost, Some(rate))).await;
                 }
-                // The survey has found the hole, which the next read passes over.
+                // The scan after the read has recorded the hole, so the next read skips the corrupt batch.
                 Ok(Ok(Scrubbed::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}
                 Ok(Ok(_) | Err(LogError::Closed)) | Err(_) => return None,
-                // Retention or a truncation came between.
+                // Retention or a truncation has removed the offset meanwhile.
                 Ok(Err(LogError::OutOfRange { .. })) => return Some((topic_id, partition, at)),
                 Ok(Err(error)) => {
                     tracing::warn!(%topic, %partition, %error, "can't scrub a log; retrying later");
@@ -142,8 +143,9 @@ impl Scrubber {
     }
 }
 
-/// Orders the sorted `starts` of all logs so that an interrupted pass is completed first. The logs before it
-/// follow, because they may have been corrupted while the broker was down.
+/// Orders the sorted `starts` of all logs so that an interrupted pass is completed first. The logs that the
+/// interrupted pass had covered come last, but are included because they may have been corrupted while the
+/// broker was down.
 fn order(mut starts: Vec<ScrubPosition>, interrupted: Option<ScrubPosition>) -> Vec<ScrubPosition> {
     let done = starts.partition_point(|start| Some(*start) <= interrupted);
     starts.rotate_left(done);

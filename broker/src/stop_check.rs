@@ -1,5 +1,5 @@
-//! Whether every partition keeps its `min.insync.replicas` and its acknowledged records if this broker stops
-//! now, and whether the other brokers reach each other.
+//! Checks whether this broker can stop safely: every partition must keep its `min.insync.replicas` and its
+//! acknowledged records, and the other brokers must reach each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
@@ -16,7 +16,7 @@ use crate::health::list;
 use crate::metadata::{Metadata, View};
 use crate::partition::Table;
 
-/// How long another broker may take to respond. `loggos health` waits for 2 s.
+/// How long another broker may take to respond. This is below the 2 s for which `loggos health` waits.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 
 /// What a broker's stop would cost a partition, the worst first.
@@ -26,7 +26,7 @@ pub enum StopRisk {
     LosesRecords,
     /// The partition would reject `acks=all`, or have no leader, unless another replica catches up first.
     TooFewInSync,
-    /// The partition has too few replicas to spare one, so waiting can't prevent its outage.
+    /// The partition has no more replicas than `min.insync.replicas`, so waiting can't prevent its outage.
     NoneToSpare,
 }
 
@@ -34,12 +34,13 @@ pub enum StopRisk {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionsAtRisk {
     pub count: usize,
-    /// The first few of them.
+    /// The names of the first few partitions.
     pub names: String,
     pub risk: StopRisk,
 }
 
-/// The check of one broker. Drop it before the shutdown: it keeps the view's watches running.
+/// Checks whether this broker can stop safely. Drop the check before the shutdown, because it keeps the
+/// metadata watches running.
 #[derive(Clone)]
 pub struct StopCheck {
     pub(crate) me: BrokerId,
@@ -50,8 +51,8 @@ pub struct StopCheck {
 }
 
 impl StopCheck {
-    /// Connects to every other broker, because one that was just killed stays in the ISRs until its session
-    /// expires.
+    /// The partitions that a stop would put at risk. Connects to every other broker to confirm that it is
+    /// alive, because a broker that was just killed stays in the ISRs until its session expires.
     #[boxed]
     pub async fn partitions_at_risk(&self) -> Vec<PartitionsAtRisk> {
         let deadline = Instant::now() + PROBE_TIMEOUT;
@@ -65,7 +66,7 @@ impl StopCheck {
         at_risk(&self.metadata.view(), self.me, &responding, &self.unreplicated_partitions())
     }
 
-    /// The partitions that would lose acknowledged records with this leader.
+    /// The partitions led here that would lose acknowledged records if this broker stopped.
     fn unreplicated_partitions(&self) -> BTreeSet<TopicPartition> {
         let Some(table) = self.table.upgrade() else { return BTreeSet::new() };
 
@@ -77,8 +78,8 @@ impl StopCheck {
             .collect()
     }
 
-    /// The failing links that would remain. This broker may be the only one that reaches both of their ends.
-    /// An end itself may stop, as it must for some repairs.
+    /// The failing links between two other brokers. This broker may be the only broker that reaches both ends
+    /// of such a link. A broker at an end of a failing link may stop, as some repairs require.
     pub fn bad_links_between_others(&self) -> Vec<BadLink> {
         let mut links = self.metadata.view().bad_links();
         links.retain(|link| link.is_failing && link.from != self.me && link.to != self.me);
@@ -86,7 +87,8 @@ impl StopCheck {
     }
 }
 
-/// The `unreplicated` partitions, and those that have `me` in their ISR and too few of the `others`.
+/// Groups by risk the `unreplicated` partitions, and the partitions whose ISR includes `me` and too few of
+/// the responding `others`.
 fn at_risk(
     view: &View,
     me: BrokerId,
@@ -109,7 +111,8 @@ fn at_risk(
                 continue;
             }
 
-            // A reassignment in progress may bring a replica to spare, or take this broker's away.
+            // Judge by the target replicas: a reassignment in progress may add a spare replica, or remove
+            // this broker's replica.
             let target = partition.target();
             let has_none_to_spare = target.contains(&me) && target.len() <= min_in_sync;
             let are_others_in_sync = left + 1 >= target.len();
@@ -144,7 +147,7 @@ mod tests {
         view.set_topic(&name, Some(topic));
     }
 
-    /// What broker 1 reports while the `others` respond.
+    /// The risks that broker 1 reports while the brokers in `others` respond.
     fn risks(view: &View, others: &[i32]) -> Vec<String> {
         risks_with_unreplicated(view, others, &[])
     }

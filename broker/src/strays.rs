@@ -1,5 +1,6 @@
-//! Drops a log directory's strays as soon as there is evidence: their topic's deletion, or a leader that
-//! holds their batches. The others stay until they are adopted, or an operator drops them.
+//! Deletes a log directory's stray logs once that is proven safe: their topic was deleted, or the partition's
+//! leader has their batches. Other stray logs are kept until the replica is assigned to this broker again, or
+//! an operator deletes them.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,12 +27,13 @@ use crate::repair::{FETCH_TIMEOUT, FETCH_VERSION, request_for};
 use crate::tasks::spawn_blocking;
 use crate::tier_tasks::is_tiered;
 
-/// The pauses between rounds double from the first to the last, and begin anew with each new stray.
+/// The pause between rounds doubles from `PAUSE_MIN` to `PAUSE_MAX`, and starts over with each new stray log.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// From this pause on, each round lists the directory anew.
+/// Once the pause between rounds is this long, each round lists the stray logs on disk again.
 const LISTING_PAUSE_MIN: Duration = Duration::from_secs(8);
-/// A comparison can read all of a stray, so those with one leader are repeated ever more rarely.
+/// A comparison with the leader can read the whole stray log, so comparisons with the same leader back off
+/// exponentially.
 const COMPARISON_PAUSE_MIN: Duration = Duration::from_secs(1);
 const COMPARISON_PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -43,14 +45,14 @@ pub(crate) struct StraySweeper {
     pub dialer: Dialer,
 }
 
-/// When a stray is compared next with the leader of an epoch.
+/// When a stray log is next compared with the leader of `epoch`.
 struct Attempts {
     epoch: LeaderEpoch,
     pause: Duration,
     due: Instant,
 }
 
-/// The connections of one round; `None` for a broker that has failed in it.
+/// The connections to other brokers during one round; `None` for a broker that has failed in this round.
 type Connections = BTreeMap<BrokerId, Option<Connection>>;
 
 impl StraySweeper {
@@ -59,7 +61,8 @@ impl StraySweeper {
         let listener = Arc::clone(&new_strays);
         self.dir.listen_for_strays(move || listener.notify_one());
 
-        // The first view adopts the strays that are assigned here.
+        // Wait until the first metadata is applied, which reopens the stray logs that are assigned to this
+        // broker.
         let _ = self.table.applied().wait_for(|version| *version > 0).await;
         let mut attempts = BTreeMap::new();
         let mut pause = PAUSE_MIN;
@@ -74,7 +77,8 @@ impl StraySweeper {
                 continue;
             }
 
-            // Routine truncations wait only for their topic's deletion.
+            // A tail that a routine truncation has set aside needs no polling, since it waits only for its
+            // topic's deletion.
             let is_routine = |stray: &Stray| {
                 !stray.needs_attention()
                     && stray.kind == StrayKind::Truncation
@@ -84,7 +88,7 @@ impl StraySweeper {
             let mut views = self.metadata.changes();
             tokio::time::sleep(PAUSE_MIN).await;
             (pause, lists_all) = tokio::select! {
-                // An operator may have removed some by hand.
+                // Check again periodically, because an operator may have removed stray logs by hand.
                 () = tokio::time::sleep(pause), if has_work => ((pause * 2).min(PAUSE_MAX), pause >= LISTING_PAUSE_MIN),
                 () = new_strays.notified() => (PAUSE_MIN, false),
                 true = async { views.wait_for(|now| has_news(&left, &view, now)).await.is_ok() } => (PAUSE_MIN, false),
@@ -92,7 +96,7 @@ impl StraySweeper {
         }
     }
 
-    /// One round; returns the strays that are left.
+    /// Runs one round of deletions. Returns the stray logs that are left.
     async fn sweep(
         &self,
         view: &View,
@@ -152,7 +156,8 @@ impl StraySweeper {
         }
     }
 
-    /// Runs a comparison on another thread, and sends its fetches.
+    /// Compares a stray log with the partition's leader on a blocking thread, and sends the fetches that the
+    /// comparison asks for. The stray log is deleted if the leader has its batches.
     async fn compare(&self, stray: Stray, view: &View, connections: &mut Connections) {
         let Some(id) = stray.id.clone() else { return };
         let Some((topic, partition)) = view.topic_by_id(id.topic_id).zip(partition_of(view, &id)) else {
@@ -178,7 +183,8 @@ impl StraySweeper {
             let mut read = self.read(connections, partition.leader, &local).await;
             if is_tiered(topic) && read.as_ref().is_some_and(|read| offset < read.log_start) {
                 read = self.read(connections, partition.leader, &from_tier(local)).await;
-                // Out of range here means that retention has taken the offset from the tier too.
+                // An empty result here means that the offset is out of range, so retention has removed it
+                // from tiered storage too.
                 if let Some(read) = &mut read {
                     read.log_start =
                         if read.records.is_empty() { read.log_start.max(offset.next()) } else { offset };
@@ -212,7 +218,7 @@ impl StraySweeper {
 
         let data = response.responses.pop()?.partitions.pop()?;
         let records = match ErrorCode::new(data.error_code) {
-            // The tier has not delivered in time.
+            // An empty response to a fetch from tiered storage means that the download didn't finish in time.
             ErrorCode::NONE if request.min_bytes > 0 => data.records.filter(|records| !records.is_empty())?,
             ErrorCode::NONE => data.records.unwrap_or_default(),
             ErrorCode::OFFSET_OUT_OF_RANGE => Bytes::new(),
@@ -223,7 +229,7 @@ impl StraySweeper {
     }
 }
 
-/// The request as a consumer's, which the leader also serves from the tier.
+/// Turns a repair fetch into a consumer's fetch, which the leader also serves from tiered storage.
 fn from_tier(mut request: FetchRequest) -> FetchRequest {
     request.unknown_tagged_fields.clear();
     request.with_min_bytes(1).with_max_wait_ms(FETCH_TIMEOUT.as_millis() as i32 / 2)
@@ -233,7 +239,7 @@ fn partition_of<'a>(view: &'a View, id: &LogId) -> Option<&'a PartitionView> {
     view.topic_by_id(id.topic_id)?.partitions.get(&id.partition)
 }
 
-/// Whether a stray is to be compared now, which is noted as an attempt.
+/// Whether a stray log should be compared with its leader now. If so, records the attempt for the backoff.
 fn is_due(attempts: &mut BTreeMap<PathBuf, Attempts>, stray: &Stray, partition: &PartitionView) -> bool {
     if partition.leader == BrokerId::NONE {
         return false;
@@ -250,7 +256,8 @@ fn is_due(attempts: &mut BTreeMap<PathBuf, Attempts>, stray: &Stray, partition: 
     true
 }
 
-/// Whether a stray's topic has gone since `before`, or a stray replica's partition has another leader.
+/// Whether a stray log's topic has been deleted since `before`, or a stray replica's partition has a new
+/// leader epoch.
 fn has_news(strays: &[Stray], before: &View, now: &View) -> bool {
     if now.topic_changes(before).next().is_none() {
         return false;

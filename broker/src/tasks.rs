@@ -1,9 +1,10 @@
-//! Supervises the broker's background tasks by name. A broker without one of them would keep its lease and
-//! look healthy, so the end of any is reported as a failure.
+//! Supervises the broker's background tasks by name. A broker that has lost a task would keep its lease and
+//! look healthy, so the end of any task is reported as a failure.
 //!
-//! A panic in work that a task starts through this module is the task's failure. The same work on behalf of a
-//! client's request fails only that request, so that no client can end the server. For the same reason, tasks
-//! catch the panics of one group, transactional id or share partition: see [`loggos_control::quarantine`].
+//! A panic in work that a task starts through this module counts as that task's failure. The same work on
+//! behalf of a client's request fails only that request, so that no client can bring the server down. For the
+//! same reason, tasks catch a panic that concerns a single group, transactional id or share partition: see
+//! [`loggos_control::quarantine`].
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use loggos_control::quarantine::FailPoints;
 use parking_lot::Mutex;
 use tokio::task::{AbortHandle, JoinHandle, JoinSet};
 
-/// Why a broker must not go on.
+/// The failure of a background task, after which the broker must not keep running.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TaskFailure {
     #[error("the broker's task '{0}' has panicked")]
@@ -26,9 +27,10 @@ pub enum TaskFailure {
 #[derive(Clone, Copy)]
 enum Phase {
     Running,
-    /// Tasks may return.
+    /// The broker is shutting down: a task may return, but a panic is still a failure.
     Stopping,
-    /// Nothing depends on the work that is left on other threads.
+    /// The broker has stopped: nothing depends on the work that is left on other threads, so no failure is
+    /// reported.
     Stopped,
 }
 
@@ -46,7 +48,7 @@ impl Supervisor {
     }
 }
 
-/// The background task for which some work runs.
+/// The background task on whose behalf some work runs.
 #[derive(Clone)]
 struct Owner {
     name: &'static str,
@@ -61,7 +63,7 @@ fn current_owner() -> Option<Owner> {
     OWNER.try_with(Clone::clone).ok().flatten()
 }
 
-/// Reports a panic as the owner's failure, and lets it continue.
+/// Reports a panic as the owning task's failure, and then resumes the panic.
 fn report_panic<T>(owner: Option<&Owner>, outcome: std::thread::Result<T>) -> T {
     outcome.unwrap_or_else(|panic| {
         if let Some(Owner { name, supervisor }) = owner {
@@ -76,12 +78,12 @@ async fn run_for<T>(owner: Option<Owner>, work: BoxFuture<'static, T>) -> T {
     report_panic(owner.as_ref(), outcome)
 }
 
-/// Prepares a part of the current task's work for a task of its own.
+/// Wraps `work` to be spawned as another task, so that its panic counts as the current task's failure.
 pub(crate) fn child<T: 'static>(work: impl Future<Output = T> + Send + 'static) -> BoxFuture<'static, T> {
     Box::pin(run_for(current_owner(), Box::pin(work)))
 }
 
-/// Prepares a part of the current task's work for another thread.
+/// Wraps `work` to run on another thread, so that its panic counts as the current task's failure.
 pub(crate) fn blocking_child<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T {
     let owner = current_owner();
     move || report_panic(owner.as_ref(), catch_unwind(AssertUnwindSafe(work)))
@@ -117,7 +119,8 @@ pub(crate) struct Tasks {
 }
 
 impl Tasks {
-    /// `on_failure` runs on the failing thread, so it depends on no other task's progress.
+    /// `on_failure` is called on the thread of the failing task, so it doesn't depend on any other task's
+    /// progress.
     pub fn new(on_failure: Box<dyn Fn(TaskFailure) + Send + Sync>) -> Self {
         let supervisor = Arc::new(Supervisor { on_failure, phase: Mutex::new(Phase::Running) });
         Self { running: JoinSet::new(), supervisor }
@@ -137,7 +140,7 @@ impl Tasks {
         self.spawn_boxed(name, false, Box::pin(work));
     }
 
-    /// Not generic, so that tokio's task is compiled once.
+    /// This function isn't generic, so that tokio's task code is compiled only once.
     fn spawn_boxed(
         &mut self,
         name: &'static str,
@@ -161,7 +164,7 @@ impl Tasks {
         *self.supervisor.phase.lock() = Phase::Stopping;
     }
 
-    /// Aborts the tasks, and waits until they have dropped what they hold.
+    /// Aborts the tasks, and waits until they have released their resources.
     pub async fn shutdown(mut self) {
         self.begin_shutdown();
         self.running.shutdown().await;
@@ -174,8 +177,8 @@ impl Drop for Tasks {
     }
 }
 
-/// In a debug build, each file in the directory `LOGGOS_FAIL_POINTS` makes the fail point of its name panic
-/// once.
+/// For tests: in a debug build, each file in the directory `LOGGOS_FAIL_POINTS` makes the fail point of the
+/// same name panic once.
 pub(crate) fn fail_points() -> Option<FailPoints> {
     if !cfg!(debug_assertions) {
         return None;
@@ -185,7 +188,7 @@ pub(crate) fn fail_points() -> Option<FailPoints> {
     Some(Box::new(move |name| std::fs::remove_file(directory.join(name)).is_ok()))
 }
 
-/// Makes the task that `LOGGOS_PLANTED_PANIC` names panic at SIGUSR1.
+/// For tests: makes the task named in `LOGGOS_PLANTED_PANIC` panic when the process receives SIGUSR1.
 #[cfg(debug_assertions)]
 fn plant_panic(name: &str, work: BoxFuture<'static, ()>) -> BoxFuture<'static, ()> {
     use tokio::signal::unix::{SignalKind, signal};

@@ -1,5 +1,5 @@
-//! Stops the server's heartbeats while all network threads are blocked. They can't hand over then, so the
-//! session has to expire instead (decision 0029).
+//! Stops the server's session heartbeats while all network threads are blocked. The broker can't hand over
+//! its leaderships in that state, so its session must expire instead (decision 0029).
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, TryRecvError};
@@ -10,13 +10,15 @@ use tokio::runtime::Handle;
 use crate::partition::Table;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The network threads count as blocked after so many checks, if one wait for the disk has lasted as long.
-/// Checks are counted, because a pause of the whole process proves nothing.
+/// The network threads count as blocked after this many checks, if a single disk operation has lasted
+/// throughout. Checks are counted instead of time, so that a pause of the whole process isn't mistaken for a
+/// stall.
 const CHECKS_WITH_STALL: u32 = 3;
-/// After so many checks the network threads count as blocked in any case.
+/// After this many checks, the network threads count as blocked even without a stalled disk operation.
 const CHECKS_MAX: u32 = 40;
 
-/// Runs on the coordination thread, and blocks it on purpose. It logs nothing, as that may block too.
+/// Runs on the coordination thread, and blocks that thread on purpose to stop the heartbeats. Logs nothing,
+/// because logging may block too.
 pub(crate) async fn run(table: Arc<Table>, network: Handle) {
     loop {
         // The channel disconnects as soon as a network thread has run the task.
@@ -31,7 +33,8 @@ pub(crate) async fn run(table: Arc<Table>, network: Handle) {
                 break;
             }
 
-            // Each wait identifies an operation in flight, so an equal one has lasted since the last check.
+            // Each value identifies a disk operation in flight, so an unchanged value means that the
+            // operation has lasted since the last check.
             let waits: Vec<_> = table.dirs().open.iter().flat_map(|dir| dir.disk_status().waits).collect();
             let mut pairs = before.replace(waits.clone()).into_iter().flatten().zip(waits);
             stalled = if pairs.any(|(before, now)| now.is_some() && now == before) { stalled + 1 } else { 0 };

@@ -1,5 +1,5 @@
-//! Acts on the watchdog's samples: it queries the other brokers' disk health while this disk stalls, and
-//! writes this broker's departures to the registry.
+//! Acts on the disk watchdog's samples: queries the other brokers' disk health while the local disk stalls,
+//! and gives up this broker's leaderships and ISR memberships in the registry.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,6 +17,8 @@ use crate::partition::Table;
 use crate::tasks;
 use crate::transaction::Peers;
 
+/// The task that makes this broker leave the ISRs of one log directory's partitions while the disk has a
+/// fault.
 pub(crate) struct Demotion {
     pub table: Arc<Table>,
     pub dir: Arc<Directory>,
@@ -29,7 +31,7 @@ pub(crate) struct Demotion {
 impl Demotion {
     pub async fn run(self) {
         let mut samples = self.shared.fault.subscribe();
-        // The fault and the view with which there was nothing left to do.
+        // The fault, metadata version and healthy peers for which nothing was left to do.
         let mut handled = None;
         let mut has_disconnected = false;
         while samples.changed().await.is_ok() {
@@ -53,7 +55,8 @@ impl Demotion {
             }
             handled = situation;
 
-            // Requests can be stuck in a write, or behind the journal's backpressure.
+            // Close the client connections once if requests may be stuck in a write or behind the journal's
+            // backpressure, so that the clients look for the new leaders.
             let is_stuck = (fault == DiskState::Hung
                 && (!healthy.is_empty() || self.table.dirs().are_several()))
                 || (self.dir.disk_status().waits_for_space && self.metadata.view().brokers.len() > 1);
@@ -64,7 +67,7 @@ impl Demotion {
         }
     }
 
-    /// Leaves the ISRs that it can; returns true if the view showed none.
+    /// Leaves the ISRs that this broker can leave. Returns `true` if the metadata showed no such ISR.
     async fn leave(&self, fault: DiskState, healthy: &BTreeSet<BrokerId>) -> bool {
         let view = self.metadata.view();
         let configs = self.table.configs();
@@ -74,14 +77,15 @@ impl Demotion {
             return true;
         }
 
-        // A stale view does no harm: a state is written only if it hasn't changed since.
+        // Stale metadata does no harm: a partition's state is written only if it hasn't changed since it was
+        // read.
         match self.admin.write_elections(&view, due).await {
             Ok(written) if written.is_empty() => {}
             Ok(written) => {
                 let table = Arc::clone(&self.table);
                 let partitions = written.len();
-                // This fails waiting producers even if the disk delays the next view, and may itself wait for
-                // the disk.
+                // Apply the new states locally now, so that waiting producers get an error even if the disk
+                // delays the next metadata update. Not awaited, because this may itself block on the disk.
                 tasks::spawn_blocking(move || table.learn(&written));
                 tracing::warn!(
                     partitions,
@@ -94,7 +98,7 @@ impl Demotion {
         false
     }
 
-    /// The other brokers that report a healthy disk, and none that stalls.
+    /// The other brokers that report a healthy disk and no slow or hung disk.
     async fn healthy_peers(&self) -> BTreeSet<BrokerId> {
         let view = self.metadata.view();
         let others = Vec::from_iter(view.brokers.keys().copied().filter(|broker| *broker != self.table.me()));

@@ -1,5 +1,5 @@
-//! Polls the leaders' log start offsets while the disk is full, because such a follower doesn't fetch and
-//! needs the space most.
+//! Frees space on a full disk by polling the leaders' log start offsets. A follower normally learns them by
+//! fetching, but stops fetching when its disk is full, just when it needs the space most.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use crate::transaction::Peers;
 const PAUSE: Duration = Duration::from_secs(1);
 /// The first version of ListOffsets that checks the leader epoch.
 const VERSION: i16 = 4;
-/// The timestamp that stands for the log start.
+/// The ListOffsets timestamp that requests the log start offset.
 const EARLIEST: i64 = -2;
 
 type Followed = BTreeMap<TopicName, BTreeMap<PartitionId, Arc<Partition>>>;
 
-/// Deletes what the leaders have deleted, whenever the disk is full.
+/// While the disk of `dir` is full, deletes the records that the partitions' leaders have deleted.
 pub(crate) async fn follow_log_starts(table: Arc<Table>, dir: Arc<Directory>, peers: Arc<Peers>) {
     let mut health = dir.health.subscribe();
     while health.wait_for(|health| health.state == DiskState::Full).await.is_ok() {
@@ -69,8 +69,9 @@ async fn log_starts(peers: &Peers, leader: BrokerId, followed: &Followed) -> Vec
     starts
 }
 
-/// Each start is from the leader of the replica's own epoch, which no longer serves the records before it. A
-/// fetch would have deleted them too.
+/// Deletes each replica's records below its leader's log start offset. This is safe because each offset comes
+/// from the leader of the replica's own epoch, which no longer serves the earlier records. A normal fetch
+/// would have deleted them too.
 fn delete_before(starts: Vec<(Arc<Partition>, Offset)>) {
     for (partition, start) in starts {
         let log = partition.log();

@@ -1,5 +1,6 @@
-//! A broker whose disk has failed, is full or hangs gives up its leaderships and leaves the ISRs, and returns
-//! when the disk works again (decision 0029). Each log directory does so for its own replicas.
+//! Handles disk faults. A broker whose disk has failed, is full or hangs gives up its leaderships and leaves
+//! the ISRs, and rejoins when the disk works again (decision 0029). Each log directory does this for its own
+//! replicas.
 //!
 //! | File | Job |
 //! |---|---|
@@ -10,7 +11,7 @@
 //! | `demotion` | Queries the other brokers' disk health, and writes to the registry |
 //! | `log_starts` | Frees space on a full disk while the broker is not replicating |
 //!
-//! No decision takes a lock that is held during I/O.
+//! No decision here takes a lock that is held during I/O, so a hung disk can't block its own detection.
 
 pub(crate) mod canary;
 mod demotion;
@@ -36,7 +37,7 @@ pub(crate) use watchdog::Watchdog;
 
 pub(crate) const UNKNOWN_DISK: (f64, u64) = (0.0, u64::MAX);
 
-/// The used share of a disk, and its bytes.
+/// The used fraction of a log directory's disk, and the disk's size in bytes.
 pub(crate) fn usage(dir: &Directory) -> (f64, u64) {
     let Some(disk) = dir.space().filter(|disk| disk.total > 0) else {
         return UNKNOWN_DISK;
@@ -47,8 +48,9 @@ pub(crate) fn usage(dir: &Directory) -> (f64, u64) {
 /// The new states of the partitions that broker `me` leaves while its disk has the `fault` of
 /// [`Diagnosis::fault`].
 ///
-/// A failed or full replica leaves wherever another live one is in sync. A hung one may still be of use, so
-/// it leaves only where `min.insync.replicas` replicas remain whose brokers' disks are healthy.
+/// A replica on a failed or full disk leaves wherever another live replica is in sync. A replica on a hung
+/// disk may still be useful, so it leaves only where `min.insync.replicas` replicas remain on brokers with
+/// healthy disks.
 pub fn departures(
     me: BrokerId,
     fault: DiskState,
@@ -87,7 +89,7 @@ mod tests {
     use crate::config::Configs;
     use crate::health::tests::view;
 
-    /// The leader and the size of the ISR after broker 1 has left; `None` if it stays.
+    /// The leader and the size of the ISR after broker 1 has left; `None` if broker 1 stays.
     fn after(
         fault: DiskState,
         live: &[i32],

@@ -1,13 +1,13 @@
-//! Turns samples of a log directory into the state of its disk. Pure.
+//! Derives the health of a log directory's disk from periodic samples. No I/O.
 //!
-//! With `timeout` for `loggos.disk.timeout.ms`, an operation that has waited for
+//! With `timeout` standing for `loggos.disk.timeout.ms`, the wait of a disk operation is judged like this:
 //!
-//! | so long | means |
+//! | wait | means |
 //! |---|---|
-//! | a quarter of it | the disk is slow |
-//! | half of it | a sick disk has not recovered yet |
-//! | all of it | the disk hangs, unless the other brokers' disks are slow too |
-//! | five times as long | the disk hangs in any case |
+//! | `timeout` / 4 | the disk is slow |
+//! | `timeout` / 2 | a faulty disk has not recovered yet |
+//! | `timeout` | the disk hangs, unless the other brokers' disks are slow too |
+//! | 5 × `timeout` | the disk hangs in any case |
 
 use std::time::Duration;
 
@@ -17,18 +17,19 @@ use loggos_storage::journal::Lsn;
 
 use crate::log::DiskStatus;
 
-/// An idle or sick disk is probed so often.
+/// The interval between probes of an idle or faulty disk.
 const PROBE_EVERY_MS: i64 = 1000;
-/// The shorter interval while the journal waits for space, because only a probe distinguishes a full disk
-/// from a full ring.
+/// The shorter probe interval while the journal waits for space, because only a probe distinguishes a full
+/// disk from a full journal.
 const PROBE_STARVING_MS: i64 = 200;
-/// No write may take this many timeouts, however slow the other disks are.
+/// A write that takes this many times the timeout means a hung disk, however slow the other brokers' disks
+/// are.
 const TIMEOUTS_MAX: u32 = 5;
 const PAUSE: loggos_limits::Backoff = loggos_limits::Backoff::from_millis(1_000, 60_000);
-/// A fault after so long is not a relapse.
+/// A fault within this time of the previous fault is a relapse, which lengthens the pause.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
 
-/// How long a disk must work before it is used again: twice as long after each relapse.
+/// How long a disk must work after a fault before it is used again. The time doubles with each relapse.
 #[derive(Debug, Default)]
 pub struct Backoff(Option<(Moment, Duration)>);
 
@@ -42,26 +43,29 @@ impl Backoff {
     }
 }
 
+/// What the monitor concludes from one sample of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Diagnosis {
-    /// For [`Table::set_disk_health`](crate::partition::Table::set_disk_health). It stays sick for a while
-    /// after a fault.
+    /// The health to pass to [`Table::set_disk_health`](crate::partition::Table::set_disk_health). The state
+    /// stays faulty for a while after a fault has ended.
     pub health: DiskHealth,
-    /// The fault that the disk has right now: the broker is to leave its partitions.
+    /// The fault that the disk has right now. While there is a fault, the broker should leave its partitions'
+    /// ISRs.
     pub fault: Option<DiskState>,
     /// Whether [`LogDir::probe`](crate::log::LogDir::probe) is due.
     pub wants_probe: bool,
 }
 
-/// The state of one disk. Sample it several times a second.
+/// Tracks the health of one disk. Call [`Monitor::observe`] several times a second.
 #[derive(Debug)]
 pub struct Monitor {
     health: DiskHealth,
     sampled: Moment,
-    /// Each of [`DiskStatus::waits`], and for how long it has been the same.
+    /// Each disk operation in flight from [`DiskStatus::waits`], and how long that operation has lasted.
     waits: [(Option<u64>, Duration); 3],
     slow_until: Moment,
-    /// When a sick disk last showed it, and how long it must not.
+    /// When the disk last showed a symptom. A faulty disk must show none for `probation` before it is used
+    /// again.
     symptom_at: Moment,
     probation: Duration,
     backoff: Backoff,
@@ -86,8 +90,8 @@ impl Monitor {
         }
     }
 
-    /// Takes a sample. `others_are_slow` means that other brokers have reported on their disks, and none is
-    /// healthy.
+    /// Processes a sample. `others_are_slow` means that other brokers have reported on their disks, and none
+    /// of those is healthy.
     pub fn observe(
         &mut self,
         signs: &DiskStatus,
@@ -97,7 +101,8 @@ impl Monitor {
     ) -> Diagnosis {
         let stall = self.longest_wait(signs, timeout, now);
         if stall >= timeout / 4 {
-            // It outlasts the slow operations that other disks began at the same time.
+            // Keep reporting the disk as slow for a while, so that the report outlasts the slow operations
+            // that other brokers' disks began at the same time.
             self.slow_until = self.slow_until.max(now.plus(stall.clamp(timeout, timeout * TIMEOUTS_MAX)));
         }
 
@@ -137,7 +142,7 @@ impl Monitor {
     }
 
     fn longest_wait(&mut self, signs: &DiskStatus, timeout: Duration, now: Moment) -> Duration {
-        // The time for which this process stood still says nothing about the disk.
+        // Cap the time between samples, because a pause of this process says nothing about the disk.
         let elapsed_ms = now.since(self.sampled).max(0).unsigned_abs();
         self.sampled = now;
         let elapsed = Duration::from_millis(elapsed_ms).min(timeout / 5);
@@ -192,7 +197,7 @@ mod tests {
             Self { monitor: Monitor::new(Moment::new(0)), now: 0, others_are_slow: false, probes: 0, states }
         }
 
-        /// Samples the same signs ten times a second; returns the last fault.
+        /// Feeds the same disk status to the monitor ten times a second for `ms`. Returns the last fault.
         fn pass(&mut self, ms: i64, signs: &DiskStatus) -> Option<DiskState> {
             let mut fault = None;
             for _ in 0..ms / 100 {

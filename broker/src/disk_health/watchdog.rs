@@ -1,5 +1,6 @@
-//! The threads that watch the disk: one samples it without blocking, the other probes it. They are not the
-//! runtime's, because a frozen file system blocks every network thread that appends.
+//! The two threads that watch a disk: the sampler reads the disk's status without blocking, and the prober
+//! writes to the disk. They run outside the async runtime, because a frozen file system blocks every network
+//! thread that appends.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,22 +28,23 @@ loggos_metrics::declare! {
 }
 
 const SAMPLE_EVERY: Duration = Duration::from_millis(100);
-/// The interval for a healthy disk after so many samples without a write to the journal.
+/// The slower sampling interval for a healthy disk, after `IDLE_SAMPLES` samples without a write to the
+/// journal.
 const SAMPLE_IDLE_EVERY: Duration = Duration::from_millis(500);
 const IDLE_SAMPLES: u32 = 100;
-/// The network threads are blocked when no task has run for so many samples.
+/// The network threads count as blocked when a test task has not run for this many samples.
 const BLOCKED_SAMPLES: u32 = 15;
 
-/// What the watchdog shares with the task that demotes the broker.
+/// The state that a disk's watchdog shares with the task that makes the broker leave the ISRs.
 pub(crate) struct Shared {
-    /// The fault of each sample of a disk that isn't healthy.
+    /// The disk's current fault, sent after each sample while the disk isn't healthy.
     pub(super) fault: watch::Sender<Option<DiskState>>,
     pub(super) others_are_slow: AtomicBool,
     /// Closes all Kafka connections, so that clients whose requests are stuck here look for the new leaders.
     pub(super) disconnect: Box<dyn Fn() + Send + Sync>,
 }
 
-/// The handle of the threads; they end with it.
+/// The handle of a disk's watchdog threads, which end when the handle is dropped.
 pub(crate) struct Watchdog {
     pub shared: Arc<Shared>,
     stop: mpsc::Sender<()>,
@@ -77,7 +79,7 @@ impl Watchdog {
         Ok(Self { shared, stop, threads: [sampler, prober] })
     }
 
-    /// Ends the threads. Waits for the disk.
+    /// Ends the threads and joins them, which may block on the disk.
     pub fn stop(self) {
         drop(self.stop);
         for thread in self.threads {
@@ -126,18 +128,19 @@ impl Sampler {
 
             canary.take_if(|(task, _)| task.is_finished());
             if seen.health.state != DiskState::Healthy {
-                // The task also wakes an idle network thread, which takes over the sockets from a blocked
-                // one.
+                // An empty task tests whether the runtime still runs. Spawning it also wakes an idle network
+                // thread, which takes over the sockets from a blocked thread.
                 let (_, samples) = canary.get_or_insert_with(|| (self.runtime.spawn(async {}), 0));
                 *samples = samples.saturating_add(u32::from(seen.fault.is_some()));
                 if *samples == BLOCKED_SAMPLES {
-                    // Otherwise each further sample without a fault would disconnect again.
+                    // Step past the threshold. Otherwise each further sample without a fault would disconnect
+                    // again.
                     *samples += 1;
                     (self.shared.disconnect)();
                 }
             }
 
-            // Last, because the log may be on the same disk.
+            // Logging comes last, because the log file may be on the same faulty disk.
             if before != seen.health.state {
                 set_gauges(self.table.dirs());
                 self.log(before, &seen.health);
@@ -166,7 +169,8 @@ impl Sampler {
 }
 
 fn set_gauges(dirs: &LogDirs) {
-    // One watchdog at a time, so that the last to write has seen all states.
+    // Only one watchdog sets the gauges at a time, so that the last writer has seen the states of all
+    // directories.
     static SETTING: Mutex<()> = Mutex::new(());
     let _setting = SETTING.lock();
 

@@ -1,4 +1,5 @@
-//! Collects the facts that the console shows beyond Kafka's protocol (decision 0025).
+//! Collects the broker's statistics that the console and the tools show beyond Kafka's protocol, such as
+//! traffic, clients and lag history (decision 0025). The protocol calls them *facts*.
 //!
 //! | file | job |
 //! |---|---|
@@ -11,8 +12,8 @@
 //! | `next_record` | the record that a consumer gets next |
 //! | `history` | samples on disk |
 //!
-//! Lag needs the end offsets of other brokers, so the binary measures it as a client and passes it to
-//! [`Collector::sample`].
+//! Consumer lag needs the end offsets of other brokers, so the binary measures the lag as a Kafka client and
+//! passes it to [`Collector::sample`].
 
 pub(crate) mod clients;
 mod history;
@@ -51,22 +52,23 @@ use crate::share_delivery::Shares;
 
 pub use self::meter::{TopicTotals, Totals};
 
-/// Samples of each group's lag that are kept in memory.
+/// How many samples of each group's lag are kept in memory.
 const TREND_POINTS: usize = 20;
-/// The busiest topics and the most lagging groups that a sample of the history has, of each.
+/// A sample of the history has at most this many topics, the busiest, and this many groups, the most lagging.
 const HISTORY_ITEMS_MAX: usize = 1000;
 
+/// One measurement of a consumer group's lag.
 #[derive(Clone, Debug)]
 pub struct Lag {
     pub group: GroupId,
-    /// The sum over its partitions.
+    /// The lag in records, summed over the group's partitions.
     pub records: f64,
-    /// The maximum over its partitions, if all are known.
+    /// The lag in seconds: the maximum over the group's partitions, if it is known for all of them.
     pub seconds: Option<f64>,
     pub partitions: Vec<PartitionSample>,
 }
 
-/// Where a group stands in a partition.
+/// A group's position in a partition, and the partition's end offset.
 #[derive(Clone, Debug)]
 pub struct PartitionSample {
     pub id: TopicPartition,
@@ -75,7 +77,7 @@ pub struct PartitionSample {
     pub end: Offset,
 }
 
-/// What the last samples have seen of a group.
+/// A group's recent lag, and the recent end offsets of its partitions.
 #[derive(Clone, Default)]
 struct LagHistory {
     trend: Points,
@@ -83,7 +85,7 @@ struct LagHistory {
 }
 
 impl LagHistory {
-    /// Adds a sample, and forgets the partitions that it lacks.
+    /// Adds a sample, and forgets the partitions that are not in the sample.
     fn add(&mut self, at: Timestamp, lag: &Lag) {
         if self.trend.len() == TREND_POINTS {
             self.trend.remove(0);
@@ -100,13 +102,14 @@ impl LagHistory {
     }
 }
 
+/// Collects this broker's statistics, samples them periodically, and answers queries for them.
 pub struct Collector {
     pub(crate) clients: Clients,
     pub(crate) refused: RefusedClients,
     /// The metrics that clients push.
     pub pushed: ClientMetrics,
     registry: Registry,
-    /// The `--coordinator` of a broker without a coordination server in its process.
+    /// The value of `--coordinator`, if this process runs no coordination server.
     external_coordinator: Option<String>,
     metadata: Metadata,
     table: Arc<Table>,
@@ -159,7 +162,7 @@ impl Collector {
         Self { external_coordinator, ..self }
     }
 
-    /// Keeps the samples in this directory from now on.
+    /// Starts writing the samples to history files in `dir`.
     pub fn keep_history(&self, dir: PathBuf) {
         self.history_dir.get_or_init(|| dir);
     }
@@ -168,7 +171,8 @@ impl Collector {
         self.table.configs().loggos_facts_interval
     }
 
-    /// Whether the broker reaches a quorum of the coordination servers. Its lease outlasts their elections.
+    /// Whether the broker reaches a quorum of the coordination servers. A valid lease counts too, so that a
+    /// short leader election among those servers doesn't show as a lost quorum.
     pub fn has_quorum(&self) -> bool {
         self.table.lease().holds(clock::moment()) || self.registry.session().is_connected()
     }
@@ -179,12 +183,12 @@ impl Collector {
         self.groups.sampled_ids().await.unwrap_or_default()
     }
 
-    /// The `host:port` at which this broker reaches another.
+    /// The `host:port` at which this broker reaches `broker`.
     pub fn replication_address(&self, broker: BrokerId) -> Option<String> {
         Some(self.metadata.view().brokers.get(&broker)?.replication.clone())
     }
 
-    /// The traffic since the start.
+    /// The traffic since this broker started.
     pub fn totals(&self) -> Totals {
         let mut meter = self.meter.lock();
         meter.drain(&self.table);
@@ -200,7 +204,8 @@ impl Collector {
         clients
     }
 
-    /// Takes a sample. Brokers pass the same times, so that their samples can be added. Waits for the disk.
+    /// Takes a sample of traffic, lag and disk use. All brokers use the same times `at`, so that their
+    /// samples can be added. Blocks on the disk.
     pub fn sample(&self, at: Timestamp, lags: Vec<Lag>) {
         self.note_leaderless(at);
         self.next_records.age();
@@ -267,7 +272,7 @@ impl Collector {
     }
 }
 
-/// Directories may share a file system, which counts once.
+/// The bytes in use on the given disks. A file system that several log directories share counts once.
 fn used_bytes(disks: impl Iterator<Item = DiskSpace>) -> Option<u64> {
     let used = disks.map(|disk| (disk.device, disk.total.saturating_sub(disk.available)));
     BTreeMap::from_iter(used).into_values().reduce(u64::saturating_add)

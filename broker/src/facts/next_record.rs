@@ -1,4 +1,5 @@
-//! Finds the record that a consumer at an offset gets next. Its age is the consumer's lag in seconds.
+//! Finds the next record that a consumer at a given offset will get. That record's age is the consumer's lag
+//! in seconds.
 
 use std::collections::HashMap;
 
@@ -10,29 +11,31 @@ use parking_lot::Mutex;
 use crate::log::{Log, LogSlice};
 use crate::partition::Partition;
 
-/// Batches without a record for consumers that are skipped before the search gives up.
+/// The most control, aborted or empty batches that a search skips before it gives up.
 const SKIPPED_MAX: usize = 64;
-/// A batch whose records are closer in time than this isn't decoded: its header gives the time.
+/// A batch whose timestamps span less than this isn't decoded, because its header's timestamp is precise
+/// enough.
 const PRECISION_MS: i64 = 500;
 
-/// An offset with its leader epoch, so that a truncation can't give it another record.
+/// The cache key of a record. The key includes the leader epoch, so that it can't refer to a different record
+/// after a truncation.
 type Position = (TopicId, PartitionId, LeaderEpoch, Offset);
 
-/// Remembers the times of the records that it has found. Idle groups are probed at the same offsets again and
-/// again, and reopening their segments would close those of busy partitions.
+/// Finds consumers' next records, and caches their timestamps. Idle groups are probed at the same offsets
+/// again and again, and reopening old segments each time would evict the open files of busy partitions.
 #[derive(Default)]
 pub(super) struct NextRecords {
-    /// Those used since the last sample, and in the interval before it.
+    /// The cached timestamps in two generations: used since the last sample, and used in the interval before.
     times: Mutex<[HashMap<Position, Timestamp>; 2]>,
 }
 
 impl NextRecords {
-    /// The first record at or after `from`. Waits for the disk.
+    /// The first record at or after `from`. Blocks on the disk.
     pub(super) fn find(&self, partition: &Partition, from: Offset) -> NextRecord {
         let log = partition.log();
         let end = partition.high_watermark();
         let from = from.max(log.log_start());
-        // Only a committed record that neither compaction nor a repair can remove is remembered.
+        // Cache only a record below the high watermark that neither compaction nor a repair can remove.
         let is_lasting =
             from < end && !log.config().cleanup_policy.compact && !log.integrity().needs_repair();
         let epoch = if is_lasting { log.epoch_of(from) } else { None };
@@ -61,14 +64,15 @@ impl NextRecords {
         recent.get(&position).or_else(|| older.get(&position)).copied()
     }
 
-    /// Forgets what was not used since the last call.
+    /// Evicts the cached timestamps that were not used since the last call.
     pub(super) fn age(&self) {
         let [recent, older] = &mut *self.times.lock();
         *older = std::mem::take(recent);
     }
 }
 
-/// The next record, and whether it is outside a transaction, which might yet abort.
+/// The next record, and whether that answer is final. It is not final for a transactional record, whose
+/// transaction might still abort.
 fn search(log: &Log, mut from: Offset, end: Offset) -> Option<(NextRecord, bool)> {
     for _ in 0..SKIPPED_MAX {
         let Some(slice) = log.read(from, end, (1, true)).ok()? else {

@@ -1,5 +1,5 @@
-//! Serves a query for facts. Each fact belongs to a topic, a group or the cluster, and is left out unless the
-//! client may describe that resource.
+//! Answers a client's query for statistics. Each statistic belongs to a topic, a group or the cluster, and is
+//! omitted unless the client may describe that resource.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
@@ -17,9 +17,10 @@ use loggos_registry::clock;
 use super::{Collector, LagHistory, history, shares, strays};
 use crate::config::TopicConfig;
 
-/// Series of one query: each is a pass over the history.
+/// The most history series in one query, because each series costs a pass over the history.
 const SERIES_MAX: usize = 8;
-/// Fetchers of one probe. More than one are ambiguous anyway.
+/// The most fetching connections reported for one probe. With more than one, it is unclear anyway which is
+/// the consumer in question.
 const FETCHERS_MAX: usize = 8;
 
 pub(crate) type MayDescribe = Box<dyn Fn(Resource<'_>) -> bool + Send + Sync>;
@@ -106,8 +107,9 @@ impl Collector {
         extra
     }
 
-    /// Where each log would start under its trial's limits. The tier's parts expire by other bounds than the
-    /// segments, so a partition that has any is left out.
+    /// The log start offset that each partition would have under the retention limits of its trial. A
+    /// partition with tiered records is omitted, because tiered objects expire at other boundaries than
+    /// segments.
     async fn trial_starts(
         &self,
         trials: &[RetentionTrial],
@@ -203,8 +205,8 @@ impl Collector {
         probes.iter().take(ITEMS_MAX).map(|probe| result(probe).unwrap_or_default()).collect()
     }
 
-    /// Where each probe's client began to fetch. Several consumers may share its name, and the highest offset
-    /// raises no false alert.
+    /// The offset at which each probe's client began to fetch. If several consumers share the client's name,
+    /// returns the highest offset, which can't raise a false alert.
     fn first_fetches(&self, probes: &[Probe], may: &MayDescribe) -> Vec<Option<Offset>> {
         let clients = self.clients.by_name();
         let first_fetch = |probe: &Probe| {

@@ -1,5 +1,5 @@
-//! The clients that were lately refused for a request's version. Their connections are closed, so the list
-//! of connected clients lacks them.
+//! The clients that were recently refused because of an unsupported request version. Their connections are
+//! closed, so they don't appear among the connected clients.
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -11,10 +11,11 @@ use parking_lot::Mutex;
 
 use crate::client_text;
 
-/// A refused client tries again, so one that is silent for so long has been mended or stopped.
+/// How long a refused client is remembered. Refused clients keep retrying, so a client that is silent for
+/// this long has been fixed or stopped.
 const MEMORY: Duration = Duration::from_secs(15 * 60);
 const CLIENTS_MAX: usize = 100;
-/// Characters that are kept of a client id.
+/// The most characters that are kept of a client id.
 const CLIENT_ID_MAX: usize = 100;
 
 /// Each client with its last refusal, the oldest first.

@@ -1,4 +1,4 @@
-//! The facts about a share partition.
+//! Converts a share partition's status to the statistics that tools are sent.
 
 use loggos_protocol::facts::{OpenRecord, ShareFacts};
 use loggos_protocol::ids::TopicPartition;

@@ -1,4 +1,4 @@
-//! The strays that need an operator's attention, and why each is kept.
+//! Lists the stray logs that need an operator's attention, each with the reason why it is kept.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,14 +11,14 @@ use crate::log_dirs::Directory;
 use crate::metadata::View;
 use crate::partition::Table;
 
-/// A stray, with its log directory and what tools are told about it.
+/// A stray log, with its log directory and the description that tools get.
 pub(crate) struct KeptStray {
     pub dir: Arc<Directory>,
     pub stray: Stray,
     pub facts: StrayFacts,
 }
 
-/// The strays of all open log directories that need attention. It doesn't wait for a disk.
+/// The stray logs that need attention, in all open log directories. Never blocks on a disk.
 pub(crate) fn needing_attention(table: &Table) -> Vec<KeptStray> {
     let view = table.view();
     let mut kept = Vec::new();
@@ -31,7 +31,7 @@ pub(crate) fn needing_attention(table: &Table) -> Vec<KeptStray> {
     kept
 }
 
-/// The stray that needs attention in `directory`. It doesn't wait for a disk.
+/// The stray log in `directory`, if it needs attention. Never blocks on a disk.
 pub(crate) fn in_directory(table: &Table, directory: &str) -> Option<KeptStray> {
     table.dirs().open.iter().find_map(|dir| {
         let path = dir.path().join(Path::new(directory).strip_prefix(&dir.name).ok()?);
@@ -41,7 +41,7 @@ pub(crate) fn in_directory(table: &Table, directory: &str) -> Option<KeptStray> 
 }
 
 fn describe(dir: &Directory, stray: &Stray, view: &View) -> StrayFacts {
-    // The directory's path may be relative, and its name is absolute.
+    // Build the reported path from `dir.name`, which is absolute, because `dir.path()` may be relative.
     let relative = stray.path.strip_prefix(dir.path()).unwrap_or(stray.path.as_path());
 
     let mut facts = StrayFacts::default();

@@ -29,38 +29,40 @@ pub type PartitionKey = (TopicId, PartitionId);
 const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 const CROWDED_PAUSE: Duration = Duration::from_millis(1);
 
-/// An open log directory. It dereferences to its logs.
+/// An open log directory with its health and backpressure. Dereferences to the [`LogDir`] that holds its
+/// logs.
 pub struct Directory {
-    /// Its position among the open directories, which means nothing after a restart.
+    /// The directory's position among the open directories. The index is not stable across restarts.
     pub index: usize,
-    /// The absolute path, by which tools and metrics name it.
+    /// The absolute path, by which tools and metrics name the directory.
     pub name: String,
     logs: Arc<LogDir>,
     pub(crate) health: watch::Sender<DiskHealth>,
-    /// How many of its logs have holes that their last repair has left.
+    /// How many of the directory's logs still have holes after the last attempt to repair them.
     pub(crate) corrupt_logs: AtomicUsize,
     space: Mutex<Option<DiskSpace>>,
     backpressure: Backpressure,
-    /// The order in which delayed producers go on, and the bytes of their requests.
+    /// The queue in which delayed Produce requests wait, in order. `queued_bytes` is their total size.
     queue: tokio::sync::Mutex<()>,
     queued_bytes: AtomicUsize,
-    /// The deferred logs that requests have missed.
+    /// The logs whose recovery is deferred and that a request has asked for. They are recovered first.
     requested_logs: Mutex<BTreeSet<PartitionKey>>,
 }
 
-/// A listed directory that the broker has started without.
+/// A configured log directory that could not be opened at startup.
 #[derive(Clone, Debug)]
 pub struct OfflineDirectory {
     pub path: PathBuf,
     pub cause: String,
 }
 
+/// All configured log directories of a broker, open and offline.
 pub struct LogDirs {
-    /// At least one.
+    /// The open directories; never empty.
     pub open: Vec<Arc<Directory>>,
     pub offline: Vec<OfflineDirectory>,
-    /// Whether a directory is or was one of several, and so may lack replicas of an incarnation that it
-    /// knows.
+    /// Whether the broker has or had several log directories. If so, a directory that was in use during a run
+    /// of the broker may still lack some replicas of that run.
     pub is_shared: bool,
 }
 
@@ -77,18 +79,20 @@ impl Directory {
         self.health.borrow().state
     }
 
-    /// The file system's space. With several directories it is the last measurement, which can't hang.
+    /// The file system's total and free space. With several log directories, this is the last background
+    /// measurement, so the call can't hang.
     pub fn space(&self) -> Option<DiskSpace> {
         if self.isolation().is_enabled() { *self.space.lock() } else { disk_space(self.path()).ok() }
     }
 
-    /// Waits for the disk.
+    /// Measures the file system's space for [`Directory::space`]. Blocks on the disk.
     pub(crate) fn measure_space(&self) {
         let space = disk_space(self.path()).ok();
         *self.space.lock() = space;
     }
 
-    /// Moves a log to the front of the recovery, if it is deferred here. Never waits for the disk.
+    /// Moves a log to the front of the recovery queue, if its recovery is deferred in this directory. Never
+    /// blocks on the disk.
     pub(crate) fn request_recovery(&self, key: PartitionKey) {
         if self.is_deferred(key.0, key.1) {
             self.requested_logs.lock().insert(key);
@@ -105,8 +109,8 @@ impl Directory {
         configs.cordoned_log_dirs.iter().any(|name| name == "*" || is_named(self.name.as_ref(), name))
     }
 
-    /// Awaits `work` for a task that other directories need too. `None` once the disk hangs, and without
-    /// polling `work` if it does already.
+    /// Awaits `work` on this disk for a task that also serves other directories. Returns `None` once the disk
+    /// hangs, and doesn't poll `work` at all if the disk hangs already.
     pub(crate) async fn unless_hung<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         let mut work = pin!(work);
         if !self.isolation().is_enabled() {
@@ -121,21 +125,23 @@ impl Directory {
         None
     }
 
-    /// Whether an append needn't wait.
+    /// Whether an append may proceed without waiting for the disk.
     #[inline]
     pub(crate) fn has_capacity(&self) -> bool {
         self.backpressure.has_capacity() && !self.isolation().is_crowded()
     }
 
-    /// Whether a [small append](Log::is_small_append) needn't wait.
+    /// Whether a [small append](Log::is_small_append) may proceed without waiting for the disk.
     pub(crate) fn has_journal_capacity(&self) -> bool {
         self.backpressure.has_journal_capacity() && !self.isolation().is_crowded()
     }
 
-    /// Delays a request of `bytes` while the disk lags. False if its batches for this directory are to be
-    /// rejected, so that it keeps neither its connection nor the request budget from the other directories.
+    /// Delays a Produce request of `bytes` while the disk lags. Returns `false` if the request's batches for
+    /// this directory must be rejected, so that a faulty disk doesn't tie up the connection and the request
+    /// memory that other directories need.
     pub(crate) async fn admit(&self, bytes: usize) -> bool {
-        // One request at a time, so that each sees the appends of those before it.
+        // Admit one request at a time, so that each request sees the backlog that the previous request has
+        // added.
         let mut waiting = pin!(async {
             let _turn = self.queue.lock().await;
             self.backpressure.wait().await;
@@ -151,7 +157,8 @@ impl Directory {
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let _queued = Queued { total: &self.queued_bytes, bytes };
         loop {
-            // A disk that is merely saturated drains its queue, and only delays its producers.
+            // A healthy disk that is merely saturated drains its queue, so its producers are only delayed,
+            // never rejected.
             let takes_too_much = self.state() != DiskState::Healthy
                 && self.queued_bytes.load(Ordering::Relaxed) > Budget::of_process().limit() / 2;
             if self.isolation().is_hung() || takes_too_much {
@@ -205,7 +212,7 @@ impl LogDirs {
         dirs
     }
 
-    /// Whether more than one is open.
+    /// Whether more than one log directory is open.
     #[inline]
     pub const fn are_several(&self) -> bool {
         self.open.len() > 1
@@ -215,7 +222,7 @@ impl LogDirs {
         self.open.iter().find(|dir| dir.owns(log)).expect("each log is in an open directory")
     }
 
-    /// The names of all listed directories.
+    /// The absolute paths of all configured log directories, open and offline.
     pub fn names(&self) -> Vec<String> {
         let offline = self.offline.iter().map(|dir| name_of(&dir.path));
         self.open.iter().map(|dir| dir.name.clone()).chain(offline).collect()
@@ -228,8 +235,8 @@ impl LogDirs {
         cordoned.iter().filter(|entry| !is_known(entry)).cloned().collect()
     }
 
-    /// Logs the entries of `cordoned.log.dirs` that cordon nothing. They are no error, because a value for
-    /// all brokers may name another's directory.
+    /// Logs the entries of `cordoned.log.dirs` that match no directory. They are not an error, because a
+    /// cluster-wide value may name another broker's directory.
     pub(crate) fn warn_of_unknown(&self, cordoned: &[String]) {
         for entry in self.unknown_among(cordoned) {
             let log_dirs = self.names().join(",");
@@ -249,7 +256,7 @@ impl LogDirs {
 
     /// Divides a limit of open segment files among the directories.
     pub(crate) fn limit_open_files(&self, limit: usize) {
-        // Closing a file may wait for its disk.
+        // Skip an unhealthy directory of several, because closing a file may block on its disk.
         for dir in self.open.iter().filter(|dir| !self.are_several() || dir.state() == DiskState::Healthy) {
             dir.limit_open_files(limit / self.open.len());
         }
@@ -267,12 +274,13 @@ pub(crate) fn name_of(path: &Path) -> String {
     absolute.components().collect::<PathBuf>().display().to_string()
 }
 
-/// Whether a user's `name` means the directory at `path`. An entry of Kafka's `log.dirs` means its `broker/`.
+/// Whether `name`, as a user gives it, refers to the log directory at `path`. The name of a data directory,
+/// as in Kafka's `log.dirs`, refers to its subdirectory `broker/`.
 pub(crate) fn is_named(path: &Path, name: &str) -> bool {
     path == Path::new(name) || path == Path::new(name).join("broker")
 }
 
-/// Orders states from the healthiest to the sickest.
+/// Ranks disk states from healthy (0) to the worst fault.
 pub(crate) const fn severity(state: DiskState) -> u8 {
     match state {
         DiskState::Healthy => 0,

@@ -1,7 +1,7 @@
-//! Which log directory has each replica, and which gets a new one. Pure.
+//! Tracks which log directory holds each replica, and chooses the directory for a new replica. No I/O.
 //!
 //! A replica keeps its directory until it has moved or its deletion is durable, even if its creation fails.
-//! So no two directories of one incarnation have different copies of a partition.
+//! So within one run of the broker, two directories never hold different copies of a partition.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use loggos_storage::space::DiskSpace;
 
 use super::PartitionKey;
 
-/// The most preferences for replicas that don't exist yet.
+/// The most preferred directories that are remembered for replicas that don't exist yet.
 const PREFERENCES_MAX: usize = 100_000;
 
 /// A directory that may get a new replica.
@@ -22,11 +22,11 @@ pub struct Candidate {
     pub space: Option<DiskSpace>,
 }
 
-/// Directories are named by their index.
+/// The log directory of each replica on this broker. Directories are identified by their index.
 #[derive(Debug, Default)]
 pub struct Placement {
     homes: BTreeMap<PartitionKey, usize>,
-    /// The number of replicas in each directory, and of those of each topic.
+    /// The number of replicas per directory. `topic_counts` has the number per directory and topic.
     counts: BTreeMap<usize, u64>,
     topic_counts: BTreeMap<(usize, TopicId), u64>,
     preferences: BTreeMap<(TopicName, PartitionId), usize>,
@@ -55,7 +55,7 @@ impl Placement {
         }
     }
 
-    /// Notes where a replica is to be created.
+    /// Remembers the directory in which a replica should be created, as AlterReplicaLogDirs has requested.
     pub fn prefer(&mut self, topic: TopicName, partition: PartitionId, dir: usize) {
         if self.preferences.len() >= PREFERENCES_MAX {
             self.preferences.pop_first();
@@ -63,7 +63,8 @@ impl Placement {
         self.preferences.insert((topic, partition), dir);
     }
 
-    /// Gives a replica a directory, unless it has one. An unfit directory is still better than none.
+    /// Assigns a directory to a replica that has none. A faulty, cordoned or nearly full directory is the
+    /// last resort.
     pub fn place(&mut self, key: PartitionKey, topic: &TopicName, candidates: &[Candidate]) {
         if self.homes.contains_key(&key) {
             return;
@@ -75,7 +76,8 @@ impl Placement {
             let is_nearly_full = space.is_some_and(|space| space.available < space.used / 9);
             let of_topic = self.topic_counts.get(&(*dir, key.0)).copied().unwrap_or(0);
             let replicas = self.counts.get(dir).copied().unwrap_or(0);
-            // New replicas are empty, so by free bytes alone one disk would get all topics of one partition.
+            // Compare free bytes per replica. New replicas are empty, so by free bytes alone the same disk
+            // would get every single-partition topic.
             let room = space.map_or(0, |space| space.available) / (replicas + 1);
             (is_sick, is_cordoned, preferred != Some(*dir), is_nearly_full, of_topic, Reverse(room), replicas)
         };

@@ -1,33 +1,37 @@
-//! Chooses a replica to move off a nearly full disk, to another of the same broker. Pure.
+//! Chooses a replica to move from a nearly full disk to another disk of the same broker. No I/O.
 //!
-//! It converges: a move takes bytes off a disk above the balancer's upper mark, and leaves its target below
-//! the lower one. So no target becomes a source, and no replica moves twice, unless the logs grow.
+//! The moves converge: each takes bytes off a disk that is above the balancer's upper threshold, and leaves
+//! its target below the lower threshold. So unless the logs grow, no target becomes a source, and no replica
+//! moves twice.
 
 use std::cmp::Reverse;
 
 use loggos_planner::Disk;
 
-/// Logs below one part in so many of a disk have not filled it, and moving them would not help.
+/// If the movable logs take less than the disk's size divided by this, something else has filled the disk,
+/// and moving them would not help.
 const NEGLIGIBLE_DIVISOR: u64 = 100;
 
-/// A log directory whose replicas can be read.
+/// The space and the movable replicas of a readable log directory.
 pub(crate) struct Usage<K> {
     pub index: usize,
-    /// Its file system. Directories that share one have the same figures, and so never relieve each other.
+    /// The directory's file system. Directories on the same file system have the same figures, so no replica
+    /// moves between them.
     pub disk: Disk,
     pub may_receive: bool,
     /// The replicas that may move, and their bytes.
     pub replicas: Vec<(K, u64)>,
 }
 
-/// The replica to move next, and the index of its target.
+/// The replica to move next, and the index of its target directory.
 pub(crate) fn next_move<K: Copy>(dirs: &[Usage<K>]) -> Option<(K, usize)> {
     let mut sources = Vec::from_iter(dirs.iter().filter(|dir| dir.needs_relief()));
     sources.sort_by_key(|dir| dir.disk.available_bytes);
     sources.into_iter().find_map(|source| move_off(source, dirs))
 }
 
-/// Of the replicas that fit elsewhere, takes the smallest that is enough, or else the largest.
+/// Chooses a replica to move off `source`, among those that fit elsewhere: the smallest that frees enough
+/// space, or else the largest.
 fn move_off<K: Copy>(source: &Usage<K>, dirs: &[Usage<K>]) -> Option<(K, usize)> {
     let mut replicas = source.replicas.clone();
     replicas.retain(|(_, bytes)| *bytes > 0);

@@ -1,12 +1,12 @@
-//! Divides the bytes that may be on their way to the disks among the log directories. Each has a fixed part,
-//! because a hung disk would fill a common pool.
+//! Divides the limit on unflushed bytes, the write *window*, among the log directories. Each directory has a
+//! fixed share, because a hung disk would fill a shared pool.
 
 use loggos_storage::sizing::{WINDOW_BYTES_MIN, largest_window_bytes};
 
-/// The windows of slow disks together take at most one part in so many of the memory limit.
+/// The write windows of slow disks together take at most the memory limit divided by this.
 const MEMORY_DIVISOR: u64 = 32;
 
-/// The largest window of each of so many directories.
+/// The largest write window of each log directory, if there are `dirs` directories.
 pub(crate) fn bytes_max(dirs: usize) -> usize {
     divide(dirs.max(1), largest_window_bytes(), loggos_budget::fitted(usize::MAX, MEMORY_DIVISOR))
 }

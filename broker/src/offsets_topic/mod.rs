@@ -1,5 +1,5 @@
-//! Serves `__consumer_offsets` on demand (decision 0038): its first reader creates it, and its leader
-//! writes to it only while it has readers.
+//! Serves `__consumer_offsets` on demand (decision 0038). The topic is created for its first reader, and its
+//! leader copies offset commits from the registry into the topic only while there are readers.
 //!
 //! | file | job |
 //! |---|---|
@@ -23,7 +23,7 @@ use crate::partition::{Partition, Table};
 
 pub(crate) use crate::group::offsets_topic::{ID, NAME, PARTITION, TOPIC, listed, listed_by_id, placeholder};
 
-/// How long a request waits for the topic's creation, and for its records.
+/// How long a request waits for the topic to be created, and again for the topic to catch up.
 const DEADLINE: Duration = Duration::from_secs(10);
 const LEADER_POLL: Duration = Duration::from_millis(10);
 
@@ -34,7 +34,8 @@ pub(crate) struct OffsetsTopic {
     table: Arc<Table>,
     creating: Mutex<()>,
     has_reader: Notify,
-    /// Counts the requests that wait until the topic is current, and those for which it was.
+    /// How many requests have asked for the topic to catch up. `completed` is how many of them have been
+    /// served.
     requested: AtomicU64,
     completed: watch::Sender<u64>,
 }
@@ -54,7 +55,8 @@ impl OffsetsTopic {
         }
     }
 
-    /// Turns the placeholder into a topic, if `name` is its name. The next request retries a failure.
+    /// If `name` is `__consumer_offsets`, creates that topic in place of the placeholder that Metadata lists.
+    /// After a failure, the next request tries again.
     pub(crate) async fn create_if_named(&self, name: &str) {
         if name != TOPIC {
             return;
@@ -66,13 +68,13 @@ impl OffsetsTopic {
         }
     }
 
-    /// Keeps the topic current for some time.
+    /// Records that the topic has a reader, which keeps the writer running for a while.
     pub(crate) async fn note_reader(&self) {
         self.create_if_named(TOPIC).await;
         self.has_reader.notify_one();
     }
 
-    /// Notes a reader, and waits until the topic has all earlier commits, so that reading it yields them.
+    /// Records that the topic has a reader, and waits until the topic contains all earlier offset commits.
     pub(crate) async fn catch_up(&self) {
         self.create_if_named(TOPIC).await;
         let request = self.requested.fetch_add(1, Ordering::AcqRel) + 1;
@@ -95,7 +97,8 @@ impl OffsetsTopic {
         let mut checked = self.admin.check_topic(&spec).await?;
         checked.topic.id = ID;
 
-        // Clients already know the placeholder's leader.
+        // Keep the leader that Metadata has reported for the placeholder, since clients already know that
+        // leader.
         let leader = shown.partitions[&PARTITION].leader;
         for replicas in checked.topic.replicas.values_mut() {
             let at = replicas.iter().position(|replica| *replica == leader).unwrap_or(0);
@@ -115,7 +118,7 @@ impl OffsetsTopic {
         Ok(())
     }
 
-    /// The partition, if this broker leads it.
+    /// The topic's only partition, if this broker leads it.
     fn led(&self) -> Option<Arc<Partition>> {
         self.table.get(&NAME, PARTITION).filter(|partition| partition.leads())
     }

@@ -1,5 +1,5 @@
-//! Appends the registry's changes to `__consumer_offsets`. It starts by comparing the whole log with the
-//! registry, so a pause, a restart or a new leader loses no current offset and no tombstone.
+//! Appends the registry's offset changes to `__consumer_offsets`. The writer starts by comparing the whole
+//! log with the registry, so a pause, a restart or a new leader loses no current offset and no tombstone.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -17,9 +17,10 @@ use crate::log::{Log, LogError};
 use crate::partition::{Acks, Partition};
 use crate::tasks;
 
-/// How long the writer goes on after the last read: more than a fetch can wait.
+/// How long the writer keeps running after the last read of the topic. This is longer than a fetch can wait.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long changes are gathered, which bounds the reads of the registry per offset.
+/// How long changes are collected before they are written, which bounds how often one offset is read from the
+/// registry.
 const LINGER: Duration = Duration::from_millis(100);
 /// How often the writer looks for deleted topics and a lost leadership.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -41,7 +42,8 @@ enum WriteError {
 }
 
 impl OffsetsTopic {
-    /// Sleeps until the topic has a reader, writes while it has, and so on until it is aborted.
+    /// Runs the writer until the task is aborted: sleeps until the topic has a reader, and writes while it
+    /// has readers.
     pub(crate) async fn run(self: Arc<Self>) {
         let mut is_failing = false;
         loop {
@@ -51,7 +53,7 @@ impl OffsetsTopic {
                 None => Ok(()),
             };
             match result {
-                // One failure is usual when a leader changes.
+                // A single failure is normal during a leader change, so retry once without a warning.
                 Err(_) if !is_failing => {
                     is_failing = true;
                     self.has_reader.notify_one();
@@ -67,12 +69,13 @@ impl OffsetsTopic {
         }
     }
 
-    /// Ends the wait of requests for which this broker can't write.
+    /// Releases the requests that wait for the topic to catch up, because this broker can't write it.
     fn release_requests(&self) {
         self.completed.send_replace(self.requested.load(Ordering::Acquire));
     }
 
-    /// Returns once there are no readers, or retention has removed records that have to be written again.
+    /// Writes changes until there are no more readers, or until retention has removed records that must be
+    /// written again.
     async fn write(&self, partition: &Partition, is_failing: &mut bool) -> Result<(), WriteError> {
         let epoch = partition.leader.check_committed(LeaderEpoch::NONE).map_err(WriteError::Partition)?;
         let log = Arc::clone(partition.log());
@@ -82,7 +85,8 @@ impl OffsetsTopic {
 
         let mut read_at = Instant::now();
         while read_at.elapsed() < IDLE_TIMEOUT && partition.log().log_start() == log_start {
-            // Read before the changes are collected, so that these requests see all commits before them.
+            // Read the counter before collecting the changes, so that each counted request sees all commits
+            // that preceded it.
             let requested = self.requested.load(Ordering::Acquire);
             let is_awaited = requested > *self.completed.borrow();
             partition.leader.check_committed(epoch).map_err(WriteError::Partition)?;
@@ -126,7 +130,7 @@ async fn append(partition: &Partition, records: &[(Vec<u8>, Option<Vec<u8>>)]) -
     ticket.acknowledged(Instant::now() + DEADLINE).await
 }
 
-/// Reads the whole log. Waits for the disk.
+/// Reads the whole log, to learn which records are already written. Blocks on the disk.
 fn replay(log: &Log) -> Result<Written, WriteError> {
     let mut written = Written::default();
     let mut next = log.log_start();
@@ -137,7 +141,8 @@ fn replay(log: &Log) -> Result<Written, WriteError> {
         for batch in batch::split(slice.read()?) {
             let batch = batch?;
             next = batch.header.next_offset();
-            // Earlier releases let producers write anything here, also records that can't be decoded.
+            // Skip records that can't be decoded: earlier releases let producers write anything to this
+            // topic.
             for record in batch::records(&batch).into_iter().flatten().flatten() {
                 written.replay(record.key.as_deref().unwrap_or_default(), record.value.as_deref());
             }
