@@ -42,6 +42,7 @@ pub(crate) struct Mover {
     pub throttle: Arc<Mutex<TokenBucket>>,
 }
 
+/// A move in progress: the source replica, and the future log that it is copied into.
 struct Copying {
     partition: Arc<Partition>,
     future: Arc<Mutex<FutureLog>>,

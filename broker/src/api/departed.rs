@@ -48,6 +48,7 @@ impl Default for KnownSilences {
     }
 }
 
+/// A broker that is live, or has left the cluster recently.
 struct Known {
     broker: BrokerView,
     /// When the broker left the cluster; `None` while it is live.

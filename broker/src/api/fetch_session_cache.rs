@@ -61,6 +61,7 @@ pub struct ConsumerSessions {
     lingering: Arc<Lingering>,
 }
 
+/// A consumer's fetch session, with the identity that created it and so may continue it.
 struct Entry {
     creator: Arc<Identity>,
     session: Weak<SessionLock>,

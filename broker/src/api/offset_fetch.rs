@@ -26,6 +26,7 @@ const EPOCHS: i16 = 5;
 /// The first version with batched groups.
 const BATCHED: i16 = 8;
 
+/// The topics and partition indexes whose committed offsets a request asks for.
 type Requested = Vec<(TopicName, Vec<i32>)>;
 
 /// Authorizes the group and the topics. A request that names no topics returns all of the group's topics, so

@@ -224,6 +224,7 @@ fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progre
     Progress::Pending(respond(context.clone(), appended, Instant::now() + terms.timeout))
 }
 
+/// Appends the checked batches of one Produce request to their partitions.
 #[derive(Clone, Copy)]
 struct Appender<'a> {
     context: &'a RequestContext,

@@ -24,6 +24,7 @@ pub(super) struct Absent {
     pub leader: Option<(BrokerId, LeaderEpoch)>,
 }
 
+/// The local replica of a partition, or the error to send if there is none.
 pub(super) type Lookup = Result<Arc<Partition>, Absent>;
 
 impl From<Absent> for ErrorCode {

@@ -51,6 +51,7 @@ impl Audited for ShareAcknowledgeRequest {
     }
 }
 
+/// What remains for the second phase of a ShareAcknowledge: awaiting durability, or redriving dead letters.
 enum Work {
     Acknowledge(Applied),
     Redrive(Vec<Requested>),

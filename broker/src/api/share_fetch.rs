@@ -35,6 +35,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 /// A fetch waits at most this long while the broker awaits acknowledgements, which may queue behind it.
 const WAIT_BEFORE_ACKNOWLEDGEMENTS: Duration = Duration::from_millis(100);
 
+/// The records that a ShareFetch has acquired in each partition, or the partition's error.
 type Fetched = BTreeMap<PartitionKey, Result<Delivery, ErrorCode>>;
 
 pub(super) fn guard(request: &ShareFetchRequest, check: &mut Check<'_>) -> Verdict<ShareFetchResponse> {

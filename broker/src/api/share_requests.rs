@@ -26,6 +26,7 @@ pub(super) const MEMBER_ID_MAX: usize = 36;
 
 /// The parsed acknowledgements that a request has for one partition.
 pub(super) type Requested = (PartitionKey, Result<Acknowledgements, AcknowledgeError>);
+/// The result of a request's acknowledgements for each partition.
 pub(super) type Results = BTreeMap<PartitionKey, Result<(), Failure>>;
 
 /// Authorizes the group. Denied topics are only logged here: a share session outlives its request, so topics

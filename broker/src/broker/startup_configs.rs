@@ -62,7 +62,7 @@ pub(super) fn log_options(configs: &BrokerConfig, descriptors: Descriptors, dirs
     }
 }
 
-/// For tests: in a debug build, `LOGGOS_BYPASS_BYTES` fixes the append size from which writes bypass the
+/// For tests: in a debug build, `LOGGOS_BYPASS_BYTES` sets the backlog from which a log's writes bypass the
 /// journal, and the disk then counts as fast. A test's load is otherwise too light to reach such writes.
 fn fixed_bypass_bytes() -> Option<usize> {
     if !cfg!(debug_assertions) {

@@ -22,6 +22,7 @@ const VERSION: i16 = 4;
 /// The ListOffsets timestamp that requests the log start offset.
 const EARLIEST: i64 = -2;
 
+/// The local replicas that follow one leader, by topic and partition.
 type Followed = BTreeMap<TopicName, BTreeMap<PartitionId, Arc<Partition>>>;
 
 /// While the disk of `dir` is full, deletes the records that the partitions' leaders have deleted.

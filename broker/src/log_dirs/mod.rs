@@ -23,6 +23,7 @@ use tokio::sync::watch;
 use crate::config::BrokerConfig;
 use crate::log::{Backpressure, Log, LogDir};
 
+/// Identifies a replica on this broker by its topic id and partition.
 pub type PartitionKey = (TopicId, PartitionId);
 
 /// How often a waiting task checks whether its disk hangs.
@@ -171,6 +172,7 @@ impl Directory {
     }
 }
 
+/// Subtracts a delayed request's bytes from its directory's `queued_bytes` on drop.
 struct Queued<'a> {
     total: &'a AtomicUsize,
     bytes: usize,

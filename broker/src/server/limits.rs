@@ -23,6 +23,7 @@ const HANDSHAKES: Bound = Bound { total: 512, per_address: 32 };
 /// IP address's rate limit.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
+/// A limit on concurrent use, for the whole broker and for each IP address.
 struct Bound {
     total: usize,
     per_address: usize,
@@ -52,6 +53,7 @@ impl Rate {
     }
 }
 
+/// The connection counts, the connection rate and the handshake permits of one IP address.
 struct Address {
     open: usize,
     on_probation: usize,
@@ -59,6 +61,7 @@ struct Address {
     handshakes: Arc<Semaphore>,
 }
 
+/// The numbers of open connections, per listener and per IP address.
 #[derive(Default)]
 struct Counts {
     by_listener: BTreeMap<usize, usize>,

@@ -123,6 +123,7 @@ fn warn_of_gaps(context: &Context, authentication: &Authentication) {
     }
 }
 
+/// Accepts one listener's connections, within the limits on their number and rate.
 struct Acceptor {
     port: Arc<Port>,
     limits: Arc<Limits>,
