@@ -24,6 +24,7 @@ use super::clean_stop::CleanStop;
 use super::file_id::FileId;
 use crate::log::AGE_FILE;
 
+/// The last start and clean stop that a log directory knows of, as stored in `age.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Age {
     pub incarnation: String,
@@ -38,6 +39,7 @@ pub(crate) struct Age {
     pub clean_stop: Option<CleanStop>,
 }
 
+/// How far an incarnation's clean stop has been recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Stop {

@@ -61,6 +61,7 @@ pub struct Holding {
     pub unsound_topics: BTreeSet<TopicName>,
 }
 
+/// The logs and incarnations in all open log directories, from which each replica's completeness follows.
 #[derive(Clone, Debug, Default)]
 pub struct Custody {
     /// The contents of each open directory, by the directory's index.

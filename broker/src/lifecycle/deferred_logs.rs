@@ -1,5 +1,6 @@
-//! Recovers the logs that a large directory has deferred: before the registration those that could be elected
-//! in place of another replica, and the others while the broker serves (write-path.md).
+//! Recovers the logs whose recovery a large directory has deferred. *Contested* logs, which could be elected
+//! in place of another replica, are recovered before the registration, and the others while the broker serves
+//! (write-path.md).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -12,13 +13,15 @@ use crate::metadata::{PartitionView, View};
 use crate::partition::Table;
 use crate::tasks;
 
-/// Fewer logs are recovered in about the time that joining the cluster takes.
+/// Recovery is deferred from this many logs on. Fewer logs recover in about the time that joining the cluster
+/// takes.
 pub const DEFER_FROM: usize = 2000;
-/// The logs that are recovered, and then served, together.
+/// The number of logs that are recovered, and then served, together.
 const RECOVERED_AT_ONCE: usize = 2048;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Whether a corrupt replica would have to leave the partition's state before its broker registers.
+/// Whether the replica could be elected in place of another, and so must leave the ISR or ELR before the
+/// registration if corrupt.
 fn is_contested(partition: &PartitionView, me: BrokerId) -> bool {
     let PartitionView { replicas, isr, elr, awaited, .. } = partition;
     *replicas != [me] && (isr.contains(&me) || elr.replicas.contains(&me) || awaited.contains_key(&me))
@@ -39,8 +42,8 @@ pub(super) fn contested(dir: &LogDir, view: &View, me: BrokerId) -> Vec<(TopicId
     due
 }
 
-/// Whether a contested log may hold acknowledged records that no live leader has. If it left the ISR, a rival
-/// that returns with a shorter log could lead, and make it truncate them.
+/// Whether a contested log may hold acknowledged records that no live leader has. If the replica left the
+/// ISR, another replica could return with a shorter log, lead, and cause those records to be truncated.
 pub(super) fn must_stay_candidate(dir: &LogDir, view: &View, me: BrokerId) -> bool {
     contested(dir, view, me).into_iter().any(|(topic, id)| {
         let Some(partition) = view.topic_by_id(topic).and_then(|topic| topic.partitions.get(&id)) else {
@@ -52,7 +55,7 @@ pub(super) fn must_stay_candidate(dir: &LogDir, view: &View, me: BrokerId) -> bo
     })
 }
 
-/// Returns when no log is deferred any more.
+/// Recovers the deferred logs in the background, and returns when none is left.
 pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
     let began = Instant::now();
     let logs = dir.deferred_count();
@@ -60,7 +63,7 @@ pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
         return;
     }
 
-    // Before the first view, the table would take every recovered log for unassigned.
+    // Before the first view, the table would treat every recovered log as unassigned.
     let _ = table.applied().wait_for(|version| *version > 0).await;
     while let Err(error) = recover_all(&table, &dir).await {
         let logs = dir.deferred_count();
@@ -70,8 +73,9 @@ pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
     tracing::info!(logs, elapsed_ms = began.elapsed().as_millis() as u64, "the remaining logs are recovered");
 }
 
-/// A log that fails holds back no other. Requested logs alternate with the rest, so that a client waits for
-/// one batch at most, and no stream of requests stops the recovery.
+/// Recovers all deferred logs in batches; a failed log blocks no other. Logs that clients have requested
+/// alternate with the rest, so that a client waits for one batch at most, and requests can't starve the
+/// recovery.
 async fn recover_all(table: &Arc<Table>, dir: &Arc<Directory>) -> Result<(), LogError> {
     let mut outcome = Ok(());
     for batch in dir.deferred().chunks(RECOVERED_AT_ONCE) {

@@ -1,5 +1,5 @@
-//! The third step of a start, as far as it concerns the disks: opens the log directories of its plan. Also
-//! closes them. Of several, one that fails or hangs is left offline.
+//! The third step of a start, for the disks: opens the log directories in the start's plan. Also closes them
+//! at shutdown. If there are several directories, a failed or hung directory is left offline.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,19 +22,21 @@ use crate::options::BrokerOptions;
 use crate::partition::Table;
 use crate::tasks;
 
-/// How long a shutdown waits for the disks, and then the registry, to record it.
+/// How long a shutdown waits for the disks, and then for the registry, to record the stop.
 const RECORD_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
+/// The log directories after their recovery.
 pub(crate) struct Opened {
     pub dirs: LogDirs,
-    /// For each open directory, the replicas that the last process was moving to it.
+    /// For each open directory, the replicas that the previous process was moving into that directory.
     pub unfinished_moves: Vec<Vec<PartitionKey>>,
 }
 
-/// Recovers the directories of `plan` at once. Those that fail become its offline ones.
+/// Recovers the directories of `plan` concurrently. A directory that fails is moved to the plan's offline
+/// list.
 ///
 /// # Errors
-/// None can be used, or another process uses one.
+/// No directory can be used, or another process uses a directory.
 pub(crate) async fn open(
     options: &BrokerOptions,
     plan: &mut Plan,
@@ -86,7 +88,7 @@ pub(crate) async fn open(
     Ok(Opened { dirs, unfinished_moves })
 }
 
-/// Runs work on a directory's disk, and with a `hang_timeout` abandons it if that hangs.
+/// Runs blocking work on a directory's disk. With a `hang_timeout`, abandons the work if the disk hangs.
 async fn on_disk<T: Send + 'static>(
     path: &Path,
     hang_timeout: Option<Duration>,
@@ -98,7 +100,7 @@ async fn on_disk<T: Send + 'static>(
     }
 }
 
-/// Takes the outcome of a step for each open directory of `plan`. Listed ones that have failed become
+/// Collects a step's results for the open directories of `plan`. A failed directory of `--log-dirs` becomes
 /// offline.
 fn keep_working<T>(
     plan: &mut Plan,
@@ -119,7 +121,7 @@ fn keep_working<T>(
     if results.is_empty() { Err(plan.none_left()) } else { Ok(results) }
 }
 
-/// Creates the directory if it is new, and checks that it takes writes. Waits for the disk.
+/// Creates the directory if needed, and checks that it is writable. Waits for the disk.
 pub(super) fn check_writable(path: &Path) -> Result<(), DirectoryError> {
     let probed = FsDisk.create_dir_durably(path).and_then(|()| probe(path));
     probed.map_err(|source| DirectoryError::Unusable { path: path.to_owned(), source })
@@ -130,8 +132,8 @@ pub(super) fn recover(
     journal_dir: Option<&Path>,
     options: LogDirOptions,
 ) -> Result<Arc<LogDir>, BrokerError> {
-    // A directory without its logs must not pass for the one that was in sync. Opening it ends its blank
-    // state, so its identity, from which the plan has taken the incarnations, is written first.
+    // A directory that has lost its logs must not be mistaken for the directory that was in sync. Opening
+    // ends the blank state, so first write the identity, from which the plan has removed the incarnations.
     if dir.is_blank
         && let Some(known) = &dir.found.known
     {
@@ -142,8 +144,8 @@ pub(super) fn recover(
     Ok(Arc::new(logs))
 }
 
-/// Ends the moves to `own` that the last process left, and returns their partitions. Then adopts the replicas
-/// that an operator has put there. Waits for the disk.
+/// Discards the unfinished moves into `own` that the previous process left, and returns their partitions.
+/// Then adopts the replicas that an operator has placed in the directory. Waits for the disk.
 fn settle(own: &Arc<LogDir>, all: &[Arc<LogDir>]) -> Result<Vec<PartitionKey>, BrokerError> {
     let has_intact_source = |topic_id, partition| {
         all.iter().filter(|other| !Arc::ptr_eq(other, own)).any(|other| {
@@ -169,18 +171,19 @@ fn record_mounts(state_dir: &Path, plan: &Plan) {
     }
 }
 
-/// What a running broker's open directories know of it.
+/// The identities and the age that a running broker has recorded in its open log directories.
 pub(crate) struct Registered {
-    /// For each open directory.
+    /// The identity of each open directory.
     pub identities: Vec<Identity>,
     pub age: Age,
-    /// Whether the server was alone at its start, so that no other can have taken its registry back.
+    /// Whether the server was alone at its start, so that no other server can have rolled the registry back.
     pub is_lone: bool,
 }
 
 impl Registered {
-    /// Notes in all parts that this incarnation has stopped serving, so that a later start can tell a part
-    /// from before. That is only a further safeguard, and is given up at the first fault.
+    /// Records in the directories and the registry that this incarnation has stopped serving, so that a later
+    /// start can detect an earlier copy of either. The record is only an extra safeguard, and is abandoned at
+    /// the first error.
     pub async fn record_stop(&mut self, dirs: &LogDirs, registry: &Registry) {
         if dirs.open.iter().any(|dir| dir.failure().is_some() || dir.isolation().is_hung()) {
             return;
@@ -202,7 +205,8 @@ impl Registered {
         }
     }
 
-    /// For a broker that has seen its registry go back: the next start must not take that for the last one.
+    /// For a broker that has seen the registry roll back: marks the directories as newer, so that the next
+    /// start doesn't mistake that registry for the current state.
     pub const fn outlive_registry(&mut self) {
         if !self.is_lone {
             self.age.stop = Stop::Recorded;
@@ -210,8 +214,8 @@ impl Registered {
     }
 }
 
-/// Flushes everything and marks a clean shutdown: later copies of each directory are complete. Each of
-/// `stops` ends the threads that still use its directory.
+/// Flushes everything and marks a clean shutdown, so that later copies of each directory count as complete.
+/// Each of `stops` ends the threads that still use the corresponding directory.
 pub(crate) async fn close(
     table: &Table,
     Registered { identities, age, is_lone }: Registered,
@@ -219,7 +223,7 @@ pub(crate) async fn close(
     stops: Vec<impl FnOnce() + Send + 'static>,
     hang_timeout: Duration,
 ) {
-    // A broker without company has had no handover, which does this otherwise.
+    // The leadership handover normally makes this call, but the only broker of a cluster has had no handover.
     table.begin_shutdown();
 
     let dirs = table.dirs();
@@ -231,7 +235,7 @@ pub(crate) async fn close(
         let close = move || {
             stop();
             if age.stop == Stop::Recorded {
-                // Without it, a start only notices less.
+                // An error is harmless: without the age, a start merely detects fewer outdated copies.
                 let _ = age.write(own.path());
             }
 
@@ -246,7 +250,7 @@ pub(crate) async fn close(
             }
 
             if is_lone && age.stop == Stop::Recorded && is_flushed(&own) {
-                // Without it, the next start only has to elect.
+                // An error is harmless: without this record, the next start merely has to elect leaders.
                 let _ = Age { clean_stop: Some(clean_stop), ..age }.write(own.path());
             }
             Ok(())

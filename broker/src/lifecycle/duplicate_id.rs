@@ -1,5 +1,5 @@
-//! Handles another registration with this broker's id: a live broker, which must be left alone, or the
-//! remains of a dead one, until its session expires.
+//! Handles an existing registration with this broker's id: either a live broker, which must be left alone, or
+//! a dead broker's registration, which lasts until its session expires.
 
 use std::time::Duration;
 
@@ -15,17 +15,18 @@ use tokio::time::Instant;
 
 use crate::error::BrokerError;
 
-/// The timeout of one probe, and of one wait.
+/// The timeout of one probe of the other broker, and of one wait for its registration to end.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Longer than any session outlives its broker: a minute at most, plus ZooKeeper's rounding.
+/// The longest wait for a dead broker's session to expire: above the maximum timeout of a minute plus
+/// ZooKeeper's rounding.
 const MAX_WAIT: Duration = Duration::from_secs(75);
-/// How long the broker that a directory was rejected for may be offline, as in a restart, before that
-/// directory takes its id.
+/// After a directory's start was rejected for a duplicate id: how long the id's owner may be offline, as in a
+/// restart, before this directory may take the id.
 const PRECEDENCE: Duration = Duration::from_secs(60);
-/// The pause between two checks whether that broker is back.
+/// The pause between two checks whether the id's owner is back.
 const PAUSE: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// Kafka's config resource type of brokers.
+/// Kafka's config resource type for brokers.
 const BROKER: i8 = 4;
 
 /// Waits until no broker is registered as `me`.
@@ -69,7 +70,8 @@ pub async fn await_vacancy(
     Ok(())
 }
 
-/// Completes if the holder's address responds as broker `me`: only that broker describes this id's configs.
+/// Completes if the holder's address responds as broker `me`. Only that broker answers DescribeConfigs for
+/// this id.
 async fn probe(holder: &Holder, me: BrokerId, security: Option<Security>) {
     let probed = async {
         let address = holder.address.as_ref()?;
@@ -92,9 +94,8 @@ async fn probe(holder: &Holder, me: BrokerId, security: Option<Security>) {
     }
 }
 
-/// Gives the broker that this directory was rejected for time to register again, since it may only be
-/// restarting.
-/// Fails with `DuplicateId` if that broker is alive.
+/// After an earlier rejection for a duplicate id, gives the id's owner time to register again, since the
+/// owner may only be restarting. Fails with `DuplicateId` if the owner is alive.
 pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -> Result<(), BrokerError> {
     let mut seen = None;
     let mut since = Instant::now();
@@ -105,7 +106,8 @@ pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -
             await_vacancy(registry, trust, me, &number).await?;
         }
 
-        // The wait restarts whenever the other broker was back. `lives` shows that between two checks too.
+        // Restart the wait whenever the other broker was back. `lives` also reveals a return between two
+        // checks.
         if number.holder.is_some() || seen != Some(number.lives) {
             seen = Some(number.lives);
             since = Instant::now();

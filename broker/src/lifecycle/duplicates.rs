@@ -1,5 +1,5 @@
-//! Leaves one copy of each partition that several log directories have. Another copy is deleted if the one
-//! that stays holds its batches, and otherwise goes to `stray/`.
+//! Keeps only one copy of each partition that is in several log directories. Another copy is deleted if the
+//! kept copy holds all its batches, and is otherwise moved to `stray/`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,15 +16,16 @@ use crate::tasks;
 /// The logs of one partition, by the index of their directory.
 type Copies = BTreeMap<usize, Arc<Log>>;
 
-/// A copy that has to leave its directory.
+/// A surplus copy of a replica, which must be removed from its directory.
 struct Duplicate {
     dir: usize,
     log: Arc<Log>,
-    /// The copy that stays, if the two may be the sides of an interrupted move.
+    /// The copy that is kept, if the two may be the source and the target of an interrupted move.
     twin: Option<Arc<Log>>,
 }
 
-/// The logs must be recovered, and `custody` must be from afterwards.
+/// Removes the surplus copies. The logs must be recovered, and `custody` must have been built after their
+/// recovery.
 pub(super) async fn remove(
     dirs: &LogDirs,
     mut custody: Custody,
@@ -85,17 +86,18 @@ fn all_but_one(custody: &mut Custody, key: PartitionKey, mut copies: Copies, nee
     others.into_iter().map(|(dir, log)| Duplicate { dir, log, twin: twin.clone() }).collect()
 }
 
-/// Among copies with one verdict, the one with the most records stays, or else a move's target.
+/// Ranks equally complete copies: the copy with the most records wins, and in a tie the target of a move.
 fn rank(log: &Log) -> (i64, u64) {
     let missing: i64 = log.integrity().holes().iter().map(|hole| hole.end.raw() - hole.start.raw()).sum();
     (log.log_end().raw() - missing, log.id().incarnation)
 }
 
-/// Waits for the disks.
+/// Deletes the surplus copies in `dir`, or moves them to `stray/`. Waits for the disks.
 fn remove_from(dir: &Directory, duplicates: Vec<Duplicate>) -> Result<(), BrokerError> {
     let mut strays = Vec::new();
     for Duplicate { log, twin, .. } in duplicates {
-        // The source of a move may be on a full disk, which only its deletion frees.
+        // Delete if provably safe, since the source of a move may be on a full disk, which only the deletion
+        // frees.
         match twin.and_then(|twin| evidence_against(&log, &twin)) {
             Some(evidence) => dir.delete(&[log], evidence)?,
             None => {
@@ -105,7 +107,8 @@ fn remove_from(dir: &Directory, duplicates: Vec<Duplicate>) -> Result<(), Broker
         }
     }
 
-    // The directory must not learn of the new incarnation, or it would vouch for a copy that has stayed.
+    // If a surplus copy remains, the directory must not learn the new incarnation, or the copy would count as
+    // current.
     if let Some(first) = strays.first()
         && !dir.move_to_stray(&strays)
     {

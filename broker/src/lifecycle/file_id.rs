@@ -1,4 +1,4 @@
-//! Tells a file or a directory from its copies, as far as its file system allows.
+//! Distinguishes a file or a directory from its copies, as far as the file system allows.
 
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt;
@@ -8,37 +8,39 @@ use std::time::UNIX_EPOCH;
 use loggos_platform::file::{Volatile, volatile_kind};
 use serde::{Deserialize, Serialize};
 
-/// What a copy does not preserve, but a disk that moves to another machine does.
+/// A file's inode and creation time. A copy doesn't preserve them, but moving the disk to another machine
+/// does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileId {
     inode: u64,
-    /// Its creation time in nanoseconds since 1970, if the file system has one.
+    /// The creation time in nanoseconds since 1970, if the file system records it.
     #[serde(default)]
     born: Option<u64>,
 }
 
-/// Whether a file is the one whose id was recorded.
+/// Whether a file is the original whose id was recorded, or a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Provenance {
     #[default]
     Original,
     Copy,
-    /// Its id has changed in a way that needs no copy. It is trusted no more than one, but refuses no start.
+    /// The file's id has changed in a way that can happen without copying. The file is trusted no more than a
+    /// copy, but never causes a start to be refused.
     Unknown,
 }
 
-/// A file as it is now.
+/// A file's current id, and how overlayfs may have affected that id.
 #[derive(Clone, Copy, Debug)]
 pub struct FoundFile {
     pub id: FileId,
     layering: Layering,
 }
 
-/// Overlayfs *copies up* a file of an image, and its parent directories, at the first write. That gives them
-/// new creation times.
+/// How a file is stored on overlayfs. At the first write, overlayfs *copies up* an image's file and its
+/// parent directories, which gives them new creation times.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Layering {
-    /// It is not on overlayfs, or is a directory of one layer.
+    /// The file is not on overlayfs, or is a directory in a single layer.
     Plain,
     /// A file on overlayfs. A copy-up keeps its inode number.
     File,

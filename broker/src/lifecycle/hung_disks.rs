@@ -1,4 +1,5 @@
-//! Runs a start's or a shutdown's work on one disk of several, so that a hung one delays neither for long.
+//! Runs the disk work of a start or a shutdown with a timeout, so that one hung disk of several can't delay
+//! either for long.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -13,14 +14,15 @@ use crate::log::remove_metadata;
 use crate::tasks;
 
 pub(super) const PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// A start or a shutdown goes on without a disk whose write takes so many times `loggos.disk.timeout.ms`.
+/// A start or a shutdown continues without a disk whose write takes this multiple of
+/// `loggos.disk.timeout.ms`.
 const TIMEOUTS_MAX: u32 = 5;
 
 pub(crate) fn hang_timeout(disk_timeout: Duration) -> Duration {
     disk_timeout * TIMEOUTS_MAX
 }
 
-/// Writes a byte durably. A full disk passes, because it serves reads and deletions.
+/// Tests a disk by writing a byte durably. A full disk passes, because it still serves reads and deletions.
 pub(super) fn probe(dir: &Path) -> io::Result<()> {
     let path = dir.join("start-probe");
     let written = File::create(&path).and_then(|mut file| {
@@ -44,7 +46,7 @@ pub(super) async fn within<T: Send + 'static>(
     done.map_err(|_| DirectoryError::Hung(path.to_owned()))?.map_err(|_| BrokerError::Interrupted)
 }
 
-/// Runs work that may take any time, and abandons it once a probe of its disk outlasts `hang_timeout`.
+/// Runs work that may take any time, and abandons the work once a probe of its disk outlasts `hang_timeout`.
 pub(super) async fn unless_hung<T: Send + 'static>(
     path: &Path,
     hang_timeout: Duration,

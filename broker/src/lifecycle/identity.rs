@@ -1,9 +1,11 @@
-//! The file in each log directory that says who this broker is, and which incarnations the directory holds.
-//! It is valid only after a registration: until then it has a temporary name and isn't trusted.
+//! The identity file in each log directory, which has the broker id, the cluster id, and the incarnations
+//! that the directory holds. The file is valid only after a registration, and until then has a temporary
+//! name.
 //!
-//! An *incarnation* is one registration of the broker. A directory *holds* one if it has all the data that
-//! was written to it then. Its replicas stay in their ISRs only if it holds the registry's latest one. So a
-//! file that lacks an incarnation, as an outdated spare may, never gets a replica elected without its data.
+//! An *incarnation* is one registration of the broker. A directory *holds* an incarnation if the directory
+//! has all the data that was written to it during that incarnation. The directory's replicas stay in their
+//! ISRs only if it holds the registry's latest incarnation. So a file that lacks an incarnation, as an
+//! outdated spare may, never gets a replica elected without its data.
 //!
 //! ```text
 //! broker.json        {"broker_id":1,"cluster_id":"…","lives":["…"],"complete":"…","file":{"inode":7,"born":…},"crc":…}
@@ -32,13 +34,15 @@ const NEXT: &str = "broker.json.next";
 const SPARE: &str = "broker.json.spare";
 const REJECTED: &str = "refused.json";
 
+/// The contents of `broker.json`: the broker that owns a log directory, and the incarnations that it holds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Identity {
     pub broker_id: BrokerId,
     pub cluster_id: String,
     #[serde(flatten)]
     pub incarnations: Incarnations,
-    /// A random id, once the directory is one of several. It shows that two paths are copies of one.
+    /// A random id, assigned once the directory is one of several. Equal ids show that two paths are copies
+    /// of one directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory_id: Option<String>,
     /// Identifies the file itself, which a copy does not preserve.
@@ -47,7 +51,7 @@ pub struct Identity {
     /// The checksum of the other fields. Earlier versions wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc: Option<u32>,
-    /// Whether the file that this was read from is the one that was written.
+    /// Whether the file that was read is the original that the broker wrote, or a copy.
     #[serde(skip)]
     pub provenance: Provenance,
 }
@@ -59,6 +63,7 @@ pub struct Rejection {
     pub broker_id: BrokerId,
 }
 
+/// The identity files that were read from one log directory.
 #[derive(Clone, Debug, Default)]
 pub struct Found {
     /// The identity registered last.
@@ -72,8 +77,8 @@ pub struct Found {
 impl Found {
     /// Whether the directory's checkpoint is marked as one of several, so that older versions refuse it.
     ///
-    /// A broker sets that mark before it writes a directory id. An import writes only the id, and is told
-    /// apart by its unnamed incarnation.
+    /// A broker sets that mark before writing a directory id. An import writes only the id, and is recognized
+    /// by its unnamed incarnation.
     pub fn is_marked_shared(&self) -> bool {
         let mut all = self.known.iter().chain(&self.next);
         all.any(|identity| identity.directory_id.is_some() && !identity.incarnations.is_unnamed())
@@ -100,7 +105,7 @@ impl IdentityFiles {
 
     pub fn load(&self) -> Result<Found, BrokerError> {
         let known = self.registered()?;
-        // These files are temporary, so a torn one counts as absent.
+        // These files are temporary, so a torn file counts as absent.
         let next = self.identity(NEXT).ok().flatten();
         let rejection = self.read(REJECTED).ok().flatten().map(|(rejection, _)| rejection);
         Ok(Found { known, next, rejection })
@@ -146,7 +151,8 @@ impl IdentityFiles {
     pub fn prepare(&self, identity: &Identity) -> Result<(), BrokerError> {
         let next = self.dir.join(NEXT);
         let written = match self.write(NEXT, identity) {
-            // The reserve is used up, or its blocks go to those that ext4 keeps for root. The spare has one.
+            // The space reserve is used up, or its freed blocks go to ext4's reserve for root. Reuse the
+            // spare file's block.
             Err(error)
                 if is_full(&error)
                     && self.file().exists()
@@ -167,13 +173,13 @@ impl IdentityFiles {
         })
     }
 
-    /// Checks that an identity could be prepared. It may leave an empty file, which counts as absent.
+    /// Checks that an identity could be prepared. The check may leave an empty file, which counts as absent.
     pub fn check_writable(&self) -> io::Result<()> {
         File::options().write(true).create(true).truncate(false).open(self.dir.join(NEXT))?.sync_all()
     }
 
-    /// Whether the directory's file system ignores case, as the file of a [prepared](Self::prepare) identity
-    /// shows. That needs no further write, for which a full disk would have no room.
+    /// Whether the directory's file system ignores case, tested on the file of a [prepared](Self::prepare)
+    /// identity. The test needs no further write, for which a full disk would have no room.
     pub fn ignores_case(&self) -> bool {
         self.dir.join(NEXT.to_ascii_uppercase()).exists()
     }
@@ -197,7 +203,8 @@ impl IdentityFiles {
         Reserve::of(&self.dir).spend_on(written)
     }
 
-    /// Commits the prepared identity once it is registered: the directory is now that broker's.
+    /// Commits the prepared identity after its registration, so that the directory now belongs to that
+    /// broker.
     pub fn commit(&self) -> Result<(), BrokerError> {
         let path = self.dir.join(FILE);
         let committed = || -> io::Result<()> {
@@ -235,8 +242,8 @@ impl IdentityFiles {
         self.commit()
     }
 
-    /// Records the id that the directory was rejected for, so that its holder has precedence at the next
-    /// start.
+    /// Records the duplicate id for which this start was rejected, so that the id's holder has precedence at
+    /// the next start.
     pub fn record_rejection(&self, rejection: Rejection) {
         let _ = remove_metadata(&FsDisk, &self.dir.join(NEXT));
         let written = serde_json::to_vec(&rejection).map_err(io::Error::from);

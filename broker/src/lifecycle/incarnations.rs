@@ -1,27 +1,30 @@
-//! The incarnations (registrations) of a broker whose data a directory holds completely. Each gets a random
-//! name. The registry stores each broker's latest, and only a directory that knows this name has the data
-//! that the broker had in sync. Pure.
+//! The incarnations (registrations) of a broker whose data a directory holds completely. Each incarnation
+//! gets a random name. The registry stores each broker's latest name, and only a directory that knows this
+//! name has the data that the broker had in sync. Pure.
 
 use serde::{Deserialize, Serialize};
 
 use crate::planted::Bug;
 
-/// The most names that are kept. A partition that waits for one of them gets a leader as soon as a controller
-/// sees this broker.
+/// The most names that a directory keeps. A partition that waits for one of the names gets a leader as soon
+/// as a controller sees this broker.
 const NAMES_MAX: usize = 32;
 const WITHOUT_REPLICA: char = '!';
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Incarnations {
-    /// The incarnations' names, the oldest first. An empty one was registered before there were names.
+    /// The incarnations' names, oldest first. An empty name stands for a registration from before there were
+    /// names.
     #[serde(rename = "lives", default = "unnamed")]
     names: Vec<String>,
-    /// The last incarnation that shut down cleanly: a copy made since holds all of its data.
+    /// The last incarnation that shut down cleanly. A later copy of the directory holds all of that
+    /// incarnation's data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     complete: Option<String>,
 }
 
-/// The name of an incarnation on so many log directories. Other brokers only compare names.
+/// Builds an incarnation's name, which encodes the number of log directories. Other brokers only compare
+/// names.
 pub fn name(random: &str, directories: usize) -> String {
     if directories == 1 { random.to_owned() } else { format!("{random}+{directories}") }
 }
@@ -31,8 +34,8 @@ pub fn directories_of(name: &str) -> usize {
     name.rsplit_once('+').and_then(|(_, count)| count.parse().ok()).unwrap_or(1)
 }
 
-/// What a partition awaits if the broker's directories know the incarnation `name`, but have given up the
-/// replica since. No registration lists this name, so only a log of the partition ends the wait.
+/// The name that a partition awaits if the broker's directories know the incarnation `name`, but have removed
+/// the replica since. No registration lists the resulting name, so only a log of the partition ends the wait.
 pub fn without_replica(name: &str) -> String {
     format!("{}{WITHOUT_REPLICA}", plain(name))
 }
@@ -47,7 +50,7 @@ fn unnamed() -> Vec<String> {
 }
 
 impl Incarnations {
-    /// The incarnations of a directory that is empty, or was another broker's.
+    /// The incarnations of a directory that is empty, or belonged to another broker.
     pub const fn none() -> Self {
         Self { names: Vec::new(), complete: None }
     }
@@ -57,7 +60,8 @@ impl Incarnations {
         Self { names: unnamed(), complete: None }
     }
 
-    /// The incarnations that a copy of the directory holds: it may have been made during the later ones.
+    /// The incarnations that a copy of the directory certainly holds: up to the last clean shutdown, since
+    /// the copy may have been made during any later incarnation.
     pub fn in_copy(mut self) -> Self {
         if Bug::TrustsCopies.is_planted() {
             return self;
@@ -80,7 +84,7 @@ impl Incarnations {
         self.names.len() >= NAMES_MAX
     }
 
-    /// Knows a dropped name again, as the oldest, at least during the next incarnation.
+    /// Restores a dropped name as the oldest, so that the name is known at least during the next incarnation.
     pub fn recall(&mut self, name: &str) {
         if self.is_full() && !self.contains(name) {
             self.names.splice(..2, [name.to_owned()]);
@@ -92,12 +96,12 @@ impl Incarnations {
         self.complete = self.names.last().cloned();
     }
 
-    /// Whether the last incarnation has a name and hasn't been completed.
+    /// Whether the last incarnation has a name and has not shut down cleanly.
     pub fn is_begun(&self) -> bool {
         !self.last().is_empty() && self.complete.as_ref() != self.names.last()
     }
 
-    /// Whether the only incarnation is one without a name.
+    /// Whether the directory knows only the unnamed incarnation.
     pub fn is_unnamed(&self) -> bool {
         self.names == unnamed()
     }

@@ -1,12 +1,14 @@
-//! Runs the steps of a start: surveys all parts, has the start decided, opens the log directories, and
-//! registers the broker under the id from its options, its directories or the registry.
+//! Runs the steps of a broker's start: reads the state of the disks and the registry, plans the start, opens
+//! the log directories, and registers the broker. The broker id comes from the options, the directories or
+//! the registry.
 //!
-//! An *incarnation*, in the registry a *life*, is one registered run of a broker, with a random name. A log
-//! directory whose identity file has the registry's latest name holds what its logs have acknowledged.
-//! [`Custody`] gives each replica its verdict, and [`Succession`] gives the directories the new name.
+//! An *incarnation*, called a *life* in the registry, is one registered run of a broker, with a random name.
+//! A log directory whose identity file has the registry's latest name holds all records that its logs have
+//! acknowledged. [`Custody`] determines each replica's completeness, and [`Succession`] gives the directories
+//! the new name.
 //!
-//! A registered broker can be elected. So the registration first withdraws the replicas that aren't complete,
-//! as `replaced_directory` describes.
+//! A registered broker can be elected. So before registering, the broker withdraws its incomplete replicas
+//! from their ISRs, as `replaced_directory` describes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -43,33 +45,34 @@ use crate::{cluster_policy, tasks};
 /// How long a start tries to read the registry, and then to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a view from before the registration may take to show it.
+/// How long the start waits for a view that was opened before the registration to show the registration.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
 
+/// The result of joining the cluster: the broker's registration, its broker epoch and its metadata.
 pub(crate) struct Joined {
     pub registration: Registration,
     pub registered: Registered,
     pub epoch: BrokerEpoch,
-    /// The session of its registration.
+    /// The id of the session that holds the registration.
     pub session: i64,
     pub metadata: Metadata,
     pub balance_default: DefaultMode,
 }
 
-/// What a broker knows before it joins.
+/// The options and credentials with which a broker joins its cluster.
 pub(crate) struct Startup<'a> {
     pub options: &'a BrokerOptions,
     pub listeners: &'a [ListenerSpec],
     pub token_digest: String,
     pub trust: &'a Trust,
     pub log_options: LogDirOptions,
-    /// After so long, a disk of several counts as hung.
+    /// The time after which one of several disks counts as hung.
     pub hang_timeout: Duration,
 }
 
-/// Starts a broker as far as its registration. Nothing in a log directory changes before the start is
-/// decided.
+/// Starts a broker up to its registration. Nothing in a log directory changes before the start is planned and
+/// allowed.
 pub(crate) async fn join(
     start: &Startup<'_>,
     connecting: impl Future<Output = Result<Registry, BrokerError>>,
@@ -83,11 +86,12 @@ pub(crate) async fn join(
     loop {
         let mut plan = plan(start, &registry, surveyed).await?;
 
-        // The plan comes first, because it refuses the registries of other clusters, and Apache Kafka's.
+        // Plan before checking versions, because planning refuses the registries of other clusters and of
+        // Apache Kafka.
         let find_outdated = || outdated_brokers::find(&registry, plan.broker_id).err_into();
         if retrying(start, &registry, find_outdated).await?.is_some() {
             renewing(&registry, outdated_brokers::await_departure(&registry, plan.broker_id)).await?;
-            // The cluster has gone on during the wait, so the start is decided again.
+            // The cluster may have changed during the wait, so plan the start again.
             surveyed = renewing(&registry, survey::disks(start.options, start.hang_timeout, &failed)).await?;
             continue;
         }
@@ -100,7 +104,8 @@ pub(crate) async fn join(
             return Ok((opened, registry, joined?));
         };
 
-        // An incarnation's name counts its directories, so the start begins again without this one.
+        // An incarnation's name encodes the number of its directories, so begin the start again without the
+        // failed directory.
         failed.push(OfflineDirectory { path: path.clone(), cause: source.to_string() });
         let closing = tasks::spawn_blocking(move || drop(opened));
         renewing(&registry, closing).await.map_err(|_| BrokerError::Interrupted)?;
@@ -108,8 +113,8 @@ pub(crate) async fn join(
     }
 }
 
-/// Keeps the session during `work`: a broker's lasts for less than a second, and nothing else renews it
-/// before the registration.
+/// Keeps the registry session alive during `work`. A broker's session timeout is below a second, and nothing
+/// else renews the session before the registration.
 async fn renewing<T>(registry: &Registry, work: impl Future<Output = T>) -> T {
     let renewals = async {
         loop {
@@ -138,7 +143,7 @@ impl<'a> Retries<'a> {
         Self { registry, session_timeout: start.options.session_timeout, deadline, attempts: 1 }
     }
 
-    /// Waits for the next attempt, or returns the `error` of the last one.
+    /// Waits before the next attempt, or returns `error` if it isn't retriable or the deadline has passed.
     async fn after(&mut self, error: BrokerError) -> Result<(), BrokerError> {
         match error {
             BrokerError::Registry(error) if error.retriable() && Instant::now() < self.deadline => {
@@ -169,12 +174,12 @@ pub(crate) async fn retrying<T, F: Future<Output = Result<T, BrokerError>>>(
     }
 }
 
-/// Completes the survey of the disks with that of the registry, and has the start decided.
+/// Adds the registry's state to what was read from the disks, and plans the start.
 async fn plan(start: &Startup<'_>, registry: &Registry, mut surveyed: Survey) -> Result<Plan, BrokerError> {
     let remembered =
         retrying(start, registry, || survey::registry(start.options, registry, &surveyed)).await?;
 
-    // No later session may lead into another registry than the one that the plan is for.
+    // Bind the session, so that no reconnection reaches another cluster's registry than the plan assumes.
     if let Some(cluster_id) = &remembered.cluster_id {
         registry.session().bind_to_cluster(cluster_id);
     }
@@ -212,8 +217,8 @@ async fn register(
     }
 }
 
-/// Can be repeated after any failure, because the directories have no new owner until the registration
-/// succeeds. `planned` keeps the id and the incarnation of an earlier attempt.
+/// One attempt to register. Can be repeated after any failure, because the directories have no new owner
+/// until the registration succeeds. `planned` keeps the id and the incarnation of an earlier attempt.
 async fn try_register(
     start: &Startup<'_>,
     registry: &Registry,
@@ -240,15 +245,15 @@ async fn try_register(
     };
 
     let id = succession.identities[0].broker_id;
-    // A directory that never had this id yields to the broker that has it.
+    // A directory that never had this id gives precedence to the broker that had the id.
     let was_rejected = plan.open.iter().any(|dir| dir.found.rejection == Some(Rejection { broker_id: id }));
     if succession.is_newcomer && was_rejected {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
 
     renewing(registry, succession.bring_back(dirs, plan)).await?;
-    // Of a partition in several directories, all copies but one go to `stray/` first. Otherwise the new name
-    // would make an outdated copy look current.
+    // If a partition is in several directories, move all copies but one to `stray/` first. Otherwise the new
+    // incarnation's name would make an outdated copy look current.
     renewing(registry, succession.remove_duplicates(dirs, registry)).await?;
 
     let files: Vec<_> = dirs.open.iter().map(|dir| IdentityFiles::new(dir.path())).collect();
@@ -256,7 +261,7 @@ async fn try_register(
     registration.end_previous(registry).await?;
     TopicDefaults::prepare_registration(registry, &cluster_id, &registration.topic_defaults).await?;
     // The directories learn the incarnation's name before the registry does. Otherwise a crash in between
-    // would make them look replaced.
+    // would make the directories look replaced.
     succession.prepare(dirs, plan)?;
     registration.ignores_case = files.iter().any(IdentityFiles::ignores_case);
 
@@ -275,8 +280,9 @@ async fn try_register(
         }
     }
 
-    // Keeping the leader epochs is safe if the stop has flushed every offset, and no replica has lost one
-    // since. A deferred log takes its end from the checkpoint, so it reuses none even if it proves corrupt.
+    // Keeping the leader epochs is safe if the stop has flushed every offset, and no replica has lost an
+    // offset since. A deferred log takes its end from the checkpoint, and so reuses no offset even if it
+    // proves corrupt.
     let are_all_complete = Withdrawal::due(id, &plan.remembered.incarnation, &registration.custody).is_none();
     if are_all_complete {
         registration.continued_epoch = plan.continued_epoch;
@@ -302,19 +308,22 @@ async fn try_register(
         }
         _ => read_metadata().await?,
     };
-    // This start may have completed an agreement, which the next broker to register must find.
+    // This start may have completed the brokers' agreement on topic defaults, which the next broker to
+    // register must find.
     metadata.view().topic_defaults.record(registry).await?;
-    // Only an operator restarts a broker with other defaults. A replacement may just lack the old ones.
+    // Only a restart with other topic defaults is an operator's deliberate change. A replacement broker may
+    // simply lack the old defaults.
     if plan.is_restart() {
         let changed = metadata.view().topic_defaults.changed_by_restart(id, &plan.remembered.topic_defaults);
         renewing(registry, TopicDefaults::apply_change(registry, &metadata, &changed)).await?;
     }
 
-    // A partition may wait for a replica of an earlier incarnation. If that replica's directory is back, it
-    // has the awaited records and can be elected, even while other directories are still missing.
+    // A partition may wait for a replica of an earlier incarnation. If that replica's directory is back, the
+    // replica has the awaited records and can be elected, even while other directories are still missing.
     let incarnation = succession.incarnation();
     replaced_directory::reclaim(registry, &metadata.view(), id, incarnation, &registration.custody).await?;
-    // The registry has the verdicts now. A crash before this only makes the next start write them again.
+    // The registry now reflects the incomplete replicas. A crash before this point only makes the next start
+    // write the same states again.
     dirs.open.iter().try_for_each(|dir| dir.clear_suspicion())?;
     registration.custody.settle();
     if registration.continued_epoch.take().is_some() {
@@ -325,7 +334,8 @@ async fn try_register(
     Ok(Joined { registration, registered, epoch, session, metadata, balance_default })
 }
 
-/// Founds the cluster if the registry has none, and returns its id. No later session may use another's tree.
+/// Creates the cluster if the registry has none, and returns the cluster id. Binds all later sessions to that
+/// cluster.
 async fn enter_cluster(
     options: &BrokerOptions,
     registry: &Registry,
@@ -335,7 +345,7 @@ async fn enter_cluster(
     let cluster_id = registry.ensure_roots(&fresh).await?;
     registry.session().bind_to_cluster(&cluster_id);
 
-    // Another server may have founded the cluster since the survey.
+    // Another server may have created the cluster since this start read the registry.
     for dir in &plan.open {
         if let Some(known) = dir.found.known.as_ref().filter(|known| known.cluster_id != cluster_id) {
             let theirs = known.cluster_id.clone();
@@ -353,7 +363,7 @@ async fn enter_cluster(
     Ok(cluster_id)
 }
 
-/// The `known` id, or else a new one; and whether it is new.
+/// Returns the `known` broker id or allocates a new id, together with whether the id is new.
 async fn broker_id(
     registry: &Registry,
     known: Option<BrokerId>,
@@ -367,8 +377,8 @@ async fn broker_id(
     }
 }
 
-/// What the directories hold, after the recovery of those deferred logs that `metadata` shows to be
-/// contested.
+/// The directories' contents, after recovering the deferred logs that could be elected according to
+/// `metadata`.
 async fn custody(
     succession: &Succession,
     dirs: &LogDirs,
@@ -380,7 +390,7 @@ async fn custody(
         recover_contested(dir, metadata, id).await?;
     }
 
-    // A log that is still deferred may prove corrupt, and must not be a candidate by then.
+    // A contested log that is still deferred may prove corrupt later, and so must not stay electable.
     let mut custody = succession.custody(dirs);
     let view = metadata.view();
     for (dir, holding) in dirs.open.iter().zip(&mut custody.holdings) {
@@ -391,7 +401,8 @@ async fn custody(
     Ok(custody)
 }
 
-/// Gives the directories of a registered incarnation their age, and returns it. Waits for the disks.
+/// Writes the new incarnation's age to the directories after the registration, and returns the age. Waits for
+/// the disks.
 fn begin_incarnation(plan: &Plan, dirs: &LogDirs, incarnation: &str) -> Age {
     let age = Age {
         incarnation: incarnation.to_owned(),

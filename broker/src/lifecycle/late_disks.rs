@@ -1,5 +1,5 @@
-//! Finds out which failed or offline log directory a restart would bring back. It asks the start's own survey
-//! and decision, so that no disk makes a running broker restart into a refusal.
+//! Detects a failed or offline log directory that a restart would bring back. The check uses the start's own
+//! inspection and planning, so that no disk makes a running broker restart only to be refused.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -21,7 +21,7 @@ use crate::log_dirs::LogDirs;
 use crate::options::BrokerOptions;
 use crate::tasks;
 
-/// The longest pause between two recoveries of a directory that takes writes, and still can't be opened.
+/// The longest pause between two attempts to recover a directory that is writable, but still can't be opened.
 const RECOVERY_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 pub(crate) struct RepairWatch {
@@ -44,7 +44,7 @@ impl RepairWatch {
         Arc::new(Self { options: options.clone(), log_options, hang_timeout, mounts, registry })
     }
 
-    /// Sets `repaired` to the first such directory.
+    /// Watches all directories, and sets `repaired` to the first directory that a restart would bring back.
     pub async fn run(self: Arc<Self>, dirs: &LogDirs, repaired: &OnceLock<PathBuf>) {
         let mut watches = Vec::new();
         for dir in &dirs.open {
@@ -78,7 +78,7 @@ impl RepairWatch {
 
             let planned = match self.planned(path).await {
                 Ok(Some(planned)) => planned,
-                // The disk's return is not to blame for an absent coordinator.
+                // An unreachable coordinator says nothing about the disk, so retry without a backoff.
                 Err(BrokerError::Registry(_)) => continue,
                 other => {
                     if let Err(error) = other {
@@ -99,28 +99,29 @@ impl RepairWatch {
         }
     }
 
-    /// Whether the disk is mounted, and can be surveyed. Waits for the disk.
+    /// Whether the disk is mounted, and its log directory can be read. Waits for the disk.
     fn is_readable(&self, path: PathBuf) -> bool {
         let surveyed = survey::directory(&self.options, path, Some(&self.mounts));
         surveyed.is_ok_and(|dir| matches!(dir.contents, Contents::Logs(_)))
     }
 
-    /// What a start would do with the directory now; `None` if it would leave it offline.
+    /// The plan that a start would now have for the directory; `None` if the directory would stay offline.
     async fn planned(&self, path: &Path) -> Result<Option<PlannedDirectory>, BrokerError> {
         let mut surveyed = survey::disks(&self.options, self.hang_timeout, &[]).await?;
         surveyed.registry = Some(survey::registry(&self.options, &self.registry, &surveyed).await?);
         Ok(decide(&surveyed)?.open.into_iter().find(|dir| dir.path == path))
     }
 
-    /// Opens and closes an offline directory, because a restart that can't open it would only disturb the
-    /// others. That leaves what a start leaves which ends before its registration. Waits for the disk.
+    /// Tests whether an offline directory opens, because a restart that can't open it would only disturb the
+    /// other directories. The test leaves the same state as a start that ends before its registration. Waits
+    /// for the disk.
     fn recovers(&self, dir: &PlannedDirectory) -> bool {
         IdentityFiles::new(&dir.path).check_writable().is_ok()
             && directories::recover(dir, self.options.journal_dir.as_deref(), self.log_options).is_ok()
     }
 }
 
-/// Waits for the disk.
+/// Whether the directory, and the path that had failed, accept writes again. Waits for the disk.
 fn takes_writes(path: &Path, failure: Option<&LogError>) -> bool {
     directories::check_writable(path).is_ok()
         && check_recovered(&FsDisk, path, failure.and_then(LogError::failed_path)).is_ok()

@@ -1,5 +1,5 @@
 //! Remembers the mount point of each log directory. A disk that failed to mount leaves an empty path, which
-//! must not pass for a new disk and fill the file system below it.
+//! must not be mistaken for a new disk: the replicas would fill the underlying file system.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,11 +12,13 @@ use serde::{Deserialize, Serialize};
 
 const FILE: &str = "log-dirs.json";
 
+/// The mount point of each directory of `--log-dirs`, as of the last start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Mounts(BTreeMap<PathBuf, PathBuf>);
 
 impl Mounts {
-    /// Without the file an unmounted disk counts as replaced, which loses nothing.
+    /// Reads the recorded mount points. Without the file, an unmounted disk counts as replaced, which loses
+    /// nothing.
     pub fn read(dir: &Path) -> Self {
         fs::read(dir.join(FILE))
             .ok()
@@ -29,13 +31,14 @@ impl Mounts {
         self.0.keys().map(|path| path.display().to_string()).collect()
     }
 
-    /// Whether the disk that `path` was on is gone from it. Waits for the disk.
+    /// Whether the disk that held `path` is no longer mounted there. Waits for the disk.
     pub fn is_unmounted(&self, path: &Path) -> bool {
         let Some(before) = self.0.get(path) else { return false };
         path.parent().is_some_and(|parent| !parent.exists()) || !mount_point(path).starts_with(before)
     }
 
-    /// Records the `open` directories, and forgets those that are no longer `listed`. Waits for the disks.
+    /// Records the mount points of the `open` directories, and forgets directories that are no longer
+    /// `listed`. Waits for the disks.
     pub fn update<'a>(
         &self,
         dir: &Path,

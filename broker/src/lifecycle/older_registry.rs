@@ -1,5 +1,5 @@
-//! Undoes what a broker has done to its logs since the incarnation that the registry remembers. The registry
-//! may be an old copy, or the right one after a run on an old copy; no broker can tell which.
+//! Undoes a broker's removals and truncations since the incarnation that an older registry remembers. That
+//! registry may be an old copy, or the right registry after a run on an old copy; no broker can tell which.
 
 use std::collections::BTreeSet;
 
@@ -9,34 +9,36 @@ use super::incarnations::Incarnations;
 use crate::log::{LogError, Stray, StrayKind};
 use crate::log_dirs::{Directory, PartitionKey};
 
-/// Adopts the replicas that went to `stray/` since `remembered`, and puts later truncations back. Returns the
-/// partitions of which a stray remains, whose logs may lack acknowledged records. Waits for the disk.
+/// Adopts the replicas that were moved to `stray/` since the incarnation `remembered`, and restores the
+/// records that were truncated later. Returns the partitions that still have a stray, whose logs may lack
+/// acknowledged records. Waits for the disk.
 ///
-/// This loses nothing: what the registry doesn't assign goes to `stray/` again, and what a leader lacks is
-/// truncated again.
+/// Nothing is lost: a replica that the registry doesn't assign goes to `stray/` again, and records that a
+/// leader lacks are truncated again.
 pub(super) fn bring_back(
     dir: &Directory,
     incarnations: &Incarnations,
     remembered: &str,
 ) -> Result<BTreeSet<PartitionKey>, LogError> {
-    // The verdicts need every log's leader epoch.
+    // Recover all logs, since withdrawing the replicas needs every log's latest leader epoch.
     dir.recover(&dir.deferred())?;
 
     let since = incarnations.since(remembered);
     let is_due = |stray: &Stray| {
         let name = &stray.origin.incarnation;
-        // A broker restarts before it truncates for a registry that has gone back.
+        // A truncation during `remembered` itself was routine: a broker restarts before truncating for a
+        // rolled-back registry.
         let is_routine = stray.kind == StrayKind::Truncation && name == remembered;
         !name.is_empty() && since.contains(name) && !is_routine
     };
     let mut due = dir.list_strays();
     due.retain(is_due);
 
-    // Of several replicas, the earliest is the one of `remembered`.
+    // Of a partition's several strays, the earliest is the replica that `remembered` had.
     due.sort_by_key(|stray| since.iter().position(|name| *name == stray.origin.incarnation));
     dir.adopt(&due, |_| true);
 
-    // One truncation may continue another, so each that returns gives the others a further chance.
+    // One truncation may continue another, so retry the others after each restored truncation.
     due.retain(|stray| stray.kind == StrayKind::Truncation);
     let mut count = usize::MAX;
     while due.len() < count {

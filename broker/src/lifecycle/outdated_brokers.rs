@@ -1,7 +1,7 @@
 //! Keeps a broker out of a cluster in which a broker of 0.6.0 or older runs (decision 0058).
 //!
-//! Only live brokers count, or a lost one would block every start. A start waits instead of failing, because
-//! the registration of a killed broker lasts until its session expires.
+//! Only live brokers count, or else a lost broker would block every start. A start waits instead of failing,
+//! because the registration of a killed broker lasts until its session expires.
 
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,8 @@ use crate::features::BASELINE;
 const PAUSE: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A live broker that lacks a feature of the [`BASELINE`]. A registration with the id `me` is left to
-/// `previous_session` and `duplicate_id`, since it ends before this broker registers.
+/// Finds a live broker that lacks a feature of the [`BASELINE`]. A registration with the id `me` is left to
+/// `previous_session` and `duplicate_id`, since that registration ends before this broker registers.
 pub(super) async fn find(
     registry: &Registry,
     me: Option<BrokerId>,
@@ -30,7 +30,7 @@ fn has_baseline(record: &BrokerRecord) -> bool {
     BASELINE.iter().all(|(name, _)| record.features().any(|feature| feature == *name))
 }
 
-/// Waits until no outdated broker is live. That takes an operator, so the wait has no deadline.
+/// Waits until no outdated broker is live. An operator has to act, so the wait has no deadline.
 pub(super) async fn await_departure(registry: &Registry, me: Option<BrokerId>) -> Result<(), RegistryError> {
     let mut log_at = Instant::now();
     loop {

@@ -1,8 +1,9 @@
-//! Records the broker's session, so that the next start needn't wait for it to expire. Holding the file's
-//! lock proves that the process that wrote it has ended.
+//! Records the broker's registry session in a file, so that the next start need not wait for the session to
+//! expire. Holding the file's lock proves that the process that wrote the file has ended.
 //!
 //! A copy of the directory must not end the original's session. So the file also records its device, its
-//! inode and the boot id, and counts only if all are unchanged. Otherwise the old registration is waited for.
+//! inode and the boot id, and is valid only if all are unchanged. Otherwise the start waits for the old
+//! registration to expire.
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{Read, Seek, SeekFrom, Write};
@@ -17,13 +18,13 @@ const FILE: &str = "session.json";
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     session: i64,
-    /// The boot id when it was written.
+    /// The machine's boot id when the record was written.
     boot: String,
     device: u64,
     inode: u64,
 }
 
-/// The locked file; the lock ends with the process.
+/// The locked session file. The lock ends with the process.
 #[derive(Debug)]
 pub struct PreviousSession {
     file: File,
@@ -55,7 +56,8 @@ impl PreviousSession {
         }
     }
 
-    /// The previous incarnation's session, if it provably was this directory's and is over.
+    /// The previous incarnation's session, if that session provably belonged to this directory and its
+    /// process has ended.
     pub fn session(&mut self) -> Option<i64> {
         let mut text = String::new();
         self.file.seek(SeekFrom::Start(0)).ok()?;
@@ -64,11 +66,12 @@ impl PreviousSession {
         (record == self.record(record.session)?).then_some(record.session)
     }
 
-    /// Records the current session. It is not synced, because a power failure changes the boot id.
+    /// Records the current session. No sync is needed, because a power failure changes the boot id, which
+    /// invalidates the record.
     pub fn store(&mut self, session: i64) {
         let written = match self.record(session) {
             Some(record) => self.reserve.spend_on(|| {
-                // In place, because a full disk may not give a released block back.
+                // Overwrite in place, because a full disk may not give a released block back.
                 let bytes = serde_json::to_vec(&record)?;
                 self.file.seek(SeekFrom::Start(0))?;
                 self.file.write_all(&bytes)?;

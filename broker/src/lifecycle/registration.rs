@@ -1,4 +1,5 @@
-//! Registers this broker in each new session, and renews its lease with each response of the ensemble.
+//! Registers this broker in each new registry session, and renews the broker's lease with each response of
+//! the coordinator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,28 +28,29 @@ use crate::tasks;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The shortest pause between two probes of the session.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(20);
-/// A registration with this id that outlasts the previous session by this long probably belongs to another
-/// broker.
+/// If the id stays registered for this long after this broker's session has ended, another broker probably
+/// has the id.
 const DUPLICATE_AFTER: Duration = Duration::from_secs(10);
 
+/// What a broker needs to register with the coordinator, at its start and in each later session.
 #[derive(Clone)]
 pub struct Registration {
-    /// The broker's id, and the incarnations that its first directory holds; the last is the current one.
+    /// The broker's id, and the incarnations that its first directory holds, of which the last is current.
     pub identity: Identity,
     pub(super) custody: Custody,
-    /// The broker epoch whose leaderships the start continues. A later session continues none.
+    /// The broker epoch whose leaderships this start continues. A later session continues no leaderships.
     pub(super) continued_epoch: Option<BrokerEpoch>,
     pub endpoints: Endpoints,
     /// The broker's credentials, for probing another broker that has its id.
     pub trust: Trust,
-    /// Where other brokers connect, if that is another address.
+    /// The address to which other brokers connect for replication, if it differs from the listener's.
     pub replication: Option<(String, u16)>,
     pub rack: Option<String>,
     /// The topic defaults that the broker was started with.
     pub topic_defaults: Configs,
     /// Whether the broker was started with `--tier`.
     pub has_tier_store: bool,
-    /// Whether the file system of its log directory ignores case.
+    /// Whether the file system of any log directory ignores case.
     pub ignores_case: bool,
     /// The file that records the session for the next start, if its lock could be taken.
     pub session_file: Option<Arc<Mutex<PreviousSession>>>,
@@ -58,7 +60,7 @@ pub struct Registration {
 
 impl Registration {
     /// Ends the registration of this directory's previous incarnation without waiting for its session to
-    /// expire. The file lock proves that it is over.
+    /// expire. The file lock proves that the previous process has ended.
     pub async fn end_previous(&self, registry: &Registry) -> Result<(), RegistryError> {
         let last = self.session_file.as_ref().and_then(|file| file.lock().session());
         match last {
@@ -67,10 +69,10 @@ impl Registration {
         }
     }
 
-    /// Withdraws the replicas that aren't complete, and registers; returns the broker epoch and its session.
-    /// Until it succeeds, nothing changes that a live broker depends on. Fails with `DuplicateId` if a live
-    /// broker has this id, and with `Interrupted` if the registry has gone back from the `surveyed`
-    /// incarnation, for which the start was decided.
+    /// Withdraws the incomplete replicas, and registers. Returns the broker epoch and the session id. Until
+    /// the call succeeds, nothing changes that a live broker depends on. Fails with `DuplicateId` if a live
+    /// broker has this id, and with `Interrupted` if the registry has rolled back from the `surveyed`
+    /// incarnation, for which the start was planned.
     pub async fn register(
         &self,
         registry: &Registry,
@@ -90,7 +92,7 @@ impl Registration {
         }
     }
 
-    /// Whether an incarnation is an earlier one of these directories.
+    /// Whether `incarnation` precedes the current incarnation of these directories.
     fn has_outlived(&self, incarnation: &str) -> bool {
         let incarnations = &self.identity.incarnations;
         incarnation != incarnations.last() && incarnations.contains(incarnation)
@@ -98,9 +100,9 @@ impl Registration {
 
     /// One attempt to register; `None` while another session has the id.
     ///
-    /// A registered broker can be elected wherever an ISR or ELR names it. So it first leaves those whose
-    /// records its directory may lack. The registration is conditional on the id's incarnation count, and so
-    /// fails if another directory has had the id since that decision.
+    /// A registered broker can be elected wherever an ISR or ELR names it. So the broker first leaves the
+    /// ISRs and ELRs of partitions whose records its directories may lack. The registration is conditional on
+    /// the id's incarnation count, and so fails if another directory has had the id since that decision.
     async fn try_to_register(
         &self,
         registry: &Registry,
@@ -119,7 +121,7 @@ impl Registration {
 
         let number = registry.number(id).await?;
         let registered = match &number.holder {
-            // The response to this broker's own registration was lost.
+            // If this session holds the id, an earlier attempt succeeded, and only its response was lost.
             Some(holder) => (holder.session == session).then_some(holder.epoch),
             None => {
                 let count = match Withdrawal::due(id, &number.life, &self.custody) {
@@ -132,7 +134,7 @@ impl Registration {
         };
 
         let Some(epoch) = registered else { return Ok(None) };
-        // If the session was replaced meanwhile, it is unknown which one holds the registration.
+        // If the session was replaced meanwhile, either session may hold the registration.
         if registry.session().id() != session {
             return Ok(None);
         }
@@ -178,14 +180,15 @@ impl LeaseRenewer {
         loop {
             if self.registry.session().id() != session {
                 self.table.lease().end();
-                // This releases the old session, whose registration blocks the new one.
+                // Restarting the keep-alive releases the old session, whose registration blocks a new
+                // registration.
                 keep_alive.restart();
                 session = self.register_again().await;
                 keep_alive.restart();
             }
 
             match keep_alive.probe(session).await {
-                // The lease counts from the probe's sending, so a late response can't prolong it.
+                // The lease counts from when the probe was sent, so a late response can't prolong the lease.
                 Ok(Some((sent, timeout))) => self.table.fencing().renew_lease(sent, timeout),
                 // A response for another session does not renew this registration.
                 Ok(None) => continue,
@@ -196,8 +199,8 @@ impl LeaseRenewer {
         }
     }
 
-    /// Never returns if the registry is older than this broker's view or incarnation. Only a restart can give
-    /// the replicas their verdicts under it.
+    /// Never returns if the registry is older than this broker's view or incarnation. Only a restart can
+    /// determine the replicas' completeness against a rolled-back registry.
     async fn stop_if_registry_has_gone_back(&self) -> Result<(), RegistryError> {
         self.registry.session().sync().await?;
         let last = self.registry.number(self.registration.identity.broker_id).await?.life;
@@ -211,7 +214,7 @@ impl LeaseRenewer {
         Ok(())
     }
 
-    /// Registers in a new session, and returns it. Leaderships of the previous broker epoch end.
+    /// Registers in a new session, and returns the session id. Leaderships of the previous broker epoch end.
     async fn register_again(&self) -> i64 {
         debug_assert!(!self.table.lease().holds(clock::moment()), "the lease outlives its session");
 
@@ -224,7 +227,8 @@ impl LeaseRenewer {
                 self.registration.try_to_register(&self.registry).await
             };
             match attempt.await {
-                // A hung disk must not keep the lease from the others, so each directory follows by itself.
+                // With several directories, each applies the new epoch by itself, so that a hung disk doesn't
+                // delay the lease for the others.
                 Ok(Some((epoch, session))) if self.table.dirs().are_several() => {
                     self.table.set_epoch(epoch);
                     return session;

@@ -1,7 +1,7 @@
-//! Writes a broker's [verdicts](super::custody::Verdict) into the partition states, before it registers and
-//! could be elected.
+//! Withdraws a broker's incomplete replicas from the partition states, according to their
+//! [completeness](super::custody::Verdict), before the broker registers and could be elected.
 //!
-//! | Verdict | The replica |
+//! | Completeness | The replica |
 //! |---|---|
 //! | Absent | Leaves the ISR and the ELR. Without another leader, the partition awaits its directory |
 //! | Unconfirmed | Leaves the ISR, the ELR and the awaited replicas, unless it is the last candidate (decision 0028) |
@@ -10,17 +10,17 @@
 //! # Why this is safe
 //!
 //! An ISR or ELR names broker ids, but the records are in directories. If this broker were elected without
-//! the records, its followers would truncate theirs. Three steps prevent that:
+//! the records, its followers would truncate their copies. Three steps prevent that:
 //!
 //! 1. *Fence.* The broker raises the id's incarnation count in the registry. A leader's write that adds a
 //!    replica to an ISR checks that count, so no write that is still under way can add the id again.
-//! 2. *Leave.* It removes the id from each ISR and ELR. Each write is conditional on the version of the
-//!    partition state, so it undoes no concurrent election. It is also conditional on the id being vacant at
-//!    that count, so it never removes a broker that has registered with the right directory meanwhile.
+//! 2. *Leave.* The broker removes its id from each ISR and ELR. Each write is conditional on the version of
+//!    the partition state, and so undoes no concurrent election. Each write also requires the id to be vacant
+//!    at that count, and so never removes a broker that has registered with the right directory meanwhile.
 //! 3. *Register.* The caller registers, on the condition that the count is still the same.
 //!
-//! Only step 3 changes the name of the id's last incarnation in the registry. After a crash before it, the
-//! next start finds the directory replaced again, and repeats the steps. Nothing here deletes a record.
+//! Only step 3 changes the name of the id's last incarnation in the registry. After a crash before step 3,
+//! the next start finds the directory replaced again, and repeats the steps. Nothing here deletes a record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,19 +47,19 @@ pub struct Withdrawal<'a> {
     me: BrokerId,
     last_incarnation: &'a str,
     custody: &'a Custody,
-    /// `None` for all.
+    /// The topics that may have incomplete replicas; `None` for all topics.
     topics: Option<BTreeSet<TopicName>>,
 }
 
 impl<'a> Withdrawal<'a> {
-    /// `None` if each replica of the id's `last_incarnation` is complete.
+    /// The withdrawal that is needed; `None` if each replica of the id's `last_incarnation` is complete.
     pub fn due(me: BrokerId, last_incarnation: &'a str, custody: &'a Custody) -> Option<Self> {
         let topics = custody.unconfirmed_topics(last_incarnation);
         let is_due = topics.as_ref().is_none_or(|topics| !topics.is_empty());
         is_due.then_some(Self { me, last_incarnation, custody, topics })
     }
 
-    /// A partition's next state; `None` if it stays.
+    /// A partition's state after the withdrawal; `None` if unchanged.
     pub fn next_state(
         &self,
         key: PartitionKey,
@@ -88,8 +88,8 @@ impl<'a> Withdrawal<'a> {
         Some(next)
     }
 
-    /// Without another live leader the state notes the `needed` incarnation, whose directory can be elected
-    /// if it returns.
+    /// The state without this broker's absent replica. Without another live leader, the state records the
+    /// `needed` incarnation, whose directory can be elected on its return.
     fn without_replica(
         &self,
         state: &PartitionState,
@@ -100,7 +100,8 @@ impl<'a> Withdrawal<'a> {
             return election::disown(state, self.me, needed, is_alive);
         }
 
-        // The directories of `needed` may all be here, and must not be elected for that.
+        // Await a marked name: the directories of `needed` may all be here, but must not be elected without
+        // the replica.
         let awaited = incarnations::without_replica(needed);
         if state.awaited.get(&self.me).is_none_or(|known| *known == awaited) {
             return election::disown(state, self.me, &awaited, is_alive);
@@ -143,8 +144,8 @@ pub(super) async fn withdraw(
     Ok(Some(count))
 }
 
-/// Lets partitions await the registered `incarnation` in place of an earlier one that isn't whole, if their
-/// own directory is back. The controller then elects them.
+/// For partitions whose awaited directory is back, replaces the awaited earlier incarnation, some of whose
+/// directories are still missing, by the registered `incarnation`. The controller then elects this broker.
 ///
 /// That is safe because the directory has the awaited records, and knows the new incarnation too. An
 /// unconfirmed replica is still awaited only as the last candidate.
@@ -198,8 +199,8 @@ pub(super) async fn reclaim(
     Ok(())
 }
 
-/// Removes the `corrupt` replicas of a registered broker from their ISRs. The broker keeps leading where no
-/// successor is alive.
+/// Removes the `corrupt` replicas of a registered broker from their ISRs. The broker keeps leading a
+/// partition that has no live successor.
 pub(crate) async fn distrust_running(
     registry: &Registry,
     me: BrokerId,
@@ -224,7 +225,7 @@ pub(crate) async fn distrust_running(
     Ok(())
 }
 
-/// The state that a registered broker writes for a corrupt replica; `None` if the state stays.
+/// The partition state that a registered broker writes for a corrupt replica; `None` if unchanged.
 pub fn running_state(
     state: &PartitionState,
     me: BrokerId,
@@ -245,12 +246,12 @@ pub fn running_state(
     Some(next)
 }
 
-/// What the states that a broker has written mean for it.
+/// A summary of the partition states that a withdrawal has written, for the log message.
 #[derive(Default)]
 struct Departures {
-    /// How many partitions it can no longer be elected in.
+    /// The number of partitions in which the broker can no longer be elected.
     left: usize,
-    /// The partitions that have no candidate, and await its previous directory.
+    /// The partitions that have no electable replica, and await the broker's previous directory.
     awaited: BTreeMap<TopicName, Vec<PartitionId>>,
 }
 
@@ -269,7 +270,8 @@ async fn rewrite(
         // After a conflict the topic is read again, until it is written or deleted.
         while let Some(topic) = registry.topic(&name).await? {
             let stored = topic.partitions.iter().filter_map(|(id, one)| Some((*id, one.state.as_ref()?)));
-            // Read after the states: a broker that isn't registered now has led in none of them since.
+            // Read the brokers after the states: a broker that isn't registered now has not led under any of
+            // these states since.
             let live = registry.brokers().await?;
 
             let mut states = Vec::new();
@@ -312,6 +314,7 @@ async fn rewrite(
     Ok(Some(departures))
 }
 
+/// The result of writing partition states to the registry.
 enum Written {
     All,
     /// One of the states has changed meanwhile.
@@ -320,7 +323,8 @@ enum Written {
     IdInUse,
 }
 
-/// Writes `states` in chunks, each atomically with the `vacant` checks. Chunks before a refused one stay.
+/// Writes `states` in chunks, each atomically with the `vacant` checks. If a chunk is refused, the earlier
+/// chunks remain written.
 async fn write(registry: &Registry, states: &[NewState], vacant: &[Op]) -> Result<Written, RegistryError> {
     for chunk in states.chunks(STATES_MAX) {
         match registry.set_states(chunk, vacant).await {
@@ -335,7 +339,8 @@ async fn write(registry: &Registry, states: &[NewState], vacant: &[Op]) -> Resul
 }
 
 impl Departures {
-    /// `is_replaced` says that the broker lacks replicas, and not only that some are corrupt.
+    /// Logs the summary. `is_replaced` means that the broker lacks replicas, rather than only having corrupt
+    /// replicas.
     fn log(&self, me: BrokerId, is_replaced: bool) {
         if self.left > 0 && is_replaced {
             tracing::warn!(

@@ -1,8 +1,9 @@
-//! Which broker id belongs to which combined server, so that a replacement under the same name inherits it.
+//! Records which broker id belongs to which combined server, so that a replacement under the same name
+//! inherits the id.
 //!
-//! The registry keeps this, because the ensemble forgets a server that a spare has replaced or a recovery has
-//! dropped. An inherited id is safe like one from `--broker-id`: a live holder keeps it, and an empty
-//! directory leaves the ISRs before it registers.
+//! The registry stores the mapping, because the ensemble forgets a server that a spare has replaced or a
+//! recovery has dropped. An inherited id is as safe as an id from `--broker-id`: a live holder keeps the id,
+//! and an empty directory leaves the ISRs before registering.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +26,8 @@ impl ServerNames {
         id_of(&server.name).or_else(|| id_of(&server.joined_as))
     }
 
-    /// Records that the registered broker `id` runs in `server`, or in none, and that no other broker does.
+    /// Records that the registered broker `id` runs in the combined `server`, or in none, and removes other
+    /// brokers' claims to that server's name.
     pub async fn record(
         &self,
         registry: &Registry,

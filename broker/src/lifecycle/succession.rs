@@ -1,9 +1,10 @@
-//! Carries the log directories from the broker's earlier incarnations into a new one, as `custody` decides.
+//! Moves the log directories from the broker's earlier incarnations to a new incarnation, as `custody`
+//! decides.
 //!
 //! An *incarnation* is one registered run of a broker, with a random name. The registry has the latest name,
-//! and a directory that has it too is trusted to hold what its logs acknowledged then. Hence the order of a
-//! start: `remove_duplicates`, so that no outdated copy gains that trust; `prepare`, so that no crash leaves
-//! the name only in the registry; the registration; and `commit`.
+//! and a directory with that name is trusted to hold all records that its logs acknowledged in that run.
+//! Hence the order of a start: `remove_duplicates`, so that no outdated copy gains that trust; `prepare`, so
+//! that no crash leaves the name only in the registry; the registration; and `commit`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,18 +21,18 @@ use crate::error::{BrokerError, DirectoryError};
 use crate::log_dirs::{Directory, LogDirs, PartitionKey};
 use crate::tasks;
 
-/// The identity that each open directory is about to get.
+/// A start's change to a new incarnation, with the identity that each open directory is about to get.
 pub(super) struct Succession {
     pub identities: Vec<Identity>,
     /// Whether no directory was ever registered, other than as the original of a copy.
     pub is_newcomer: bool,
     is_registry_behind: bool,
-    /// The partitions of which strays remain that this registry may have acknowledged.
+    /// The partitions that still have strays, whose records may have been acknowledged under this registry.
     incomplete: BTreeSet<PartitionKey>,
 }
 
 impl Succession {
-    /// `is_new` says that the registry has just assigned the id.
+    /// Plans the new identities. `is_new` means that the registry has just assigned the broker id.
     pub fn plan(dirs: &LogDirs, plan: &Plan, id: BrokerId, cluster_id: &str, is_new: bool) -> Self {
         let random = || uuid::Uuid::new_v4().simple().to_string();
         let found: Vec<_> = plan.open.iter().map(|dir| dir.found.clone()).collect();
@@ -57,7 +58,7 @@ impl Succession {
         self.identities[0].incarnations.last()
     }
 
-    /// What the directories hold now.
+    /// The directories' current contents, from which the replicas' completeness follows.
     pub fn custody(&self, dirs: &LogDirs) -> Custody {
         let mut holdings = Vec::new();
         for (dir, identity) in dirs.open.iter().zip(&self.identities) {
@@ -80,7 +81,8 @@ impl Succession {
         }
     }
 
-    /// Brings back each directory's strays since the incarnation that an older registry counts on.
+    /// If the registry is older than a directory, restores the strays that the directory has created since
+    /// the registry's last incarnation.
     pub async fn bring_back(&mut self, dirs: &LogDirs, plan: &Plan) -> Result<(), BrokerError> {
         for (dir, planned) in dirs.open.iter().zip(&plan.open) {
             let Some(remembered) = planned.registry_behind_at.clone() else { continue };
@@ -110,7 +112,7 @@ impl Succession {
             tasks::blocking(BrokerError::Interrupted, move || Ok(dir.recover(&keys)?)).await?;
         }
 
-        // Their recovery may have changed the verdicts.
+        // Rebuild the custody, since recovering the duplicates may have changed their completeness.
         duplicates::remove(dirs, self.custody(dirs), registry, self.identities[0].broker_id).await
     }
 
@@ -130,7 +132,7 @@ impl Succession {
     }
 }
 
-/// The error with which a start begins again without `dir`, if it has other directories.
+/// Wraps `error` so that the start begins again without `dir`, if there are other directories.
 fn unprepared(dirs: &LogDirs, dir: &Directory, error: BrokerError) -> BrokerError {
     if !dirs.are_several() {
         return error;
@@ -140,8 +142,8 @@ fn unprepared(dirs: &LogDirs, dir: &Directory, error: BrokerError) -> BrokerErro
 
 /// Commits the identities that are registered. Waits for the disks.
 ///
-/// One success is enough: it keeps the next start from continuing this incarnation, and the other directories
-/// know the name from their prepared files.
+/// One successful directory is enough to keep the next start from continuing this incarnation. The other
+/// directories know the name from their prepared files.
 pub(super) fn commit(files: &[IdentityFiles]) -> Result<(), BrokerError> {
     let mut errors = Vec::from_iter(files.iter().filter_map(|files| files.commit().err()));
     if errors.len() == files.len() {
@@ -154,8 +156,8 @@ pub(super) fn commit(files: &[IdentityFiles]) -> Result<(), BrokerError> {
     Ok(())
 }
 
-/// The incarnations of broker `id` that each directory holds, including the new one; and whether all are
-/// newcomers.
+/// The incarnations of broker `id` that each directory holds, including the new incarnation; and whether no
+/// directory was registered before.
 fn next_incarnations(
     found: &[Found],
     id: BrokerId,
@@ -167,15 +169,16 @@ fn next_incarnations(
         let own = identity.as_ref().filter(|identity| identity.broker_id == id);
         own.map_or_else(Incarnations::none, |identity| identity.incarnations.clone())
     };
-    // Before incarnations had names, the file was written before the registration, so without a log it proves
-    // nothing.
+    // Before incarnations had names, the file was written before the registration. So without a log, such a
+    // file proves nothing.
     let known = |found: &Found| match of(&found.known) {
         known if !has_logs && known.is_unnamed() => Incarnations::none(),
         known => known,
     };
     let is_newcomer = found.iter().all(|found| known(found).is_empty());
 
-    // The registration of a prepared incarnation may have succeeded. Only the same directories continue it.
+    // Reuse a prepared incarnation, since its registration may have succeeded, but only with the same set of
+    // directories.
     let mut all: Vec<_> = found.iter().map(|found| of(&found.next)).collect();
     let prepared = all[0].last();
     if incarnations::directories_of(prepared) == all.len()

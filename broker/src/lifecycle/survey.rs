@@ -1,4 +1,5 @@
-//! The first step of a start: reads the paths, identities and ages of all parts. It changes nothing.
+//! The first step of a start: reads the paths, identities and ages of the log directories, the journals and
+//! the registry. Changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -29,13 +30,14 @@ use crate::log_dirs::{OfflineDirectory, name_of};
 use crate::options::BrokerOptions;
 use crate::tasks;
 
-/// Nodes that Kafka makes, and Loggos doesn't.
+/// ZooKeeper nodes that Apache Kafka creates, and Loggos doesn't.
 const KAFKAS_NODES: [&str; 3] = ["/feature", "/log_dir_event_notification", "/migration"];
 
-/// How long a log directory may keep the coordinator from starting.
+/// How long a hung log directory may delay the embedded coordinator's start.
 const COORDINATOR_DELAY_MAX: Duration = Duration::from_secs(1);
 
-/// Surveys the disks. A listed directory that hangs, or has `failed` earlier in this start, has a fault.
+/// Inspects the disks. A directory of `--log-dirs` that hangs, or has `failed` earlier in this start, is
+/// reported as unusable.
 pub(crate) async fn disks(
     options: &BrokerOptions,
     hang_timeout: Duration,
@@ -76,7 +78,7 @@ pub(crate) async fn disks(
     Ok(survey)
 }
 
-/// The survey without its log directories. Waits for the disks.
+/// Inspects the data directory, and leaves the log directories out. Waits for the disks.
 fn data_directory(options: &BrokerOptions) -> (Survey, Mounts) {
     let mounts = options.data_dir.parent().map(Mounts::read).unwrap_or_default();
     let default_dir = DefaultDirectory {
@@ -105,7 +107,7 @@ fn coordinator_directory(options: &BrokerOptions) -> Option<FoundFile> {
     Some(FoundFile::at(&path, &fs::metadata(&path).ok()?))
 }
 
-/// Surveys one log directory; one of `--log-dirs` has `mounts`. Waits for the disk.
+/// Inspects one log directory. `mounts` is given for a directory of `--log-dirs`. Waits for the disk.
 pub(super) fn directory(
     options: &BrokerOptions,
     path: PathBuf,
@@ -130,7 +132,7 @@ fn contents(options: &BrokerOptions, path: &Path, mounts: Option<&Mounts>) -> Re
         }
     }
 
-    // Opening it gives the clearer error for a path that is no directory.
+    // A path that isn't a directory passes here, because opening it later gives the clearer error.
     let exists = path.is_dir();
     let found = if exists { files.load()? } else { Default::default() };
     let odd_journal = match LogDir::odd_journal(&FsDisk, path, options.journal_dir.as_deref()) {
@@ -156,7 +158,7 @@ fn has_replicas(dir: &Path) -> bool {
     }
 }
 
-/// The path without links, as far as it exists.
+/// Resolves the symbolic links in the existing prefix of `path`.
 fn real_path(path: &Path) -> PathBuf {
     let path = PathBuf::from(name_of(path));
     let resolve =
@@ -164,7 +166,7 @@ fn real_path(path: &Path) -> PathBuf {
     path.ancestors().find_map(resolve).map_or_else(|| path.clone(), |real| real.components().collect())
 }
 
-/// Resolves a path on a thread of its own, which a hung mount may block until the process ends.
+/// Resolves a path on a separate thread, since a hung mount may block that thread until the process ends.
 fn begin_real_path(path: &Path) -> mpsc::Receiver<PathBuf> {
     let (sender, receiver) = mpsc::channel();
     let path = path.to_owned();
@@ -176,8 +178,8 @@ fn begin_real_path(path: &Path) -> mpsc::Receiver<PathBuf> {
 /// Returns the log directories that hang, without which a start would go on.
 ///
 /// # Errors
-/// A log directory contains another one, or the journal directory. The journal directory hangs, or all log
-/// directories do.
+/// A log directory contains another log directory or the journal directory; or the journal directory hangs,
+/// or all log directories hang.
 pub fn check_directory_paths(
     options: &BrokerOptions,
     disk_timeout: Duration,
@@ -214,8 +216,9 @@ pub fn check_directory_paths(
     Ok(hung)
 }
 
-/// Refuses another cluster's coordinator directory before it runs, as which it would vote in that cluster.
-/// `read_cluster_id` reads all of the directory, so it is called only for one that has replaced the last.
+/// Refuses another cluster's coordinator directory before the coordinator starts, which would then vote in
+/// that cluster. `read_cluster_id` reads the whole directory, and so is called only if the directory was
+/// replaced since the last start.
 ///
 /// # Errors
 /// `OtherCluster`. All else is left to the broker's start.
@@ -236,14 +239,14 @@ pub async fn check_coordinator_directory(
     }
 }
 
-/// Surveys what the registry remembers of the brokers that the directories name.
+/// Reads what the registry has recorded of the brokers that the directories name.
 pub(crate) async fn registry(
     options: &BrokerOptions,
     registry: &Registry,
     survey: &Survey,
 ) -> Result<SurveyedRegistry, BrokerError> {
     let session = registry.session();
-    // A server that lags would look like an older registry.
+    // Sync first, because a lagging coordination server would look like an older registry.
     session.sync().await?;
     reject_kafkas_tree(registry).await?;
 
@@ -256,7 +259,7 @@ pub(crate) async fn registry(
         let mut nodes = session.get_many(&[path::lives(id), path::stop(id)]).await?.into_iter();
         let life = nodes.next().flatten();
         let registrations = life.as_ref().map_or(0, |node| node.version);
-        // A registration writes this node in the transaction that is its broker epoch.
+        // The broker epoch is the id of the transaction in which the registration wrote this node.
         let last_registration = BrokerEpoch::new(life.as_ref().map_or(0, |node| node.modified.raw()));
         let life = life.filter(|node| !node.data.is_empty());
         let life =
@@ -295,8 +298,8 @@ async fn awaited_incarnations(registry: &Registry, id: BrokerId) -> Result<BTree
     Ok(awaited)
 }
 
-/// Refuses a tree that Apache Kafka has used and no Loggos broker has. A broker that registered there would
-/// become Kafka's controller, and stop its producers.
+/// Refuses a ZooKeeper tree that Apache Kafka has used and no Loggos broker has. A Loggos broker that
+/// registered there would become the Kafka cluster's controller, and stop that cluster's producers.
 pub(crate) async fn reject_kafkas_tree(registry: &Registry) -> Result<(), BrokerError> {
     let session = registry.session();
     if session.get_many(&KAFKAS_NODES.map(str::to_owned)).await?.iter().all(Option::is_none) {
@@ -305,7 +308,8 @@ pub(crate) async fn reject_kafkas_tree(registry: &Registry) -> Result<(), Broker
 
     let ids = session.children(path::BROKER_LIVES).await?;
     let paths: Vec<_> = ids.iter().map(|id| format!("{}/{id}", path::BROKER_LIVES)).collect();
-    // The node is made before the first attempt, and its version counts the registrations.
+    // A broker's node is created before its first attempt to register, and the node's version counts the
+    // registrations.
     let has_registered = session.get_many(&paths).await?.iter().flatten().any(|lives| lives.version > 0);
     if has_registered { Ok(()) } else { Err(BrokerError::KafkasTree) }
 }

@@ -1,6 +1,6 @@
-//! The second step of a start: [`decide`] refuses it, or says which log directories open and what each still
-//! holds. [`Custody::verdict`] turns that into each replica's verdict. docs/internals/starts.md has both
-//! tables. Pure.
+//! The second step of a start: [`decide`] either refuses the start, or plans which log directories open and
+//! which incarnations' data each still holds. [`Custody::verdict`] derives each replica's completeness from
+//! that plan. docs/internals/starts.md has both decision tables. Pure.
 
 #[cfg(test)]
 mod tests;
@@ -21,7 +21,7 @@ use crate::error::{AgeDifference, BrokerError, DirectoryError, IdentityError};
 use crate::log::{LogError, OddJournal};
 use crate::log_dirs::OfflineDirectory;
 
-/// What a start has found.
+/// What a start has read from its options, its disks and the registry, before changing anything.
 #[derive(Clone, Debug)]
 pub(crate) struct Survey {
     /// `--broker-id`.
@@ -29,106 +29,113 @@ pub(crate) struct Survey {
     /// `--cluster-id`.
     pub cluster_id: Option<String>,
     pub runs_coordinator: bool,
-    /// Whether `dirs` are those of `--log-dirs`, and not the default one.
+    /// Whether `dirs` come from `--log-dirs`, rather than being the default directory.
     pub are_listed: bool,
     pub default_dir: DefaultDirectory,
-    /// `--journal-dir`, without links.
+    /// `--journal-dir`, with symbolic links resolved.
     pub journal_dir: Option<PathBuf>,
     /// The directory `coordinator`, beside the default log directory.
     pub coordinator: Option<FoundFile>,
     pub dirs: Vec<SurveyedDirectory>,
-    /// `None` until the coordinator responds. What the disks alone refuse is refused without waiting for it.
+    /// `None` until the coordinator responds. A start that the disks alone rule out is refused without
+    /// waiting for the coordinator.
     pub registry: Option<SurveyedRegistry>,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct DefaultDirectory {
     pub path: PathBuf,
-    /// Its absolute path.
+    /// The default directory's absolute path.
     pub name: String,
     pub has_identity: bool,
     /// The directories of the last start with `--log-dirs`.
     pub last_listed: Vec<String>,
 }
 
+/// A log directory's path, and what the start has found there.
 #[derive(Clone, Debug)]
 pub(crate) struct SurveyedDirectory {
     pub path: PathBuf,
-    /// The path without links.
+    /// The path with symbolic links resolved.
     pub real_path: PathBuf,
     pub contents: Contents,
 }
 
+/// What a start has found at a log directory's path.
 #[derive(Clone, Debug)]
 pub(crate) enum Contents {
-    /// Ours, or nothing yet.
+    /// A Loggos log directory, or an empty or missing directory.
     Logs(Box<Parts>),
-    /// Its journal is missing at this path.
+    /// A log directory whose journal is missing at this path.
     WithoutJournal(PathBuf),
     Kafkas,
     DataDirectory,
     Unusable(Fault),
 }
 
+/// The identity, the age and the journal's state of a log directory.
 #[derive(Clone, Debug)]
 pub(crate) struct Parts {
     pub found: Found,
-    /// Whether it has neither a journal nor a checkpoint.
+    /// Whether the directory has neither a journal nor a checkpoint.
     pub is_blank: bool,
     pub may_have_replicas: bool,
     pub age: Option<Age>,
     pub odd_journal: Option<OddJournal>,
 }
 
+/// What the start has read from the registry.
 #[derive(Clone, Debug)]
 pub(crate) struct SurveyedRegistry {
     pub cluster_id: Option<String>,
-    /// Whether it runs in this process, and has never had another broker.
+    /// Whether the registry runs in this process, and has never had another broker.
     pub is_lone: bool,
     pub brokers: BTreeMap<BrokerId, Remembered>,
 }
 
-/// What the registry remembers of a broker.
+/// What the registry has recorded of a broker's earlier runs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Remembered {
-    /// Its last incarnation.
+    /// The name of the broker's last incarnation.
     pub incarnation: String,
-    /// How often it has registered.
+    /// How often the broker has registered.
     pub registrations: i32,
-    /// The broker epoch of its last registration, or the transaction of a later attempt's fence.
+    /// The broker epoch of the last registration, or the transaction id of a later attempt's fence.
     pub last_registration: BrokerEpoch,
     /// Whether the last incarnation has stopped cleanly.
     pub has_stopped: bool,
-    /// The incarnations that partitions wait for. Read only if a directory lacks the last one.
+    /// The broker's incarnations that partitions wait for. Read only if a directory lacks the last
+    /// incarnation.
     pub awaited: BTreeSet<String>,
     /// The topic defaults that the last incarnation was started with.
     pub topic_defaults: Configs,
 }
 
-/// How a start goes on.
+/// The plan of a start: which log directories open, and under which broker id.
 #[derive(Debug, Default)]
 pub(crate) struct Plan {
     pub open: Vec<PlannedDirectory>,
     pub offline: Vec<(PathBuf, Fault)>,
-    /// `None` if the registry has to give one.
+    /// `None` if the registry has to assign an id.
     pub broker_id: Option<BrokerId>,
-    /// The id for a cluster that this start may have to found.
+    /// The cluster id to use if this start has to create the cluster.
     pub cluster_id: Option<String>,
-    /// What the registry remembers of the broker. The plan holds only while that does.
+    /// What the registry has recorded of the broker. The plan is valid only while that record is unchanged.
     pub remembered: Remembered,
     pub is_lone: bool,
     pub coordinator: Option<FileId>,
-    /// The broker epoch whose leaderships go on without elections, if recovery finds each replica complete.
+    /// The broker epoch whose leaderships continue without elections, if recovery finds each replica
+    /// complete.
     pub continued_epoch: Option<BrokerEpoch>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct PlannedDirectory {
     pub path: PathBuf,
-    /// Its identities, with only those incarnations whose records it holds.
+    /// The directory's identities, reduced to the incarnations whose records the directory holds.
     pub found: Found,
     pub is_blank: bool,
-    /// The incarnation that the registry counts on, if the directory has gone on since without that registry.
+    /// The last incarnation that the registry knows, if the directory is newer than the registry.
     pub registry_behind_at: Option<String>,
 }
 
@@ -162,7 +169,8 @@ impl Plan {
         self.open.iter().any(|dir| dir.registry_behind_at.is_some())
     }
 
-    /// Whether a directory holds the broker's last incarnation, so that this start is no replacement.
+    /// Whether a directory holds the broker's last incarnation, so that this start is a restart and not a
+    /// replacement.
     pub fn is_restart(&self) -> bool {
         let mut identities = self.open.iter().flat_map(|dir| dir.found.known.iter().chain(&dir.found.next));
         identities.any(|identity| identity.incarnations.contains(&self.remembered.incarnation))
@@ -176,7 +184,7 @@ impl Plan {
         self.offline.iter().map(offline).collect()
     }
 
-    /// The refusal of a start without a directory that opens.
+    /// The error for a start in which no log directory opens.
     pub fn none_left(&self) -> BrokerError {
         let causes = self.offline.iter().map(|(_, fault)| fault.cause.clone()).collect();
         let may_pass = self.offline.iter().any(|(_, fault)| fault.may_pass);
@@ -187,7 +195,7 @@ impl Plan {
 /// Plans a start.
 ///
 /// # Errors
-/// The refusal, which names the odd part and the remedy.
+/// The reason to refuse the start, which names the mismatched directory or registry, and the remedy.
 pub(crate) fn decide(survey: &Survey) -> Result<Plan, BrokerError> {
     check_paths(survey)?;
 
@@ -251,7 +259,7 @@ fn check_paths(survey: &Survey) -> Result<(), BrokerError> {
 
     for SurveyedDirectory { path, contents, .. } in &survey.dirs {
         match contents {
-            // Recovery would not find the segments of either.
+            // Recovery would find no segments in Kafka's log directory or in a whole data directory.
             Contents::Kafkas => return Err(BrokerError::KafkasLogDir(path.clone())),
             Contents::DataDirectory => return Err(BrokerError::DataDirAsLogDir(path.clone())),
             Contents::WithoutJournal(journal) => {
@@ -266,20 +274,22 @@ fn check_paths(survey: &Survey) -> Result<(), BrokerError> {
     if survey.are_listed && *has_identity && survey.dirs.iter().all(is_new) {
         return Err(DirectoryError::DefaultUnlisted(path.clone()).into());
     }
-    // A whole broker would be refilled in the default directory, which is often on the system's disk.
+    // If `--log-dirs` was forgotten, all replicas would be copied into the default directory, which is often
+    // on the system disk.
     if !survey.are_listed && !has_identity && !last_listed.is_empty() && !last_listed.contains(name) {
         return Err(DirectoryError::Forgotten { last: last_listed.clone(), default: name.clone() }.into());
     }
     Ok(())
 }
 
-/// Where a log directory is: as configured, and without links.
+/// A log directory's path: as configured, and with symbolic links resolved.
 pub(super) struct Location {
     pub path: PathBuf,
     pub real_path: PathBuf,
 }
 
-/// A log directory renames and removes its subdirectories, so none may hold a journal or another one.
+/// Refuses a log directory that contains the journal directory or another log directory, because a log
+/// directory renames and removes its subdirectories.
 pub(super) fn check_nesting(log_dirs: &[Location], journal_dir: Option<&Path>) -> Result<(), DirectoryError> {
     if let Some(journal_dir) = journal_dir
         && let Some(dir) = log_dirs
@@ -305,12 +315,14 @@ fn check_apart<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Result<(), Direc
     }
 }
 
+/// A log directory that can be opened, with its metadata.
 type Usable = (PathBuf, Parts);
 
-/// Returns the directories that open, and notes the others as offline.
+/// Returns the directories that open, and adds the others to the plan as offline.
 ///
-/// The owner is the one that most directories name, preferably among those with `--broker-id`. The
-/// directories of any other owner stay offline, so a wrongly mounted disk keeps its logs.
+/// The broker's identity is the cluster and broker id that most directories name, preferably among the
+/// directories that match `--broker-id`. Directories with another identity stay offline, so a wrongly mounted
+/// disk keeps its logs.
 fn choose_directories(survey: &Survey, plan: &mut Plan) -> Result<Vec<Usable>, BrokerError> {
     let owner_of =
         |parts: &Parts| parts.found.known.as_ref().map(|known| (known.cluster_id.clone(), known.broker_id));
@@ -340,7 +352,7 @@ fn choose_directories(survey: &Survey, plan: &mut Plan) -> Result<Vec<Usable>, B
     Ok(usable)
 }
 
-/// Accepts a first registration that succeeded although its process ended before it could record that.
+/// Accepts a first registration that succeeded, although its process ended before recording the success.
 fn accept_unrecorded_registration(found: &mut Found, registry: &SurveyedRegistry) {
     if let (None, Some(next)) = (&found.known, &found.next)
         && !next.incarnations.last().is_empty()
@@ -353,15 +365,16 @@ fn accept_unrecorded_registration(found: &mut Found, registry: &SurveyedRegistry
     }
 }
 
-/// Refuses a registry that a directory doesn't belong to. Returns the id for a new cluster, if one is given.
+/// Refuses a registry whose cluster id differs from a directory's. Returns the id for a new cluster, if
+/// given.
 fn check_cluster(
     survey: &Survey,
     registry: &SurveyedRegistry,
     usable: &[Usable],
     are_all_usable: bool,
 ) -> Result<Option<String>, BrokerError> {
-    // A registry that has lost its data must get another id, or it would pass for the one that had the
-    // topics.
+    // A registry that has lost its data must get a new cluster id, or it would be mistaken for the registry
+    // that had the topics.
     let may_choose =
         survey.runs_coordinator && are_all_usable && usable.iter().all(|(_, parts)| !parts.may_have_replicas);
     let chosen = if may_choose { survey.cluster_id.clone() } else { None };
@@ -379,7 +392,7 @@ fn check_cluster(
     Ok(chosen)
 }
 
-/// The `requested` id or that of the directories.
+/// Returns the `requested` broker id or the directories' id, and fails if they differ.
 fn check_broker_id(requested: Option<BrokerId>, usable: &[Usable]) -> Result<Option<BrokerId>, BrokerError> {
     let mut id = requested;
     for (path, parts) in usable {
@@ -393,7 +406,8 @@ fn check_broker_id(requested: Option<BrokerId>, usable: &[Usable]) -> Result<Opt
     Ok(id)
 }
 
-/// Refuses two copies of one directory, of which either would pass for the one that was in sync.
+/// Refuses two copies of one directory, since either copy could be mistaken for the directory that was in
+/// sync.
 fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
     let holding = |dir: &PlannedDirectory| {
         Holding::of(
@@ -415,7 +429,7 @@ fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
     }
 }
 
-/// Compares the age of each directory with those of the other parts.
+/// Compares the age of each log directory with the registry, the journal and the other directories.
 struct Comparison<'a> {
     remembered: &'a Remembered,
     is_lone: bool,
@@ -425,20 +439,21 @@ struct Comparison<'a> {
 }
 
 impl Comparison<'_> {
-    /// The identity that the directory was last registered with. One without logs holds nothing of it.
+    /// The identity that the directory was last registered with; `None` for a blank directory, which holds no
+    /// data of that identity.
     fn identity_of<'p>(&self, parts: &'p Parts) -> Option<&'p Identity> {
         if parts.is_blank {
             return None;
         }
 
-        // The process may have ended between a registration and its record.
+        // The process may have ended after a registration, but before committing the identity file.
         let known = parts.found.known.as_ref()?;
         let last = &self.remembered.incarnation;
         let next = parts.found.next.as_ref().filter(|next| next.incarnations.contains(last));
         Some(if known.incarnations.contains(last) { known } else { next.unwrap_or(known) })
     }
 
-    /// A directory has no age if its file is missing, or from an earlier incarnation.
+    /// The directory's age; `None` if the age file is missing, or from an earlier incarnation.
     fn age_of<'p>(&self, parts: &'p Parts) -> Option<&'p Age> {
         let identity = self.identity_of(parts)?;
         parts.age.as_ref().filter(|age| age.incarnation == identity.incarnations.last())
@@ -451,7 +466,7 @@ impl Comparison<'_> {
         let age = self.age_of(parts);
 
         if !names.contains(last) {
-            // The name may be among the oldest, which the directory has dropped.
+            // The registry's last incarnation may be so old that the directory has dropped its name.
             if names.is_full() && age.is_some_and(|age| age.registrations > self.remembered.registrations) {
                 return Some(AgeDifference::OlderRegistry);
             }
@@ -471,7 +486,8 @@ impl Comparison<'_> {
             return Some(AgeDifference::Journal { path: path.clone(), is_younger: *is_younger });
         }
 
-        // Nothing dates the moments of a run, so its parts fit only if they were all copied, or none.
+        // Copies from different moments of one run can't be told apart by age. So the directories and the
+        // coordinator's data match only if all were copied, or none.
         let identities = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
         let mut provenances: Vec<Provenance> =
             identities.filter(|one| one.incarnations.contains(last)).map(|one| one.provenance).collect();
@@ -486,7 +502,8 @@ impl Comparison<'_> {
         Some(self.coordinator?.provenance(age.coordinator?))
     }
 
-    /// The broker epoch that a lone server may continue, because all parts are as its clean stop left them.
+    /// The broker epoch that a lone server may continue, because the directories and the registry are as the
+    /// clean stop left them.
     fn continued_epoch(&self) -> Option<BrokerEpoch> {
         let Remembered { incarnation: last, has_stopped, .. } = self.remembered;
         let are_all_here = self.offline == 0 && self.usable.len() == incarnations::directories_of(last);
@@ -503,7 +520,7 @@ impl Comparison<'_> {
         let identity = self.identity_of(parts)?;
         let age = self.age_of(parts)?;
         let is_closed = !identity.incarnations.is_begun() && self.difference(parts).is_none();
-        // The original of a copy may have gone on in the same leader epochs.
+        // A copy needs new leader epochs, since the original may have continued writing in the old epochs.
         let is_original =
             !identity.may_be_copy() && self.provenance_of_coordinator(age)? == Provenance::Original;
         if !(is_closed && is_original) {
@@ -513,8 +530,9 @@ impl Comparison<'_> {
         age.clean_stop?.continued_epoch(self.remembered.last_registration)
     }
 
-    /// Whether a directory with these `names`, which lack the last incarnation, takes the place of one that
-    /// had it. Otherwise it was only away then, or is the one that partitions wait for.
+    /// Whether a directory with these `names`, which lack the last incarnation, takes the place of a
+    /// directory that had that incarnation. Otherwise the directory was merely absent during that
+    /// incarnation, or partitions wait for it.
     fn stands_in_for_another(&self, names: &Incarnations) -> bool {
         let last = &self.remembered.incarnation;
         let identities = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
@@ -525,7 +543,8 @@ impl Comparison<'_> {
         !last.is_empty() && is_one_missing && !is_awaited
     }
 
-    /// The incarnation that partitions await from a directory which was away when the registry proved older.
+    /// The incarnation that partitions await from a directory that was absent when the registry was found to
+    /// be older.
     fn missed_registry_change(&self, parts: &Parts) -> Option<String> {
         let names = &self.identity_of(parts)?.incarnations;
         if names.contains(&self.remembered.incarnation) {
@@ -537,7 +556,7 @@ impl Comparison<'_> {
         names.names().iter().find(is_awaited).cloned()
     }
 
-    /// A directory's identities, with only those incarnations whose records it holds.
+    /// A directory's identities, reduced to the incarnations whose records the directory holds.
     fn trusted(&self, parts: &Parts, difference: Option<&AgeDifference>) -> Found {
         let is_outdated = difference == Some(&AgeDifference::CopiedWhileRunning);
         let trusted = |identity: &Identity| {
@@ -545,7 +564,8 @@ impl Comparison<'_> {
             if difference == Some(&AgeDifference::OlderRegistry) {
                 identity.incarnations.recall(&self.remembered.incarnation);
             }
-            // A lone server's parts fit by now, or its operator has said that they do.
+            // A lone server's copy stays trusted: its ages have matched by now, or the operator has declared
+            // that they do.
             if is_outdated || (identity.may_be_copy() && !self.is_lone) {
                 identity.incarnations = identity.incarnations.in_copy();
             }

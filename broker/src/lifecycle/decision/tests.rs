@@ -1,4 +1,4 @@
-//! The first table of docs/internals/starts.md, over all combinations of its inputs.
+//! Tests the first table of docs/internals/starts.md, over all combinations of its inputs.
 
 use super::*;
 use crate::lifecycle::clean_stop::CleanStop;
@@ -212,7 +212,7 @@ fn no_part_from_another_moment_goes_unnoticed() {
         let Ok(plan) = decide(&survey(disks, tree, is_lone)) else { continue };
         let case = format!("{disks:?} on {tree:?}, lone: {is_lone}");
 
-        // A directory without an age shows only its starts.
+        // A directory without an age file shows only its starts, not its stops.
         let is_ahead =
             |(moment, has_age)| moment > remembered && (has_age || remembered == Moment::FirstStop);
         assert_eq!(plan.is_registry_behind(), moments(disks).any(is_ahead), "{case}");
@@ -315,7 +315,8 @@ fn a_clean_stop_counts_only_if_each_directory_has_it_and_no_registration_has_fol
     let continued = |survey: &Survey| decide(survey).expect("a plan").continued_epoch;
     assert_eq!(continued(&stopped), Some(FIRST_EPOCH));
 
-    // As after a failed flush, a power cut during the stop, or the stop of an earlier release.
+    // Remove the proof of a clean stop, as after a failed flush, a power cut during the stop, or the stop of
+    // an earlier release.
     let mut unproven = stopped.clone();
     let Contents::Logs(parts) = &mut unproven.dirs[1].contents else { panic!("a log directory") };
     parts.age.as_mut().expect("an age").clean_stop = None;
@@ -325,7 +326,7 @@ fn a_clean_stop_counts_only_if_each_directory_has_it_and_no_registration_has_fol
     unlisted.dirs.truncate(1);
     assert_eq!(continued(&unlisted), None);
 
-    // A rebuilt registry has the same names, but numbers its transactions anew.
+    // A rebuilt registry has the same incarnation names, but new transaction ids.
     let mut rebuilt = stopped;
     let brokers = &mut rebuilt.registry.as_mut().expect("a registry").brokers;
     brokers.get_mut(&ME).expect("the broker").last_registration = BrokerEpoch::new(3);
