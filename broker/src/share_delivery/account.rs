@@ -1,4 +1,5 @@
-//! What this broker keeps for each share group: its configs, its memory, and what has become of its records.
+//! This broker's state for each share group: the group's configs, its memory use, and counts of its records'
+//! outcomes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,12 +36,13 @@ loggos_metrics::declare! {
         "Records that were deleted from the log before a share group had finished them";
 }
 
-/// How long the diagnosis names a partition's expired records and locks.
+/// How long a partition's expired records and locks are reported for diagnosis.
 const EXPIRED_TIME: Duration = Duration::from_secs(600);
-/// The least time between two equal warnings of a group's locks.
+/// The minimum interval between two equal warnings about a group's locks.
 const LOCK_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// A tally as metrics. They are not in the recorder, which can't remove the series of a deleted group.
+/// Pairs each count of a tally with its metric. These metrics bypass the recorder, which can't remove the
+/// series of a deleted group.
 pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 9] {
     [
         (&ACCEPTED, tally.accepted),
@@ -55,23 +57,26 @@ pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 9] {
     ]
 }
 
+/// One share group's configs, memory use and record counts on this broker.
 pub(super) struct Account {
     pub group: GroupId,
     pub is_over_budget: AtomicBool,
-    /// Whether the group is a redrive's bookmark, as of the view that `config` is from.
+    /// Whether the group only stores a redrive's position in a dead-letter topic, as of the view that
+    /// `config` is from.
     is_bookmark: AtomicBool,
     /// The group's configs, with the version of the view that they are from.
     config: Mutex<Option<(u64, Arc<GroupConfig>)>>,
     memory: AtomicUsize,
     totals: Mutex<BTreeMap<TopicName, Tally>>,
-    /// The recently expired records, and when the last did.
+    /// For each partition, the number of records that were recently deleted unfinished, and the time of the
+    /// last deletion.
     expired: Mutex<BTreeMap<TopicPartition, (u64, Instant)>>,
     locks: Mutex<ExpiredLocks>,
-    /// Bounds the warnings of all groups.
+    /// Rate-limits the warnings of all groups.
     lines: Arc<Mutex<LineBudget>>,
 }
 
-/// The locks that have lately expired in a group with order by key.
+/// The recently expired locks of a key-ordered share group.
 #[derive(Default)]
 struct ExpiredLocks {
     /// Each partition's count, and when its last lock expired.
@@ -80,7 +85,7 @@ struct ExpiredLocks {
     warned_of_former_leader_at: Option<Instant>,
 }
 
-/// The configs that decide whether a group's locks expire and break its order.
+/// The configs that decide whether a group's locks expire, and so break the key order.
 fn lock_configs(config: &GroupConfig) -> (DeliveryOrder, Duration, u32) {
     (
         config.loggos_share_delivery_order,
@@ -89,7 +94,7 @@ fn lock_configs(config: &GroupConfig) -> (DeliveryOrder, Duration, u32) {
     )
 }
 
-/// The memory of all states.
+/// The memory that the states of all share partitions use.
 #[derive(Default)]
 pub(super) struct Memory {
     bytes: AtomicUsize,
@@ -99,9 +104,10 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    /// Notes the new size of one of a group's states.
+    /// Records that one of a group's share partitions has changed its size from `before` to `after`.
     pub fn resize(&self, account: &Account, before: usize, after: usize) {
-        // A decrease wraps around, and so do the additions.
+        // A decrease wraps around to a huge number, which the wrapping additions below turn into a
+        // subtraction.
         let change = after.wrapping_sub(before);
         self.bytes.fetch_add(change, Relaxed);
         let own = account.memory.fetch_add(change, Relaxed);
@@ -112,7 +118,7 @@ impl Memory {
         }
     }
 
-    /// Whether all states exceed `limit`, and this group has more than an equal part of it.
+    /// Whether the total memory exceeds `limit`, and this group uses more than an equal share of the limit.
     pub fn check(&self, account: &Account, limit: usize) -> bool {
         let bytes = account.memory.load(Relaxed);
         let is_over = self.bytes.load(Relaxed) > limit && bytes > limit / self.groups.load(Relaxed).max(1);
@@ -136,16 +142,16 @@ impl Account {
         let config = Arc::clone(&known.get_or_insert_with(parse).1);
         drop(known);
 
-        // Locks that expired under other configs say nothing about the present ones.
+        // Locks that expired under the old configs say nothing about the new configs.
         if outdated.is_some_and(|(_, outdated)| lock_configs(&outdated) != lock_configs(&config)) {
             *self.locks.lock() = ExpiredLocks::default();
         }
         config
     }
 
-    /// Counts records, and logs those that ended without being processed.
+    /// Adds `tally` to the group's counts, and logs the records that ended without being processed.
     pub fn record(&self, partition: &Partition, tally: &Tally) {
-        // A bookmark has no records to process, so it loses none when dead letters are purged.
+        // A redrive's bookmark group processes no records, and so loses none when dead letters are purged.
         if self.is_bookmark.load(Relaxed) {
             return;
         }
@@ -174,8 +180,8 @@ impl Account {
         }
     }
 
-    /// Warns that keys may have run out of order. A former leader's locks make no finding, since no config
-    /// and no worker is at fault.
+    /// Warns that a key's records may have been processed out of order. A former leader's locks are not
+    /// reported for diagnosis, since no config and no worker is at fault.
     fn record_expired_locks(&self, partition: &Partition, tally: &Tally) {
         let group = &self.group;
         let topic = partition.topic();
@@ -228,7 +234,7 @@ impl Shares {
         Arc::clone(self.accounts.lock().entry(group.clone()).or_insert_with(new))
     }
 
-    /// What has become of each group's records since this broker started.
+    /// The counts of each group's record outcomes by topic, since this broker started.
     pub fn totals(&self) -> Vec<(GroupId, BTreeMap<TopicName, Tally>)> {
         self.accounts
             .lock()
@@ -237,7 +243,7 @@ impl Shares {
             .collect()
     }
 
-    /// A group's facts, as far as they concern topics that are visible.
+    /// A group's queue settings and recent expiries for the console, limited to the topics that are visible.
     pub(crate) fn queue_facts(&self, group: &GroupId, is_visible: &dyn Fn(&str) -> bool) -> QueueFacts {
         let config = self.group_config(group);
         let mut facts = QueueFacts::default();
@@ -270,7 +276,8 @@ impl Shares {
 
             let view = self.table.view();
             self.accounts.lock().retain(|group, account| {
-                // `groups` is sorted. An account that isn't in it is newer than the registry's response.
+                // `groups` is sorted. An account that is missing from `groups` is newer than the registry's
+                // response, and stays.
                 let exists = existing.contains(group) || groups.binary_search(group).is_err();
                 account.totals.lock().retain(|topic, _| exists && view.topics.contains_key(topic));
                 account.expired.lock().retain(|_, (_, at)| exists && at.elapsed() < EXPIRED_TIME);

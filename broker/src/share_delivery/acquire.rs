@@ -1,8 +1,8 @@
-//! Reads a partition's batches for a share fetch, and acquires their records. The state is locked for one
-//! batch at a time, and never while the disk is read.
+//! Reads a partition's batches for a share fetch, and acquires their records. The share partition's state is
+//! locked for one batch at a time, and never during a disk read.
 //!
 //! A *claim* is a group's delivery state of one partition, which this leader has taken over from the
-//! registry. If a claim ends, the next one delivers its acquired records again.
+//! registry. If a claim ends, the next claim delivers the acquired records again.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -22,21 +22,23 @@ use crate::partition::remote_log::cold::{ColdReads, Unready};
 use crate::partition::{FetchOrigin, Partition, Read, ReadRequest};
 use crate::planted::Bug;
 
-/// One read covers at most so much of the log, which may have to be checked first.
+/// The most bytes that one read covers, since their checksums may have to be verified first.
 const READ_BYTES: usize = 1 << 20;
-/// The most reads for one response. Each may keep a segment's file open.
+/// The most reads for one response. Each read may keep a segment's file open.
 const READS_MAX: usize = 128;
 
-/// What a response may still take.
+/// The records, bytes and reads that a ShareFetch response may still use.
 pub struct Budget {
     pub(super) portion: Portion,
-    /// An acquired range of so many records takes no further batch.
+    /// The request's `batch_size`: an acquired range with this many records is not extended by a further
+    /// batch.
     batch_size: i64,
     max_bytes: usize,
-    /// The bytes of the records so far.
+    /// The bytes of the records acquired so far.
     pub bytes: usize,
     reads: usize,
-    /// Whether the member gets nothing more in this response, for the sake of a suspect.
+    /// Whether the member gets no more records in this response, so that a suspected poison record is
+    /// isolated.
     pub(super) is_withheld: bool,
     /// Whether the broker waits for acknowledgements, which clients don't send while their fetch waits.
     pub must_respond_soon: bool,
@@ -61,7 +63,8 @@ impl Budget {
         self.must_respond_soon = true;
     }
 
-    /// Begins another pass over the session's partitions. The member may have acknowledged since the last.
+    /// Begins another pass over the session's partitions. The member may have acknowledged records since the
+    /// last pass.
     pub const fn begin_round(&mut self) {
         self.is_withheld = false;
     }
@@ -71,22 +74,23 @@ impl Budget {
     }
 }
 
-/// The records of one partition in a response.
+/// The acquired records of one partition in a ShareFetch response.
 #[derive(Default)]
 pub struct Delivery {
     pub records: Vec<Part<LogSlice>>,
     pub acquired: Vec<Acquired>,
-    /// The claim in which they are locked.
+    /// The claim that holds the records' locks.
     pub(super) claim: Option<Arc<Claim>>,
 }
 
-/// Where a walk over a window puts what it acquires.
+/// Collects the offset ranges and the bytes that `walk` acquires from a window.
 struct WalkOutput<'a> {
     acquired: &'a mut Vec<Acquired>,
     pieces: &'a mut Vec<Piece>,
 }
 
-/// Checked batches from the one with `offset` on. The offsets before the first of them have no record.
+/// A verified slice of the log, starting with the batch that covers `offset`. Any offsets before the first
+/// batch have no record.
 pub(super) struct Window {
     pub offset: Offset,
     pub slice: LogSlice,
@@ -96,11 +100,12 @@ pub(super) struct Window {
 /// Consecutive batches with acquired records.
 struct Piece {
     bytes: Range<usize>,
-    /// For a single batch, if only its acquired records are to be sent.
+    /// Set if this is a single batch of which only the acquired records are sent.
     excerpt: Option<Excerpt>,
 }
 
-/// Reads from either tier, as a consumer does. The slice is not checked yet.
+/// Reads from the local log or remote storage, as a consumer does. The slice's checksums are not verified
+/// yet.
 pub(super) fn read(
     cold: &ColdReads,
     claim: &Claim,
@@ -126,8 +131,9 @@ pub(super) fn read(
 }
 
 impl Shares {
-    /// Acquires a partition's records for a session, lowest offsets first. An error is returned only if none
-    /// were acquired; the next fetch meets it again. [`Shares::wait_for_locks`] must follow.
+    /// Acquires a partition's records for a session, lowest offsets first. An error is returned only if no
+    /// record was acquired; otherwise the next fetch meets the error again. The caller must then call
+    /// [`Shares::wait_for_locks`].
     pub async fn acquire(
         &self,
         session: &Session,
@@ -147,12 +153,12 @@ impl Shares {
         }
 
         let bytes_before = budget.bytes;
-        // Records that are free are delivered even if further keys can't be read.
+        // Deliver the available records even if reading further keys fails.
         let prepared = self.prepare(&claim, budget).await;
         let filled = self.fill_isolating_suspects(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {
             return match filled.and(prepared) {
-                // This broker still leads, so the fetch tries again, with a new claim if this one has ended.
+                // This broker still leads, so the fetch retries, with a new claim if the old claim has ended.
                 Err(Unready::Failed(LOST)) if claim.is_current() => Err(Unready::Pending),
                 result => result.map(|()| delivery),
             };
@@ -169,7 +175,8 @@ impl Shares {
         Ok(delivery)
     }
 
-    /// Reads the keys that the fetch needs, and gives it its share of the partition's free records.
+    /// Reads the keys that a key-ordered fetch needs, and computes the fetch's share of the partition's
+    /// available records.
     async fn prepare(&self, claim: &Arc<Claim>, budget: &mut Budget) -> Result<(), Unready> {
         let sessions = claim.sessions();
         let (share, unread) =
@@ -212,7 +219,7 @@ impl Shares {
         Ok(())
     }
 
-    /// The batches at the offset that `next` finds in the state.
+    /// Reads and verifies the batches at the offset that `next` chooses from the state.
     pub(super) async fn window(
         &self,
         claim: &Arc<Claim>,
@@ -255,13 +262,13 @@ impl Shares {
                 tokio::task::spawn_blocking(check)
             };
             slice = checked.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))??;
-            // The check may have taken longer than the lease.
+            // The lease may have expired while the batches were verified.
             claim.partition.leader.check_leased(claim.epoch()).or(Err(Unready::Pending))?;
         }
         Ok(Some(Window { offset, slice, aborted }))
     }
 
-    /// Acquires from a window's batches. Returns the offset at which the fetch may go on.
+    /// Acquires records from a window's batches. Returns the offset at which the fetch may continue.
     async fn walk(
         &self,
         window: &Window,
@@ -285,7 +292,8 @@ impl Shares {
             let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
             let batch = LogBatch { offsets: offsets.clone(), leader_epoch };
 
-            // librdkafka doesn't acknowledge an offset that its batch lacks, which would stop its key.
+            // Find the batch's compaction gaps: librdkafka doesn't acknowledge an offset that is missing from
+            // its batch, which would block that offset's key.
             let mut decoded = None;
             if is_deliverable && i64::from(header.record_count) < len(&offsets) && claim.is_ordered() {
                 let slice = window.slice.narrow(bytes.clone());
@@ -346,7 +354,8 @@ impl Shares {
 }
 
 impl Window {
-    /// Makes the next read check the bytes, and report their corruption. Returns the error of this one.
+    /// Makes the next read verify the bytes and report their corruption. Returns the error for the current
+    /// read.
     pub fn invalidate(&self) -> ErrorCode {
         self.slice.invalidate();
         ErrorCode::KAFKA_STORAGE_ERROR

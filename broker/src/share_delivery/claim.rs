@@ -1,14 +1,15 @@
-//! One group's state of one partition, while this broker leads that. Every change goes through
-//! [`Claim::change`], which queues the write, sets the timer and wakes the fetches. A panic ends the claim,
-//! and the next fetch or sweep begins a new one from the registry.
+//! A *claim* is one share group's delivery state of one partition (Kafka's share partition), while this
+//! broker leads the partition. Every change goes through [`Claim::change`], which queues the write, sets the
+//! timer and wakes the fetches. A panic ends the claim, and the next fetch or sweep loads a new claim from
+//! the registry.
 //!
 //! The state is stored in one node of the registry. A claim numbers its writes of that node from 1, and such
 //! a number is a *sequence*. An acknowledgement is confirmed only once its sequence is durable, so a claim
-//! may end at any time: what it hadn't written is at worst delivered again.
+//! may end at any time: unwritten changes at worst cause records to be delivered again.
 //!
-//! Two leaders can't both confirm. Each write requires the node's last version, and the first one, which
+//! Two leaders can't both confirm. Each write requires the node's last version, and the first write, which
 //! *claims* the node, also requires the partition's leadership (see `store`). After a new leader's first
-//! write or a reset of the offsets, this claim's next write therefore fails, and that ends the claim.
+//! write or a reset of the offsets, this claim's next write therefore fails, which ends the claim.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -36,10 +37,10 @@ use crate::partition::{HandoverHold, Partition};
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
 /// The sequence of the write that claims the node.
 const FIRST_WRITE: u64 = 1;
-/// Ends a claim that is worth trying again.
+/// The retriable error with which a claim ends if a new claim is worth trying.
 pub(super) const LOST: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
-/// The error of a request or of one of its partitions.
+/// The error code and message for a share request, or for one of its partitions.
 #[derive(Clone, Debug)]
 pub struct Failure {
     pub code: ErrorCode,
@@ -79,9 +80,9 @@ pub(super) struct Attempts {
     pub failed_at: Option<Instant>,
 }
 
-/// What all claims of a broker share.
+/// The write queue, timers and accounting that all claims of a broker share.
 pub(super) struct Queues {
-    /// The queue of claims to write. A claim is in it at most once.
+    /// The queue of claims with a pending write. A claim is queued at most once.
     pub writes: mpsc::UnboundedSender<Arc<Claim>>,
     pub timers: Timers<ClaimKey>,
     pub memory: Memory,
@@ -93,11 +94,11 @@ pub(super) fn subject(group: &GroupId, partition: &Partition) -> Subject {
     Subject::SharePartition(group.clone(), TopicPartition::new(partition.topic().clone(), partition.id()))
 }
 
-/// A session's use of a claim. Some time after the last one, an idle claim is removed.
+/// A share session's use of a claim. An idle claim is removed some time after its last attachment is dropped.
 pub(super) struct Attachment {
     pub claim: Arc<Claim>,
-    /// The sequence that must be durable before the session acquires: the write that shows that the group's
-    /// offsets were not reset while it had no members, or was paused.
+    /// The write that must be durable before the session acquires records. That write proves that the group's
+    /// offsets were not reset while the group had no members, or was paused.
     pub sequence: u64,
 }
 
@@ -110,23 +111,25 @@ impl Drop for Attachment {
 
 #[derive(Default)]
 struct Inner {
-    /// The state and its node's path; `None` while it loads, and after the claim has ended.
+    /// The share partition's state and its node's path; `None` while loading, and after the claim has ended.
     loaded: Option<(SharePartition, String)>,
     /// Whether the claim is in [`Queues::writes`].
     is_queued: bool,
-    /// Whether the timer will see the next change without being set again.
+    /// Whether the timer is already set, so that the next change need not set it.
     is_scheduled: bool,
     reported_at: Option<Instant>,
-    /// This claim's part of [`Queues::memory`].
+    /// The bytes that this claim contributes to [`Queues::memory`].
     memory: usize,
     sessions: usize,
-    /// Sessions wait for the writes up to this one.
+    /// The highest write sequence that a session waits for.
     awaited: u64,
     watches: Vec<Weak<FetchWatch>>,
-    /// Exists while the state awaits acknowledgements that a change of leader would lose.
+    /// Delays a leadership handover while the state awaits acknowledgements that a change of leader would
+    /// lose.
     handover_hold: Option<HandoverHold>,
 }
 
+/// One share group's delivery state of one partition, while this broker leads the partition.
 pub struct Claim {
     pub(super) group: GroupId,
     pub partition: Arc<Partition>,
@@ -135,15 +138,17 @@ pub struct Claim {
     pub(super) account: Arc<Account>,
     /// The [`Uptime`] at which a member last fetched or acknowledged.
     used_at: AtomicI64,
-    /// The version of the settings that its policy is from.
+    /// The version of the settings from which the claim's policy was built.
     pub(super) configured_at: AtomicU64,
     pub(super) letters: Mutex<Attempts>,
-    /// The producer id of its dead letters and that producer's next sequence, unless a batch is pending.
+    /// The producer id for the claim's dead letters, and that producer's next sequence; `None` while a batch
+    /// is pending.
     pub(super) producer: Mutex<Option<(ProducerId, Sequence)>>,
-    /// Held by the one fetch that reads keys ahead.
+    /// Held by the only fetch that may read keys ahead at a time.
     pub(super) key_reader: tokio::sync::Mutex<()>,
     inner: Mutex<Inner>,
-    /// The last durable sequence, which is 0 until the node is claimed; or why the claim has ended.
+    /// The last durable sequence, which is 0 until the node is claimed; or the error with which the claim has
+    /// ended.
     durable: watch::Sender<Result<u64, ErrorCode>>,
     queues: Arc<Queues>,
 }
@@ -184,7 +189,7 @@ impl Claim {
         }
     }
 
-    /// Runs a background task's `work` for this claim, without its lock. A panic ends the claim.
+    /// Runs a background task's `work` for this claim, without the claim's lock. A panic ends the claim.
     pub(super) fn contain(&self, work: impl FnOnce()) {
         if self.queues.quarantine.catch(work).is_err() {
             self.end_after_panic(&mut self.inner.lock());
@@ -198,10 +203,10 @@ impl Claim {
         self.drop_state(inner, LOST);
     }
 
-    /// Runs `change` on the state, which must not wait for the disk.
+    /// Runs `change` on the state. `change` must not wait for the disk.
     ///
     /// # Errors
-    /// Why the claim has ended, or `INVALID_RECORD_STATE` while it loads.
+    /// The error with which the claim has ended, or `INVALID_RECORD_STATE` while the claim loads.
     pub(super) fn change<T>(
         self: &Arc<Self>,
         change: impl FnOnce(&mut SharePartition) -> T,
@@ -218,8 +223,8 @@ impl Claim {
             return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
         };
 
-        // Waiting fetches are woken if the first offset that they want falls: a record was released, its key
-        // is free, or a full window has room again.
+        // Wake the waiting fetches if the first acquirable offset falls: a record was released, a key became
+        // free, or a full window has room again.
         let first_wanted = |state: &SharePartition| state.first_wanted().unwrap_or(OFFSET_MAX);
         let wanted_before = first_wanted(state);
         let result = change(state);
@@ -271,7 +276,8 @@ impl Claim {
         self.queues.timers.schedule(&self.key(), delay);
     }
 
-    /// Runs the timer's `work`, whose own changes don't set the timer, and then sets it for what is left.
+    /// Runs the timer's `work`, whose own changes don't set the timer, and then sets the timer for the next
+    /// due task.
     pub(super) fn on_timer(self: &Arc<Self>, work: impl FnOnce()) {
         self.inner.lock().is_scheduled = true;
         work();
@@ -325,7 +331,7 @@ impl Claim {
         Ok(applied??)
     }
 
-    /// Reopens offsets, and waits until that is durable.
+    /// Reopens finished offsets for another delivery, and waits until the change is durable.
     pub async fn redrive(
         self: &Arc<Self>,
         ranges: &Acknowledgements,
@@ -339,14 +345,15 @@ impl Claim {
         }
 
         if let Some(first) = ranges.ranges().next() {
-            // This comes first, because retention may be using a start that it read before the redrive.
+            // Extend the holds first, because retention may be using a start offset from before the redrive.
             self.partition.retention.extend_holds(first.start);
         }
         let sequence = self.change(|state| state.redrive(ranges, now()))??;
         Ok(self.wait_until_durable(sequence, arrived).await?)
     }
 
-    /// Waits for the write `sequence`. Fails if the claim ends, or if the request that `arrived` times out.
+    /// Waits until the write `sequence` is durable. Fails if the claim ends, or `WRITE_TIMEOUT` after the
+    /// request `arrived`.
     pub async fn wait_until_durable(&self, sequence: u64, arrived: Instant) -> Result<(), ErrorCode> {
         let mut durable = self.durable.subscribe();
         let is_decided = |durable: &Result<u64, ErrorCode>| !matches!(durable, Ok(last) if *last < sequence);
@@ -360,12 +367,12 @@ impl Claim {
         *self.durable.borrow()
     }
 
-    /// The number of sessions that use it.
+    /// The number of share sessions that use this claim.
     pub(super) fn sessions(&self) -> usize {
         self.inner.lock().sessions
     }
 
-    /// Registers a session's watch.
+    /// Attaches a share session to this claim, and registers the session's `watch` for wake-ups.
     pub(super) fn attach(self: Arc<Self>, watch: &Arc<FetchWatch>) -> Attachment {
         let mut inner = self.inner.lock();
         inner.sessions += 1;
@@ -403,7 +410,8 @@ impl Claim {
         let _ = self.change(|_| ());
     }
 
-    /// The next write, and the path of its node. Its losses are reported first, so that no crash hides one.
+    /// The next write, and the path of its node. Lost records are reported before the write, so that no crash
+    /// hides a loss.
     pub fn take_write(&self) -> Option<(Write, String)> {
         let taken = self.step(|inner| {
             inner.is_queued = false;
@@ -416,11 +424,12 @@ impl Claim {
         taken.ok().flatten()
     }
 
-    /// Notes that the registry has stored the write `sequence`, which confirms its acknowledgements.
+    /// Records that the registry has stored the write `sequence`, which confirms that write's
+    /// acknowledgements.
     pub fn written(self: &Arc<Self>, sequence: u64) {
         let confirmed = self.change(|state| {
             state.written(sequence);
-            // Under the lock, or this could overwrite the error of a claim that has just ended.
+            // Publish under the lock, so as not to overwrite the error of a claim that has just ended.
             let _ = self.durable.send_replace(Ok(sequence));
         });
         if confirmed.is_ok() {
@@ -431,7 +440,7 @@ impl Claim {
         }
     }
 
-    /// Drops the state, and fails the acknowledgements that wait.
+    /// Ends the claim: drops the state, and fails the waiting acknowledgements with `code`.
     pub fn end(self: &Arc<Self>, code: ErrorCode) {
         if !self.is_current() {
             self.count_locks_left_behind();
@@ -452,13 +461,14 @@ impl Claim {
         self.schedule(TICK);
     }
 
-    /// Counts the locks that the next leader can't report. This broker has stopped leading.
+    /// Counts the locks that are still held when this broker stops leading, since the next leader can't
+    /// report them.
     pub(super) fn count_locks_left_behind(self: &Arc<Self>) {
         // A claim without a state has no locks.
         let _ = self.change(SharePartition::count_locks_left_behind);
     }
 
-    /// Reports what the state has counted since the last call.
+    /// Adds the state's tally since the last call to the group's counts.
     pub(super) fn report(self: &Arc<Self>) {
         if let Ok(tally) = self.change(|state| std::mem::take(&mut state.tally))
             && tally != Tally::default()
@@ -468,7 +478,7 @@ impl Claim {
         }
     }
 
-    /// Whether its state is loaded, and keeps each key's order.
+    /// Whether the state is loaded, and delivers each key's records in order.
     pub(super) fn is_ordered(&self) -> bool {
         self.inner.lock().loaded.as_ref().is_some_and(|(state, _)| state.policy().is_ordered)
     }
@@ -485,17 +495,20 @@ impl Claim {
         self.durable().is_err()
     }
 
-    /// Whether this broker has led ever since the claim began. A reassignment raises the epoch by itself.
+    /// Whether this broker has led ever since the claim began. The leader epoch may have risen meanwhile, as
+    /// in a reassignment.
     pub(super) fn is_current(&self) -> bool {
         self.partition.leader.epoch_if_led_since(self.first_epoch).is_some()
     }
 
-    /// The leader epoch in which the claim acts. That is an outdated one unless the claim is current.
+    /// The leader epoch in which the claim acts: the current epoch if the claim is current, and otherwise an
+    /// outdated epoch.
     pub fn epoch(&self) -> LeaderEpoch {
         self.partition.leader.epoch_if_led_since(self.first_epoch).unwrap_or(self.first_epoch)
     }
 
-    /// The log start. Only a serving leader knows it: another log may start after records that the tier has.
+    /// The partition's log start offset. Only a serving leader knows the offset, since another replica's log
+    /// may start after records that remote storage has.
     pub(super) fn log_start(&self) -> Option<Offset> {
         let epoch = self.partition.leader.check_committed(self.epoch()).ok()?;
         let log_start = self.partition.log_start();
@@ -517,7 +530,8 @@ impl Drop for Claim {
 }
 
 impl Inner {
-    /// Wakes the sessions' fetches. They check all their partitions, so the watch's token doesn't matter.
+    /// Wakes the sessions' fetches. A woken fetch checks all its partitions, so the watch's token doesn't
+    /// matter.
     fn wake(&mut self) {
         self.watches.retain(|watch| {
             let Some(watch) = watch.upgrade() else { return false };

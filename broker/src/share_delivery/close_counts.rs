@@ -1,7 +1,8 @@
-//! The counts of clean closes, while their share partitions are not loaded.
+//! Remembers how often members closed cleanly while holding a record, for share partitions that are not
+//! loaded.
 //!
-//! A claim ends soon after its last session. Without these counts, a lone worker that closes over a poison
-//! record and starts again would never have that record singled out.
+//! A claim ends soon after its last session. Without these counts, a lone worker that closes because of a
+//! poison record and restarts would never have that record isolated.
 
 use std::collections::BTreeMap;
 
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 
 use super::ClaimKey;
 
-/// Each takes less than 1 KiB.
+/// The most share partitions whose counts are kept. Each takes less than 1 KiB.
 const SHARE_PARTITIONS_MAX: usize = 10_000;
 
 #[derive(Default)]
@@ -19,7 +20,8 @@ pub(super) struct UnloadedCloseCounts(Mutex<BTreeMap<ClaimKey, CloseCounts>>);
 impl UnloadedCloseCounts {
     pub fn keep(&self, key: ClaimKey, counts: CloseCounts) {
         let mut kept = self.0.lock();
-        // This removes the counts of abandoned groups. It costs other groups only a few more closes.
+        // Clearing drops the counts of abandoned groups. Active groups only need a few more closes to isolate
+        // a record.
         if kept.len() >= SHARE_PARTITIONS_MAX {
             kept.clear();
         }

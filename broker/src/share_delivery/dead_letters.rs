@@ -1,8 +1,9 @@
-//! Writes dead letters (KIP-1191): a record stays archiving until all in-sync replicas of the target have its
-//! letter.
+//! Writes records to dead-letter topics (KIP-1191). A record stays in the state `archiving` until all in-sync
+//! replicas of the target partition have its dead letter.
 //!
-//! Claims take turns at one task for each target partition, so a target that hangs holds up no other. A
-//! batch's producer id and sequence are stored before it is sent, so no retry or failover adds a copy.
+//! Each target partition has one task, which serves the claims in turn, so a hung target blocks no other. A
+//! batch's producer id and sequence are stored before the batch is sent, so no retry or failover adds a
+//! duplicate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -26,17 +27,18 @@ use crate::metadata::TopicView;
 use crate::partition::remote_log::cold::Unready;
 use crate::tasks;
 
-/// The batches that are built at the same time, each in the memory of one source batch and one record.
+/// The most batches that are built concurrently. Each needs the memory of one source batch and one record.
 const BUILDERS: usize = 2;
-/// The size of one batch for each target together.
+/// The bytes that are divided among the targets, each of which has one batch in flight.
 const ALL_BATCHES_BYTES: usize = 16 << 20;
-/// How long a target's task is kept without letters.
+/// How long a target's task lives without any dead letters to write.
 const IDLE_TIME: Duration = Duration::from_secs(600);
 const PRODUCE_TIMEOUT: Duration = Duration::from_millis(2500);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 type Target = (TopicName, PartitionId);
 
+/// Builds and produces the batches of dead letters for all target partitions.
 struct Writer {
     shares: Arc<Shares>,
     services: Arc<Services>,
@@ -58,7 +60,7 @@ impl DeadLetters {
         Self { writer: Arc::new(writer), queues: HashMap::new(), tasks: JoinSet::new() }
     }
 
-    /// Queues a claim at its target, if it has letters that are due.
+    /// Queues a claim for its target's task, if the claim has dead letters to write.
     pub fn poll(&mut self, claim: &Arc<Claim>) {
         let table = &self.writer.shares.table;
         let mut attempts = claim.letters.lock();
@@ -135,7 +137,7 @@ impl Writer {
         }
     }
 
-    /// Sends the claim's pending batch, or else its next.
+    /// Sends the claim's pending batch of dead letters again, or else its next batch.
     async fn write_next(&self, (name, partition): &Target, claim: &Arc<Claim>) -> Result<(), LetterError> {
         let (topic, limits) = self.topic(name).await?;
         let Some(mut letters) = self.build(claim, limits).await? else { return Ok(()) };
@@ -167,7 +169,8 @@ impl Writer {
         let shares = Arc::clone(&self.shares);
         let claim = Arc::clone(claim);
         let batch_bytes = ALL_BATCHES_BYTES / self.targets.load(Ordering::Relaxed).max(1);
-        // Not a child of the task: a panic over a client's record would end each of its leaders in turn.
+        // Don't propagate a panic to the task: a client's record that causes a panic would crash each of the
+        // partition's leaders in turn.
         let built = tokio::task::spawn_blocking(move || shares.build_letters(&claim, batch_bytes, limits));
         built.await.or(Err(LetterError::Read(ErrorCode::UNKNOWN_SERVER_ERROR)))?.map_err(
             |error| match error {
@@ -177,7 +180,7 @@ impl Writer {
         )
     }
 
-    /// The target, and the batches that it takes.
+    /// Looks up or creates the dead-letter topic, and returns it with its limits on batches.
     async fn topic(&self, name: &TopicName) -> Result<(Arc<TopicView>, LetterLimits), LetterError> {
         let broker = self.shares.table.configs();
         let topic = if broker.errors_deadletterqueue_auto_create_topics_enable {

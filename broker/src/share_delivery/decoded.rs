@@ -1,4 +1,4 @@
-//! The decoded batches from which excerpts are cut, and their cache.
+//! Decodes and caches record batches, from which share fetches cut the acquired records (*excerpts*).
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,14 +16,15 @@ use crate::log::LogSlice;
 /// Decoded batches are kept for the next fetches up to this size and this age, and then decoded again.
 pub(super) const CACHE_BYTES: usize = 32 << 20;
 const CACHE_TIME: Duration = Duration::from_secs(5);
-/// A batch is sent whole if a record has more headers than this.
+/// A batch is sent whole, instead of as an excerpt, if a record has more headers than this.
 const HEADERS_MAX: usize = 1000;
 /// A batch is decompressed as a stream, and kept in windows of this size.
 const WINDOW_BYTES: usize = 4 << 20;
-/// What the cache takes for a window beside its records, roughly.
+/// The approximate memory of a cached window, apart from its records.
 const ENTRY_BYTES: usize = 384;
 
-/// A batch, and the limit within which it is decoded. After compaction it has another checksum.
+/// Identifies a batch in the cache, with the size limit for decoding. The checksum distinguishes the batch
+/// from its compacted version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Source {
     partition: PartitionKey,
@@ -31,7 +32,7 @@ pub(super) struct Source {
     next_offset: Offset,
     crc: u32,
     decompressed_max: usize,
-    /// Whether the batch is decoded only for its gaps, into one window.
+    /// Whether the batch is decoded only to find its offset gaps, into a single window.
     is_only_gaps: bool,
 }
 
@@ -53,19 +54,19 @@ impl Source {
     }
 }
 
-/// A decoded part of a batch.
+/// The decoded records of a range of one batch.
 pub(super) struct Window {
     pub offsets: Offsets,
     bytes: usize,
-    /// `None` if they can't be decoded within the limits.
+    /// `None` if the records can't be decoded within the limits.
     records: Option<Vec<Record>>,
-    /// The offsets that the stream of records has left out, as after compaction.
+    /// The offsets that have no record in the batch, as after compaction.
     gaps: Vec<Offsets>,
 }
 
 impl Window {
-    /// The window that has `offset`. A batch's windows are the same whichever is needed first, since the
-    /// order by key needs its records in any order. Waits for the disk.
+    /// Decodes the window that contains `offset`. A batch's window boundaries don't depend on which window is
+    /// decoded first, since key-ordered delivery needs the records in any order. Waits for the disk.
     pub fn decode(source: Source, slice: &LogSlice, offset: Offset) -> Self {
         Self::try_decode(source, slice, offset)
             .unwrap_or_else(|| Self { records: None, ..Self::empty(source.base_offset..source.next_offset) })
@@ -77,7 +78,7 @@ impl Window {
 
     fn try_decode(source: Source, slice: &LogSlice, offset: Offset) -> Option<Self> {
         let batch = Batch::from_bytes(&slice.read().ok()?).ok()?;
-        // The new checksum must not hide a corruption.
+        // Verify the batch, so that the excerpt's new checksum can't hide a corruption.
         batch.check_crc().ok()?;
 
         let open = if source.is_only_gaps { RecordStream::keys } else { RecordStream::new };
@@ -119,14 +120,14 @@ impl Window {
         }
     }
 
-    /// `None` if the batch can't be decoded.
+    /// The window's records in `range`; `None` if the batch can't be decoded.
     pub fn records_in(&self, range: &Offsets) -> Option<&[Record]> {
         let records = self.records.as_ref()?;
         let position = |offset| records.partition_point(|record| record.offset < offset);
         records.get(position(range.start)..position(range.end))
     }
 
-    /// The offsets that the window lacks, in ascending order. A decoding with an error has found none.
+    /// The offsets without a record, in ascending order. Empty if the decoding failed.
     pub fn gaps(&self) -> &[Offsets] {
         &self.gaps
     }
@@ -138,9 +139,10 @@ impl Window {
     }
 }
 
-/// A window's batch, and its first offset.
+/// A window's batch, and the window's first offset.
 type WindowKey = (Source, Offset);
 
+/// The recently decoded windows of batches, limited by size and age.
 #[derive(Default)]
 pub(super) struct Cache {
     windows: BTreeMap<WindowKey, Arc<Window>>,
@@ -168,7 +170,7 @@ impl Cache {
         }
     }
 
-    /// Drops the old windows, and returns when to do that again.
+    /// Drops the expired windows, and returns the time until the next window expires.
     pub fn expire(&mut self) -> Option<Duration> {
         loop {
             let (decoded_at, _) = self.ages.front()?;

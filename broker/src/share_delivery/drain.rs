@@ -1,9 +1,9 @@
-//! Before a handover or a stop, a partition *drains* for its groups with order by key: it lends no more
-//! records, and waits for the acknowledgements of those that members hold. The next leader would otherwise
-//! stop their keys until the locks have expired.
+//! Before a leadership handover or a shutdown, a partition *drains* for its key-ordered share groups: the
+//! partition delivers no more records, and waits for members to acknowledge the records that they hold. The
+//! next leader would otherwise block those records' keys until the locks expire.
 //!
-//! A handover drains once its successor has caught up, and waits for the hold that such a claim has on its
-//! partition's leader. A stop waits in [`Shares::drain`].
+//! A handover drains once its successor has caught up, and waits while a claim has a handover hold on the
+//! partition's leader. A shutdown waits in [`Shares::drain`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::partition::replication::ACKNOWLEDGEMENT_WAIT_MS;
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Shares {
-    /// Drains all partitions for a stop. Returns when no acknowledgement is awaited, or the time is up.
+    /// Drains all partitions for a shutdown. Returns when no acknowledgement is awaited, or after a timeout.
     pub(crate) async fn drain(&self) {
         self.drains_all.store(true, Ordering::SeqCst);
         let deadline = Instant::now() + Duration::from_millis(ACKNOWLEDGEMENT_WAIT_MS.unsigned_abs());
@@ -33,14 +33,14 @@ impl Shares {
         }
     }
 
-    /// Whether a claim must lend nothing. A fetch checks this again after it has acquired, so that either the
-    /// drain sees its locks, or it sees the drain.
+    /// Whether a claim must deliver no more records. A fetch checks again after acquiring, so that either the
+    /// drain sees the fetch's locks, or the fetch sees the drain.
     pub(super) fn is_draining(&self, claim: &Claim) -> bool {
         claim.is_ordered()
             && (self.drains_all.load(Ordering::SeqCst) || claim.partition.leader.has_ready_successor())
     }
 
-    /// Clients send no acknowledgement while their fetch waits, so the fetches must notice a drain.
+    /// Wakes a draining claim's fetches, because clients send no acknowledgement while their fetch waits.
     pub(super) fn wake_if_draining(&self, claim: &Claim) {
         if self.is_draining(claim) {
             claim.wake_fetches();

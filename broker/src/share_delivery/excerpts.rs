@@ -1,5 +1,5 @@
-//! Re-encodes the acquired records of a batch, so that a member that takes one record doesn't receive a
-//! thousand. This is the one exception to decision 0003.
+//! Re-encodes the acquired records of a batch as an *excerpt*, so that a member that acquires one record
+//! doesn't receive a thousand. Excerpts are the only exception to decision 0003.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -20,25 +20,26 @@ use crate::planted::Bug;
 
 /// Smaller batches are sent whole, unless they are acquired sparsely.
 const LARGE_BATCH_BYTES: usize = 64 << 10;
-/// So is a batch that expands by more than this.
+/// A batch that decompresses to more than this multiple of its size is sent whole, unless acquired sparsely.
 const EXPANSION_MAX: usize = 12;
-/// The batches that are decoded at the same time.
+/// The most batches that are decoded concurrently.
 const DECODERS: usize = 2;
 
-/// The records that are to be sent of a batch.
+/// The acquired records of a batch, which are sent instead of the whole batch.
 pub(super) struct Excerpt {
     header: BatchHeader,
     ranges: Vec<Offsets>,
     records: usize,
-    /// The batch is sent whole if it takes more than this when it is decompressed.
+    /// The batch is sent whole if its decompressed size exceeds this limit.
     decompressed_max: usize,
 }
 
 impl Excerpt {
-    /// `None` if the whole batch is to be sent: it is small, or a quarter of it is acquired.
+    /// Returns `None` if the whole batch is to be sent: the batch is small, or at least a quarter of it is
+    /// acquired.
     ///
-    /// With order by key, each batch goes out in many fetches, and so `is_sparse` cuts any that isn't
-    /// acquired whole.
+    /// With key order, each batch is delivered in many fetches. So with `is_sparse`, every partly acquired
+    /// batch gets an excerpt.
     pub fn of(header: BatchHeader, acquired: impl Iterator<Item = Offsets>, is_sparse: bool) -> Option<Self> {
         if !is_sparse && header.total_len() <= LARGE_BATCH_BYTES {
             return None;
@@ -60,8 +61,8 @@ impl Excerpt {
     }
 }
 
-/// Whether `excerpt`, read as a client reads it, has exactly the `acquired` offsets outside the `gaps` of its
-/// source. Both lists ascend.
+/// Whether `excerpt`, read as a client would, has exactly the `acquired` offsets, except for the `gaps` of
+/// the source batch. Both lists are ascending.
 fn has_exactly(excerpt: &Batch, acquired: &[Offsets], gaps: &[Offsets]) -> bool {
     let is_gap = |offset: &Offset| {
         let first = gaps.partition_point(|gap| gap.end <= *offset);
@@ -74,6 +75,7 @@ fn has_exactly(excerpt: &Batch, acquired: &[Offsets], gaps: &[Offsets]) -> bool 
     records.map(|record| record.ok().map(|(offset, _)| offset)).eq(expected)
 }
 
+/// Encodes excerpts of batches, with a cache of decoded batches.
 pub(super) struct Excerpts {
     cache: Mutex<Cache>,
     pub decoders: Arc<Semaphore>,
@@ -132,8 +134,9 @@ impl Excerpts {
             batch.restamp_append_time(header.max_timestamp);
         }
 
-        // A client acknowledges an acquired offset that the response lacks as a gap, which finishes it. The
-        // whole batch can't lack one. A release would use up attempts, if the next excerpt were as wrong.
+        // Verify the excerpt, because a client acknowledges a missing acquired offset as a gap, which
+        // finishes the record. The fallback is the whole batch, which lacks no offset. Releasing the records
+        // instead would use up their delivery attempts if the next excerpt were wrong too.
         if !is_wrong && !has_exactly(&batch, &excerpt.ranges, &gaps) {
             tracing::error!(topic = %partition.topic(), partition = %partition.id(), offset = %header.base_offset, "an excerpt of a batch differs from the acquired records; sending the whole batch");
             return None;
@@ -141,7 +144,7 @@ impl Excerpts {
         Some(batch.to_bytes())
     }
 
-    /// A window with all gaps of a batch, `slice`, and none of its records.
+    /// Decodes the offset gaps of the batch in `slice`, as a window without records.
     pub async fn decode_gaps(
         &self,
         partition: &Partition,
@@ -152,7 +155,7 @@ impl Excerpts {
         self.window(source.only_gaps(), slice, header.base_offset).await
     }
 
-    /// The window that has `offset`.
+    /// The decoded window that contains `offset`, from the cache if possible.
     async fn window(&self, source: Source, slice: &LogSlice, offset: Offset) -> Option<Arc<Window>> {
         let cached = || self.cache.lock().get(source, offset);
         if let Some(window) = cached() {
@@ -160,7 +163,7 @@ impl Excerpts {
         }
 
         let permit = Arc::clone(&self.decoders).acquire_owned().await;
-        // Another member may have decoded it meanwhile.
+        // Another member's fetch may have decoded the window meanwhile.
         if let Some(window) = cached() {
             return Some(window);
         }
@@ -174,7 +177,7 @@ impl Excerpts {
         Some(window)
     }
 
-    /// Drops the old batches, and returns when to do that again.
+    /// Drops the expired batches from the cache, and returns the time until the next batch expires.
     pub fn expire(&self) -> Option<Duration> {
         self.cache.lock().expire()
     }

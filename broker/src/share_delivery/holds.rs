@@ -1,5 +1,5 @@
-//! Tells the partitions, before each retention check, which records share groups still need. The starts come
-//! from the registry, so a hold needs no member and follows a reset of the offsets.
+//! Tells the partitions, before each retention check, which records share groups still need. The groups'
+//! start offsets come from the registry, so a hold works without members, and follows a reset of the offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,7 +18,8 @@ use crate::partition::holds::Hold;
 use crate::partition::{Partition, Table};
 use crate::tasks;
 
-/// Retention goes on after this time, and keeps all that the groups whose states are unread may hold.
+/// After this time, retention continues without the unread states, and keeps every record that their groups
+/// may hold.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Arc<Partition>]) {
@@ -72,8 +73,8 @@ pub fn held_partitions(config: &GroupConfig, table: &Table, local: &ByTopic) -> 
     ids.filter_map(|id| Some((id, local.get(&id)?.clone()))).collect()
 }
 
-/// A group's hold on one of its held partitions, unless it needs no record there. Its `states` are `None` if
-/// they couldn't be read.
+/// A group's retention hold on one partition; `None` if the group needs no record there. `states` is `None`
+/// if the group's states couldn't be read.
 pub fn hold_on(
     key: PartitionKey,
     group: &GroupId,

@@ -1,11 +1,12 @@
 //! Builds a batch of dead letters. Source batches are decompressed as a stream, one record at a time.
 //!
-//! A *letter* stands in the dead-letter topic (the *target*) for a record that a share group has given up. It
-//! has a copy of the record, if that is configured and possible. A *claim* is one share group's state of one
-//! partition, while this broker leads that.
+//! A *letter* is the record in the dead-letter topic (the *target*) for a record that a share group has given
+//! up on. The letter has a copy of that record, if configured and possible. A *claim* is one share group's
+//! state of one partition, while this broker leads the partition.
 //!
-//! A batch is *pending* from just before it is sent until its outcome is known. The state stores its offsets,
-//! producer id and sequence, so any leader builds it again, and the target drops the duplicate.
+//! A batch is *pending* from just before it is sent until its outcome is known. The state stores the pending
+//! batch's offsets, producer id and sequence, so any leader can rebuild the batch, and the target drops the
+//! duplicate.
 
 use std::sync::Arc;
 
@@ -29,9 +30,10 @@ use crate::planted::Bug;
 use crate::transaction::PeerError;
 
 const BATCH_LETTERS: usize = 2000;
-/// A single letter may be larger.
+/// The most bytes in a batch of letters. A single letter may be larger.
 const BATCH_BYTES: usize = 512 << 10;
-/// A decoded header takes 32 times the memory of an empty one in a batch.
+/// The most headers of a copied record. A decoded header takes 32 times the bytes of an empty header in a
+/// batch.
 const HEADERS_MAX: usize = 100_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -65,17 +67,18 @@ impl LetterError {
     }
 }
 
-/// What the target takes.
+/// The dead-letter topic's limits on a batch.
 #[derive(Clone, Copy, Debug)]
 pub struct LetterLimits {
-    /// Its `max.message.bytes`, which holds for a batch as it is sent and as it is stored.
+    /// The topic's `max.message.bytes`, which applies to a batch both as sent and as stored.
     pub max_bytes: usize,
-    /// Its `compression.type`; `None` for `producer`.
+    /// The topic's `compression.type`; `None` for `producer`.
     pub compression: Option<CompressionSetting>,
 }
 
 impl LetterLimits {
-    /// The largest uncompressed batch that fits in the target's codec too, whatever its records are.
+    /// The largest uncompressed batch that also fits after the target compresses it, whatever its records
+    /// are.
     fn plain_bytes_max(self) -> usize {
         /// More than the header and trailer of any codec.
         const FRAME_BYTES: usize = 128;
@@ -83,11 +86,12 @@ impl LetterLimits {
         if self.compression.is_none_or(|setting| setting.codec == Compression::None) {
             return self.max_bytes;
         }
-        // Snappy has the worst bound, which adds a sixth.
+        // Snappy has the worst bound on expansion: one sixth.
         self.max_bytes.saturating_sub(FRAME_BYTES) / 6 * 5
     }
 
-    /// How a large letter is built. The target stores it unchanged, so its size is known.
+    /// The batch options for a single large letter. The target stores that batch unchanged, so its final size
+    /// is known.
     fn options_of_single(self) -> BatchOptions {
         let CompressionSetting { codec, level } =
             self.compression.unwrap_or(CompressionSetting { codec: Compression::Zstd, level: None });
@@ -98,12 +102,13 @@ impl LetterLimits {
 pub struct LetterBatch {
     pub batch: Batch,
     letters: Letters,
-    /// One for each record of the batch. A letter that doesn't keep its record counts as a loss.
+    /// The outcome for each record of the batch. A record whose letter lacks the configured copy counts as
+    /// lost.
     fates: Vec<Fate>,
 }
 
 impl LetterBatch {
-    /// The producer id and sequence to send it with; `None` if it needs a new producer.
+    /// The producer id and sequence with which to send the batch; `None` if a new producer id is needed.
     pub fn take_producer(&self, claim: &Claim) -> Option<(ProducerId, Sequence)> {
         match &self.letters.pending {
             Some(pending) => Some((pending.producer_id, pending.base_sequence)),
@@ -111,14 +116,14 @@ impl LetterBatch {
         }
     }
 
-    /// Stores the batch as pending. Returns the write that must be durable before it is sent, or `None` if it
-    /// is outdated.
+    /// Stores the batch as pending. Returns the write that must be durable before the batch is sent, or
+    /// `None` if the batch is outdated.
     pub fn prepare(&mut self, claim: &Arc<Claim>, id: ProducerId, sequence: Sequence) -> Option<u64> {
         self.batch.restamp_producer(id, ProducerEpoch::new(0), sequence);
         claim.change(|state| state.prepare_letters(&self.letters, &self.fates, id, sequence)).ok()?
     }
 
-    /// Takes the outcome of producing the batch to `target`.
+    /// Applies the result of producing the batch to `target`.
     ///
     /// # Errors
     /// If the target has rejected the batch, or hasn't responded.
@@ -136,7 +141,8 @@ impl LetterBatch {
         match &outcome {
             Ok(()) => self.confirm(claim),
             Err(LetterError::Rejected(..)) if Bug::ConfirmsUnsentLetters.is_planted() => self.confirm(claim),
-            // The target may have the batch, so it stays pending and is repeated with its sequence.
+            // The target may have the batch, so the batch stays pending, and is sent again with the same
+            // sequence.
             Err(error) if error.is_outage() => {}
             Err(_) => _ = claim.change(SharePartition::abort_letters),
         }
@@ -145,7 +151,8 @@ impl LetterBatch {
 
     /// Finishes the records, once the target has the batch.
     fn confirm(&self, claim: &Arc<Claim>) {
-        // Only the claim that took a producer id numbers new batches with it, so none passes for another.
+        // Only the claim that allocated a producer id numbers new batches with it, so no new batch is
+        // mistaken for a duplicate.
         let next = (self.batch.header.producer_id, self.batch.header.last_sequence().plus(1));
         *claim.producer.lock() = self.letters.pending.is_none().then_some(next);
 
@@ -154,13 +161,14 @@ impl LetterBatch {
     }
 }
 
-/// The group's dead-letter topic. Its own records get no letter, which would go round forever.
+/// The group's dead-letter topic. Records of that topic itself get no dead letter, which would loop forever.
 pub(super) fn target(config: &GroupConfig, source: &Partition) -> Option<TopicName> {
     let name = config.errors_deadletterqueue_topic_name.as_str();
     (!name.is_empty() && name != source.topic().as_str()).then(|| TopicName::new(name))
 }
 
-/// A claim's next letters. A leader that may have been replaced leaves them to its successor.
+/// A claim's next dead letters, at most `most`. A leader without a lease leaves the letters to its possible
+/// successor.
 pub(super) fn due(claim: &Arc<Claim>, most: usize) -> Option<Letters> {
     let letters = claim.change(|state| state.letters(most)).ok()?;
     (!letters.records.is_empty() && claim.partition.leader.check_leased(claim.epoch()).is_ok())
@@ -168,7 +176,8 @@ pub(super) fn due(claim: &Arc<Claim>, most: usize) -> Option<Letters> {
 }
 
 impl Shares {
-    /// A claim's next letters: up to `batch_bytes`, or a single one within the `limits`. Waits for the disk.
+    /// Builds a claim's next batch of dead letters: up to `batch_bytes`, or a single letter within `limits`.
+    /// Waits for the disk.
     pub fn build_letters(
         &self,
         claim: &Arc<Claim>,
@@ -178,7 +187,8 @@ impl Shares {
         let Some(mut letters) = due(claim, BATCH_LETTERS) else { return Ok(None) };
         let is_repeated = letters.pending.is_some();
         let batch_bytes = if is_repeated { BATCH_BYTES } else { batch_bytes.min(BATCH_BYTES) };
-        // The target may keep an earlier attempt, so a copy that it lacked stays lost.
+        // The target may have kept the earlier attempt, so a record whose copy that attempt lacked still
+        // counts as lost.
         let earlier = letters.pending.iter().flat_map(|pending| &pending.fates);
         let earlier = earlier.flat_map(|(offsets, fate)| (0..len(offsets)).map(move |_| *fate));
         let copies = claim.account.config(&self.table).errors_deadletterqueue_copy_record_enable;
@@ -204,8 +214,8 @@ impl Shares {
             } else {
                 match self.read_batch(claim, offset) {
                     Ok(source) => draft.copy(&source),
-                    // A repeated batch must be whole to count as a duplicate. A new one may end early, and
-                    // leaves the rest to the next.
+                    // A repeated batch must be whole to count as a duplicate. A new batch may end early, and
+                    // leaves the rest to the next batch.
                     Err(error) if is_repeated || draft.fates.is_empty() => return Err(error),
                     Err(_) => break,
                 }
@@ -229,7 +239,7 @@ impl Shares {
         claim.partition.check(&mut slice)?;
 
         let batch = Batch::from_bytes(&slice.read().or(Err(ErrorCode::KAFKA_STORAGE_ERROR))?).ok();
-        // The letter's new checksum must not hide a corruption.
+        // Verify the source, so that the letter's new checksum can't hide a corruption.
         let batch = batch.filter(|batch| batch.check_crc().is_ok() && batch.header.next_offset() > offset);
         batch.ok_or_else(|| {
             slice.invalidate();
@@ -238,18 +248,19 @@ impl Shares {
     }
 }
 
+/// A batch of dead letters that is being built.
 struct Draft<'a> {
     claim: &'a Claim,
     /// The letters that may still be added.
     left: &'a [(Offset, u16, Cause)],
-    /// The fates in the pending batch.
+    /// The records' outcomes in the earlier attempt, if this batch repeats a pending batch.
     earlier: Vec<Fate>,
     /// All letters share one timestamp, so that a repeated batch is no larger.
     timestamp: Timestamp,
     batch_bytes: usize,
     limits: LetterLimits,
     builder: BatchBuilder,
-    /// A large letter, which goes alone.
+    /// A large letter, which is sent in a batch of its own.
     single: Option<Batch>,
     fates: Vec<Fate>,
 }
@@ -270,7 +281,7 @@ impl Draft<'_> {
         while self.next_offset().is_some_and(|next| next < end) {
             match stream.next_record() {
                 Ok(Some(record)) => {
-                    // Compaction has removed these.
+                    // Compaction has removed the records before this offset.
                     self.lose(record.offset, Fate::Expired);
                     if self.next_offset() == Some(record.offset) {
                         self.push(Some(&record), Fate::DeadLettered);
@@ -282,14 +293,14 @@ impl Draft<'_> {
         }
     }
 
-    /// Adds the letters before `end`, without copies.
+    /// Adds the letters before `end`, without copies of their records.
     fn lose(&mut self, end: Offset, fate: Fate) {
         while self.next_offset().is_some_and(|next| next < end) {
             self.push(None, fate);
         }
     }
 
-    /// Adds the next letter, or ends the batch if that is full.
+    /// Adds the next letter, or ends the batch if the letter doesn't fit.
     fn push(&mut self, record: Option<&RawRecord<'_>>, fate: Fate) {
         let (offset, count, cause) = self.left[0];
         let (record, fate) = match self.earlier.get(self.fates.len()) {
@@ -302,7 +313,8 @@ impl Draft<'_> {
             self.push(None, Fate::Dropped);
             return;
         };
-        // A letter's own headers replace those of a letter that it is about.
+        // If the record is itself a dead letter, the new letter's headers replace the record's headers of the
+        // same names.
         all.retain(|header| own.iter().all(|own| own.key != header.key));
         all.extend(own);
 

@@ -1,11 +1,13 @@
-//! Reads the stored states of new claims, and fits them to the log. The claim itself is the first write.
+//! Loads the stored states of new claims, and reconciles them with the log. A claim takes ownership of its
+//! node only with its first write.
 //!
-//! A *claim* is one share group's state of one partition, while this broker leads that. The state is stored
-//! in a node of the registry. A large one is in a child, its *base*, and the node holds the changes since.
+//! A *claim* is one share group's state of one partition, while this broker leads the partition. The state is
+//! stored in a registry node. A large state is stored in a child node, the *base*, and the parent holds the
+//! later changes.
 //!
 //! A former leader may still write after the read. The first write then fails, because it requires the
-//! version that was read, and nothing is delivered before it. A claim that ends with `LOST` is begun anew by
-//! the next fetch or sweep.
+//! version that was read, and nothing is delivered before that write. If a claim ends with `LOST`, the next
+//! fetch or sweep begins a new claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,9 +29,10 @@ use crate::partition::remote_log::cold::{ColdReads, Unready};
 use crate::planted::Bug;
 use crate::tasks;
 
-/// The claims that one request reads, each with a base of up to a few hundred KiB.
+/// The most claims that one registry request reads. Each may have a base of a few hundred KiB.
 const ROUND_CLAIMS: usize = 64;
-/// How long a claim whose disk hangs holds up the next one. It then completes in the background.
+/// How long a claim whose disk hangs delays the next claim. The slow claim then finishes loading in the
+/// background.
 const DISK_WAIT: Duration = Duration::from_millis(100);
 
 struct Nodes {
@@ -75,7 +78,8 @@ pub(super) async fn run(
                     if lines.take(Instant::now()) {
                         tracing::warn!(path = nodes.path, %error, "can't deliver to a share group; if this lasts, reset its offsets");
                     }
-                    // A write between the reads of the two nodes also gives `OtherBase`, so that is retried.
+                    // A write between the reads of the two nodes also gives `OtherBase`, so that error is
+                    // retried.
                     claim.end(if error == StoredError::OtherBase {
                         LOST
                     } else {
@@ -87,7 +91,7 @@ pub(super) async fn run(
     }
 }
 
-/// Each claim's nodes, if its group coordinator has created them.
+/// Reads each claim's nodes; `None` if the group coordinator has not created them.
 async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes>>, RegistryError> {
     let session = registry.session();
     session.sync().await?;
@@ -117,7 +121,7 @@ async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<N
 }
 
 impl Shares {
-    /// Gives a claim the state of its `node`. Waits for the disk.
+    /// Activates a claim with the state that was read from `node`. Waits for the disk.
     pub fn activate(&self, claim: &Arc<Claim>, stored: Option<Stored>, node: NodeStat, path: String) {
         claim.contain(|| self.restore(claim, stored, node, path));
     }
@@ -138,7 +142,8 @@ impl Shares {
                     stored.pending = None;
                 }
 
-                // A successor needs the epoch to detect a truncation.
+                // Store the last delivered record's leader epoch, which a later leader needs to detect a
+                // truncation.
                 let epoch = claim.partition.log().epoch_of(stored.end.plus(-1));
                 stored.end_epoch = epoch.unwrap_or(stored.end_epoch);
                 let state = SharePartition::new(stored, node, claim.epoch(), self.policy(claim), now());
@@ -168,20 +173,21 @@ fn resolve_start(cold: &ColdReads, claim: &Claim, reset: OffsetReset) -> Result<
     })
 }
 
-/// Forgets what an unclean election has truncated, so that the records that reuse those offsets are
-/// delivered.
+/// Cuts the stored state back to where an unclean election truncated the log, so that the records that reuse
+/// those offsets are delivered.
 fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Unready> {
     let partition = &claim.partition;
     let mut end = partition.log().log_end();
 
-    // The log may have grown again since a truncation. As for a follower, it agrees with what was delivered
-    // only up to its end of the last delivered record's epoch.
+    // The log may have grown again since a truncation. As for a follower, the log agrees with the delivered
+    // records only up to its end offset for the last delivered record's epoch.
     if stored.end_epoch > LeaderEpoch::NONE && stored.end_epoch < claim.epoch() {
         end = end.min(cold.epoch_end(partition, stored.end_epoch)?.1);
     }
 
     if end < stored.end {
-        // A leader that is about to yield to a longer log knows nothing about the end.
+        // Truncate only on a confirmed leader: a leader that is about to hand over to a longer log doesn't
+        // know the true end.
         partition.leader.check_latest(claim.epoch()).or(Err(Unready::Pending))?;
         if !partition.replica.knows_high_watermark() {
             return Err(Unready::Pending);

@@ -1,5 +1,5 @@
-//! The last step of a fetch for a group that keeps each key's order: the member gets its records only once
-//! the registry has their locks (decision 0090).
+//! The last step of a share fetch for a key-ordered group: the member gets its records only once the registry
+//! has stored their locks (decision 0090).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,12 +12,12 @@ use super::claim::Claim;
 use super::{Session, Shares, now};
 use crate::planted::Bug;
 
-/// The write may use up one of so many parts of the lock's duration. The member counts on all of it, and its
-/// key goes on when the lock expires.
+/// The write may take the lock's duration divided by this number. The limit is tight, because the member
+/// counts on the whole duration, and the key's next record is delivered when the lock expires.
 const LOCK_PARTS: u32 = 10;
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
-/// The write that has the locks of a [`Delivery`].
+/// The registry write that stores the locks of a [`Delivery`].
 pub struct LockWrite {
     pub claim: Arc<Claim>,
     pub sequence: u64,
@@ -26,8 +26,8 @@ pub struct LockWrite {
 }
 
 impl Delivery {
-    /// Restarts the locks, and returns the write that must be durable before the response. There is none in a
-    /// group without order.
+    /// Restarts the locks' timers, and returns the write that must be durable before the response. A group
+    /// without key order needs no write.
     ///
     /// # Errors
     /// If the member has lost a lock already. The caller must then `take_back` the rest.
@@ -64,7 +64,7 @@ impl LockWrite {
         let waiting = self.claim.wait_until_durable(self.sequence, self.began);
         let outcome = timeout_at(self.began + self.timeout, waiting).await;
         match outcome {
-            // A process that was suspended finds the write durable, but too late.
+            // A suspended process may find the write durable, but only after the timeout.
             Ok(result) if self.began.elapsed() <= self.timeout => result,
             _ => Err(ErrorCode::REQUEST_TIMED_OUT),
         }
@@ -72,10 +72,10 @@ impl LockWrite {
 }
 
 impl Shares {
-    /// Waits until the deliveries of one response may be sent, and empties those that may not. The member's
-    /// next fetch meets the cause, if that lasts.
+    /// Waits until the deliveries of one response may be sent, and empties the deliveries whose locks weren't
+    /// stored in time. If the cause persists, the member's next fetch gets the error.
     pub async fn wait_for_locks(&self, session: &Session, deliveries: impl Iterator<Item = &mut Delivery>) {
-        // All writes begin before the first wait, so that they share a round.
+        // Begin all writes before the first wait, so that they share one registry request.
         let writes = Vec::from_iter(deliveries.map(|delivery| (delivery.store_locks(session), delivery)));
 
         let mut durable = Vec::new();

@@ -1,5 +1,6 @@
-//! Delivery to share groups. The leader of a partition locks its records, and keeps the unfinished ones in
-//! the registry (decision 0052). The rules are in the pure crate `loggos_share`.
+//! Delivers records to share groups (KIP-932). A partition's leader locks the delivered records, and keeps
+//! the state of unfinished records in the registry (decision 0052). The rules are in the pure crate
+//! `loggos_share`.
 //!
 //! | File | Job |
 //! |---|---|
@@ -10,15 +11,15 @@
 //! | `excerpts`, `decoded` | Sending only the acquired records of a batch; the cache for that |
 //! | `read_ahead`, `lock_write` | For the order by key: reading keys; storing locks before a response |
 //! | `drain` | For the order by key: awaiting acknowledgements before a handover or a stop |
-//! | `suspects` | Giving a record that may crash its members a member of its own |
-//! | `close_counts` | What a claim knew of suspects when it ended |
+//! | `suspects` | Isolating a possible poison record on a member of its own |
+//! | `close_counts` | The clean closes per record, kept after a claim has ended |
 //! | `loader`, `store`, `states` | Claiming and writing states in the registry; reading them without a claim |
 //! | `letter`, `dead_letters` | Building and writing dead letters |
 //! | `account` | A group's configs, memory, counters and log lines |
 //! | `sweep`, `holds` | A leader's work for groups without members; what retention keeps for them |
 //! | `survey` | A coordinator's work that needs the lag: assignment by backlog, and expiry |
 //!
-//! [`Shares`] itself uses neither the registry nor a socket, so the cluster simulation runs it.
+//! [`Shares`] itself uses neither the registry nor a socket, so that the cluster simulation can run it.
 
 mod account;
 mod acquire;
@@ -71,22 +72,23 @@ pub use claim::{Claim, Failure};
 pub use lock_write::LockWrite;
 pub use session::{Session, SessionGuard};
 
-/// With order by key, so many records of a partition may wait even if its group takes too much memory.
-/// Healthy backlogs can cause that, and one slow job must not stop its partition then.
+/// With key order, this many records of a partition may wait even if the group is over its memory budget.
+/// Healthy backlogs can exceed the budget, and one slow job must not stop its partition then.
 const READ_AHEAD_MIN: i64 = 200;
-/// The resolution of locks and back-offs, and the pause before a claim that has ended is tried again.
+/// The timer resolution for locks and back-offs, and the pause before an ended claim is tried again.
 const TICK: Duration = Duration::from_millis(50);
-/// How often a busy claim records its metrics, and how long an unused one is kept.
+/// How often a busy claim records its metrics, and how long an unused claim is kept.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// A partition from which share groups fetch, by topic id and partition.
 pub(crate) type PartitionKey = (TopicId, PartitionId);
 type ClaimKey = (GroupId, PartitionKey);
 
-/// The delivery of a partition to a group.
+/// The status of a share group's delivery from one partition.
 pub struct ShareStatus {
     pub partition: Arc<Partition>,
     pub status: Status,
-    /// Why the last write to the dead-letter topic failed, until one succeeds.
+    /// Why the last write to the dead-letter topic failed; cleared by the next successful write.
     pub dead_letter_error: Option<String>,
     pub is_over_budget: bool,
     /// The time since a member last fetched or acknowledged.
@@ -99,20 +101,21 @@ impl ShareStatus {
         loggos_share::len(&(self.status.end.max(self.partition.log_start())..self.partition.high_watermark()))
     }
 
-    /// With order by key, the records that further members could get, as far as their keys are known.
+    /// With key order, the number of records that further members could acquire, as far as the keys are
+    /// known.
     pub fn free(&self) -> Option<i64> {
         let order = self.status.order?;
         Some(order.free + if order.can_read_ahead { self.unread() } else { 0 })
     }
 }
 
-/// The claims whose states are to be read from the registry, and written to it.
+/// The receiving ends of the queues of claims whose states must be loaded from or written to the registry.
 pub struct Inbox {
     pub loads: mpsc::UnboundedReceiver<Arc<Claim>>,
     pub writes: mpsc::UnboundedReceiver<Arc<Claim>>,
 }
 
-/// What the background tasks use.
+/// The registry, group coordinator and connections that the share groups' background tasks use.
 pub(crate) struct Services {
     pub registry: Registry,
     pub admin: Admin,
@@ -120,20 +123,22 @@ pub(crate) struct Services {
     pub peers: Peers,
 }
 
+/// This broker's share sessions, and the share partitions that it leads, as in Kafka's
+/// `SharePartitionManager`.
 pub struct Shares {
     table: Arc<Table>,
     cold: Arc<ColdReads>,
-    /// Whether the wait for acknowledgements before a stop has begun.
+    /// Whether a shutdown has begun to wait for outstanding acknowledgements.
     drains_all: AtomicBool,
     is_stopping: AtomicBool,
     accounts: Mutex<BTreeMap<GroupId, Arc<Account>>>,
     claims: Mutex<BTreeMap<ClaimKey, Arc<Claim>>>,
-    /// The queue of claims to load. A claim is in it at most once.
+    /// The queue of claims to load. A claim is queued at most once.
     loads: mpsc::UnboundedSender<Arc<Claim>>,
     queues: Arc<Queues>,
     sessions: session::Sessions,
     excerpts: excerpts::Excerpts,
-    /// For the warnings of the order by key.
+    /// Rate-limits the warnings about key order.
     lines: Arc<Mutex<LineBudget>>,
 }
 
@@ -171,7 +176,7 @@ impl Shares {
         let services = Arc::new(services);
         let registry = &services.registry;
 
-        // A task of its own, so that its scans delay no acknowledgement.
+        // Run the upkeep in a separate task, so that its scans delay no acknowledgement.
         let mut upkeep = tokio::task::JoinSet::new();
         let shares = Arc::clone(&self);
         let own = Arc::clone(&services);
@@ -191,12 +196,13 @@ impl Shares {
         );
     }
 
-    /// From now on, an attempt that ends with its connection is not counted.
+    /// Begins a shutdown: from now on, a closed connection doesn't count as a delivery attempt of its
+    /// member's records.
     pub fn begin_shutdown(&self) {
         self.is_stopping.store(true, Ordering::Release);
     }
 
-    /// Counts and logs what the timer has not reported yet, and the locks that this broker leaves behind.
+    /// Reports the counts that the timer has not reported yet, and the locks that are still held at shutdown.
     pub(crate) fn report_at_shutdown(&self) {
         let claims = Vec::from_iter(self.claims.lock().values().cloned());
         for claim in claims {
@@ -231,7 +237,8 @@ impl Shares {
         claims.iter().filter(|claim| claim.is_current()).filter_map(status).collect()
     }
 
-    /// The claim for this broker's current leadership, which begins to load if it is new.
+    /// Returns the group's claim on the partition for this broker's current leadership. A new claim begins to
+    /// load.
     pub fn claim(&self, group: &GroupId, partition: &Arc<Partition>) -> Result<Arc<Claim>, ErrorCode> {
         let epoch = partition.leader.check_leased(LeaderEpoch::NONE)?;
         let key = (group.clone(), (partition.topic_id(), partition.id()));
@@ -240,7 +247,7 @@ impl Shares {
             return Ok(Arc::clone(claim));
         }
         if self.queues.quarantine.contains(&claim::subject(group, partition), Instant::now()) {
-            // Clients retry this, as for an offline partition.
+            // Clients retry this error, as for an offline partition.
             return Err(ErrorCode::KAFKA_STORAGE_ERROR);
         }
 
@@ -255,7 +262,8 @@ impl Shares {
         Ok(claim)
     }
 
-    /// The claim that acknowledgements apply to. They need no lease, because their write is fenced.
+    /// The claim that acknowledgements apply to. Acknowledgements need no lease, because their write is
+    /// fenced.
     pub fn existing_claim(&self, group: &GroupId, partition: &Partition) -> Result<Arc<Claim>, ErrorCode> {
         if !partition.leads() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
@@ -275,10 +283,11 @@ impl Shares {
         )
     }
 
-    /// Gives a claim its group's configs, if they or the shortage of memory may have changed.
+    /// Updates a claim's policy if the group's configs or its memory shortage may have changed.
     fn configure(&self, claim: &Arc<Claim>) {
         let limit = self.table.configs().loggos_share_state_max_bytes;
-        // One number for both: the lowest bit is the shortage of memory.
+        // One version covers both: the view's version in the upper bits, and the memory shortage in the
+        // lowest bit.
         let version =
             2 * self.table.view().version + u64::from(self.queues.memory.check(&claim.account, limit));
         if claim.configured_at.swap(version, Ordering::Relaxed) != version {
@@ -317,7 +326,7 @@ impl Shares {
         }
     }
 
-    /// Visits each claim whose timer is due. One without open records has no timer.
+    /// Visits each claim whose timer is due. A claim without unfinished records has no timer.
     async fn run_timer(&self, mut letters: DeadLetters) {
         loop {
             let max_wait = self.excerpts.expire().unwrap_or(Duration::MAX);
@@ -328,7 +337,7 @@ impl Shares {
         }
     }
 
-    /// Does a claim's timed work, and passes it to `write_letters`.
+    /// Runs a claim's timed work, and passes the claim to `write_letters`.
     pub fn visit(&self, key: &ClaimKey, write_letters: &mut dyn FnMut(&Arc<Claim>)) {
         if let Some(claim) = self.retain_claim(key) {
             claim.contain(|| {
@@ -341,7 +350,8 @@ impl Shares {
         }
     }
 
-    /// Sets the timers of the claims that a new leader or config affects before their next fetch.
+    /// After each new view, triggers the timers of the claims that a new leader or config may affect, without
+    /// waiting for their next fetch.
     async fn follow_views(&self) {
         let mut applied = self.table.applied();
         while applied.changed().await.is_ok() {
@@ -354,11 +364,12 @@ impl Shares {
         }
     }
 
-    /// Returns a claim, or removes it if it has ended, is of an earlier leadership, or is idle and unused.
+    /// Returns the claim for `key`, or removes the claim if it has ended, belongs to an earlier leadership,
+    /// or is idle and unused.
     fn retain_claim(&self, key: &ClaimKey) -> Option<Arc<Claim>> {
         let mut claims = self.claims.lock();
         let claim = claims.get(key)?;
-        // Sessions and queues hold references. Under the lock, nobody can take a new one from the map.
+        // Sessions and queues hold references. Under the lock, nobody can clone a new reference from the map.
         let is_unused = Arc::strong_count(claim) == 1 && claim.is_idle() && !claim.has_ended();
         if !is_unused && !claim.has_ended() && claim.is_current() {
             return Some(Arc::clone(claim));
@@ -371,7 +382,7 @@ impl Shares {
         if !is_unused && code == claim::LOST {
             self.sweep_again(&claim.partition);
         }
-        // A session must not go on with it: the broker may lead again in the same epoch.
+        // End the claim, so that no session keeps using it: the broker may lead again in the same epoch.
         claim.end(code);
         None
     }

@@ -1,5 +1,5 @@
-//! Reads the keys of a partition's records for a group that keeps each key's order (decision 0090). Keys
-//! aren't stored, so this also reads those of the unfinished records after a change of the leader.
+//! Reads the keys of a partition's records for a key-ordered share group (decision 0090). The group's state
+//! doesn't store keys, so after a leader change the keys of the unfinished records are read again.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,35 +15,37 @@ use super::{Shares, now};
 use crate::partition::remote_log::cold::Unready;
 use crate::planted::Bug;
 
-/// One step decodes whole batches until it has so many records.
+/// One step decodes whole batches until it has this many records.
 const STEP_RECORDS: usize = 1000;
-/// After so many steps, a fetch takes what is free, and leaves further keys to the next. Otherwise the first
-/// job of a backlog of large records would wait until gigabytes are read.
+/// After this many steps, a fetch acquires the available records, and leaves further keys to the next fetch.
+/// Otherwise the first job in a backlog of large records would wait until gigabytes are read.
 const STEPS_WHILE_FREE: usize = 8;
-/// A step takes no more of one batch than could wait.
+/// The most records that a step decodes from one batch: as many as may wait in a share partition.
 const BATCH_RECORDS_MAX: usize = WAITING_MAX as usize;
-// A batch that was cut must end its step, or its rest would pass for a gap before the next batch.
+// A partly decoded batch must end its step, or its remainder would be mistaken for a gap before the next
+// batch.
 const _: () = assert!(BATCH_RECORDS_MAX >= STEP_RECORDS);
 
 type Keys = Vec<(Offset, Option<KeyHash>)>;
 
-/// The outcome of one step.
+/// The record keys that one step has decoded.
 #[derive(Default)]
 struct Decoded {
     batches: Vec<KeyedBatch>,
-    /// The first offset of a batch from which it can't be decoded, and why.
+    /// The offset from which a batch can't be decoded, and the error.
     undecodable: Option<(Offset, BatchError)>,
 }
 
 impl Shares {
-    /// Reads keys until the fetch of one of `sessions` finds enough free records, or no more may wait.
+    /// Reads keys until a fetch finds enough available records, given that `sessions` share the partition, or
+    /// until no more records may wait.
     pub(super) async fn read_ahead(
         &self,
         claim: &Arc<Claim>,
         sessions: usize,
         budget: &mut Budget,
     ) -> Result<(), Unready> {
-        // A new record wakes all fetches, and one of them reads it for all.
+        // A new record wakes all fetches. The lock lets one fetch read the record's key for all.
         let _reader = claim.key_reader.lock().await;
 
         let portion = budget.portion;
@@ -84,7 +86,7 @@ impl Shares {
 /// Decodes the first batches of a window. Waits for the disk.
 ///
 /// The state finishes each offset that the result covers without a record. So a `KeyedBatch` covers only
-/// what was decoded: from the end of the one before it, or from the window's offset.
+/// decoded offsets, from the end of the previous batch or from the window's offset.
 fn decode(window: &Window) -> Result<Decoded, ErrorCode> {
     let mut decoded = Decoded::default();
     let mut position = window.offset;
@@ -99,7 +101,8 @@ fn decode(window: &Window) -> Result<Decoded, ErrorCode> {
             batch.check_crc().map_err(|_| window.invalidate())?;
 
             if let Err(error) = read_keys(&batch, position, &mut records) {
-                // The other records are delivered without order, since a member may be able to decode them.
+                // The batch's remaining records are delivered without key order, since a member may be able
+                // to decode them.
                 let first = records.last().map_or(position.max(header.base_offset), |(last, _)| last.next());
                 let rest =
                     (first.raw()..header.next_offset().raw()).map(|offset| (Offset::new(offset), None));

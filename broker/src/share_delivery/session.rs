@@ -1,8 +1,8 @@
 //! Share sessions: the partitions that a member fetches from this broker. When a session or its connection
-//! ends, the member's records return at once. With order by key, only a clean close ends their locks.
+//! ends, the member's records are released at once. With key order, only a clean close releases the locks.
 //!
-//! A *claim* is one share group's state of one partition, while this broker leads that. A session attaches to
-//! one for each partition that it fetches.
+//! A *claim* is one share group's state of one partition, while this broker leads the partition. A session
+//! attaches to a claim for each partition that the session fetches.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -22,9 +22,10 @@ use crate::partition::remote_log::cold::Unready;
 use crate::partition::waiters::FetchWatch;
 use crate::planted::Bug;
 
-/// How many more partitions than this broker has a session may name.
+/// A session may name this many partitions more than the broker has replicas.
 const UNKNOWN_PARTITIONS_MAX: usize = 1000;
 
+/// This broker's share sessions, by group and member.
 pub(super) type Sessions = Mutex<HashMap<(GroupId, MemberId), Arc<Session>>>;
 
 #[derive(Default)]
@@ -33,7 +34,7 @@ struct Entry {
     /// Whether the partition has left the session, and stays only because the member may hold records.
     is_forgotten: bool,
     last_error: Option<ErrorCode>,
-    /// The view's `group_configs_read_at` when it last attached.
+    /// The view's `group_configs_read_at` when the session last attached to the partition's claim.
     configs_read_at: Option<u64>,
 }
 
@@ -43,12 +44,14 @@ struct SessionState {
     epoch: i32,
     has_ended: bool,
     entries: BTreeMap<PartitionKey, Entry>,
-    /// Counts the fetches, each of which begins with another partition.
+    /// Counts the fetches, to rotate the partition with which a fetch begins.
     turn: usize,
-    /// The partition in which the member has last taken a suspect, or has found one next.
+    /// The partition in which the member last acquired a suspected poison record, or found such a record next
+    /// in line.
     suspect: Option<(PartitionKey, Suspect)>,
 }
 
+/// The partitions that one member of a share group fetches from this broker.
 pub struct Session {
     pub group: GroupId,
     pub member: MemberId,
@@ -58,7 +61,7 @@ pub struct Session {
     state: Mutex<SessionState>,
 }
 
-/// Closes a session when it is dropped with its connection.
+/// Owned by a connection, and closes the share session when dropped.
 pub struct SessionGuard {
     shares: Arc<Shares>,
     pub session: Arc<Session>,
@@ -66,7 +69,8 @@ pub struct SessionGuard {
 
 impl Drop for SessionGuard {
     fn drop(&mut self) {
-        // A broker that stops, or whose disk has failed or hangs, closes its connections itself.
+        // A broker that stops, or whose disk has failed or hangs, closes connections itself, which is not the
+        // member's fault.
         let dirs = &self.shares.table.dirs().open;
         let is_own_doing = (self.shares.is_stopping.load(Ordering::Acquire)
             && !Bug::CountsOwnStop.is_planted())
@@ -78,7 +82,7 @@ impl Drop for SessionGuard {
 }
 
 impl Shares {
-    /// Opens a session. One that it replaces leaves the member its locks.
+    /// Opens a share session. If the member's earlier session is replaced, the member keeps its locks.
     pub fn open_session(self: &Arc<Self>, group: GroupId, member: MemberId) -> Result<SessionGuard, Failure> {
         let key = (group.clone(), member.clone());
         let limit = self.table.configs().group_share_max_share_sessions;
@@ -89,7 +93,8 @@ impl Shares {
             return Err(Failure::new(ErrorCode::SHARE_SESSION_LIMIT_REACHED, message));
         }
 
-        // The new session fetches only what it names, but must release the old one's records when it ends.
+        // The new session fetches only the partitions that it names, but must release the old session's
+        // records when it ends.
         let replaced = sessions.get(&key);
         let suspect = replaced.and_then(|replaced| replaced.state.lock().suspect);
         let mut entries = replaced.map(|replaced| replaced.end()).unwrap_or_default();
@@ -101,7 +106,7 @@ impl Shares {
         Ok(SessionGuard { shares: Arc::clone(self), session })
     }
 
-    /// The session of a request with this epoch, which is the next one or -1.
+    /// Looks up a request's share session, and checks that `epoch` is the session's next epoch or -1.
     pub(crate) fn resume_session(
         &self,
         group: GroupId,
@@ -169,16 +174,16 @@ impl Shares {
         Ok(())
     }
 
-    /// The claim from which a session may acquire now. That needs the lease, or a replaced leader would go on
-    /// delivering what its successor has finished.
+    /// The claim from which a session may acquire now. Acquiring needs the lease, or else a replaced leader
+    /// would keep delivering records that its successor has finished.
     pub(super) fn ready_claim(
         &self,
         session: &Session,
         partition: &Arc<Partition>,
     ) -> Result<Arc<Claim>, Unready> {
-        // A paused group's members keep their sessions while its offsets are reset, and the claim doesn't
-        // notice a reset until it writes. So it delivers nothing during a pause, and a session attaches again
-        // after any change of the group's configs, which makes the claim write.
+        // A paused group's members keep their sessions while the offsets are reset, and a claim notices a
+        // reset only when writing. So nothing is delivered during a pause, and a session attaches again after
+        // any change of the group's configs, which makes the claim write.
         let view = self.table.view();
         if view.group_paused_until(&session.group, clock::now).is_some() {
             return Err(Unready::Pending);
@@ -198,8 +203,8 @@ impl Shares {
 
         let Attachment { claim, sequence } = entry.claim.as_ref().ok_or(Unready::Pending)?;
 
-        // The attachment's sequence numbers a write of the state. Its success shows that the group's offsets
-        // were not reset before this session came. A lost claim is replaced at the next call.
+        // Wait for the attachment's write, whose success shows that the group's offsets were not reset before
+        // this session attached. A lost claim is replaced at the next call.
         match claim.durable() {
             Ok(durable) if durable >= *sequence => Ok(Arc::clone(claim)),
             Ok(_) | Err(LOST) => Err(Unready::Pending),
@@ -209,7 +214,7 @@ impl Shares {
 }
 
 impl Session {
-    /// The session's partitions, beginning with another one at each call so that none starves.
+    /// The session's partitions, rotated at each call so that no partition starves.
     pub fn partitions(&self) -> Vec<PartitionKey> {
         let mut state = self.state.lock();
         let mut keys: Vec<_> =
@@ -218,14 +223,16 @@ impl Session {
         let first = state.turn.checked_rem(keys.len()).unwrap_or(0);
         keys.rotate_left(first);
 
-        // A member that got records of another partition first would never be free for the suspect.
+        // Put the suspected poison record's partition first: a member that first got other records would
+        // never be free for that record.
         if let Some((suspects_key, Suspect::Next)) = state.suspect {
             keys.sort_by_key(|key| *key != suspects_key);
         }
         keys
     }
 
-    /// Notes how a fetch from `claim` has met a suspect, if it has.
+    /// Records whether a fetch from `claim` has acquired a suspected poison record, or found such a record
+    /// next in line.
     pub(super) fn note_suspect(&self, claim: &Claim, suspect: Option<Suspect>) {
         let key = (claim.partition.topic_id(), claim.partition.id());
         let mut state = self.state.lock();
@@ -235,11 +242,11 @@ impl Session {
         }
     }
 
-    /// Whether the member still holds the suspect that it has taken.
+    /// Whether the member still holds the suspected poison record that it acquired.
     pub(super) fn holds_suspect(&self) -> bool {
         let Some((_, Suspect::Taken)) = self.state.lock().suspect else { return false };
 
-        // The member held nothing before, and has got nothing since.
+        // Any held record is the suspect: the member held nothing before, and has acquired nothing since.
         let holds_suspect = self.holds_records();
         if !holds_suspect {
             self.state.lock().suspect = None;
@@ -259,7 +266,8 @@ impl Session {
         claims.into_iter().filter(|claim| claim.change(|state| state.is_holder(&self.member)) == Ok(true))
     }
 
-    /// Notes a partition's error or its absence, and returns whether that is an error that it didn't have.
+    /// Records a partition's error or success. Returns whether `error` is an error that differs from the last
+    /// result.
     pub fn is_new_error(&self, key: PartitionKey, error: Option<ErrorCode>) -> bool {
         let mut state = self.state.lock();
         let last =
@@ -278,7 +286,7 @@ impl Session {
         claim.attach(&self.watch)
     }
 
-    /// Ends its waiting fetch, and returns its entries.
+    /// Marks the session as ended, wakes its waiting fetch, and returns its partitions.
     fn end(&self) -> BTreeMap<PartitionKey, Entry> {
         let mut state = self.state.lock();
         state.has_ended = true;
@@ -293,7 +301,7 @@ impl Session {
             sessions.remove(&key);
         }
 
-        // Under the lock, so that a new session of the member loses no record to this release.
+        // Release under the lock, so that the release can't affect records of the member's next session.
         for attached in self.end().into_values().filter_map(|entry| entry.claim) {
             // This fails only for a claim that is loading or has ended, in which the member holds no record.
             let _ = attached.claim.change(|state| state.release_all(&self.member, end, now()));

@@ -18,13 +18,15 @@ use crate::transaction::Peers;
 const LIST_OFFSETS_VERSION: i16 = 4;
 const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
-/// Nodes that one request reads.
+/// The most nodes that one registry request reads.
 const READS: usize = 128;
-/// Reads of a state whose leader keeps replacing its base.
+/// The most attempts to read a state whose leader keeps replacing the base node.
 const ATTEMPTS: usize = 5;
 
-/// A state is `None` while its start is not resolved. A partition without a node is left out.
+/// A group's stored states by partition. A state is `None` until its start offset is resolved. A partition
+/// without a node is left out.
 pub(crate) type States = BTreeMap<PartitionKey, Result<Option<Stored>, StoredError>>;
+/// Partition ids, grouped by topic id.
 pub(super) type ByTopic = BTreeMap<TopicId, Vec<PartitionId>>;
 
 /// Those of `groups` that have had share partitions.
@@ -40,7 +42,7 @@ pub(super) async fn share_groups(
     Ok(found)
 }
 
-/// A group's states in these partitions, on any broker.
+/// Reads a group's states in `partitions`, whichever brokers lead them.
 pub(super) async fn of_group(
     session: &Session,
     group: &GroupId,
@@ -84,7 +86,8 @@ pub(crate) async fn read(
     Ok(states)
 }
 
-/// From the log start to the high watermark, of the partitions whose leaders respond.
+/// Each partition's offsets from the log start to the high watermark. A partition whose leader doesn't
+/// respond is left out.
 pub(crate) async fn log_offsets(
     table: &Table,
     peers: &Peers,

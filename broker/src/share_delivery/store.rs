@@ -1,10 +1,10 @@
 //! Writes the claims' states to the registry in rounds: while one `multi` is in flight, the changes of all
 //! partitions accumulate for the next. A claim that is fenced doesn't affect the others.
 //!
-//! A *claim* is one share group's state of one partition, while this broker leads that. It is stored in one
-//! node, and a large one also in that node's child, its *base*. Only `Claim::written` confirms
-//! acknowledgements. So it is always safe to end a claim as `LOST`: the next one reads the node, and at worst
-//! delivers records again.
+//! A *claim* is one share group's state of one partition, while this broker leads the partition. The state is
+//! stored in one node, and a large state also in that node's child, the *base*. Only `Claim::written`
+//! confirms acknowledgements. So ending a claim as `LOST` is always safe: the next claim reads the node, and
+//! at worst delivers records again.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -27,14 +27,17 @@ loggos_metrics::declare! {
 
 const ROUND_NODES_MIN: usize = 48;
 const ROUND_NODES: usize = 512;
-/// A round ends with the write that passes this size.
+/// A round takes no more writes once it has this many bytes.
 const ROUND_BYTES: usize = 64 << 10;
-/// The nodes per second that all brokers share, so that the registry has time left for leases and elections.
+/// The node writes per second that all brokers share, so that the registry has time left for leases and
+/// elections.
 const CLUSTER_BUDGET: f64 = 40_000.0;
-/// Shorter debts are carried over, as a timer can't wait that briefly.
+/// A shorter pause for the rate limit is carried over to the next round, since a timer can't wait that
+/// briefly.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
+/// A claim's write that waits for the registry's response.
 struct Pending {
     claim: Arc<Claim>,
     write: Write,
@@ -78,7 +81,8 @@ pub(super) async fn run(
             }
         }
 
-        // Offset commits wait behind a round, so it is little larger than the budget needs at this latency.
+        // Offset commits wait behind a round, so keep rounds only a little larger than the budget needs at
+        // this latency.
         round_nodes = ((1.5 * CLUSTER_BUDGET * began.elapsed().as_secs_f64()) as usize)
             .clamp(ROUND_NODES_MIN, ROUND_NODES);
         WRITE_SECONDS.handle().record(began.elapsed().as_secs_f64());
@@ -147,12 +151,12 @@ impl Pending {
 }
 
 impl Claim {
-    /// The condition of `write` that this broker still leads. Only the first write has one: it raises the
-    /// node's version, which fences the writes of every earlier leader.
+    /// The condition on `write` that this broker still leads. Only the first write needs the condition: that
+    /// write raises the node's version, which fences the writes of every earlier leader.
     pub fn leadership_check(&self, write: &Write) -> Option<Op> {
         write.is_claim.then(|| {
             let role = self.partition.replica.role();
-            // No node has the version that a claim of an earlier epoch asks for.
+            // A claim of an earlier epoch must fail, so ask for a version that no node has.
             let version = if role.leader_epoch == self.epoch() { role.version } else { i32::MAX };
             Op::Check { path: path::state(self.partition.topic(), self.partition.id()), version }
         })

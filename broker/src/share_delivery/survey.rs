@@ -1,5 +1,5 @@
-//! A group coordinator's work that needs the lag: it finds backlogs for the assignor, and expires abandoned
-//! groups.
+//! The group coordinator's periodic work that needs share groups' lag: finds backlogs for the assignor, and
+//! expires abandoned groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,22 +18,23 @@ use crate::group::share_membership::Backlogs;
 use crate::partition::Table;
 use crate::transaction::Peers;
 
-/// Records are a backlog once they have waited from one survey to the next.
+/// The interval between lag checks. Records count as a backlog once they have waited from one check to the
+/// next.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Added for each share partition that a survey has looked at.
+/// Added to the interval for each share partition that the last check has read.
 const INTERVAL_PER_PARTITION: Duration = Duration::from_millis(1);
 const EXPIRIES_PER_PRUNING: usize = 1000;
 
 pub(super) async fn run(shares: &Shares, services: &Services) {
     let table = &*shares.table;
 
-    // The assignor lends partitions with a backlog to further members of their group.
+    // The assignor assigns partitions with a backlog to further members of their group.
     let lend = async {
         let mut logs = BTreeMap::new();
         let mut partitions = 0;
         loop {
             tokio::time::sleep(INTERVAL + INTERVAL_PER_PARTITION * partitions).await;
-            // A group that panics again is quarantined, so it can't cut every survey short.
+            // A group that panics again is quarantined, and so can't abort every check.
             let survey = find_backlogs(shares, services, &mut logs);
             partitions = services.groups.quarantine.catch_async(survey).await.unwrap_or(0);
         }
@@ -60,7 +61,8 @@ pub(super) async fn run(shares: &Shares, services: &Services) {
     tokio::join!(lend, expire);
 }
 
-/// Compares the states with the `logs` of the last survey, and renews those. Returns the number of states.
+/// Finds backlogs by comparing the states with the `logs` offsets of the last check, and then refreshes
+/// `logs`. Returns the number of states.
 async fn find_backlogs(
     shares: &Shares,
     services: &Services,
@@ -85,7 +87,7 @@ async fn find_backlogs(
             keep_free_records(shares, &services.peers, &group, &mut backlogs).await;
         }
 
-        // The next survey tries again.
+        // After an error, the next check tries again.
         let _ = services.groups.set_backlogs(&group, backlogs).await;
     }
 
@@ -93,8 +95,8 @@ async fn find_backlogs(
     count
 }
 
-/// Takes the records that wait for their key out of the backlogs. Keys aren't stored, so only the leaders
-/// know those. A backlog stays whole if its leader doesn't report on it.
+/// Removes the records that wait behind an earlier record of their key from the backlogs. Keys aren't stored,
+/// so only the leaders know these records. A backlog stays whole if its leader doesn't report on it.
 async fn keep_free_records(shares: &Shares, peers: &Peers, group: &GroupId, backlogs: &mut Backlogs) {
     let view = shares.table.view();
     let leader_of = |(topic, id): &PartitionKey| Some(view.topic_by_id(*topic)?.partitions.get(id)?.leader);
@@ -134,14 +136,14 @@ async fn free_records(
     Some(free.collect())
 }
 
-/// A group with configs of its own or with an unfinished record stays.
+/// Expires an empty share group, unless the group has its own configs or an unfinished record.
 async fn expire_if_abandoned(
     table: &Table,
     services: &Services,
     group: &GroupId,
     oldest: Timestamp,
 ) -> Option<()> {
-    // A redrive's group also stays if the group that it belongs to has configs.
+    // A redrive's group also stays if the group whose dead letters it redrives has configs.
     let owner = group.as_str().strip_suffix(redrive::GROUP_SUFFIX).map(GroupId::new);
     if owner
         .iter()
@@ -158,18 +160,19 @@ async fn expire_if_abandoned(
 
     let mut finished = BTreeMap::new();
     for (key, state) in states {
-        // An unreadable state or a silent leader keeps the group. Without a state, delivery has never begun.
+        // An unreadable state or an unresponsive leader keeps the group. Without a state, delivery has never
+        // begun.
         let Some(stored) = state.ok()? else { continue };
 
-        // `runs` are the unfinished records before `end`, up to which delivery has come.
-        // The lag wouldn't do: it leaves out deleted records that are yet to be counted.
+        // `runs` are the unfinished records before `end`, the offset that delivery has reached. The lag
+        // wouldn't do, since it omits deleted records that are yet to be counted.
         if !stored.runs.is_empty() || stored.end < logs.get(&key)?.end {
             return None;
         }
         finished.insert(key, stored);
     }
 
-    // This checks again, under the group's lock, that it has been empty since `oldest`.
+    // The call checks again, under the group's lock, that the group has been empty since `oldest`.
     let has_expired = services.groups.expire_share_group(group, oldest, paths, finished).await.ok()?;
     if !has_expired {
         return None;

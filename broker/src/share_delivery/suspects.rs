@@ -1,8 +1,10 @@
-//! A *suspect* is a record that has failed so often that it may be what crashes its members. A crash uses an
-//! attempt of each record that the member holds, also of those that its client has only fetched ahead. So a
-//! suspect has its member to itself, over all partitions of this broker.
+//! Isolates possible poison records. A *suspect* is a record that has failed so often that it may be crashing
+//! its members. A crash uses up a delivery attempt of every record that the member holds, including
+//! prefetched records. So a member that holds a suspect gets no other record from any partition of this
+//! broker.
 //!
-//! Other brokers may still give that member records. Against that, brokers take turns at the extra attempts.
+//! Other brokers may still give that member records. To limit the harm, brokers take turns at the extra
+//! attempts.
 
 use std::sync::Arc;
 
@@ -28,7 +30,8 @@ impl Shares {
             return Ok(());
         }
 
-        // Finding out what a member holds takes a scan of all locks, so that is left until a suspect is next.
+        // Assume at first that the member holds records: finding out takes a scan of all locks, which is done
+        // only if a suspect is next.
         budget.portion.may_hold_records = true;
         let mut filled = self.fill(session, claim, budget, delivery).await;
         if budget.portion.suspect == Some(Suspect::Next) && !session.holds_records() {

@@ -1,9 +1,10 @@
-//! A leader's work for groups whose members are away. When it begins to lead or its log start moves, it reads
-//! all groups' states of that partition, and claims those with deleted records or unwritten letters.
+//! A leader's work for share groups without active members. When a broker begins to lead a partition, or the
+//! log start moves, a *sweep* reads all groups' states of that partition, and claims the states with deleted
+//! records or unwritten dead letters.
 //!
 //! To *claim* a state is to load it as a share fetch would. The claim then counts the unfinished records that
 //! retention has deleted, and writes the dead letters that are due. A state that a sweep misses or can't
-//! decode is left unchanged, so that work only waits for the next fetch or sweep.
+//! decode is left unchanged, so the work is only postponed until the next fetch or sweep.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::planted::Bug;
 
 /// The pause before each sweep, which outlasts a small failover.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a sweep, for each group that it had to look at.
+/// The pause after a sweep, for each group that the sweep has examined.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(2);
 const LIST_GROUPS_VERSION: i16 = 5;
 
@@ -55,7 +56,7 @@ pub(super) async fn run(shares: &Shares, services: &Services) {
     }
 }
 
-/// At least the share groups that the live brokers coordinate; `None` unless all respond.
+/// Lists at least the share groups that the live brokers coordinate; `None` unless all brokers respond.
 async fn list_groups(shares: &Shares, services: &Services) -> Option<Vec<GroupId>> {
     let mut groups = services.groups.share_group_ids().await.ok()?;
 
@@ -73,7 +74,7 @@ async fn list_groups(shares: &Shares, services: &Services) -> Option<Vec<GroupId
     Some(groups)
 }
 
-/// Renews the `known` share groups, and returns the number of groups that it has looked at.
+/// Sweeps `partitions`, and refreshes the set of `known` share groups. Returns the number of groups examined.
 async fn sweep(
     shares: &Shares,
     services: &Services,
@@ -87,7 +88,7 @@ async fn sweep(
         Some(groups) => groups,
         None => services.registry.groups().group_ids().await?,
     };
-    // A group that is moving to another coordinator may be in no listing.
+    // Include the known groups, since a group that is moving to another coordinator may be in no listing.
     let session = services.registry.session();
     let all = Vec::from_iter(&BTreeSet::from_iter(listed) | &*known);
     *known = states::share_groups(session, &all).await?;
@@ -129,7 +130,8 @@ impl Shares {
         partitions
     }
 
-    /// Claims a state that needs its leader. The claim's timer does the rest.
+    /// Claims a stored state that has deleted records or unwritten dead letters. The claim's timer does the
+    /// work.
     pub fn sweep(&self, group: &GroupId, partition: &Arc<Partition>, stored: &Stored) {
         if stored.needs_leader(partition.log_start()) && !Bug::NeverSweeps.is_planted() {
             match self.claim(group, partition) {
