@@ -1,7 +1,8 @@
-//! Writes out the parts that stay in the tier's cache, within their device's budget (decision 0069).
+//! Writes long-lived parts in the cache of remote log parts to the disk, within the device's I/O budget
+//! (decision 0069).
 //!
-//! The kernel would write them all at once, and producers would wait for that. Most parts of a replay are
-//! removed within seconds, and still never reach the disk.
+//! The kernel would write all such parts at once, and producers would wait for that writeback. Most parts of
+//! a replay are removed within seconds, and so never reach the disk.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -11,15 +12,17 @@ use tokio::time::Instant;
 
 use crate::log::CachedPart;
 
-/// Half of the time after which Linux writes dirty pages back by default.
+/// How long a cached part waits before its writeback: half of the time after which Linux writes dirty pages
+/// back by default.
 const DELAY: Duration = Duration::from_secs(15);
-/// Further parts are left to the kernel.
+/// The queue's capacity. The writeback of further parts is left to the kernel.
 const QUEUED_PARTS_MAX: usize = 2048;
 
+/// The cached parts that wait to be written to the disk.
 pub(super) struct Queue(mpsc::Sender<(Instant, Weak<CachedPart>)>);
 
 impl Queue {
-    /// The future does the work, until the queue is dropped.
+    /// Returns the queue, and a future that performs the writeback until the queue is dropped.
     pub(super) fn new() -> (Self, impl Future<Output = ()>) {
         let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
         (Self(sender), write_out(receiver))

@@ -1,11 +1,12 @@
-//! The last snapshot of tiered topics that are about to be deleted.
+//! Takes the last snapshot of tiered topics that are about to be deleted.
 //!
 //! The replicas are *fenced* before and after the snapshot: they refuse appends, and each leader confirms its
-//! committed log end. An exact snapshot has all that was committed when it was requested. So if the ends are
-//! the same both times, the snapshot has every acknowledged record, whatever has happened to leaders in
-//! between, and the second fence keeps that true until the deletion.
+//! committed log end. An exact snapshot has all records that were committed at its request. So if the log
+//! ends are the same both times, the snapshot has every acknowledged record, whatever has happened to leaders
+//! in between, and the second fence keeps that true until the deletion.
 //!
-//! A deletion never fails for want of that proof. The registry then notes the doubt, and the undelete fails.
+//! A deletion never fails for lack of that proof. The registry then records the doubt, and the undelete
+//! fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -24,7 +25,7 @@ use crate::metadata::Metadata;
 /// How long a fence waits for all leaders to confirm.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const FENCE_POLL: Duration = Duration::from_millis(25);
-/// The end of a fence's lease that is left for the leaders to learn of the deletion.
+/// The last part of a fence's lease, which is reserved for the leaders to learn of the deletion.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 
 /// The log ends of the topics whose leaders have all confirmed the fence.
@@ -41,7 +42,7 @@ pub struct DeletionSnapshot<'a> {
 }
 
 impl<'a> DeletionSnapshot<'a> {
-    /// Fences the `topics`, and waits for their snapshot. Their deletion must have passed every check.
+    /// Fences the `topics`, and waits for their snapshot. The topics' deletion must have passed every check.
     pub async fn take(
         tier: &'a Tier,
         mut peers: TierPeers<'_>,
@@ -74,16 +75,18 @@ impl<'a> DeletionSnapshot<'a> {
         }
 
         // A topic that another request has deleted meanwhile has no leader left to confirm. That request has
-        // noted what its own snapshot may lack.
+        // recorded what its own snapshot may lack.
         let mut remaining = topics.to_vec();
         remaining.retain(|(_, id)| metadata.view().topic_by_id(*id).is_some());
 
-        // The note precedes the deletions, so that no crash leaves a deleted topic without it.
+        // Record the snapshot's completeness before the deletions, so that no crash leaves a deleted topic
+        // without that record.
         taken.note(&remaining).await;
         taken
     }
 
-    /// Says that a topic is deleted now, and returns its undo.
+    /// Called when a topic is deleted. Returns how to undo the deletion, which is inexact if the fence has
+    /// expired.
     pub async fn conclude(&mut self, name: &TopicName, id: TopicId) -> Undo {
         if Instant::now() >= self.fenced_until && self.confirmed.remove(&id) {
             self.note(&[(name.clone(), id)]).await;
@@ -96,7 +99,7 @@ impl<'a> DeletionSnapshot<'a> {
         undo
     }
 
-    /// Tells a later undelete which of these `topics` may have more records than their last snapshot.
+    /// Records for a later undelete which of these `topics` may have more records than their last snapshot.
     async fn note(&self, topics: &[(TopicName, TopicId)]) {
         let mut deletions = Vec::new();
         for (name, id) in topics {
@@ -117,7 +120,8 @@ impl<'a> DeletionSnapshot<'a> {
     }
 }
 
-/// Fences all live replicas of the `topics`, again and again until every leader has confirmed.
+/// Fences all live replicas of the `topics`, and repeats that until every leader has confirmed or the time is
+/// up.
 async fn fence(peers: &mut TierPeers<'_>, metadata: &Metadata, topics: &[TopicId]) -> FencedEnds {
     let deadline = Instant::now() + FENCE_TIMEOUT;
     let mut query = TierQuery::default();
@@ -131,7 +135,7 @@ async fn fence(peers: &mut TierPeers<'_>, metadata: &Metadata, topics: &[TopicId
         }
         let responses = peers.query(brokers, &query, deadline).await;
 
-        // The view is read anew: a broker that was deposed meanwhile doesn't speak for its successor.
+        // Read the view again, so that a deposed leader's response doesn't count for its successor.
         let mut is_worth_waiting = false;
         for topic in topics.iter().filter_map(|id| metadata.view().topic_by_id(*id).cloned()) {
             let key = topic.id.to_string();

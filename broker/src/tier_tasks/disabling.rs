@@ -1,5 +1,6 @@
-//! Keeps `remote.log.delete.on.disable` on a topic until its leaders have emptied their heads. A new leader
-//! looks for a head only with that config, and a forgotten one would bring deleted records back.
+//! Keeps `remote.log.delete.on.disable` on a topic until its leaders have deleted the tiered records from
+//! their heads. A new leader looks for a head only with that config, and a forgotten head would bring deleted
+//! records back.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::config::keys::topic::{remote_log_delete_on_disable, remote_storage_en
 use crate::controller::AdminError;
 use crate::metadata::TopicView;
 
-/// Leaders need about a second.
+/// How long to wait for the leaders to empty their heads, which takes about a second.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -21,7 +22,7 @@ pub(crate) fn is_under_way(configs: &Configs) -> bool {
     remote_log_delete_on_disable.is_enabled(configs) && !remote_storage_enable.is_enabled(configs)
 }
 
-/// Refuses new configs without `remote.log.delete.on.disable` if that `must_stay`.
+/// Refuses new configs that lack `remote.log.delete.on.disable` while that config `must_stay`.
 pub(crate) fn check(configs: Configs, must_stay: bool) -> Result<Configs, AdminError> {
     if must_stay && !remote_log_delete_on_disable.is_enabled(&configs) {
         let message = "The tiered records are still being deleted; keep remote.log.delete.on.disable=true until \
@@ -32,7 +33,8 @@ pub(crate) fn check(configs: Configs, must_stay: bool) -> Result<Configs, AdminE
 }
 
 impl Tier {
-    /// Whether a topic may have tiered records. It waits a while for those that are being deleted.
+    /// Whether a topic may have tiered records. Waits up to `TIMEOUT` for a deletion of such records that is
+    /// under way.
     pub(crate) async fn has_history(&self, topic: &TopicView) -> bool {
         if !is_under_way(&topic.configs) {
             return remote_storage_enable.is_enabled(&topic.configs);

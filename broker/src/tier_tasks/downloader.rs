@@ -1,4 +1,5 @@
-//! Runs the downloads that cold reads have requested. It sleeps while the cache is empty.
+//! Runs the downloads that reads from remote storage have requested. The task sleeps while the cache is
+//! empty.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use crate::log_dirs::Directory;
 use crate::partition::remote_log::cold::{CacheLimits, REQUESTS_MAX};
 use crate::tasks;
 
-/// A download that has timed out keeps its thread for as long as a directory store hangs.
+/// The most download threads. The limit exceeds `REQUESTS_MAX`, since a timed-out download keeps its thread
+/// while a directory store hangs.
 const THREADS_MAX: usize = 2 * REQUESTS_MAX;
 
 pub(super) async fn run(tier: Arc<Tier>) {
@@ -50,7 +52,7 @@ async fn download(tier: &Tier, writeback: cache_writeback::Queue) {
     }
 }
 
-/// A tenth of the disk, and less on one that is nearly full, since the logs come first.
+/// The cache's share of the disk: a tenth, and less on a nearly full disk, since the logs have priority.
 fn share_of_disk(dir: &Directory) -> u64 {
     dir.space().map_or(u64::MAX, |disk| (disk.total / 10).min(disk.available / 2))
 }

@@ -1,4 +1,4 @@
-//! Serves a query for the facts of tiered storage (decision 0025).
+//! Answers status queries about tiered storage, from tools, the console and other brokers (decision 0025).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,9 +17,9 @@ use super::{Ownership, Tier};
 use crate::partition::Partition;
 use crate::partition::remote_log::Obstacle;
 
-/// A query waits so long for the registry, and then gets what was read last.
+/// How long a query waits for the registry, before falling back to the last state that was read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The lost ranges that are reported of a partition.
+/// The most lost ranges that are reported per partition.
 const LOSSES_MAX: usize = 3;
 /// How long a replica refuses appends after each request for a fence.
 pub(super) const FENCE_LEASE: Duration = Duration::from_secs(20);
@@ -34,6 +34,7 @@ pub enum SnapshotRequestError {
     Failed(String),
 }
 
+/// Answers queries about this broker's tiered partitions and its object store.
 pub struct Reporter {
     pub(super) tier: Arc<Tier>,
     /// The store's URL, without credentials.
@@ -53,7 +54,7 @@ impl Reporter {
             || *self.tier.ownership.borrow() != Ownership::Unknown
     }
 
-    /// Waits for a round that begins after the call.
+    /// Requests a snapshot, and waits for a round that begins after the call.
     pub async fn take_snapshot(&self, timeout: Duration) -> Result<(), SnapshotRequestError> {
         if !self.is_used() {
             return Err(SnapshotRequestError::Unused);
@@ -111,7 +112,8 @@ impl Reporter {
         facts
     }
 
-    /// Fences this broker's replicas of these topics, and returns the ends that it confirms as their leader.
+    /// Fences this broker's replicas of these topics, and returns the committed log ends of the partitions
+    /// that this broker leads.
     async fn fence(&self, topic_ids: &[String]) -> BTreeMap<String, BTreeMap<PartitionId, Offset>> {
         let topic_ids = BTreeSet::from_iter(topic_ids.iter().filter_map(|id| TopicId::parse(id)));
         let mut replicas = self.tier.partitions();
@@ -177,7 +179,8 @@ pub(super) fn snapshot_facts(summary: &Summary) -> SnapshotFacts {
     facts
 }
 
-/// May wait for the disk.
+/// A partition's tiering status. With `upload`, also requests the upload of all stable records. May wait for
+/// the disk.
 fn measure(partition: &Partition, upload: bool) -> PartitionTier {
     let mut facts = PartitionTier::default();
     let log = partition.log();

@@ -1,4 +1,4 @@
-//! The budget of memory for the parts in flight.
+//! The memory budget for the parts that are being uploaded.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use loggos_tier::part::PART_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// Even the smallest machine may have so many full parts in flight.
+/// The number of full parts that even the smallest machine may have in flight.
 pub(super) const PARTS_MIN: usize = 4;
 
 /// How many full parts this machine's cores and memory afford in flight.
@@ -16,19 +16,19 @@ pub(super) fn affordable_parts() -> usize {
     (largest_window_bytes() / PART_BYTES).max(PARTS_MIN)
 }
 
-/// Has a permit for each byte.
+/// The memory budget for uploads, as a semaphore with one permit per byte.
 pub(super) struct Memory(Arc<Semaphore>);
 
-/// The memory of one part, until it is dropped.
+/// The memory reserved for one part, released when dropped.
 pub(super) struct Reservation(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
 impl Memory {
-    /// A budget of so many full `parts`.
+    /// A budget for the given number of full `parts`.
     pub fn new(parts: usize) -> Self {
         Self(Arc::new(Semaphore::new(parts * PART_BYTES)))
     }
 
-    /// Waits for the memory of a part out of so many `bytes`.
+    /// Waits for the memory of the next part of a backlog of `bytes`.
     pub async fn reserve(&self, bytes: u64) -> Reservation {
         let permits = if bytes >= LARGE_PART_BYTES as u64 { PART_BYTES as u32 } else { bytes as u32 };
         let permit = Arc::clone(&self.0).acquire_many_owned(permits).await;

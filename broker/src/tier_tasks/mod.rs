@@ -1,11 +1,12 @@
-//! Drives tiered storage (decision 0049). Producing, elections and local reads never wait for it.
+//! The background tasks of tiered storage (decision 0049). Produces, elections and local reads never wait for
+//! these tasks.
 //!
 //! | file | job |
 //! |---|---|
 //! | `mod` | [`Tier`]: what the tasks share; commits of heads |
 //! | `settling` | follows the tiered partitions, and reads their heads |
 //! | `uploader` | uploads parts, in turns |
-//! | `memory`, `window` | how many parts the machine affords in flight, and how many the link takes |
+//! | `memory`, `window` | how many parts the machine affords in flight, and how many the link carries |
 //! | `downloader`, `cache_writeback` | run the downloads of cold reads, and write out those that stay |
 //! | `retention` | evicts and expires |
 //! | `disabling` | keeps a topic's configs until its history is deleted |
@@ -56,23 +57,23 @@ pub use fork::{Forker, Source};
 pub use peers::TierPeers;
 pub use safeguard::{Safeguard, SharedSafeguard, log_undo};
 
-/// A commit is repeated so often, while this broker learns of a new partition state.
+/// The most attempts to commit a head, which give this broker time to learn of a new partition state.
 const COMMIT_ATTEMPTS: usize = 5;
 const COMMIT_PAUSE: Duration = Duration::from_millis(20);
 /// The longest wait for blocking work. A directory store can hang, and has no timeouts of its own.
 const WORK_DEADLINE: Duration = Duration::from_secs(120);
 
-/// Whether this cluster may write to the store.
+/// Whether this cluster owns the object store, and so may write to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Ownership {
     /// Not checked yet.
     Unknown,
-    /// Not checked yet, since the store has failed for this reason.
+    /// Not checked yet, because the store has failed with this error.
     Unreachable(String),
     Owner {
         generation: u32,
     },
-    /// Nothing is uploaded, evicted or collected, for this reason.
+    /// The cluster doesn't own the store, for this reason. Nothing is uploaded, evicted or collected.
     Refused(String),
 }
 
@@ -89,7 +90,7 @@ pub enum TaskError {
 }
 
 impl TaskError {
-    /// Whether it is part of an ordinary change of leader or log start.
+    /// Whether the error results from an ordinary change of the leader or the log start.
     const fn is_expected(&self) -> bool {
         matches!(
             self,
@@ -99,13 +100,16 @@ impl TaskError {
     }
 }
 
+/// This broker's object store and tiered partitions, which the background tasks share, as in Kafka's
+/// `RemoteLogManager`.
 pub struct Tier {
     history: Arc<History>,
     cold: Arc<ColdReads>,
     registry: Registry,
     table: Arc<Table>,
     ownership: watch::Sender<Ownership>,
-    /// The time of the last listing, if it has missed objects. Leaders then evict only after a check.
+    /// The time of the store's last listing, if that listing lacked expected objects. Leaders then evict only
+    /// after checking their parts.
     incomplete_listing: Mutex<Option<Timestamp>>,
     /// This broker's replicas that may have a head.
     partitions: Mutex<PartitionSet>,
@@ -116,7 +120,7 @@ pub struct Tier {
 impl Tier {
     pub fn new(store: Arc<dyn Store>, registry: Registry, table: Arc<Table>) -> Arc<Self> {
         let history = Arc::new(History::new(store));
-        // The first check of the ownership decides.
+        // Until the first ownership check, a missing object must not count as lost.
         history.set_right_store(false);
         Arc::new(Self {
             cold: ColdReads::new(Arc::clone(&history), table.dir()),
@@ -162,13 +166,14 @@ impl Tier {
         }
     }
 
-    /// Moves a head as the leader of `epoch`. `change` gets the latest head, and may refuse it.
+    /// Commits a change of a partition's head as the leader of `epoch`. `change` gets the latest head, and
+    /// may refuse.
     ///
-    /// The commit checks the versions of the head and of the partition's state, so a deposed leader moves
+    /// The commit checks the versions of the head and of the partition's state, so a deposed leader changes
     /// nothing. After an error, reading the head shows whether the commit has happened.
     ///
     /// # Errors
-    /// `Overtaken`, and the registry's. After those, the head may have moved.
+    /// `Overtaken`, and the registry's errors. The head may have changed despite an error.
     pub async fn change_head(
         &self,
         partition: &Partition,

@@ -24,7 +24,7 @@ impl<'a> TierPeers<'a> {
         Self { me, reporter, dialer, connections: BTreeMap::new() }
     }
 
-    /// The facts of those `brokers` that respond by the `deadline`.
+    /// The responses of the `brokers` that answer by the `deadline`.
     pub(super) async fn query(
         &mut self,
         brokers: BTreeSet<BrokerId>,

@@ -1,5 +1,5 @@
-//! Evicts local segments and completes producer state each second, and applies retention and DeleteRecords
-//! to heads.
+//! Retention for tiered partitions. Evicts local segments and loads missing producer state every second, and
+//! applies retention and DeleteRecords to the heads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +21,7 @@ use crate::partition::retention::expiry_time;
 use crate::tasks;
 
 const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
-/// Partitions whose retention is checked at once.
+/// The most partitions whose retention is checked concurrently.
 const CHECKS_MAX: usize = 8;
 
 pub(super) async fn run(tier: Arc<Tier>) {
@@ -44,7 +44,8 @@ async fn run_in(tier: Arc<Tier>, dir: Arc<Directory>) {
                 tasks::spawn_blocking(move || usage(&measured)).await.unwrap_or(UNKNOWN_DISK);
             let is_short = used * 100.0 >= tier.table.configs().loggos_tier_eviction_disk_percent.into();
             if is_short {
-                // Followers now evict too, but only as far as the head that they know.
+                // On a full disk followers evict too, but only up to the head that they know, so refresh
+                // their heads.
                 let followed = partitions.iter().filter(|partition| !partition.leads()).cloned().collect();
                 let _ = tokio::time::timeout(EVICTION_INTERVAL, settling::read(&tier, followed)).await;
             }
@@ -53,7 +54,8 @@ async fn run_in(tier: Arc<Tier>, dir: Arc<Directory>) {
             let evict = move || {
                 for partition in partitions {
                     let remote = &partition.remote;
-                    // The local copy may be the only one if the store isn't ours, or has lost objects.
+                    // The local copy may be the only copy if this cluster doesn't own the store, or the store
+                    // has lost objects.
                     let may_evict = is_owner && !remote.suspects_losses(listing);
                     if let Err(error) = remote.trim(DiskSpace { total_bytes, is_short }, may_evict) {
                         report(&partition, "evict segments", &TieringError::from(error).into());
@@ -84,15 +86,15 @@ async fn run_in(tier: Arc<Tier>, dir: Arc<Directory>) {
         }
     };
 
-    // Apart, so that neither of the first two waits for the store.
+    // Separate loops, so that eviction and local expiry never wait for the store.
     tokio::join!(evict_all, expire_all(locally), expire_all(by_parts), inherit_all);
 }
 
-/// What a pass of retention takes from a leader's head.
+/// The result of applying retention to a leader's head.
 struct Expiry {
     /// The head without the expired records.
     head: Head,
-    /// Their bytes and their latest timestamp, for the log.
+    /// The size and the latest timestamp of the expired records, for the log message.
     bytes: u64,
     newest: Option<Timestamp>,
 }
@@ -102,7 +104,8 @@ type Rule = fn(&Partition, Head, &History) -> Result<Option<Expiry>, TieringErro
 fn locally(partition: &Partition, head: Head, _: &History) -> Result<Option<Expiry>, TieringError> {
     let Some(expired) = partition.retention.expire_locally(head, expiry_time())? else { return Ok(None) };
 
-    // This rule reads nothing from the store, so the head speaks for the parts if all of them go.
+    // This rule reads nothing from the store, so the parts' latest timestamp is known, from the head, only if
+    // all parts expire.
     let log = partition.log();
     let takes_all_parts = head.root.is_some() && expired.root.is_none();
     let newest = log.retention().newest_before(expired.start).max(takes_all_parts.then_some(head.newest));
@@ -118,7 +121,7 @@ fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Opti
         return Ok(None);
     };
 
-    // A gap in the log line must not hold up the deletion.
+    // The timestamp is only logged, so an error must not delay the deletion.
     let newest = newest_before(history, &head, expired.start).unwrap_or_default();
     Ok(Some(Expiry { head: expired, bytes: head.bytes.saturating_sub(expired.bytes), newest }))
 }
@@ -155,7 +158,8 @@ impl Tier {
         let history = Arc::clone(&self.history);
         let Some(expiry) = blocking(move || rule(&leader, head, &history)).await? else { return Ok(()) };
 
-        // Only the head moves here. Local segments follow its start, and garbage collection deletes parts.
+        // Only the head changes here. Local segments follow the head's start, and garbage collection deletes
+        // the parts.
         let first = Mutex::new(head.start);
         let change = |current: Head| {
             *first.lock() = current.start;
@@ -172,7 +176,8 @@ impl Tier {
         Ok(())
     }
 
-    /// Moves a tiered partition's log start for DeleteRecords, and stores its `undo` with it.
+    /// Advances a tiered partition's log start for DeleteRecords, and stores the `undo` snapshot in the same
+    /// head.
     ///
     /// # Errors
     /// A retriable code.

@@ -1,6 +1,7 @@
-//! The snapshots for which deletions and shutdowns wait. Each is of a round that begins after its request, so
-//! it has every record that was committed by then. The step goes ahead even if its snapshot fails: a deletion
-//! is the remedy for a disk that an outage of the store has filled.
+//! Takes the snapshots that precede deletions and shutdowns. Each snapshot comes from a round that begins
+//! after its request, and so has every record that was committed by then. The deletion or shutdown proceeds
+//! even if the snapshot fails, since a deletion is the remedy for a disk that filled during an outage of the
+//! store.
 
 use std::time::{Duration, Instant};
 
@@ -17,12 +18,13 @@ use crate::config::Configs;
 
 /// The longest that a deletion or a shutdown waits for its snapshot.
 pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
-/// A deletion requests so many rounds while one fails or misses a leader, as during a failover.
+/// The most rounds that a deletion requests if a round fails or misses a leader, as during a failover.
 const ROUNDS_MAX: usize = 3;
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 const LEASE_GRACE: Duration = Duration::from_secs(1);
 const LEASE_POLL: Duration = Duration::from_millis(20);
 
+/// Why no snapshot could be taken before a deletion.
 #[derive(Debug, thiserror::Error)]
 enum SafeguardError {
     #[error("{0}")]
@@ -37,7 +39,7 @@ enum SafeguardError {
 #[derive(Debug, Default)]
 pub struct Safeguard {
     snapshot: Option<Pinned>,
-    /// Whether the snapshot only stands in for one that has failed, and so lacks the newest records.
+    /// Whether an older snapshot substitutes for a failed snapshot, and so lacks the newest records.
     is_older: bool,
 }
 
@@ -58,7 +60,7 @@ impl Safeguard {
     }
 }
 
-/// Logs how to undo the `step` that is about to follow, since only Loggos' own tools print that.
+/// Logs the command that undoes the imminent `step`, since only Loggos' own tools print that command.
 pub fn log_undo(topic: &TopicName, undo: Undo, step: &str) {
     if let Some(snapshot) = undo.snapshot {
         let undo = tiering::undo_command(topic, snapshot);
@@ -67,7 +69,8 @@ pub fn log_undo(topic: &TopicName, undo: Undo, step: &str) {
     }
 }
 
-/// The safeguard of one request, which may alter hundreds of topics. The first that needs it takes it.
+/// The snapshot that all topics of one request share, since a request may alter hundreds. The first topic
+/// that needs the snapshot takes it.
 pub type SharedSafeguard = OnceCell<Safeguard>;
 
 impl Tier {
@@ -77,7 +80,8 @@ impl Tier {
             return;
         }
 
-        // The last server of an ensemble has no registry to wait for.
+        // Stop waiting once the lease has ended: the last running server of an ensemble has no registry to
+        // wait for.
         let lease_ends = async {
             let mut held = Instant::now();
             while held.elapsed() < LEASE_GRACE {
@@ -101,7 +105,8 @@ impl Tier {
         }
     }
 
-    /// Waits for a snapshot before these `topics` are deleted. The round that finds them gone pins it.
+    /// Waits for a snapshot before these `topics` are deleted. The later round that finds the topics gone
+    /// pins that snapshot.
     pub(super) async fn snapshot_before_deletion(
         &self,
         topics: &[TopicName],
@@ -111,7 +116,7 @@ impl Tier {
             || async { Ok(catalog::request_snapshot(&self.registry, Purpose::Deletion, timeout).await?) };
         let status = self.await_round(topics, timeout, round).await;
 
-        // An undelete finds its snapshot by the topic's name, so this needs no number.
+        // An undelete finds its snapshot by the topic's name, so no snapshot number is needed.
         let snapshot = status.map(|status| Pinned {
             time: status.current.unwrap_or_default(),
             unreported: status.unreported,
@@ -120,13 +125,14 @@ impl Tier {
         Safeguard { snapshot, is_older: false }
     }
 
-    /// Waits for a snapshot before records of these `topics` are deleted, and has it pinned. The rounds
-    /// would pin the last one that shows no deletion, but which that is can't be told to the client yet.
+    /// Waits for a snapshot before records of these `topics` are deleted, and pins the snapshot. Later rounds
+    /// would pin the last snapshot before the deletion anyway, but the client must be told now which snapshot
+    /// that is.
     pub async fn pin_snapshot(&self, topics: &[TopicName], timeout: Duration) -> Safeguard {
         let round = || async {
             let request = catalog::overwrite(&self.registry, PIN_REQUEST, &[]).await?;
             let mut status = catalog::request_snapshot(&self.registry, Purpose::Deletion, timeout).await?;
-            // A controller of release 0.7.0 serves no such request.
+            // Ignore an earlier request's pin: a controller of release 0.7.0 serves no pin requests.
             status.pinned.take_if(|pinned| pinned.request < request);
             if let Some(pinned) = &status.pinned {
                 status.obstacle = None;
@@ -140,7 +146,8 @@ impl Tier {
             return Safeguard { snapshot: Some(pinned), is_older: false };
         }
 
-        // The newest snapshot has all that is backed up. A fork by time could take a still older one.
+        // Fall back to the newest snapshot, which has all that is backed up. Name it, since a fork by time
+        // could use a still older snapshot.
         let read = tokio::time::timeout(CATALOG_TIMEOUT, catalog::read(&self.registry)).await;
         let newest = match read {
             Ok(Ok((catalog, _))) => catalog.newest_snapshot().copied(),
@@ -150,7 +157,7 @@ impl Tier {
         Safeguard { snapshot, is_older: true }
     }
 
-    /// Pins a snapshot before a change of a tiered topic's configs, if that can delete records.
+    /// Pins a snapshot before a change of a tiered topic's configs, if the change can delete records.
     pub(crate) async fn snapshot_before_change(
         &self,
         topic: &TopicName,

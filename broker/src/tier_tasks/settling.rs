@@ -1,10 +1,11 @@
-//! Follows which of this broker's partitions are tiered, and reads their heads: at once for a new leader,
-//! which waits for that, and now and then for all, since followers compact and erase by them.
+//! Tracks which of this broker's partitions are tiered, and reads their heads. A new leader's head is read at
+//! once, since the leader can't serve before. All heads are read periodically, since followers need them for
+//! compaction and erasure.
 //!
 //! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. A new
-//! leader serves only once it is *settled*: its log continues the head, so it gives no tiered offset to
-//! another record. After a clean election that holds already. Otherwise `Settler` restarts the log, and
-//! downloads a compacted one. After any failure the leader stays unsettled, so the next pass tries again.
+//! leader serves only once *settled*: its log continues the head, so that no tiered offset is assigned to
+//! another record. After a clean election that is true already. Otherwise `Settler` restarts the log, and
+//! downloads a compacted log. After any failure the leader stays unsettled, so the next pass tries again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -28,9 +29,9 @@ use crate::tasks;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Logs that are restarted at once. They share the journal's writes.
+/// The most logs that are restarted concurrently. The restarts share the journal's writes.
 const RESTARTS_MAX: usize = 32;
-/// Compacted logs that are downloaded at once, each with a part in memory.
+/// The most compacted logs that are downloaded concurrently, each with a part in memory.
 const DOWNLOADS_MAX: usize = 4;
 
 pub(super) async fn run(tier: Arc<Tier>) {
@@ -39,7 +40,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
     let restarts = Semaphore::new(RESTARTS_MAX);
     let downloads = Semaphore::new(DOWNLOADS_MAX);
     let (finished, mut settled) = tokio::sync::mpsc::unbounded_channel();
-    // Each partition is in `busy` from its read until its one message, which bounds the channel.
+    // The channel is bounded in effect: a partition stays in `busy` from its read until its only message.
     let (jobs, mut queued) = tokio::sync::mpsc::unbounded_channel();
 
     let settle_all = async {
@@ -108,7 +109,7 @@ fn track(tier: &Tier, changed: PartitionSet) {
     tier.is_used.send_if_modified(|was_used| std::mem::replace(was_used, is_used) != is_used);
 }
 
-/// Reads heads, and returns the new leaders whose logs have to change for theirs.
+/// Reads the partitions' heads, and returns the new leaders whose logs must change to match their heads.
 pub(super) async fn read(
     tier: &Tier,
     partitions: Vec<Arc<Partition>>,
@@ -117,7 +118,8 @@ pub(super) async fn read(
         return Ok(Vec::new());
     }
 
-    // Noted first: after an election, no earlier leader moves the head.
+    // Note the epochs before the read: only a head that is read after an election can no longer be changed by
+    // an earlier leader.
     let epochs: Vec<_> = partitions.iter().map(|partition| partition.remote.unsettled_epoch()).collect();
     let keys: Vec<_> = partitions.iter().map(|partition| key(partition)).collect();
     let heads = heads::read(&tier.registry, &keys).await;
@@ -132,7 +134,7 @@ pub(super) async fn read(
         });
         unsettled.collect()
     };
-    // A log's epochs are locked while its writer waits for the disk.
+    // Use a blocking thread, since a log's epoch cache is locked while its writer waits for the disk.
     Ok(tasks::spawn_blocking(unsettled).await.unwrap_or_default())
 }
 

@@ -1,10 +1,10 @@
 //! Uploads the parts of the partitions that this broker leads. Partitions take turns, and the parts in flight
-//! share a budget of memory and a window.
+//! share a memory budget and a congestion window.
 //!
 //! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. A part
-//! counts only once it is *committed*, by moving the head over it, which a deposed leader can't do. Eviction
-//! stops at the head. So a turn may end at any point: it leaves only garbage, and the next one goes on from
-//! the head.
+//! counts only once *committed*, by advancing the head past the part, which a deposed leader can't do.
+//! Eviction stops at the head. So a turn may end at any point: uncommitted parts are only garbage, and the
+//! next turn continues from the head.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
@@ -40,16 +40,18 @@ loggos_metrics::declare! {
 }
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
-/// So many partitions upload at once, unless the store throttles, or the memory has room for more parts.
+/// The number of partitions that upload concurrently: fewer if the store throttles, and more if the memory
+/// has room for more parts.
 const PARTITIONS: usize = 16;
-/// The parts of one turn, unless the window is large.
+/// The most parts that a partition uploads in one turn, unless the window is large.
 const TURN_PARTS: usize = 16;
-/// A turn ends by waiting for its last parts. With so many windows in a turn, that leaves the link idle only
-/// briefly, even if one partition has the whole backlog.
+/// The length of a long turn, in windows. A turn ends by waiting for its last parts, and at this length the
+/// link is idle only briefly, even if one partition has the whole backlog.
 const TURN_WINDOWS: usize = 4;
-/// A failed PUT makes garbage of all later parts. So a turn gets only so many windows ahead of its commits.
+/// How many windows of parts a turn may upload ahead of its commits. The number is small, since a failed PUT
+/// makes all later parts garbage.
 const UNCOMMITTED_WINDOWS: usize = 2;
-/// A refused PUT is repeated so often, since a failed turn wastes all its later parts.
+/// The retries of a refused PUT, since a failed turn wastes all its later parts.
 const PUT_RETRIES: u32 = 2;
 /// The pause after a failed turn doubles between these bounds.
 const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
@@ -61,7 +63,7 @@ struct Uploader {
     quota: Mutex<TokenBucket>,
 }
 
-/// What a part needs before it is read.
+/// The memory and the window slot that a part needs before being read from the log.
 struct Admission {
     memory: Reservation,
     /// `None` for a small part, which hardly loads the link.
@@ -98,7 +100,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
             partitions = &mut check => {
                 let due = due(tier, partitions).await;
                 let is_owner = tier.generation().is_some();
-                // A cluster that may not write to the store doesn't even try an upload.
+                // A cluster that may not write to the store tries no upload, and so always counts as behind.
                 let is_store_behind = !is_owner || uploader.window.is_store_behind();
                 TIER_STORE_BEHIND.set(f64::from(is_store_behind && !due.is_empty()));
 
@@ -132,7 +134,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
     }
 }
 
-/// The partitions that have something to upload, except on hung disks.
+/// The partitions that have an upload due, except for partitions on hung disks.
 async fn due(tier: &Tier, mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
     let mut due = Vec::new();
     let mut total = 0;
@@ -152,11 +154,11 @@ async fn due(tier: &Tier, mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partit
     due
 }
 
-/// The partitions with a due backlog, and its bytes. May wait for the disk.
+/// The partitions that have an upload due, and the total bytes of their backlogs. May wait for the disk.
 fn with_backlog(mut partitions: Vec<Arc<Partition>>) -> (Vec<Arc<Partition>>, u64) {
     let mut total = 0;
     partitions.retain(|partition| {
-        // A turn reports the error.
+        // A partition whose backlog can't be measured counts as due, so that its turn reports the error.
         let backlog = partition.remote.backlog(clock::now());
         total += backlog.as_ref().map_or(0, |backlog| backlog.due.map_or(0, |_| backlog.bytes));
         !backlog.is_ok_and(|backlog| backlog.due.is_none())
@@ -165,7 +167,8 @@ fn with_backlog(mut partitions: Vec<Arc<Partition>>) -> (Vec<Arc<Partition>>, u6
 }
 
 impl Uploader {
-    /// Returns whether the partition uploaded anything, or whether a failure was the store's.
+    /// Runs one partition's turn. `Ok` says whether anything was uploaded, and `Err` whether the failure was
+    /// the store's.
     async fn turn(
         self: Arc<Self>,
         partition: Arc<Partition>,
@@ -184,7 +187,7 @@ impl Uploader {
 
         report(&partition, "upload", &error);
         if matches!(&error, TaskError::Tiering(TieringError::Tier(_)) | TaskError::Timeout) {
-            // Also a failed read of the manifest, after which no PUT is tried.
+            // This covers a failed read of the manifest too, after which no PUT is tried.
             self.window.blame_store();
         }
 
@@ -229,7 +232,7 @@ impl Uploader {
                 break;
             }
 
-            // On a slow link the next part waits long, and those that have arrived are committed meanwhile.
+            // On a slow link the next part waits long for its slot, so commit the finished uploads meanwhile.
             let mut admitting = pin!(self.admit(bytes));
             let admission = loop {
                 tokio::select! {
@@ -243,7 +246,7 @@ impl Uploader {
             let Admission { memory, slot } = match admission {
                 Some(admission) => admission,
                 None if in_flight.is_empty() => return Err(TaskError::Timeout),
-                // On a slow link, the parts in flight still arrive.
+                // No memory became free in time, but on a slow link the parts in flight may still arrive.
                 None => continue,
             };
 
@@ -256,7 +259,8 @@ impl Uploader {
                 built.map(|built| (upload, built, memory))
             });
             let Some(next) = dir.unless_hung(next).await else {
-                // No further read begins on this disk, so it keeps at most one budget of buffers.
+                // Release the hung read's memory. No further read begins on this disk, so the disk keeps at
+                // most one budget of buffers.
                 revoke_memory();
                 return Ok(false);
             };
@@ -286,17 +290,18 @@ impl Uploader {
         Ok(has_uploaded)
     }
 
-    /// Waits until the next part out of a backlog of so many `bytes` may be read. `None` if no memory has
-    /// become free in time, as when the store hangs.
+    /// Waits until the next part of a backlog of `bytes` may be read. `None` if no memory has become free in
+    /// time, as when the store hangs.
     async fn admit(&self, bytes: u64) -> Option<Admission> {
-        // The slot comes first, so that no part waits in memory for a slow link. This wait needs no deadline,
-        // because each holder of a slot has one.
+        // Take the slot first, so that no part waits in memory for a slow link. This wait needs no deadline,
+        // because each holder of a slot has a deadline.
         let slot = if bytes >= LARGE_PART_BYTES as u64 { Some(self.window.enter().await) } else { None };
         let memory = tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await.ok()?;
         Some(Admission { memory, slot })
     }
 
-    /// All partitions share `remote.log.manager.copy.max.bytes.per.second`.
+    /// The pause after reading a part: for the disk's other work, and for
+    /// `remote.log.manager.copy.max.bytes.per.second`, which all partitions share.
     fn pause_after(&self, device: loggos_scheduler::Device, took: Duration, bytes: usize) -> Duration {
         let mut quota = self.quota.lock();
         let now = Instant::now();
@@ -304,8 +309,8 @@ impl Uploader {
         quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(device, took, bytes, None))
     }
 
-    /// Writes a part to the store. Its retries keep its slot and its memory, so they add no request in
-    /// flight. After a timeout its slot is free, but its memory only when the hung thread returns.
+    /// Writes a part to the store. Retries keep the part's slot and memory, and so add no request in flight.
+    /// After a timeout the slot is free at once, but the memory only when the hung thread returns.
     fn put(&self, built: Built, admission: Admission) -> impl Future<Output = Result<(), TaskError>> + use<> {
         let Admission { memory, slot } = admission;
         let history = Arc::clone(&self.tier.history);
@@ -319,7 +324,7 @@ impl Uploader {
             let Built { name, content, head, root } = built;
             let mut attempts = 0;
             let put = store::retry(PUT_RETRIES, || {
-                // The attempt before was refused.
+                // The previous attempt was refused.
                 if attempts > 0 {
                     refusals.note(Put::Failed);
                 }
@@ -329,7 +334,8 @@ impl Uploader {
                 history.store().put(&name.to_string(), content.clone())?;
                 Ok::<_, StoreError>(began.elapsed())
             });
-            // The buffer is back in its pool, where the next part finds it.
+            // Return the buffer to its pool before releasing the memory, so that the next part can reuse the
+            // buffer.
             drop(content);
             drop(memory);
             let took = put?;
@@ -353,7 +359,7 @@ impl Uploader {
         }
     }
 
-    /// Moves the head over an uploaded part, if it may; returns whether it did.
+    /// Advances the head past an uploaded part, if that is allowed yet. Returns whether the head advanced.
     async fn commit(
         &self,
         partition: &Partition,

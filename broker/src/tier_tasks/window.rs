@@ -1,6 +1,6 @@
-//! How many large parts may be on their way to the store. The *window* begins with one, and grows by one
-//! with each PUT that the store takes in time. It shrinks by one with each that the others have delayed, and
-//! halves with each that is slow or fails.
+//! Congestion control for uploads: the *window* is the number of large parts that may be in flight to the
+//! object store. The window starts at 1, and grows by 1 with each timely PUT. The window shrinks by 1 with
+//! each PUT that other PUTs have delayed, and halves with each PUT that is slow or fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,14 +11,15 @@ use tokio::sync::Notify;
 
 use super::memory::PARTS_MIN;
 
-/// A part that takes longer comes too close to its timeout.
+/// A PUT that takes longer than this is too close to its timeout, and halves the window.
 const SLOW_PUT: Duration = Duration::from_secs(10);
-/// A PUT is *delayed* if it takes so many times as long as the fastest. The link is then saturated, and more
-/// parts would only take it from the snapshots, for which a deletion or a shutdown waits just briefly.
+/// A PUT is *delayed* if it takes this many times as long as the fastest PUT. The link is then saturated, and
+/// more parts would only take bandwidth from the snapshots, for which a deletion or a shutdown waits just
+/// briefly.
 const DELAY_FACTOR: u32 = 3;
-/// A part that is sooner than this leaves a snapshot enough of the link, however it compares to the fastest.
+/// A PUT that is quicker than this leaves enough bandwidth for snapshots, and so never shrinks the window.
 const QUICK_PUT: Duration = Duration::from_millis(500);
-/// After so many delayed PUTs in a row, the link may have become slower, and it is measured anew.
+/// After this many consecutive delayed PUTs, the link may have become slower, and is measured again.
 const DELAYED_PUTS_MAX: u32 = 200;
 
 /// How the PUT of a part has ended.
@@ -34,7 +35,7 @@ struct Policy {
     parts: usize,
     parts_max: usize,
     in_flight: usize,
-    /// The shortest time for a full part. `None` until one has had the link to itself.
+    /// The shortest time for a full part's PUT. `None` until a part has had the link to itself.
     fastest: Option<Duration>,
     delayed_puts: u32,
     is_store_behind: bool,
@@ -45,7 +46,7 @@ impl Policy {
         Self { parts: 1, parts_max, in_flight: 0, fastest: None, delayed_puts: 0, is_store_behind: false }
     }
 
-    /// `None` if the window is full. Otherwise, whether no other part is in flight.
+    /// Takes a slot, and returns whether no other part is in flight; `None` if the window is full.
     const fn try_enter(&mut self) -> Option<bool> {
         if self.in_flight >= self.parts {
             return None;
@@ -55,14 +56,14 @@ impl Policy {
         Some(self.in_flight == 1)
     }
 
-    /// Notes a PUT that still counts as in flight.
+    /// Adjusts the window for a finished PUT, which must still count as in flight.
     fn note(&mut self, put: Put) {
         match put {
             Put::Done { bytes, took, began_alone } if took < SLOW_PUT => {
                 if bytes >= PART_BYTES / 2 {
                     self.note_large(took.mul_f64(PART_BYTES as f64 / bytes as f64), began_alone);
                 } else {
-                    // A small part says nothing about the link, and a backlog has none.
+                    // A small part says nothing about the link, and shows that no backlog is left.
                     self.is_store_behind = false;
                 }
             }
@@ -73,7 +74,7 @@ impl Policy {
         }
     }
 
-    /// `took` is scaled to a full part.
+    /// Adjusts the window for a large part's PUT. `took` is scaled to the size of a full part.
     fn note_large(&mut self, took: Duration, began_alone: bool) {
         let Some(fastest) = self.fastest.or(began_alone.then_some(took)) else { return };
         self.fastest = Some(fastest.min(took));
@@ -86,7 +87,7 @@ impl Policy {
         }
 
         self.delayed_puts = 0;
-        // A mostly unused window doesn't show that the link takes more.
+        // Grow only a well-used window: a mostly unused window doesn't show that the link can carry more.
         if self.parts < self.parts_max && self.parts < 2 * self.in_flight {
             self.parts += 1;
         } else {
@@ -106,17 +107,18 @@ impl Policy {
     }
 }
 
+/// Limits the number of large parts that are in flight to the object store.
 pub(super) struct Window {
     policy: Mutex<Policy>,
-    /// Orders the waiting parts, so that no partition starves. Its holder gets the next slot.
+    /// Orders the waiting parts, so that no partition starves. The lock's holder gets the next slot.
     queue: tokio::sync::Mutex<()>,
     changed: Notify,
 }
 
-/// One part's place in the window, until it is dropped.
+/// One part's slot in the upload window, released when dropped.
 pub(super) struct Slot {
     window: Arc<Window>,
-    /// Whether no other part had a slot when this one was given.
+    /// Whether no other part had a slot when this slot was taken.
     pub began_alone: bool,
 }
 
@@ -126,7 +128,7 @@ impl Window {
         Arc::new(Self { policy, queue: tokio::sync::Mutex::new(()), changed: Notify::new() })
     }
 
-    /// Waits for room.
+    /// Waits for a free slot in the window.
     pub async fn enter(self: &Arc<Self>) -> Slot {
         let _first_in_queue = self.queue.lock().await;
         loop {
@@ -149,7 +151,7 @@ impl Window {
         self.policy.lock().parts
     }
 
-    /// Whether a backlog is the fault of the store or the link, and not of this broker's limits.
+    /// Whether an upload backlog is caused by the store or the link, rather than by this broker's limits.
     pub fn is_store_behind(&self) -> bool {
         self.policy.lock().is_store_behind
     }
@@ -178,7 +180,8 @@ mod tests {
 
     const FAST: Put = Put::Done { bytes: PART_BYTES, took: Duration::from_millis(100), began_alone: true };
 
-    /// Fills the window, and ends its parts as `put` says for their number. Returns that number.
+    /// Fills the window, and finishes each PUT with the result that `put` gives for the number of parts.
+    /// Returns that number.
     fn round(policy: &mut Policy, put: impl Fn(usize) -> Put) -> usize {
         while policy.try_enter().is_some() {}
 
@@ -190,7 +193,7 @@ mod tests {
         parts
     }
 
-    /// A link on which a full part takes `alone`, and that carries so many `connections` at that speed.
+    /// A link on which a full part takes `alone`, and that carries up to `connections` parts at that speed.
     fn link(alone: Duration, connections: usize) -> impl Fn(usize) -> Put {
         move |parts| {
             let took = alone.mul_f64((parts as f64 / connections as f64).max(1.0));

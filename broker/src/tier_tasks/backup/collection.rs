@@ -1,9 +1,10 @@
-//! After a round the controller reads the roots of garbage collection, which then runs beside later rounds.
+//! Garbage collection of the object store. After each snapshot round the controller reads the collection's
+//! roots, and the collection then runs concurrently with later rounds.
 //!
 //! A *round* takes a snapshot of the cluster. A partition's *head* is the registry's pointer to its *parts*,
-//! the objects with its tiered records. The *roots* are the heads and the kept snapshots. The collector
-//! spares what they reach, so none may be missed. They are therefore discarded if another round has begun, or
-//! if the session has changed its connection, whose server may lag.
+//! the objects with its tiered records. The *roots* are the heads and the kept snapshots. The collector keeps
+//! only objects that a root reaches, so no root may be missed. The roots are therefore discarded if another
+//! round has begun, or if the session has reconnected, possibly to a lagging server.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
@@ -24,25 +25,25 @@ loggos_metrics::declare! {
         "Objects that garbage collection has deleted from the tier while this broker was the controller";
 }
 
-/// A fork that hasn't created its topic so long after its heads is abandoned.
+/// A fork counts as abandoned if its topic doesn't exist this long after its heads were written.
 const FORK_MAX_MS: i64 = 3_600_000;
 /// The most vanished topics that the status names.
 const VANISHED_MAX: usize = 5;
 
 type Heads = BTreeMap<PartitionKey, Head>;
 
-/// What becomes of heads whose topic the registry lacks.
+/// Why heads have no topic in the registry, which decides whether they are removed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Their topic is deleted, their fork is abandoned, or an operator has said that they may go.
+    /// The heads' topic is deleted, their fork is abandoned, or an operator has allowed their removal.
     GivenUp,
-    /// Their fork may yet create its topic.
+    /// The heads belong to a fork that may yet create its topic.
     Forking,
-    /// Their topic is gone without a deletion, and may return.
+    /// The heads' topic is gone without a recorded deletion, and may return.
     Vanished,
 }
 
-/// A round that has ended, with no snapshot pending.
+/// The result of a completed snapshot round, with no snapshot upload pending.
 pub(super) struct Finished {
     pub snapshot: Snapshot,
     pub catalog: Catalog,
@@ -51,16 +52,17 @@ pub(super) struct Finished {
     pub is_written: bool,
 }
 
+/// The controller's state of garbage collection between snapshot rounds.
 #[derive(Default)]
 pub(super) struct Collecting {
     pub is_scan_requested: bool,
     collector: Collector,
     running: Option<JoinHandle<(Collector, Outcome)>>,
-    /// Whether no garbage is known that the last collection has left.
+    /// Whether the last collection is believed to have left no garbage.
     is_clean: bool,
-    /// Some of the topics whose heads are kept although they have vanished.
+    /// Some of the topics that have vanished without a deletion, and whose heads are kept.
     pub vanished: Vec<TopicId>,
-    /// Heads that are removed from the registry, for the next collection.
+    /// The heads that were removed from the registry, whose parts the next collection deletes.
     removed: Vec<(PartitionKey, Head)>,
 }
 
@@ -74,13 +76,13 @@ impl Collecting {
         Some(outcome)
     }
 
-    /// Frees the memory of a former controller.
+    /// Drops the collector's state when this broker is no longer the controller.
     pub(super) fn forget(&mut self) {
         *self = Self { running: self.running.take(), ..Self::default() };
     }
 }
 
-/// Enters a collection in the status, and logs what is new.
+/// Records a collection's outcome in the status, and logs a new error.
 pub(super) fn record(collection: &mut Collection, outcome: Outcome, vanished: &[TopicId]) {
     if collection.obstacle.is_none()
         && let Some(error) = &outcome.obstacle
@@ -123,7 +125,8 @@ impl Backup {
         let history = self.tier.history.retrying();
         let is_owner = self.is_owner();
         let mut collector = std::mem::take(&mut collecting.collector);
-        // No snapshot is written when an operator gives up the heads of a vanished topic.
+        // Keep collecting while a topic has vanished: no snapshot is written when an operator gives up its
+        // heads.
         collecting.is_clean = collecting.vanished.is_empty();
         collecting.is_scan_requested = false;
         collecting.running = Some(tasks::spawn_blocking(move || {
@@ -132,11 +135,12 @@ impl Backup {
         }));
     }
 
-    /// Removes the heads that are given up, and reads the others.
+    /// Removes the heads of deleted topics and abandoned forks, and reads the remaining roots.
     async fn roots(&self, collecting: &mut Collecting, round: Finished) -> Result<Roots, RegistryError> {
         let session = self.tier.registry.session();
         let connection = session.connection();
-        // A fork has a node without heads for the id of its new parts, until its own heads reach them.
+        // This includes nodes without heads: a fork creates one for the id of its new parts, to protect them
+        // until its own heads reach them.
         let names = session.latest_children(heads::HEADS).await?;
         let (mut heads, mut topics) = heads_and_topics(session).await?;
 
@@ -169,7 +173,7 @@ impl Backup {
         }
         collecting.vanished = vanished;
 
-        // A fork may have copied one of those heads between the read and its removal.
+        // Read again, since a fork may have copied a removed head between the first read and the removal.
         if has_removed {
             (heads, topics) = heads_and_topics(session).await?;
         }
@@ -191,12 +195,13 @@ fn heads_of(heads: &Heads, id: TopicId) -> btree_map::Range<'_, PartitionKey, He
     heads.range((id, PartitionId::new(0))..=(id, PartitionId::new(i32::MAX)))
 }
 
-/// Only a leader uploads under the topic's own id, so such a part proves that the topic was created.
+/// Whether the topic has uploaded a part. Only a leader uploads under the topic's own id, so such a part
+/// proves that the topic was created.
 fn has_uploaded(heads: &Heads, id: TopicId) -> bool {
     heads_of(heads, id).any(|(_, head)| head.root.is_some_and(|root| root.part.topic_id == id))
 }
 
-/// Notes that these topics exist, so that their heads never pass for those of an abandoned fork.
+/// Marks these topics as created, so that their heads are never mistaken for an abandoned fork's.
 async fn note_created(session: &Session, ids: Vec<TopicId>) -> Result<(), RegistryError> {
     for chunk in ids.chunks(heads::READ_BATCH) {
         let paths: Vec<String> = chunk.iter().copied().map(heads::topic_path).collect();
@@ -210,8 +215,9 @@ async fn note_created(session: &Session, ids: Vec<TopicId>) -> Result<(), Regist
     Ok(())
 }
 
-/// An abandoned fork's heads may go, because they are copies. A fork that takes longer than `FORK_MAX_MS`
-/// then fails, since it creates its topic on the condition that the node of its heads exists.
+/// Classifies heads whose topic is missing without a recorded deletion. An abandoned fork's heads may be
+/// removed, because they are copies. A fork that takes longer than `FORK_MAX_MS` then fails, since its topic
+/// is created only if the node of its heads exists.
 async fn fate_without_deletion(
     session: &Session,
     id: TopicId,

@@ -1,4 +1,4 @@
-//! Makes the bucket a backup of the cluster, and keeps it free of garbage.
+//! Writes snapshots that make the object store a backup of the cluster, and collects the store's garbage.
 //!
 //! | file | job |
 //! |---|---|
@@ -77,7 +77,7 @@ impl BackupError {
     }
 }
 
-/// The registry's nodes as they were last read.
+/// The backup's registry nodes (catalog, status, round and requests), as last read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Seen {
     catalog: Catalog,
@@ -90,15 +90,16 @@ struct Seen {
     pin_request: i32,
 }
 
+/// The state that the tasks for ownership, snapshots and garbage collection share.
 pub struct Backup {
     tier: Arc<Tier>,
     me: BrokerId,
     metadata: Metadata,
     trust: Trust,
     seen: watch::Sender<Seen>,
-    /// Held during a check of the ownership, so that an earlier verdict never replaces a later one.
+    /// Held during an ownership check, so that an earlier result never replaces a later result.
     checked: tokio::sync::Mutex<ownership::Checked>,
-    /// The snapshot that the last round continued.
+    /// A cache of the snapshot on which the last round was based.
     previous: Mutex<Arc<Snapshot>>,
 }
 
@@ -115,7 +116,8 @@ impl Backup {
         }
     }
 
-    /// Runs until it is aborted. Without `--tier` it sleeps until a topic is tiered, unless one once was.
+    /// Runs until aborted. Without `--tier`, sleeps until a topic is tiered, unless a topic has been tiered
+    /// before.
     pub async fn run(self, has_option: bool) {
         if !has_option
             && !matches!(self.tier.registry.session().get(CATALOG).await, Ok(Some(_)))
@@ -154,7 +156,7 @@ impl Backup {
     }
 
     async fn read(&self) -> Result<Seen, RegistryError> {
-        // A request for a pin is written before its request for a round, and so is read after that.
+        // A pin request is written before its snapshot request, and so must be read after that request.
         let paths = [CATALOG, STATUS, ROUND, REQUEST, PIN_REQUEST].map(str::to_owned);
         let nodes = self.tier.registry.session().get_many(&paths).await?;
         let node = |index: usize| nodes.get(index).and_then(Option::as_ref);
@@ -168,7 +170,7 @@ impl Backup {
         })
     }
 
-    /// The snapshot that a round continues, which is empty for `None`.
+    /// Loads the snapshot on which a round is based; an empty snapshot for `None`.
     async fn previous(&self, number: Option<u64>) -> Result<Arc<Snapshot>, BackupError> {
         let Some(number) = number else { return Ok(Arc::default()) };
         let mut previous = Arc::clone(&self.previous.lock());
@@ -179,7 +181,8 @@ impl Backup {
         Ok(previous)
     }
 
-    /// Tells blocking work whether it may go on, without keeping a stopped broker's session.
+    /// Returns a function that tells blocking work whether this cluster still owns the store. The function
+    /// doesn't keep a stopped broker's session alive.
     fn is_owner(&self) -> impl Fn() -> bool + Send + use<> {
         let ownership = self.tier.ownership.subscribe();
         move || ownership.has_changed().is_ok() && matches!(*ownership.borrow(), Ownership::Owner { .. })
@@ -203,7 +206,8 @@ impl Backup {
     }
 }
 
-/// Without any such snapshot, the age counts from the oldest sign of tiering.
+/// Updates the snapshot gauges. If no suitable snapshot exists, the age counts from the oldest sign of
+/// tiering.
 fn set_gauges(seen: &Seen, began: Timestamp) {
     let first = seen.catalog.newest.kept.first().map_or(began, |oldest| oldest.time.min(began));
     let age = |time: Option<Timestamp>| {

@@ -1,8 +1,9 @@
-//! Checks that this broker's store has the cluster's snapshots and no others, after each snapshot and at
-//! least once per interval. The controller also claims an empty store, and enters snapshots in the catalog.
+//! Checks that this cluster owns the object store: the store has this cluster's snapshots and no others. The
+//! check runs after each snapshot, and at least once per interval. The controller also claims an empty store,
+//! and enters snapshots in the catalog.
 //!
-//! The *catalog* is the registry's list of the snapshots. They take consecutive numbers in the store by
-//! conditional writes, and the cluster whose catalog knows the highest one owns the store. A *claim* is an
+//! The *catalog* is the registry's list of the snapshots. Snapshots take consecutive numbers in the store by
+//! conditional writes, and the cluster whose catalog knows the highest number owns the store. A *claim* is an
 //! empty snapshot that takes the next number. Only the owner uploads, evicts and collects garbage.
 
 use std::time::Duration;
@@ -18,16 +19,17 @@ use tokio::time::Instant;
 use super::{Backup, BackupError, POLL_INTERVAL};
 use crate::tier_tasks::Ownership;
 
-/// A check is repeated so often while the catalog changes under it.
+/// The most attempts of one check while the catalog keeps changing.
 const ATTEMPTS: usize = 5;
-/// The pause after a check without a verdict doubles between these bounds.
+/// The pause after an inconclusive check doubles between these bounds.
 const BACKOFF: Backoff = Backoff::from_millis(200, 5_000);
 
+/// What the last check of the store's ownership has seen, and when the next check is due.
 #[derive(Debug, Default)]
 pub(super) struct Checked {
     /// The catalog's newest number at the last check.
     number: u64,
-    /// When the next check is due, if that number stays.
+    /// When the next check is due, unless a newer snapshot appears first.
     next: Option<Instant>,
     backoff: Duration,
     /// The last failure that was logged.
@@ -43,14 +45,15 @@ impl Backup {
                 number > checked.number || checked.next.is_none_or(|next| next <= Instant::now())
             };
             if is_due {
-                // The check itself publishes its result, and sets the time of the next one.
+                // The check publishes its own result, and schedules the next check.
                 let _ = self.check_ownership().await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// The controller tells a restore elsewhere that this cluster still runs.
+    /// On the controller, answers liveness probes in the store, so that a restore elsewhere learns that this
+    /// cluster still runs.
     pub(super) async fn show_liveness(&self) {
         let mut last = None;
         let mut polled = Instant::now();
@@ -76,7 +79,8 @@ impl Backup {
         self.check_or_reset(false).await
     }
 
-    /// As `check_ownership`. If it `may_reset`, the controller claims a store that is lost or was taken over.
+    /// As `check_ownership`. With `may_reset`, the controller also claims a store that is lost or was taken
+    /// over.
     pub(super) async fn check_or_reset(
         &self,
         may_reset: bool,
@@ -98,7 +102,7 @@ impl Backup {
             }
             Err(BackupError::Refused(refusal)) => Ownership::Refused(refusal.to_string()),
             Err(BackupError::Unclaimed) => Ownership::Unknown,
-            // An outage takes nothing from an owner, and gives nothing to a broker that has just started.
+            // A store outage leaves an owner the owner, but doesn't make a newly started broker an owner.
             Err(error @ BackupError::Task(_)) if self.tier.generation().is_none() => {
                 Ownership::Unreachable(error.to_string())
             }
@@ -128,7 +132,8 @@ impl Backup {
             (Err(error), Ownership::Refused(reason) | Ownership::Unreachable(reason))
                 if !matches!(error, BackupError::Registry(_)) =>
             {
-                // The text of an outage may differ each time, and so may the number of a clone's snapshot.
+                // Log once per kind of failure, since an outage's text and a clone's snapshot number may
+                // differ each time.
                 let kind = match error {
                     BackupError::Refused(refusal) => format!("{:?}", std::mem::discriminant(refusal)),
                     _ => String::new(),
@@ -146,8 +151,8 @@ impl Backup {
     }
 
     /// Returns the catalog and its version if the store's highest snapshot is the catalog's newest or pending
-    /// one. A claim alone proves nothing, because another cluster may have taken its number. So each claim is
-    /// followed by another comparison.
+    /// snapshot. A claim alone proves nothing, because another cluster may have taken the claim's number. So
+    /// each claim is followed by another comparison.
     async fn compare_with_store(&self, may_reset: bool) -> Result<(Catalog, Option<i32>), BackupError> {
         let registry = &self.tier.registry;
         for _ in 0..ATTEMPTS {
@@ -183,7 +188,8 @@ impl Backup {
                     self.claim_again(before, catalog, version).await?;
                 }
                 Verdict::Refused(refusal) => {
-                    // A snapshot that was taken after the catalog was read looks like a clone's.
+                    // Refuse only if the catalog is unchanged: a snapshot taken after the catalog was read
+                    // looks like a cloned cluster's.
                     if catalog::read(registry).await?.1 == version {
                         return Err(refusal.into());
                     }
@@ -193,8 +199,8 @@ impl Backup {
         Err(RegistryError::Conflict.into())
     }
 
-    /// The header after which to claim a store that lacks the newest snapshot. `None` if that could give up
-    /// tiered records, and no operator has requested a reset.
+    /// The snapshot header after which to claim a store that lacks the newest snapshot. `None` if the claim
+    /// could abandon tiered records, and no operator has requested a reset.
     async fn header_after_loss(
         &self,
         catalog: &Catalog,
@@ -220,17 +226,20 @@ impl Backup {
         }
 
         let heads = walk::all_heads(registry.session()).await?;
-        // Those parts are another cluster's, and the new owner's collection would delete them.
+        // Parts without any head belong to another cluster, and this cluster's garbage collection would
+        // delete them.
         if heads.is_empty() && self.on_store(ownership::has_parts).await? {
             return Err(Refusal::NotEmpty.into());
         }
 
-        // Stamps never fall, also if an operator has deleted the catalog to begin anew.
+        // Continue from the heads' generation, which must never decrease, even if an operator has deleted the
+        // catalog.
         let generation = heads.values().map(|head| head.stamp.generation).max().unwrap_or_default();
         self.claim_after(Header { generation, ..Header::default() }, catalog, version).await
     }
 
-    /// Parts may be lost by now, so no leader may evict before it has checked its own.
+    /// Claims the store after a loss or a takeover. Parts may be lost by now, so each leader must check its
+    /// parts before evicting.
     async fn claim_again(
         &self,
         before: Header,
@@ -256,7 +265,8 @@ impl Backup {
         mut catalog: Catalog,
         version: Option<i32>,
     ) -> Result<(), BackupError> {
-        // The token is stored before the upload, so that any later controller knows the claim as its own.
+        // Store the token before the upload, so that any later controller recognizes the claim as this
+        // cluster's.
         let token = *catalog.pending.get_or_insert_with(rand::random);
         let view = self.metadata.view();
         catalog::write(&self.tier.registry, &catalog, version).await?;

@@ -1,4 +1,5 @@
-//! A broker's part in a round: it packs the tails that it leads, and reports them in a node.
+//! A broker's share of a snapshot round: uploads the tails of the partitions that the broker leads, and
+//! reports them in a registry node.
 //!
 //! A *round* takes a snapshot of the cluster. A partition's *tail* is its committed records that are not
 //! tiered yet, and a *pack* is an object with pieces of many tails. A report is written only after its packs
@@ -15,12 +16,12 @@ use loggos_tier::round::{PartitionKey, Report};
 use super::{Backup, BackupError, is_tiered};
 use crate::metadata::View;
 
-/// How long a round waits for a partition that has just got this leader.
+/// How long a round waits for a newly elected leader to become ready.
 const READY_DEADLINE: Duration = Duration::from_secs(2);
 const READY_POLL: Duration = Duration::from_millis(50);
-/// After that long the other tails are reported as they were, so that each round keeps its progress.
+/// After this time the remaining tails are reported unchanged, so that the round ends and keeps its progress.
 const PACKING_MAX: Duration = Duration::from_secs(20);
-/// A larger report goes into a pack of its own.
+/// The largest report in a registry node. A larger report is uploaded as a separate pack.
 const NODE_BYTES_MAX: usize = 128 << 10;
 
 impl Backup {
@@ -41,7 +42,7 @@ impl Backup {
             };
             let report = self.pack(round).await.unwrap_or_else(|error| failed(error).encode());
             let path = catalog::report_path(self.me);
-            // The round's id keeps the controller from taking an earlier report for this round's.
+            // The round's id keeps the controller from mistaking an earlier report for this round's.
             let data = [&round.id.to_be_bytes()[..], &report[..]].concat();
             if let Err(error) = catalog::overwrite(&self.tier.registry, &path, &data).await {
                 tracing::debug!(%error, "can't report the tails for a snapshot");
@@ -49,7 +50,7 @@ impl Backup {
         }
     }
 
-    /// The tiered partitions that this broker is to lead.
+    /// The tiered partitions that this broker leads according to `view`.
     fn led(&self, view: &View) -> Vec<PartitionKey> {
         let topics = view.topics.values().filter(|topic| is_tiered(topic));
         let all =
@@ -57,9 +58,9 @@ impl Backup {
         all.filter(|(.., leader)| *leader == self.me).map(|(topic_id, id, _)| (topic_id, id)).collect()
     }
 
-    /// Returns the encoded report.
+    /// Packs the tails of the partitions that this broker leads, and returns the encoded report.
     async fn pack(&self, round: Round) -> Result<Vec<u8>, BackupError> {
-        // The controller may still take this broker for a leader.
+        // Report even without partitions, since the controller may still regard this broker as a leader.
         if self.led(&self.metadata.view()).is_empty() {
             return Ok(Report::default().encode());
         }
@@ -74,7 +75,7 @@ impl Backup {
             let ready = led.iter().filter_map(|(topic_id, id)| self.tier.table.get_by_id(*topic_id, *id));
             let ready: Vec<_> = ready.filter(|partition| partition.remote.can_pack()).collect();
 
-            // After a start, some logs are still to be recovered. The wait for them is longer.
+            // Wait longer after a start, while some logs are still being recovered.
             if led.iter().any(|(topic_id, id)| {
                 self.tier.table.dirs().open.iter().any(|dir| dir.is_deferred(*topic_id, *id))
             }) {
@@ -96,7 +97,8 @@ impl Backup {
             let packs = round.checks_packs.then(|| pack::list(store)).transpose()?;
             for partition in partitions {
                 let before = previous.get(&(partition.topic_id(), partition.id())).copied();
-                // A paused topic keeps its intact ranges, since nothing would replace them.
+                // A topic with paused uploads keeps its old tail's intact ranges, since nothing would replace
+                // them.
                 let packs = match &packs {
                     Some(packs) if !partition.config().remote_log_copy_disable => Some(packs),
                     _ => None,

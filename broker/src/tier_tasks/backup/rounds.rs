@@ -1,11 +1,11 @@
-//! The controller leads the rounds. The version of the round's node fences a former controller, which could
-//! otherwise write a snapshot of heads whose parts are collected.
+//! The controller's snapshot rounds. The version of the round's node fences a former controller, which could
+//! otherwise write a snapshot of heads whose parts are already garbage-collected.
 //!
-//! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. Its
-//! *tail* is the committed records after those. A *round* reads the registry, has the leaders upload their
-//! tails in *packs*, and stores both as a snapshot. In that order, the tails have every record of the
-//! transactions that the registry has committed. A tail without a report makes the snapshot inexact, so a
-//! round need not wait for every leader.
+//! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. The
+//! *tail* is the committed records after the parts. A *round* reads the registry, has the leaders upload
+//! their tails in *packs*, and stores both as a snapshot. Because of that order, the tails have every record
+//! of the transactions that the registry has committed. A missing report only makes the snapshot inexact, so
+//! a round need not wait for every leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,14 +26,15 @@ use super::{Backup, BackupError, POLL_INTERVAL};
 use crate::partition::remote_log::TieringError;
 use crate::tier_tasks::TaskError;
 
-/// How long a round waits for a live broker.
+/// How long a round waits for a live broker's report.
 const REPORT_DEADLINE: Duration = Duration::from_secs(30);
 const REPORT_POLL: Duration = Duration::from_millis(50);
-/// The longest pause after a failed round, and before a new controller's first, which lets elections end.
+/// The longest pause after a failed round, and before a new controller's first round, so that elections can
+/// finish first.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// The reasons for an inexact snapshot in the status.
+/// The most reasons for an inexact snapshot that the status lists.
 const REASONS_MAX: usize = 10;
-/// The topics with an unreported partition in the status.
+/// The most topics with an unreported partition that the status lists.
 const UNREPORTED_MAX: usize = 200;
 
 impl Backup {
@@ -60,8 +61,8 @@ impl Backup {
                 continue;
             }
 
-            // Requests for a snapshot are counted. `served` covers the time until `seen` shows the last
-            // response.
+            // Snapshot requests are numbered. `served` remembers the last answered request until `seen` shows
+            // the answer.
             let (request, answered, purpose, problems, pin_request) = {
                 let seen = self.seen.borrow();
                 let collection = &seen.status.collection;
@@ -108,8 +109,8 @@ impl Backup {
         catalog::overwrite(registry, STATUS, &status.to_bytes()).await.is_ok()
     }
 
-    /// If it `checks`, the snapshot refers to no pack or earlier snapshot that a listing lacks. If it `pins`,
-    /// the snapshot is kept for a deletion of records that is about to follow.
+    /// Runs one snapshot round. With `checks`, the snapshot refers to no pack or earlier snapshot that a
+    /// listing of the store lacks. With `pins`, the snapshot is kept for an imminent deletion of records.
     async fn round(
         &self,
         purpose: Option<Purpose>,
@@ -126,10 +127,11 @@ impl Backup {
 
         let confirmed = loggos_registry::clock::confirmed();
         let mut draft = walk::draft(session).await?;
-        // Older snapshots expire by the time of this one.
+        // Prefer the confirmed clock, since older snapshots expire relative to this snapshot's time.
         draft.snapshot.header.time = confirmed.unwrap_or(draft.snapshot.header.time);
 
-        // The tails of an earlier owner's snapshot may have records that the restore has truncated.
+        // Don't build on an earlier owner's snapshot, whose tails may have records that the restore has
+        // truncated.
         let newest = &catalog.newest;
         let mut number = Some(newest.number).filter(|number| !newest.claims.contains(number));
         let previous = match self.previous(number).await {
@@ -144,7 +146,8 @@ impl Backup {
             previous => previous?,
         };
 
-        // Without a round no snapshot expires and no garbage is collected, so the parts stay in the store.
+        // Failing the round keeps the parts in the store, since without a round no snapshot expires and no
+        // garbage is collected.
         if let Some(topic) = vanished::topics_with_removed_heads(&previous, &draft.snapshot).pop() {
             return Err(BackupError::RemovedHeads(topic));
         }
@@ -160,7 +163,8 @@ impl Backup {
         };
         let (reports, fence) = self.have_tails_packed(&round, &draft, fence).await?;
 
-        // Of a topic that was deleted without a snapshot, even some partitions are worth having.
+        // Keep a topic that was deleted without a snapshot, since even some of its partitions are worth
+        // having.
         let unsaved = unsaved::read(registry).await?;
         let view = self.metadata.view();
         draft.remove_deleted(&reports, |name, id| {
@@ -202,7 +206,8 @@ impl Backup {
         });
         let (is_due, draft) = composed.await?;
 
-        // A pending upload may still arrive, and reach parts that a collection would delete.
+        // Write a snapshot if an upload is pending: that upload may still arrive, and refer to parts that a
+        // collection would delete.
         let is_written = is_due || is_required || catalog.pending.is_some();
         let (snapshot, catalog) = if is_written {
             self.write(draft, secret, catalog, version, fence).await?
@@ -212,7 +217,8 @@ impl Backup {
         Ok(Finished { snapshot, catalog, fence, is_written })
     }
 
-    /// Announces `round` until the leaders have reported; returns their reports and the new fence.
+    /// Announces `round` until the leaders have reported. Returns their reports and the round node's new
+    /// version, which is the fence.
     async fn have_tails_packed(
         &self,
         round: &Round,
@@ -226,7 +232,8 @@ impl Backup {
         Ok((reports?, fence))
     }
 
-    /// The secret that seals snapshots. The operator of an open cluster may never have saved it.
+    /// The secret that seals snapshots; `None` in an open cluster, whose operator may never have saved the
+    /// secret.
     fn secret(&self) -> Result<Option<ClusterSecret>, BackupError> {
         if self.trust.mode() != Mode::Required {
             return Ok(None);
@@ -236,7 +243,7 @@ impl Backup {
         Ok(Some(credentials.secret().clone()))
     }
 
-    /// Waits for the reports of those `leaders` that live.
+    /// Waits for the reports of the `leaders` that are alive.
     async fn reports(
         &self,
         round: u64,
@@ -268,7 +275,7 @@ impl Backup {
         }
     }
 
-    /// The report that a node refers to.
+    /// Resolves a report that was too large for its node, by reading it from its pack.
     async fn fetch(&self, report: Report) -> Result<Report, BackupError> {
         let Some(stored) = report.stored else { return Ok(report) };
         self.on_store(move |store| {
@@ -281,7 +288,7 @@ impl Backup {
         .await
     }
 
-    /// Takes the next number, and returns the catalog that has it.
+    /// Writes the snapshot under the next number, and returns the snapshot with the updated catalog.
     async fn write(
         &self,
         mut draft: Draft,
@@ -290,7 +297,8 @@ impl Backup {
         version: Option<i32>,
         fence: i32,
     ) -> Result<(Snapshot, Catalog), BackupError> {
-        // The token is stored before the upload, so that any later controller knows the snapshot as its own.
+        // Store the token before the upload, so that any later controller recognizes the snapshot as this
+        // cluster's.
         draft.snapshot.header.token = *catalog.pending.get_or_insert_with(rand::random);
         let ops = [
             Op::Check { path: ROUND.to_owned(), version: fence },
@@ -306,7 +314,8 @@ impl Backup {
         });
         let created = created.await;
 
-        // If another cluster has taken the number, the check names the cause.
+        // Check the ownership before the upload's error: if another cluster has taken the number, the check
+        // names the cause.
         let (catalog, _) = self.check_ownership().await?;
         let snapshot = created?;
         if catalog.newest == snapshot.header {
@@ -321,7 +330,7 @@ impl Backup {
     }
 }
 
-/// Enters a round in the status, and logs what is new.
+/// Records a round's result in the status, and logs new problems.
 fn record(
     status: &mut Status,
     request: i32,
@@ -362,7 +371,7 @@ fn record(
     }
 }
 
-/// The first topics of which the snapshot can't tell how far some partition goes.
+/// The first topics with a partition whose end offset the snapshot doesn't know.
 fn unreported_topics(snapshot: &Snapshot) -> Vec<TopicName> {
     let unreported = snapshot.inexact.iter().filter(|one| one.rest.is_none());
     let topics: BTreeSet<&TopicName> =

@@ -1,9 +1,9 @@
-//! A fork of a snapshot, whose tails become parts. Those bear the id of no topic, and garbage collection
-//! spares them while that id has a node among the heads.
+//! Forks a topic from a snapshot, whose tails are converted to parts. The new parts are named with an id that
+//! no topic has, and garbage collection keeps them while that id has a node among the heads.
 //!
-//! A *fork* is a new topic that shares another's tiered records. A partition's *head* is the registry's
-//! pointer to its *parts*, the objects with its tiered records. Its *tail* is what a snapshot has after
-//! those.
+//! A *fork* is a new topic that shares another topic's tiered records. A partition's *head* is the registry's
+//! pointer to its *parts*, the objects with its tiered records. The *tail* is the snapshot's records after
+//! the parts.
 
 use std::sync::Arc;
 
@@ -25,28 +25,29 @@ use super::{ForkError, Forker, Originals, Share, Source};
 use crate::config::TopicConfig;
 use crate::controller::AdminError;
 
-/// The bytes of a snapshot's tails in memory.
+/// The most bytes of a snapshot's tails that are in memory at once.
 const TAIL_BYTES_MAX: u32 = 16 << 20;
 
-/// Which of the snapshots that have a topic's name are candidates. The last one is taken.
+/// Selects which snapshots with the topic's name a fork may use. The newest of them is used.
 #[derive(Clone, Copy)]
 pub(super) enum Wanted {
     UpTo(Timestamp),
-    /// Only that of this time, which an undo has named.
+    /// Only the snapshot of exactly this time, as named by an undo command.
     At(Timestamp),
-    /// Those of another topic than the one that has the name now, which a producer may have created again.
+    /// Snapshots of a deleted topic, and not of the `live` topic of that name, which a producer may have
+    /// created again.
     Deleted {
         live: Option<TopicId>,
     },
 }
 
-/// What a snapshot has of a topic.
+/// A topic's contents in the snapshot from which the topic is forked.
 pub(super) struct Kept {
     /// The snapshot's summary, in which `is_exact` is about this topic alone.
     pub summary: Summary,
-    /// The last snapshot of a topic that had this one's name before it. Only an undelete looks for it.
+    /// The last snapshot of an earlier topic with the same name. Only an undelete looks for that snapshot.
     pub predecessor: Option<Summary>,
-    /// Each partition with the source's end at that time, if that is known.
+    /// Each partition's snapshot, with the source's end offset at that time, if known.
     partitions: Vec<(PartitionSnapshot, Option<Offset>)>,
     decisions: Arc<Decisions>,
     is_partial: bool,
@@ -54,7 +55,7 @@ pub(super) struct Kept {
     is_undo: bool,
 }
 
-/// What keeps the parts of a fork from garbage collection until it has heads.
+/// Protects a fork's parts from garbage collection until the fork has heads.
 pub(super) struct Guard {
     snapshot: u64,
     parts_id: TopicId,
@@ -63,8 +64,8 @@ pub(super) struct Guard {
 }
 
 impl Guard {
-    /// The conditions for writing the fork's heads. While the catalog is unchanged it keeps the snapshot, and
-    /// so the old parts. The second check shows that the new parts are still spared.
+    /// The conditions for writing the fork's heads. An unchanged catalog still keeps the snapshot, and so the
+    /// old parts. The second check shows that the new parts are still protected.
     pub(super) async fn checks(&self, registry: &Registry) -> Result<Vec<Op>, AdminError> {
         let (catalog, version) = catalog::read(registry).await?;
         if !catalog.newest.kept.iter().any(|kept| kept.number == self.snapshot) {
@@ -73,7 +74,7 @@ impl Guard {
 
         let of_parts = match catalog.newest.owner {
             Some(_) => Op::Check { path: heads::topic_path(self.parts_id), version: -1 },
-            // A controller of release 0.2.0 spares the new parts only until its next round.
+            // A controller of release 0.2.0 protects the new parts only until its next round.
             None => Op::Check { path: ROUND.to_owned(), version: self.round.ok_or(ForkError::Overtaken)? },
         };
         Ok(vec![
@@ -83,8 +84,9 @@ impl Guard {
     }
 }
 
-/// The last of the `earlier` snapshots that has another topic than `id` under this name. Such a snapshot was
-/// pinned by that topic's deletion. It only serves a hint, so an unreadable one is skipped.
+/// The last of the `earlier` snapshots in which this name belongs to another topic than `id`. That topic's
+/// deletion has pinned the snapshot. The result is only a hint for the user, so an unreadable snapshot is
+/// skipped.
 fn predecessor(store: &dyn Store, earlier: &[Summary], name: &TopicName, id: TopicId) -> Option<Summary> {
     let is_pinned = |summary: &Summary| summary.pin.is_some_and(|pin| pin.cause >= PinCause::TopicDeletion);
     let has_other = |summary: &Summary| {
@@ -95,7 +97,8 @@ fn predecessor(store: &dyn Store, earlier: &[Summary], name: &TopicName, id: Top
     earlier.iter().copied().rfind(|summary| is_pinned(summary) && has_other(summary))
 }
 
-/// Whether the store's newest snapshot no longer keeps this one, so that garbage collection may have it.
+/// Whether the store's newest snapshot no longer keeps snapshot `number`, which may then be
+/// garbage-collected.
 fn is_dropped(store: &dyn Store, number: u64) -> bool {
     snapshot::newest_header(store).is_ok_and(|newest| {
         newest.is_some_and(|newest| {
@@ -105,7 +108,7 @@ fn is_dropped(store: &dyn Store, number: u64) -> bool {
 }
 
 impl Forker<'_> {
-    /// The topic in the last snapshot that has it, of those that `choice` admits.
+    /// Finds the topic in the newest snapshot that has the topic and matches `choice`.
     pub(super) async fn in_snapshot(
         &self,
         name: TopicName,
@@ -145,8 +148,8 @@ impl Forker<'_> {
                 let nodes = snapshot::load_nodes(&store, summary.number, secret)?;
                 let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
 
-                // A snapshot with an undecodable node gives way to an older one. The fork's report names the
-                // one that was taken.
+                // Fall back to an older snapshot if a node can't be decoded. The fork's report names the
+                // snapshot that was used.
                 let Ok(record) = TopicRecord::from_bytes(node(path::topic(&wanted))) else { continue };
                 let Ok(mut configs) = ConfigRecord::from_bytes(node(path::topic_config(&wanted))) else {
                     continue;
@@ -219,8 +222,8 @@ impl Forker<'_> {
         Ok(source)
     }
 
-    /// Marks the snapshot as short where a DeleteRecords that names it as its undo has deleted later records,
-    /// because its own snapshot had failed.
+    /// Marks the snapshot as incomplete if a DeleteRecords has deleted later records, and named this snapshot
+    /// as its undo only because a fresh snapshot had failed.
     async fn add_deleted_ends(&self, source: &mut Source) -> Result<(), AdminError> {
         let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
         let live = heads::read(self.registry(), &keys).await?;
@@ -236,8 +239,9 @@ impl Forker<'_> {
         Ok(())
     }
 
-    /// Refuses the undelete from an older snapshot than that of the deletion, which would pass for complete.
-    /// If a leader may have taken records after that snapshot, the source's ends count as unknown.
+    /// Refuses an undelete from a snapshot that is older than the deletion's, since the result would look
+    /// complete. If a leader may have accepted records after the snapshot, the source's end offsets count as
+    /// unknown.
     async fn check_is_of_deletion(&self, source: &mut Source, newest: &Header) -> Result<(), AdminError> {
         let Some(Kept { summary, partitions, .. }) = &mut source.snapshot else { return Ok(()) };
         let unsaved = unsaved::read(self.registry()).await?;
@@ -289,12 +293,14 @@ impl Forker<'_> {
         };
         let copied = copy.await;
 
-        // The fork's heads protect the new parts now. After a failure they are garbage.
+        // The temporary node is no longer needed: the fork's heads protect the new parts now, and after a
+        // failure the parts are garbage.
         let _ = session.delete(&heads::topic_path(parts_id)).await;
         copied
     }
 
-    /// The source's log starts, unless the client may go below them.
+    /// The source's log start offsets, below which the client may not fork. Empty if the client may get
+    /// deleted records.
     async fn permitted_starts(&self, source: &Source) -> Result<Vec<Offset>, AdminError> {
         if self.may_undelete {
             return Ok(Vec::new());
@@ -302,7 +308,7 @@ impl Forker<'_> {
 
         let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
         let heads = heads::read(self.registry(), &keys).await?;
-        // Checked last, since a deleted topic loses its heads.
+        // Check that the source exists after reading the heads, since a deleted topic loses its heads.
         if !self.live(source.name.clone()).await.is_ok_and(|live| live.id == source.id) {
             return Err(ForkError::Deleted(source.name.clone()).into());
         }

@@ -1,8 +1,8 @@
-//! Forks: a new topic whose heads are copies of another's, so that both share the parts so far. Its leaders
-//! begin like any new leader on an empty log.
+//! Creates a *fork*: a new topic whose heads are copies of another topic's, so that both share the existing
+//! parts in remote storage. The fork's leaders begin like any new leader with an empty log.
 //!
-//! Garbage collection spares what any head reaches, also one whose topic is yet to be created. So each copy
-//! is written only while its original is unchanged, or its snapshot is kept.
+//! Garbage collection keeps the parts that any head reaches, even a head whose topic is yet to be created. So
+//! each head is copied only while the original is unchanged, or its snapshot is kept.
 
 mod from_snapshot;
 
@@ -32,8 +32,8 @@ use crate::dialer::Dialer;
 use crate::metadata::Metadata;
 use from_snapshot::{Guard, Kept, Wanted};
 
-/// The stored entries that describe the source's layers, its replicas, its protection or a pause, and not its
-/// records.
+/// The configs that a fork doesn't inherit, because they describe the source's config layers, replicas,
+/// protection or paused uploads, and not its records.
 const NOT_INHERITED: [&str; 6] = [
     layers::EXPLICIT,
     keys::loggos_protected.name,
@@ -45,12 +45,12 @@ const NOT_INHERITED: [&str; 6] = [
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a fork waits for the transactions that were open at its request.
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
-/// How long a fork waits for an obstacle to pass, and for one leader's response.
+/// How long a fork waits for an upload error to clear, and for one leader's response.
 const OBSTACLE_WAIT: Duration = Duration::from_secs(5);
-/// The heads in one write, and the writes in a row that may fail their checks.
+/// The most heads in one write, and the most consecutive writes that may fail their checks.
 const BATCH_MAX: usize = 256;
 const CONFLICTS_MAX: usize = 100;
-/// A config of a fork, which is not stored.
+/// An option of the request that creates a fork. The option is not stored as a topic config.
 const FORK_PARTIAL: Key =
     Key::new("loggos.fork.partial", Kind::Boolean, "Accepts that the store has lost some of the records.");
 const EXACT_TIME: Key = Key::new(FORK_EXACT, Kind::Boolean, "Takes no snapshot of an earlier time.");
@@ -130,7 +130,7 @@ impl From<ForkError> for AdminError {
     }
 }
 
-/// What a fork needs of its broker.
+/// Creates forks of tiered topics for one request.
 pub struct Forker<'a> {
     pub me: BrokerId,
     pub reporter: &'a Reporter,
@@ -143,7 +143,7 @@ pub struct Forker<'a> {
     pub may_undelete: bool,
 }
 
-/// A tiered topic, as it is now or was at a snapshot.
+/// The tiered topic that is forked, in its current state or as of a snapshot.
 pub struct Source {
     name: TopicName,
     id: TopicId,
@@ -156,7 +156,8 @@ pub struct Source {
 }
 
 impl Source {
-    /// Leaves each config that a fork has inherited, and not `requested`, in the layer that it has here.
+    /// Keeps each config that the fork inherits in the same layer as in the source. Configs that were
+    /// `requested` become overrides.
     pub fn keep_layers(&self, fork: &mut NewTopic, requested: &Configs) {
         let overrides = layers::overrides(&self.configs);
         layers::mark_overrides(&mut fork.configs, |name| {
@@ -165,7 +166,7 @@ impl Source {
     }
 }
 
-/// What a fork gets of a partition.
+/// The records that a fork gets from one partition of its source.
 #[derive(Clone, Copy, Debug)]
 struct Share {
     head: Head,
@@ -180,12 +181,12 @@ enum Originals {
     Converted(Vec<Share>, Guard),
 }
 
-/// What a partition of a live source has to upload.
+/// The offsets that a partition of a live source must upload before the fork.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Goal {
-    /// The high watermark at the request.
+    /// The high watermark when the fork was requested.
     high_watermark: Offset,
-    /// As much of that as has become stable.
+    /// The offset to upload to: the part of `high_watermark` that has become stable.
     end: Offset,
     log_start: Offset,
 }
@@ -210,7 +211,7 @@ impl Forker<'_> {
         &self.reporter.tier.registry
     }
 
-    /// If `spec` requests a fork, finds its source and completes `spec` by it.
+    /// If `spec` requests a fork, finds the source topic, and fills in `spec` from the source.
     pub async fn source_of(&self, spec: &mut TopicSpec) -> Result<Option<Source>, AdminError> {
         let at = spec.configs.remove(FORK_AT);
         let source = match (spec.configs.remove(FORK_OF).map(TopicName::new), at) {
@@ -244,8 +245,8 @@ impl Forker<'_> {
         let requested = match &mut spec.placement {
             Placement::Explicit(assigned) => assigned.len(),
             Placement::Automatic { partitions, factor } => {
-                // A source that has yet to grow took the default factor. So does its fork, which then grows
-                // too.
+                // A source whose replication factor may still grow took the default factor. Its fork takes
+                // the default too, and so grows as well.
                 let is_chosen = !keys::loggos_replicas_grow.is_enabled(&source.configs);
                 let fits = source.replication_factor <= self.metadata.view().staying_brokers().count();
                 if *factor == -1 && is_chosen && fits {
@@ -266,7 +267,7 @@ impl Forker<'_> {
 
     /// The id of the topic that has this name now.
     async fn live_id(&self, name: &TopicName) -> Result<Option<TopicId>, RegistryError> {
-        // The name becomes a part of a path.
+        // Validate the name, which becomes a part of a registry path.
         if !TopicName::is_valid(name.as_str()) {
             return Ok(None);
         }
@@ -277,7 +278,7 @@ impl Forker<'_> {
 
     async fn live(&self, name: TopicName) -> Result<Source, AdminError> {
         self.registry().session().sync().await?;
-        // The name becomes a part of a path.
+        // Validate the name, which becomes a part of a registry path.
         let topic =
             if TopicName::is_valid(name.as_str()) { self.registry().topic(&name).await? } else { None };
         let topic = topic.ok_or_else(|| ForkError::NoTopic(name.clone()))?;
@@ -314,14 +315,16 @@ impl Forker<'_> {
         let parent = heads::topic_path(topic.id);
         let created = match copied {
             Ok(shares) => {
-                // The fork begins in an epoch after all of its source's, so that the epochs in its log never
-                // fall.
+                // The fork begins in a leader epoch above all of the source's, so that the epochs in the
+                // fork's log never decrease.
                 let last =
                     shares.iter().map(|share| share.head.last_epoch).fold(source.leader_epoch, Ord::max);
-                // Garbage collection removes the heads of a fork that it takes for abandoned.
+                // Require the heads to exist, since garbage collection removes the heads of a fork that looks
+                // abandoned.
                 let checks = [Op::Check { path: parent, version: -1 }];
                 match self.admin.create_topic_in(checked, last.next(), &checks).await {
-                    // Only the name of another topic proves that no attempt has succeeded.
+                    // Keep the heads after most errors: only a name conflict proves that no attempt has
+                    // created the topic.
                     Err(error) if error.code != ErrorCode::TOPIC_ALREADY_EXISTS => return Err(error),
                     created => created.map(|()| report(source, &shares)),
                 }
@@ -336,7 +339,7 @@ impl Forker<'_> {
         created
     }
 
-    /// Has the source's leaders upload what they have now, and waits for that.
+    /// Makes the source's leaders upload all their current records, and waits for the uploads.
     async fn upload_tails(&self, source: &Source) -> Result<Vec<Goal>, ForkError> {
         let mut query = TierQuery::partitions_of(Some(source.name.clone()));
         query.upload = true;
@@ -422,7 +425,8 @@ impl Forker<'_> {
                     batch_len = (batch_len * 2).min(BATCH_MAX);
                     conflicts = 0;
                 }
-                // Some head of a busy source moves all the time, but a single one rarely does.
+                // Shrink the batch: in a busy source some head changes all the time, but a single head rarely
+                // does.
                 Err(RegistryError::Refused { .. }) if conflicts < CONFLICTS_MAX => {
                     batch_len = batch_len.div_ceil(4);
                     conflicts += 1;
@@ -434,7 +438,8 @@ impl Forker<'_> {
         Ok(copied)
     }
 
-    /// What the fork gets of some partitions, and the checks that their parts aren't garbage yet.
+    /// The fork's heads for a batch of partitions, and the checks that prove that their parts are not garbage
+    /// yet.
     async fn shares(
         &self,
         source: &Source,
@@ -454,7 +459,7 @@ impl Forker<'_> {
         let mut shares = Vec::new();
         let mut checks = Vec::new();
         for ((&(id, partition), stored), goal) in keys.iter().zip(stored).zip(&goals[batch]) {
-            // As after the source's deletion.
+            // The head has lost records since the upload, as after the source's deletion.
             if !goal.is_reached_by(stored.head.end) {
                 return Err(ForkError::Overtaken.into());
             }
