@@ -6,6 +6,7 @@ use loggos_protocol::ids::Offset;
 /// The number of steps over which a catch-up's speed is judged, since a single slow step proves nothing.
 const STEPS_PER_VERDICT: u32 = 16;
 
+/// How far a follower lags at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Position {
     pub log_end: Offset,

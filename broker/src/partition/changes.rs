@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use super::Partition;
 use crate::metadata::{PartitionView, TopicView, View};
 
+/// Replicas of this broker, by topic id and partition.
 pub type PartitionSet = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
 
 /// Adds partitions to a set, replacing any earlier replica of the same partition.
@@ -59,6 +60,7 @@ impl Subscription {
     }
 }
 
+/// The subscriptions to changes of this broker's partitions.
 #[derive(Default)]
 pub(super) struct Subscribers(Mutex<Vec<Weak<Mutex<PartitionSet>>>>);
 

@@ -38,12 +38,14 @@ struct CleanerState {
     first_copies: BTreeMap<BrokerId, (BrokerEpoch, LeaderEpoch)>,
 }
 
+/// The last failed compaction pass, and the backoff that follows it.
 struct Failure {
     reason: String,
     at: Instant,
     pause: Duration,
 }
 
+/// Runs the compaction passes of one replica.
 pub struct Cleaner {
     log: Arc<Log>,
     replica: Arc<Replica>,

@@ -59,6 +59,7 @@ struct InFlight {
     has_starts: bool,
 }
 
+/// The flow control state of a follower's pipelined fetches from one leader.
 #[derive(Debug)]
 pub(super) struct Window {
     /// The window's size. Requests ask for no records while this many bytes wait for the disk.

@@ -27,6 +27,7 @@ pub struct Hold {
 /// start offsets to applying them.
 const REOPENED_MS: i64 = 60_000;
 
+/// The retention holds of all share groups on one partition.
 #[derive(Default)]
 pub(super) struct Holds {
     pub groups: Vec<Hold>,

@@ -18,6 +18,7 @@ loggos_metrics::declare! {
         "Consumers that were sent to a replica in their own rack";
 }
 
+/// The result of reading a partition for a fetch.
 #[derive(Debug)]
 pub struct Read {
     pub slice: Option<LogSlice>,

@@ -19,6 +19,7 @@ use crate::log::{Log, LogError, LogId, LogListener, TopicConfig};
 /// The minimum interval between logged errors about a failed truncation.
 const LOG_EVERY_MS: i64 = 10_000;
 
+/// A replica's log, config and replication state, which leader and follower both use.
 pub struct Replica {
     pub(super) log: Arc<Log>,
     /// Appends and truncations check the role under this lock, so a role change waits for them.

@@ -29,6 +29,7 @@ pub fn expiry_time() -> Timestamp {
     if Bug::ExpiresEarly.is_planted() { Timestamp::new(now.raw() + 500) } else { now }
 }
 
+/// Applies retention and DeleteRecords to one partition.
 pub struct Retention {
     log: Arc<Log>,
     replica: Arc<Replica>,
@@ -152,7 +153,7 @@ impl Retention {
     /// disk.
     ///
     /// # Errors
-    /// The log's.
+    /// The log's errors.
     pub fn expire_locally(&self, head: Head, now: Timestamp) -> Result<Option<Head>, LogError> {
         let has_history = head.root.is_some() && head.start < self.log.log_start();
         // Old timestamps in local records must not expire newer timestamps in the remote log before them.
@@ -180,7 +181,7 @@ impl Retention {
     /// and the store.
     ///
     /// # Errors
-    /// The log's and the store's.
+    /// The log's and the store's errors.
     pub fn expire_parts(
         &self,
         head: Head,

@@ -23,6 +23,7 @@ pub struct TrafficCounters {
     replication_bytes_out: AtomicU64,
 }
 
+/// A partition's traffic between two drains of its counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Traffic {
     pub records_in: u64,

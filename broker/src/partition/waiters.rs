@@ -12,6 +12,7 @@ use tokio::sync::{Notify, oneshot};
 /// The result of a delayed produce.
 pub type Acknowledgement = Result<(), ErrorCode>;
 
+/// What a delayed produce waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Goal {
     /// The leader's own flush (`acks=1`).
@@ -27,6 +28,7 @@ impl Goal {
     const ALL: [Self; 3] = [Self::Flushed, Self::Committed, Self::Released];
 }
 
+/// A delayed produce, with the end offset of its records.
 struct Producer {
     end: Offset,
     sender: oneshot::Sender<Acknowledgement>,

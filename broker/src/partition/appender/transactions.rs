@@ -48,6 +48,7 @@ pub(super) struct Pending {
     reply: oneshot::Sender<Result<Ticket, ErrorCode>>,
 }
 
+/// The result of trying to append a transactional batch.
 enum Attempt {
     Done(Result<Ticket, ErrorCode>),
     Verify(Guard),

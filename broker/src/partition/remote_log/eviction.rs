@@ -19,7 +19,7 @@ impl RemoteLog {
     /// for the disk.
     ///
     /// # Errors
-    /// The log's.
+    /// The log's errors.
     pub fn trim(&self, disk: DiskSpace, may_evict: bool) -> Result<(), LogError> {
         self.follow_head_start()?;
         if !may_evict {
@@ -39,7 +39,7 @@ impl RemoteLog {
     /// that offset from this log.
     ///
     /// # Errors
-    /// The log's.
+    /// The log's errors.
     pub fn evict(&self, is_short: bool, now: Timestamp) -> Result<(), LogError> {
         let config = self.replica.config();
         if !config.remote_storage_enable || config.cleanup_policy.compact {

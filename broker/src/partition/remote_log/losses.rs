@@ -14,6 +14,7 @@ use loggos_tier::{History, TierError};
 
 use super::RemoteLog;
 
+/// The parts of a partition that the object store is known to have lost.
 #[derive(Default)]
 pub(super) struct Losses {
     found: Vec<Loss>,
@@ -56,7 +57,7 @@ impl RemoteLog {
     /// Looks for parts of this leader's head that the store lacks. Waits for the store.
     ///
     /// # Errors
-    /// The store's.
+    /// The store's errors.
     pub fn check_parts(&self, history: &History, listing: Option<Timestamp>) -> Result<(), TierError> {
         let rewrites = self.state.lock().losses.rewrites;
         let Some((_, head)) = self.led_head() else { return Ok(()) };

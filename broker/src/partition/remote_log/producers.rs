@@ -17,7 +17,7 @@ impl RemoteLog {
     /// Completes the producer state from the tier. Waits for the store.
     ///
     /// # Errors
-    /// The store's.
+    /// The store's errors.
     pub fn inherit_producers(&self, history: &History) -> Result<(), TierError> {
         let Some(head) = self.head_with_lacking_producers() else { return Ok(()) };
         let has_copy = self.is_own(&head) && !Bug::ForgetsEvictedProducers.is_planted();

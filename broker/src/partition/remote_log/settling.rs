@@ -19,6 +19,7 @@ use super::{RemoteLog, Replica, TieringError};
 use crate::log::{AbortedTransaction, Log, LogError, LogId, MarkerSource};
 use crate::planted::Bug;
 
+/// The result of one step of reconciling a new leader's log with remote storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Settling {
     Done,
@@ -240,7 +241,7 @@ impl Settler {
     /// Continues the log with batches from the store.
     ///
     /// # Errors
-    /// The log's.
+    /// The log's errors.
     pub fn append_tiered(&self, batches: &[Batch], now: Timestamp) -> Result<(), TieringError> {
         let _turn = self.hold_role()?;
         let known = batches.partition_point(|batch| batch.header.next_offset() <= self.log.log_end());

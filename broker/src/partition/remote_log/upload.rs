@@ -80,7 +80,7 @@ impl RemoteLog {
     /// Measures what this leader has yet to upload. May wait for the disk.
     ///
     /// # Errors
-    /// The log's.
+    /// The log's errors.
     pub fn backlog(&self, now: Timestamp) -> Result<Backlog, LogError> {
         let config = self.replica.config();
         let Some((epoch, head)) = self.led_head() else { return Ok(Backlog::default()) };
@@ -183,7 +183,7 @@ impl Upload {
     /// the store.
     ///
     /// # Errors
-    /// The store's.
+    /// The store's errors.
     pub fn begin(
         partition: &Arc<Partition>,
         kind: UploadKind,

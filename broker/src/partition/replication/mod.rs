@@ -55,6 +55,7 @@ impl Role {
     }
 }
 
+/// The topic's settings that decide when records count as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
     /// Whether appended records count as flushed, so that consumers can see them before the flush.
@@ -83,6 +84,7 @@ pub struct Progress {
     pub is_resigning: bool,
 }
 
+/// The position that a follower has reported in a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Fetched {
     pub broker: BrokerId,

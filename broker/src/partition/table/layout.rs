@@ -17,6 +17,7 @@ use crate::metadata::{PartitionView, View};
 use crate::partition::changes::{ChangedTopic, changed_topics};
 use crate::partition::creation::adoptable_strays;
 
+/// Which log directory holds each replica, and the moves between directories.
 #[derive(Default)]
 pub(super) struct Layout {
     /// The home directory of each replica. Empty on a broker with one directory.

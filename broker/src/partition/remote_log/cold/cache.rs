@@ -64,6 +64,7 @@ pub struct CacheLimits {
     pub bytes_per_second: f64,
 }
 
+/// Why the download of a part or a manifest page has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The store is unavailable or throttles.
@@ -106,6 +107,7 @@ enum Download<T> {
     Ready(T),
 }
 
+/// A cached or requested value, with the state of its download.
 struct Slot<R, T> {
     reader: R,
     state: Download<T>,

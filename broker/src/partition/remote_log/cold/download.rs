@@ -23,6 +23,7 @@ loggos_metrics::declare! {
 /// A download or removal for the cache of remote log parts. The job may run on any thread, at any later time.
 pub struct Job(pub(super) Work);
 
+/// What a [`Job`] does: remove evicted values, or download a value.
 pub(super) enum Work {
     Remove(Vec<Value>),
     Download(Arc<ColdReads>, Start<Key, Weak<Partition>>),
