@@ -1,9 +1,9 @@
 //! The acceptor: a server's promise and votes.
 //!
-//! It follows rule P1a of the paper: *accept a proposal numbered n iff no response was given to a prepare
-//! numbered above n* (`basic` shows it for one slot). It decides in memory; the engine writes the decision,
-//! and sends no response before that is durable. It holds only the open slots: the chosen prefix is the
-//! learner's.
+//! The acceptor follows rule P1a of "Paxos Made Simple": *accept a proposal numbered n iff no response was
+//! given to a prepare numbered above n* (`basic` shows the rule for one slot). The acceptor decides in
+//! memory; the engine writes the decision to disk, and sends no response before the write is durable. The
+//! acceptor holds only the slots that are still open: the chosen prefix belongs to the learner.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,18 @@ use super::message::Report;
 use super::mutation::{Mutation, Mutations};
 use super::value::Value;
 
-/// An acceptor's decision on a prepare.
+/// An acceptor's decision on a prepare request (phase 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Prepared {
     /// A new promise, which must be durable before the response.
     Promised,
-    /// It had promised this ballot before, and responds again.
+    /// The acceptor had already promised this ballot, and responds again.
     Duplicate,
-    /// It has promised a higher ballot.
+    /// The acceptor has promised a higher ballot.
     Rejected,
 }
 
-/// An acceptor's decision on a proposal.
+/// An acceptor's decision on a proposal (phase 2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acceptance {
     /// Accepted. A new promise and then the record must be durable before the response.
@@ -33,24 +33,25 @@ pub enum Acceptance {
         /// The proposal's ballot was above the promise and is now promised.
         new_promise: bool,
     },
-    /// It had accepted the same proposal before, and responds again.
+    /// The acceptor had already accepted the same proposal, and responds again.
     Duplicate,
-    /// It has promised a higher ballot.
+    /// The acceptor has promised a higher ballot.
     Rejected,
 }
 
-/// Corruption found at the start: which votes may be lost, and when that stops mattering.
+/// The state of an acceptor whose ledger was found corrupt at startup: which votes may be lost, and when the
+/// loss stops mattering.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Uncertain {
     /// Votes for slots above this one may be missing.
     above: Slot,
-    /// The promise at the crash.
+    /// The promised ballot at the time of the crash.
     promised: Ballot,
     /// The lost votes no longer matter once the chosen prefix reaches this slot.
     ends_at: Option<Slot>,
 }
 
-/// Promise and votes of one server.
+/// The Multi-Paxos acceptor of one server: its promise, and its votes for the open slots.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor {
     promised: Ballot,
@@ -85,7 +86,7 @@ impl Acceptor {
         }
     }
 
-    /// The number of its votes, and the bytes of their values.
+    /// The number of votes held, and the total bytes of their values.
     pub fn kept(&self) -> (usize, usize) {
         (self.accepted.len(), self.weight)
     }
@@ -138,8 +139,8 @@ impl Acceptor {
         self.accepted.get(&slot).map(|(ballot, value)| (*ballot, value))
     }
 
-    /// The value chosen in `slot`, which a leader at `ballot` has announced as chosen. Only a vote at that
-    /// very ballot is sure to hold it.
+    /// The value chosen in `slot`, given that the leader at `ballot` has announced the slot as chosen. Only a
+    /// vote at that same ballot is sure to hold the chosen value, so any other vote gives `None`.
     pub fn confirmed_by(&self, slot: Slot, ballot: Ballot) -> Option<&Value> {
         let (accepted_at, value) = self.accepted(slot)?;
         let confirmed = accepted_at == ballot || self.mutations.has(Mutation::CommitIndexIgnoresBallot);
@@ -153,7 +154,8 @@ impl Acceptor {
         })
     }
 
-    /// Below this slot, reporting no vote means that it accepted nothing.
+    /// The first slot whose vote may have been lost. Below this slot, a missing vote proves that the acceptor
+    /// accepted nothing.
     pub fn certain_below(&self) -> Slot {
         match &self.uncertain {
             Some(uncertain) if !self.mutations.has(Mutation::CorruptionCountsAsEmpty) => {
@@ -163,15 +165,17 @@ impl Acceptor {
         }
     }
 
-    /// Whether votes may be missing.
+    /// Whether votes may have been lost to disk corruption.
     pub fn is_uncertain(&self) -> bool {
         self.uncertain.is_some()
     }
 
-    /// A leader at `ballot` has reported to this incarnation that it proposed up to `last_proposed` (if above
-    /// 0, that includes its `LeaderStart`). Lost votes can't matter beyond that slot: at the same ballot none
-    /// lies there, and a higher ballot's phase 1 succeeded without relying on this acceptor. That holds only
-    /// for the membership that the leader has prepared; the next one may have voted in later slots.
+    /// Records that the leader at `ballot` has told this incarnation that it proposed up to `last_proposed`
+    /// (which, if above 0, includes its `LeaderStart`).
+    ///
+    /// Lost votes can't matter beyond that slot: no vote at the same ballot lies beyond it, and a higher
+    /// ballot's phase 1 succeeded without relying on this acceptor. This holds only for the membership that
+    /// the leader has prepared; the next membership may have voted in later slots.
     pub fn on_leader_progress(&mut self, ballot: Ballot, last_proposed: Slot) {
         if let Some(uncertain) = &mut self.uncertain
             && uncertain.ends_at.is_none()
@@ -195,7 +199,7 @@ impl Acceptor {
         }
         assert_eq!(self.weight == 0, self.accepted.is_empty(), "the weight follows the votes");
 
-        // If other voters follow `end`, the acceptor stays uncertain until a leader reports a later end.
+        // If the voters change after `end`, the acceptor stays uncertain until a leader reports a later end.
         if let Some(uncertain) = &mut self.uncertain
             && let Some(end) = uncertain.ends_at.take_if(|end| *end <= chosen_upto)
             && configs.is_stable(end)

@@ -1,15 +1,16 @@
 //! The membership changes that a leader makes automatically, and the rule that they all obey. Pure.
 //!
-//! A caught-up server without a vote is a spare. [`choose_voters`] picks the servers for each change:
+//! A caught-up server without a vote is a *spare*. [`choose_voters`] picks the servers for each change:
 //!
-//! - A spare replaces the voter whose address it has, since that voter's disk is gone, or one that has been
-//!   silent for too long. The leader waits for the best spare while that only lags.
+//! - A spare replaces the voter whose address it has, since that voter's disk is gone, or a voter that has
+//!   been silent for too long. If the best spare is alive but lags, the leader waits for it.
 //! - Two spares grow 1 voter to 3, and 3 to 5. A spare and an aspirant grow 1 voter to 2 and a witness.
-//! - While one zone's loss would end the quorum, the leader spreads the votes that it gave, if that mends it.
+//! - If the loss of one zone would end the quorum, the leader moves the votes that leaders have assigned to
+//!   other zones, provided that this removes the risk.
 //!
 //! The rule: after a change, the ensemble survives each loss of a server or a zone that it survived before.
-//! So no vote moves back and forth: a spread ends with every zone's loss survived, and only a lost voter can
-//! take that away again.
+//! So no vote moves back and forth: after votes were moved, the loss of any zone is survived, and only a lost
+//! voter can undo that.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ use super::membership::{Change, Config, Member, Role, Standing};
 use super::quorum::majority;
 use super::voters::{Candidate, choose_voters, share_zone};
 
-/// Fewer voters survive no failure.
+/// The fewest voters with which an ensemble survives the failure of one.
 pub const SAFE_VOTERS_MIN: usize = 3;
 
 /// The members' health, from which a leader decides on automatic changes.
@@ -29,8 +30,8 @@ pub struct Health {
     pub caught_up: BTreeSet<ServerId>,
     /// Voters silent for longer than `replace_after`.
     pub dead: BTreeSet<ServerId>,
-    /// Members that were heard recently, and so may catch up soon. Empty once a dead voter has waited long
-    /// enough.
+    /// Members that were heard recently, and so may catch up soon. Empty once the replacement of a dead voter
+    /// has waited long enough for them.
     pub catching_up: BTreeSet<ServerId>,
     /// The number of voters to which the ensemble grows. Further servers stay spares. With 0, the operator
     /// decides who votes, and the leader only replaces lost voters.
@@ -42,7 +43,7 @@ pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
     let planner = Planner { config, health };
     let grown = planner.grown();
 
-    // A plan that survives every zone's loss goes before one that only has more voters.
+    // A plan that survives the loss of any zone is preferred to a plan that only has more voters.
     let larger_first = grown.clone().into_iter().chain(planner.spreads());
     let zone_proof = larger_first.filter(|plan| planner.survives_every_zone(&plan.voters));
     let replacement = planner.replacement_at_same_address().or_else(|| planner.replacement());
@@ -54,7 +55,8 @@ pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
     Some(plan.into_change(config))
 }
 
-/// Whether the ensemble would grow, but then not survive the loss of a zone that it survives now.
+/// Whether growth is possible, but withheld: the grown ensemble would not survive the loss of a zone that the
+/// present ensemble survives.
 pub fn is_growth_harmful(config: &Config, health: &Health) -> bool {
     let planner = Planner { config, health };
     planner.grown().is_some_and(|plan| !planner.is_harmless(&plan))
@@ -64,7 +66,7 @@ pub fn is_growth_harmful(config: &Config, health: &Health) -> bool {
 #[derive(Clone)]
 struct Plan {
     voters: BTreeSet<ServerId>,
-    /// The lost voter, which leaves the ensemble. Others that lose their vote stay as spares.
+    /// The lost voter, which leaves the ensemble. Other members that lose their vote stay as spares.
     replaced: Option<ServerId>,
 }
 
@@ -94,7 +96,7 @@ impl<'a> Planner<'a> {
         self.config.members.iter().filter(|member| member.role.votes())
     }
 
-    /// The members without a vote that may get one.
+    /// The non-voters that may be promoted: learners if `with_state`, otherwise aspirants.
     fn spares(&self, with_state: bool) -> impl Iterator<Item = &'a Member> {
         let members = self.config.members.iter().filter(|member| member.standing != Standing::Dismissed);
         members.filter(move |member| !member.role.votes() && member.role.holds_state() == with_state)
@@ -112,7 +114,8 @@ impl<'a> Planner<'a> {
         others: impl Iterator<Item = &'a Member>,
         seats: usize,
     ) -> Option<BTreeSet<ServerId>> {
-        // The callers offer only servers that are in sync, or worth a wait.
+        // No candidate is out of sync: the callers pass only servers that have caught up, or are worth
+        // waiting for.
         let candidate = |member: &'a Member| Candidate {
             id: member.id,
             role: member.role,
@@ -156,7 +159,7 @@ impl<'a> Planner<'a> {
         })
     }
 
-    /// The voters after adding two, if the ensemble may grow.
+    /// The plan that adds two voters, if the ensemble may grow.
     fn grown(&self) -> Option<Plan> {
         let present = self.config.voters();
         let seats = present.len() + 2;
@@ -170,16 +173,18 @@ impl<'a> Planner<'a> {
             let full_voters = self.choose(&present, self.ready(true), seats - 1)?;
             self.choose(&full_voters, self.ready(false), seats)?
         } else {
-            // A witness is added to an ensemble of one voter only: such an ensemble is meant to stay small.
+            // A witness is only added to a single voter, because an ensemble with a witness is meant to stay
+            // small.
             return None;
         };
         Some(Plan { voters, replaced: None })
     }
 
-    /// The best voters for each number of seats from the present one down, while a zone's loss is fatal.
+    /// Plans that spread the votes over more zones, if the loss of a zone would end the quorum: the best
+    /// voters for each ensemble size, from the present size down.
     ///
-    /// Only votes that a leader gave can move, so founders and an operator's voters stay. None moves while a
-    /// voter is away, or a restart would cost it its vote.
+    /// Only votes that a leader assigned can move, so founders and an operator's voters stay. No vote moves
+    /// while a voter is down, or a restart would cost that voter its vote.
     fn spreads(&self) -> Vec<Plan> {
         let present = self.config.voters();
         let may_move = self.health.grows_to > 0 && present.is_subset(&self.health.caught_up);
@@ -207,7 +212,7 @@ impl<'a> Planner<'a> {
         self.config.members.iter().map(|member| member.id).collect()
     }
 
-    /// The servers of each member's zone.
+    /// The members, grouped by zone.
     fn zones(&self) -> BTreeSet<BTreeSet<ServerId>> {
         let members = &self.config.members;
         let zone_of = |member: &Member| -> BTreeSet<ServerId> {
@@ -222,11 +227,12 @@ impl<'a> Planner<'a> {
         self.zones().iter().all(|zone| survives(voters, &everyone, zone))
     }
 
-    /// The rule: whether the planned voters survive each loss of a server or a zone that the present ones do.
+    /// Checks the module's rule: the planned voters must survive each loss of a server or a zone that the
+    /// present voters survive.
     ///
-    /// That must hold with the servers that work now, and also once all but the replaced one are back, or a
-    /// voter's restart would let a harmful change through. A plan is a single change, during which the
-    /// majorities of both memberships are needed. So the rule holds meanwhile too.
+    /// The rule must hold with the servers that work now, and also once all but the replaced voter are back.
+    /// Otherwise a voter's restart would let a harmful change through. A plan is a single change, during
+    /// which the majorities of both memberships are needed, so the rule also holds during the change.
     fn is_harmless(&self, plan: &Plan) -> bool {
         let present = self.config.voters();
         let mut losses = self.zones();
@@ -378,7 +384,8 @@ mod tests {
         Config::founding(members.collect())
     }
 
-    /// All members work, except those that are `away`. Those of them that are `dead` have been for long.
+    /// Health in which all members work, except the `away` members. Those also listed in `dead` have been
+    /// away for long enough to be replaced.
     fn health(config: &Config, away: &[u16], dead: &[u16]) -> Health {
         let everyone = config.members.iter().map(|member| member.id);
         let caught_up = everyone.filter(|id| !away.contains(&id.raw())).collect();
@@ -503,7 +510,7 @@ mod tests {
     }
 
     proptest! {
-        /// The changes are also valid, respect the operator's choices, and end.
+        /// Also checks that the changes are valid, respect the operator's choices, and come to an end.
         #[test]
         fn each_change_keeps_every_loss_survived(start in any_config(), away in some_ids(), dead in some_ids()) {
             let mut config = start;
@@ -533,7 +540,7 @@ mod tests {
             }
         }
 
-        /// Whatever the order in which the servers have joined.
+        /// The outcome must not depend on the order in which the servers have joined.
         #[test]
         fn servers_in_three_zones_come_to_survive_the_loss_of_each(zones in prop::collection::vec("[aabc]", 0..8)) {
             let config = zones.iter().fold(ensemble("a", ""), |config, zone| joined(&config, zone));

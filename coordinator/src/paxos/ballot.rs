@@ -64,7 +64,7 @@ impl Ballot {
         self.0 >> 16
     }
 
-    /// The one server that may issue proposals with it.
+    /// The only server that may issue proposals with this ballot.
     pub const fn owner(self) -> ServerId {
         ServerId((self.0 & 0xffff) as u16)
     }
@@ -110,17 +110,17 @@ impl Slot {
         self.0
     }
 
-    /// The slot after this one, or the highest.
+    /// The next slot; saturates at the maximum.
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The slot `count` further on, or the highest.
+    /// The slot `count` further on; saturates at the maximum.
     pub const fn plus(self, count: u64) -> Self {
         Self(self.0.saturating_add(count))
     }
 
-    /// The slot `count` back, or 0.
+    /// The slot `count` back; saturates at 0.
     pub const fn minus(self, count: u64) -> Self {
         Self(self.0.saturating_sub(count))
     }
@@ -213,8 +213,9 @@ impl EnsembleId {
         self.0
     }
 
-    /// The id of an ensemble that is recovered from this one: the same upper half, the next generation in the
-    /// 32 bits below, and random lowest bits, in which two recoveries of one ensemble differ.
+    /// The id for the ensemble that a recovery creates from this ensemble. The upper 64 bits stay, the next
+    /// 32 bits count the recoveries, and the lowest bits are random, so that two recoveries of the same
+    /// ensemble get different ids.
     pub const fn successor(self, random: u32) -> Self {
         let generation = self.generation().wrapping_add(1);
         Self(self.0 >> 64 << 64 | (generation as u128) << 32 | random as u128 | 1)

@@ -27,12 +27,13 @@ use super::quorum::{Tally, majority};
 /// A numbered value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposal<V> {
-    /// The number; no two proposers ever use the same.
+    /// The proposal number; no two proposers ever use the same number.
     pub ballot: Ballot,
     pub value: V,
 }
 
-/// One acceptor's state. It must be durable: an acceptor that loses it has broken its promise.
+/// The single-decree acceptor. Its state must be durable: an acceptor that loses the state has broken its
+/// promise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor<V> {
     promised: Ballot,
@@ -73,7 +74,7 @@ impl<V: Clone> Default for Acceptor<V> {
     }
 }
 
-/// One proposer's attempt to get a value chosen.
+/// The single-decree proposer: one attempt to get a value chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Proposer<V> {
     ballot: Ballot,
@@ -105,7 +106,7 @@ impl<V: Clone> Proposer<V> {
     }
 }
 
-/// Learns the chosen value. A value is chosen when a majority has accepted the same proposal.
+/// The single-decree learner. A value is chosen when a majority has accepted the same proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Learner<V> {
     votes: BTreeMap<Ballot, (V, Tally)>,
@@ -312,8 +313,8 @@ mod tests {
         assert_eq!(ensemble.chosen, BTreeSet::from(['v', 'w']));
     }
 
-    /// Safety is not liveness: two proposers can compete for ever, which is why one is distinguished (section
-    /// 2.4).
+    /// Safety is not liveness: two proposers can preempt each other forever, which is why the paper elects a
+    /// distinguished proposer (section 2.4).
     #[test]
     fn two_proposers_may_keep_each_other_from_ever_succeeding() {
         let mut ensemble = Three::new();

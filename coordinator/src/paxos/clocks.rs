@@ -1,9 +1,9 @@
-//! Checks that other servers' clocks run at the rate of this one, as leases assume.
+//! Checks that other servers' clocks run at the same rate as this server's clock, as leases assume.
 //!
-//! A heartbeat's acknowledgement carries a reading of the other clock, taken between sending and receipt.
-//! That bounds the offset of the two clocks. If no message delays can explain the offsets of two
-//! acknowledgements, the rates differ or a clock was set. That server's lease grants are then ignored, until
-//! it has passed a whole window without a fault.
+//! A heartbeat's acknowledgement carries a reading of the peer's clock, taken between the heartbeat's sending
+//! and the acknowledgement's receipt. That bounds the offset of the two clocks. If no message delays can
+//! explain the offsets of two acknowledgements, the rates differ or a clock was set. The peer's lease grants
+//! are then ignored, until its clock has passed a whole window without a fault.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -27,12 +27,12 @@ struct Observation {
     /// When the heartbeat of `base` was sent, and when it was acknowledged.
     began: (Moment, Moment),
     base: Offset,
-    /// A fault was found in this window, or in the one before it.
+    /// Whether a clock fault was found in this window, and whether in the previous window.
     fault: bool,
     fault_before: bool,
 }
 
-/// The clocks of the other servers, as one leader sees them.
+/// Checks the rates of the other servers' clocks, on a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Clocks {
     observations: BTreeMap<ServerId, Observation>,
@@ -46,12 +46,12 @@ impl Clocks {
         let fresh = Observation { began: (sent, now), base: seen, fault: false, fault_before: false };
         let observation = self.observations.entry(server).or_insert(fresh);
 
-        // The longest time between the two readings, whichever was first.
+        // The longest possible time between the two clock readings, whichever was first.
         let span = now.since(observation.began.0).max(observation.began.1.since(sent));
         // The least change of the clock offset that any message delays can explain.
         let ahead = seen.least - observation.base.most;
         let behind = observation.base.least - seen.most;
-        // Half of the drift that leases allow for.
+        // Tolerate half of the clock drift that leases allow for.
         let allowed = span.as_micros() as i64 * i64::from(options.clock_drift_ppm) / 2_000_000;
         observation.fault |= ahead.max(behind) > allowed;
 

@@ -1,16 +1,17 @@
-//! Checks that the servers' states are equal. Each reports the digest of its state at certain slots, and the
-//! leader compares those of one slot. Pure.
+//! Checks that the servers' states are equal. Each server reports the digest of its state at certain slots,
+//! and the leader compares the digests for the same slot. Pure.
 //!
-//! State machines that apply the same values are equal, unless one has a bug, faulty RAM or another version
-//! of the rules. A server that differs from the majority of full voters must stop, because its responses may
-//! be wrong. If no majority agrees, the difference is only logged.
+//! State machines that apply the same values are equal, unless a server has a bug, faulty RAM or another
+//! version of the rules. A server that differs from the majority of full voters must stop, because its
+//! responses may be wrong. If no majority agrees, the difference is only logged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::ballot::{ServerId, Slot};
 use super::quorum::majority;
 
-/// How many own digests are kept, because the leader's verdict is about an earlier slot.
+/// How many of its own digests a server keeps. The majority's digest, which the leader sends, may be for an
+/// earlier slot.
 const OWN_KEPT: usize = 8;
 /// For how many slots a leader keeps the reported digests.
 const SLOTS_KEPT: usize = 8;
@@ -49,7 +50,7 @@ impl Digests {
         self.own.back().copied().unwrap_or_default()
     }
 
-    /// Whether this server's digest for the slot of `verdict` is a different one.
+    /// Whether this server's digest differs from `verdict`, the majority's digest for the same slot.
     pub fn contradicts(&self, verdict: Digest) -> bool {
         self.own.iter().any(|own| own.slot == verdict.slot && own.value != verdict.value)
     }
@@ -75,7 +76,8 @@ impl Digests {
         self.reported.iter().rev().find_map(agreed).unwrap_or_default()
     }
 
-    /// A slot on which no majority can agree any more. Each is returned once.
+    /// A slot whose reported digests differ so much that no majority can agree any more. Each such slot is
+    /// returned once.
     pub fn dispute(&mut self, full: &BTreeSet<ServerId>) -> Option<Slot> {
         let is_disputed = |reported: &BTreeMap<ServerId, u64>| {
             let heard: usize = counted(reported, full).map(|(_, votes)| votes).sum();
@@ -95,7 +97,7 @@ impl Digests {
     }
 }
 
-/// Each digest that full voters have reported, with their number.
+/// Each distinct digest, with the number of full voters that have reported it.
 fn counted<'a>(
     reported: &'a BTreeMap<ServerId, u64>,
     full: &'a BTreeSet<ServerId>,
@@ -148,7 +150,7 @@ mod tests {
     }
 
     proptest! {
-        /// A differing minority never decides the verdict, and equal states are never disputed.
+        /// A differing minority never decides the agreed digest, and equal states are never disputed.
         #[test]
         fn a_minority_never_decides(count in 1u16..8, wrong in prop::collection::vec(1u64..4, 0..4)) {
             let wrong = &wrong[..wrong.len().min(usize::from(count) - majority(usize::from(count)))];

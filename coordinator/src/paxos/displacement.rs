@@ -1,8 +1,9 @@
-//! How a full membership admits another server: the spare that has been silent longest makes room. Pure.
+//! Admits a server to a full membership by evicting the spare (non-voter) that has been silent longest. Pure.
 //!
-//! That loses nothing, because no quorum counts a spare, and one change both removes it and admits the
-//! joiner. If the spare returns, it joins anew. The membership records it like a replaced voter, so that it
-//! doesn't take its removal for an operator's. Released versions read and keep that record too.
+//! The eviction loses nothing, because no quorum counts a spare, and a single change both removes the spare
+//! and admits the joiner. If the spare returns, it joins under a new id. The membership records the spare
+//! like a replaced voter, so that the spare doesn't mistake its eviction for an operator's removal. Released
+//! versions read and keep that record too.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,7 +12,8 @@ use std::time::Duration;
 use super::ballot::ServerId;
 use super::membership::{Change, ChangeError, Config, MEMBERS_LIMIT, Member, Standing, apply_change};
 
-/// A spare keeps its place during a shorter silence, such as a restart or the start after its admission.
+/// A spare is evicted only after this long a silence, so that a restart or its first start doesn't cost it
+/// its place.
 pub const SILENCE_MIN: Duration = Duration::from_secs(10);
 
 /// The membership with `joiner`. If `config` is full, a spare among the `silent` members leaves it.
@@ -25,7 +27,8 @@ pub fn admit(
         return apply_change(config, &join);
     }
 
-    // The joiner's predecessor goes first: the leader would remove it anyway once the joiner has its name.
+    // Prefer a spare at the joiner's own address: the leader would remove that spare anyway once the joiner
+    // has its name.
     let spares = config.members.iter().filter(|member| !member.role.votes());
     let displaced = spares
         .filter_map(|spare| Some((spare, *silent.get(&spare.id)?)))
@@ -36,15 +39,16 @@ pub fn admit(
     apply_change(&with_room, &join)
 }
 
-/// Makes `next`, which `change` has made of `before`, record the servers that may return undismissed.
+/// Carries the `Standing::Replaces` records over from `before` to `next`, the membership after `change`. Such
+/// a record names a server that was removed automatically, and so may return and be promoted.
 ///
-/// A member holds one such record, and may itself leave or get another. So the spares hold the records that
-/// no voter does, the newest spare the newest record. The oldest are forgotten if there are too few spares,
-/// which only withholds a vote.
+/// A member holds only one record, and may itself leave or get another record. So the spares hold the records
+/// that no voter holds, the newest spare the newest record. If there are too few spares, the oldest records
+/// are dropped, which only means that those servers aren't promoted automatically.
 pub fn pass_on_records(before: &Config, change: &Change, next: &mut Config) {
     let mut replaced: Vec<ServerId> = before.members.iter().filter_map(replaced_by).collect();
     if matches!(change, Change::Join { .. }) {
-        // Making room must not undo an operator's removal.
+        // A dismissed spare gets no record, because its eviction must not undo an operator's removal.
         let undismissed = before.members.iter().filter(|member| member.standing != Standing::Dismissed);
         replaced.extend(undismissed.map(|member| member.id).filter(|id| next.has_removed(*id)));
     }
@@ -138,7 +142,7 @@ mod tests {
     /// A joiner's standing, and the seconds of silence of the members at some positions.
     fn joins() -> impl Strategy<Value = Vec<(Standing, Vec<(usize, u64)>)>> {
         let standing = prop_oneof![7 => Just(Standing::Ordinary), 1 => Just(Standing::Dismissed)];
-        // The last positions are drawn more often, so that joiners are displaced in their turn.
+        // The last positions are drawn more often, so that recent joiners get evicted too.
         let position = prop_oneof![0..MEMBERS_LIMIT, MEMBERS_LIMIT - 3..MEMBERS_LIMIT];
         let silences = prop::collection::vec((position, 10..20u64), 0..4);
         prop::collection::vec((standing, silences), 1..120)

@@ -18,7 +18,8 @@ use super::message::Envelope;
 use super::moment::Moment;
 use super::value::Value;
 
-/// Numbers the writes of one process, from 1 on.
+/// The sequence number of a ledger write, from 1 on in each process. `Persisted` returns it when the write is
+/// durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -30,7 +31,7 @@ pub struct ReadId(pub u64);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
-/// An input of the engine.
+/// An input of the Paxos engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Event {
     /// The first event of every incarnation. Emits `Apply` for the slots above the snapshot that are known to
@@ -48,9 +49,9 @@ pub enum Event {
     Propose(Vec<Bytes>),
     /// A read that must see every write acknowledged before now. Completed by `ReadReady` or `ReadRejected`.
     Read(ReadId),
-    /// The sessions that were active here and await registration, as opaque bytes. Heartbeat acknowledgements
-    /// carry them to the leader until `TouchesRegistered`. At most one batch is in flight: a newer one
-    /// replaces it.
+    /// The sessions that were active on this server and that the leader hasn't registered yet, as opaque
+    /// bytes. Heartbeat acknowledgements carry the batch to the leader until `TouchesRegistered`. At most one
+    /// batch is in flight: a newer batch replaces it.
     Touches {
         /// Numbers the batches of this incarnation, from 1.
         batch: u64,
@@ -64,7 +65,7 @@ pub enum Event {
     },
     /// A snapshot requested by `TakeSnapshot` is durable and verified.
     SnapshotStored {
-        /// The last slot that it covers.
+        /// The last slot that the snapshot covers.
         slot: Slot,
         /// The snapshot's length in bytes, offered to servers that lag behind the log.
         bytes: u64,
@@ -78,7 +79,7 @@ pub enum Event {
     },
     /// A received snapshot is complete, verified and durable.
     SnapshotReceived {
-        /// The last slot that it covers.
+        /// The last slot that the snapshot covers.
         slot: Slot,
         /// The snapshot's length in bytes.
         bytes: u64,
@@ -89,11 +90,11 @@ pub enum Event {
     SnapshotBroken { slot: Slot },
     /// A snapshot requested by `TakeSnapshot` could not be stored. The next is requested when it is due.
     SnapshotNotStored {
-        /// The last slot that it would have covered.
+        /// The last slot that the snapshot would have covered.
         slot: Slot,
     },
-    /// A part of the ledger or of a snapshot is corrupt, or a full disk needs their space. Completed by
-    /// `Repaired`.
+    /// A part of the ledger or of a snapshot is corrupt, or the disk is full, so the engine must rewrite its
+    /// state. Completed by `Repaired`.
     CorruptionFound,
     /// The digest of this server's state after a slot (see `digests`).
     Digest(Digest),
@@ -104,13 +105,13 @@ pub enum Event {
     /// The connection to this peer was refused or reset. It is only a hint, which may start an election
     /// early.
     Unreachable(ServerId),
-    /// A part of a large response from this peer has arrived. A catch-up times out only on silence.
+    /// A part of a large response from this peer has arrived, so the catch-up must not time out yet.
     Receiving(ServerId),
     /// The leader at `ballot` reports for how long each member has not responded (see `silences`).
     Silences { ballot: Ballot, silences: BTreeMap<ServerId, Duration> },
 }
 
-/// An output of the engine.
+/// An output of the Paxos engine, for the driver to perform.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Action {
     /// Make this durable, then feed `Persisted`. A failed write stops the server.
@@ -123,7 +124,7 @@ pub enum Action {
     Leader(LeaderView),
     /// The read may be served now: everything that it must see has been applied here.
     ReadReady(ReadId),
-    /// No leader is known, or it has changed. Retry.
+    /// The read barrier failed, because no leader is known or the leader has changed. The driver must retry.
     ReadRejected(ReadId),
     /// The leader (this server) has received touches from `from`, itself included.
     Touched {
@@ -134,7 +135,8 @@ pub enum Action {
     },
     /// The leader has registered this server's touches up to this batch.
     TouchesRegistered { batch: u64 },
-    /// Outcome of `Reconfigure`. `Ok` once a majority of the new voters knows durably that they govern.
+    /// The outcome of `Reconfigure`. `Ok` once a majority of the new voters durably knows that the new
+    /// membership is in force.
     Reconfigured { id: RequestId, outcome: Result<(), ChangeError> },
     /// The membership in force or pending changed: these are the peers to be connected with.
     Peers(Config),
@@ -142,8 +144,9 @@ pub enum Action {
     TakeSnapshot {
         /// The last applied slot.
         slot: Slot,
-        /// The engine's part, to be stored with it and returned in `SnapshotReceived`. At a start,
-        /// `codec::decode_history` turns it into `Recovered::configs`.
+        /// The engine's part of the snapshot, the membership history. It must be stored with the snapshot,
+        /// and returned in `SnapshotReceived`. At startup, `codec::decode_history` turns it into
+        /// `Recovered::configs`.
         head: Bytes,
     },
     /// Slots up to this one are covered by a stored snapshot and no longer needed by the ledger.
@@ -156,18 +159,18 @@ pub enum Action {
         /// The envelope to send. Its message has the slot and offset, and lacks the bytes.
         envelope: Envelope,
     },
-    /// Put received bytes into the temporary file, then feed `SnapshotChunkStored`, or, if they complete it
-    /// and it verifies, `SnapshotReceived`.
+    /// Write received bytes to the temporary snapshot file. Then feed `SnapshotReceived` if the file is
+    /// complete and valid, or else `SnapshotChunkStored`.
     StoreSnapshotChunk {
         slot: Slot,
-        /// Where the bytes belong.
+        /// The chunk's offset in the snapshot.
         offset: u64,
         /// The snapshot's whole length in bytes.
         total: u64,
         bytes: Bytes,
     },
-    /// The repair is complete: data written before the last `CorruptionFound` may be deleted. A snapshot of
-    /// at least this slot and the later writes replace it.
+    /// The repair is complete: data written before the last `CorruptionFound` may be deleted, because a
+    /// snapshot of at least this slot and the later writes replace that data.
     Repaired { upto: Slot },
     /// The states of full voters differ after this slot, and no majority agrees.
     StatesDiffer { slot: Slot },
@@ -177,7 +180,7 @@ pub enum Action {
     Stop(Violation),
 }
 
-/// Why a server must stop at once.
+/// A violation of Paxos' safety, on which a server must stop at once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
 pub enum Violation {
     /// One ballot carried two values for one slot.
@@ -197,22 +200,22 @@ pub struct LeaderView {
     /// The leader, or none.
     pub leader: ServerId,
     pub ballot: Ballot,
-    /// Whether it is this server, and its `LeaderStart` has been applied.
+    /// Whether this server is the leader, and its `LeaderStart` has been applied.
     pub leading: bool,
 }
 
-/// One durable write. Its parts are made durable in the order of the fields.
+/// One write to the ledger. Its parts are made durable in the order of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Write {
     /// To be echoed by `Persisted`.
     pub ticket: Ticket,
-    /// The new promise, into the promise block, before any record.
+    /// A new promise, which is written to the promise block before any record.
     pub promise: Option<Ballot>,
     pub records: Vec<Record>,
     /// How far the chosen prefix reached: a hint that shortens recovery, never needed for safety.
     pub chosen_upto: Slot,
-    /// Whether corruption found at the start may still hide lost votes. The ledger keeps its uncertainty
-    /// marker until a write clears this.
+    /// Whether votes may still be missing because of corruption found at startup. The ledger keeps its
+    /// uncertainty marker until a write has this flag cleared.
     pub uncertain: bool,
 }
 
@@ -239,21 +242,23 @@ impl Record {
     }
 }
 
-/// The state recovered from disk at the start.
+/// The Paxos state that was recovered from the ledger at startup.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Recovered {
     pub promised: Ballot,
     /// The ledger's records, in the order in which they were written.
     pub records: Vec<Record>,
-    /// The highest hint found. It must be 0 if an older snapshot is used because the newest is unreadable:
-    /// only the newer one may have superseded the votes in the slots between the two.
+    /// The highest commit hint (`Write::chosen_upto`) in the ledger. It must be 0 if an older snapshot is
+    /// used because the newest is unreadable: votes in the slots between the two snapshots may be superseded,
+    /// which only the newer snapshot shows.
     pub chosen_upto: Slot,
-    /// The last slot covered by the snapshot loaded (0: none), and its length.
+    /// The slot and length of the snapshot that was loaded, if any.
     pub snapshot: Option<SnapshotMeta>,
     /// The memberships, from the snapshot's head. A founder's first membership is at slot 0.
     pub configs: ConfigHistory,
-    /// The membership that admitted this server, or a founder's first one. Until the server has learned that
-    /// far, it fetches from these members, because those of earlier memberships may all be gone.
+    /// The membership that admitted this server, or the founding membership for a founder. Until the server
+    /// has caught up to its admission, it fetches from these members, because the members of earlier
+    /// memberships may all be gone.
     pub entry: Arc<Config>,
     /// Corruption was found: records for slots above this one may have been lost.
     pub uncertain_above: Option<Slot>,
@@ -290,8 +295,8 @@ pub struct Options {
     pub window: u64,
     /// With this many bytes in flight, no further slot is proposed.
     pub window_bytes: usize,
-    /// A membership governs this many slots after the one in which it is chosen. Stored ledgers are replayed
-    /// with it, so only tests may change it.
+    /// A membership takes effect this many slots after the slot in which it is chosen. Stored ledgers are
+    /// replayed with this value, so only tests may change it.
     pub alpha: u64,
     /// The most entries in a batch.
     pub batch_entries: usize,
@@ -379,7 +384,7 @@ impl Actions {
     }
 }
 
-/// A point-in-time view for status pages and tests.
+/// A point-in-time view of the engine, for status pages and tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub identity: Identity,
@@ -387,7 +392,7 @@ pub struct Status {
     pub promised: Ballot,
     /// The chosen and applied prefix.
     pub chosen_upto: Slot,
-    /// Slots at or below are no longer in the log.
+    /// Slots up to this one are no longer in the log, only in the snapshot.
     pub floor: Slot,
     /// The membership that governs the next slot.
     pub config: Config,
@@ -395,8 +400,9 @@ pub struct Status {
     pub lease_until: Option<Moment>,
     /// The measured round trip; zero on a fast network.
     pub round_trip: Duration,
-    /// Whether lost votes may still matter.
+    /// Whether votes may have been lost to corruption, and may still matter.
     pub uncertain: bool,
-    /// Votes for slots that are open here. A witness keeps them until every full voter holds what was chosen.
+    /// The number of votes held for open slots. A witness keeps its votes until every full voter has stored
+    /// the chosen values.
     pub votes_kept: usize,
 }

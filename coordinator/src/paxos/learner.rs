@@ -15,10 +15,10 @@ use super::value::Value;
 /// once.
 const SNAPSHOT_SPREAD: u64 = 16;
 
-/// The values that one server knows to be chosen.
+/// The Multi-Paxos learner: the values that one server knows to be chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Learner {
-    /// Slots at or below are in the snapshot only.
+    /// Slots up to this one are no longer in the log, only in the snapshot.
     floor: Slot,
     /// The values of `(floor, chosen_upto]`.
     log: VecDeque<Value>,
@@ -53,7 +53,7 @@ impl Learner {
         self.chosen_upto
     }
 
-    /// Slots at or below are no longer in the log.
+    /// The last slot that is no longer in the log, only in the snapshot.
     pub fn floor(&self) -> Slot {
         self.floor
     }
@@ -74,8 +74,8 @@ impl Learner {
         }
     }
 
-    /// The values of the log from `from` on (which must be above the floor), as many as fit `bytes_limit`, at
-    /// least one.
+    /// The values of the log from slot `from` on, which must be above the floor: as many as fit into
+    /// `bytes_limit`, but at least one.
     pub fn values_from(&self, from: Slot, bytes_limit: usize) -> Vec<Value> {
         let mut bytes = 0;
         let mut values = Vec::new();
@@ -127,7 +127,8 @@ impl Learner {
         Some((slot, value))
     }
 
-    /// Whether a snapshot is due; true only once until it is stored. `share` (0 to 15) staggers the servers.
+    /// Whether a snapshot is due. If so, marks the snapshot as in progress. `share` (0 to 15) offsets the
+    /// thresholds, so that the servers take snapshots at different times.
     pub fn wants_snapshot(&mut self, options: &Options, share: u64) -> bool {
         let part = |whole: u64| whole / 2 + whole / 2 * share / SNAPSHOT_SPREAD;
         // Both thresholds grow with a large tree, so that snapshots cost a bounded share of all writing.
@@ -205,7 +206,7 @@ impl Learner {
         self.beyond.iter().map(|(slot, value)| (*slot, value))
     }
 
-    /// A peer's snapshot has replaced the state.
+    /// Restarts the learner from a peer's snapshot, which has replaced the state.
     pub fn restored(&mut self, meta: SnapshotMeta) {
         assert!(meta.slot > self.chosen_upto, "a snapshot is installed only to get ahead");
         *self = Self { beyond: self.beyond.split_off(&meta.slot.next()), ..Self::new(Some(meta)) };

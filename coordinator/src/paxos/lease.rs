@@ -1,9 +1,9 @@
-//! Leader leases. Choosing a value never depends on them: a lease lets the leader confirm keep-alives
+//! Leader leases. Choosing a value never depends on a lease. A lease lets the leader confirm keep-alives
 //! without a round of heartbeats, and keeps elections from disturbing a healthy leader.
 //!
-//! An acceptor that hears a leader at ballot b promises to grant no other server's prepare or pre-vote for
-//! the time L *from receipt, on its own clock*. The leader may rely on that for L, less the allowed clock
-//! drift, *from when it sent* the message that a majority has acknowledged.
+//! An acceptor that hears a leader promises to grant no other server's prepare or pre-vote for the lease time
+//! L, *counted from receipt, on the acceptor's clock*. The leader may rely on that promise for L, less the
+//! allowed clock drift, *counted from when it sent* the message that a majority has acknowledged.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -21,7 +21,7 @@ const LEASE_MARGIN: Duration = Duration::from_millis(20);
 /// The most rounds that wait for their acknowledgements.
 const ROUNDS_LIMIT: usize = 256;
 
-/// The acceptor's side: the lease that it has granted.
+/// The acceptor's side of a lease: the leader that it has granted the lease to, and until when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Grant {
     ballot: Ballot,
@@ -29,8 +29,8 @@ pub struct Grant {
 }
 
 impl Grant {
-    /// Grants are not stored, so after a start the longest possible one is assumed, to the promised ballot
-    /// (I15).
+    /// The grant to assume after a start. Grants are not stored, so a full lease is assumed for the owner of
+    /// the promised ballot (I15).
     pub fn after_start(promised: Ballot, now: Moment, options: &Options, mutations: Mutations) -> Self {
         let wait = if mutations.has(Mutation::NoWaitAfterRestart) { Duration::ZERO } else { options.lease };
         Self { ballot: promised, until: if promised.is_none() { Moment::ZERO } else { now.after(wait) } }
@@ -48,8 +48,8 @@ impl Grant {
         }
     }
 
-    /// The remaining time of a lease that blocks `candidate`. Its own lease never does: a server that runs
-    /// for election again has stopped leading, and a restarted one has no lease.
+    /// For how much longer the granted lease blocks `candidate`. The candidate's own lease never blocks it: a
+    /// server that runs for election again has stopped leading, and a restarted server has no lease.
     pub fn left(&self, candidate: Ballot, now: Moment) -> Duration {
         if self.ballot.owner() == candidate.owner() { Duration::ZERO } else { self.until.since(now) }
     }
@@ -59,7 +59,8 @@ impl Grant {
     }
 }
 
-/// The leader's side: when each round of heartbeats was sent, and which servers have acknowledged it.
+/// The leader's side of a lease: when each round of heartbeats was sent, and which servers have acknowledged
+/// it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaderLease {
     round: u64,
@@ -87,7 +88,7 @@ impl LeaderLease {
         }
     }
 
-    /// Begins a round of heartbeats; its number goes into them.
+    /// Begins a round of heartbeats, and returns the round number for the heartbeats to carry.
     pub fn begin_round(&mut self, now: Moment) -> u64 {
         self.round += 1;
         if self.sent.len() == ROUNDS_LIMIT {
@@ -126,8 +127,8 @@ impl LeaderLease {
         }
     }
 
-    /// Drops the acknowledgements of a server that has restarted. It waits before it helps another leader,
-    /// but the rounds of a read must be acknowledged again.
+    /// Drops the acknowledgements of a server that has restarted. The server waits out a lease before it
+    /// helps another leader, but it must acknowledge a read's heartbeat round again.
     pub fn reset(&mut self, server: ServerId) {
         self.acknowledged.remove(&server);
         self.clocks.reset(server);
@@ -143,7 +144,8 @@ impl LeaderLease {
         self.least(configs, |server| self.acknowledged.get(&server).map(|(round, _)| *round)).unwrap_or(0)
     }
 
-    /// The latest moment such that majorities of all of `configs` acknowledged something sent then or later.
+    /// The send time of the latest heartbeat round that majorities of all `configs` have acknowledged, or
+    /// else the start of this leadership.
     pub fn confirmed_at<'a>(&self, configs: impl Iterator<Item = &'a std::sync::Arc<Config>>) -> Moment {
         self.least(configs, |server| self.heard(server)).unwrap_or(self.since).max(self.since)
     }

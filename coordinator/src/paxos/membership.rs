@@ -1,7 +1,8 @@
 //! The members of the ensemble, and the slots that each membership governs.
 //!
 //! A membership chosen in slot `i` governs the slots from `i + alpha` on, and no slot beyond `chosen + alpha`
-//! may be proposed. So a proposer always knows the membership of its slot. One change is made at a time.
+//! may be proposed. So a proposer always knows the membership of its slot. One change is made at a time. The
+//! *state* is the tree: a *full* voter holds it, and a witness doesn't.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -32,7 +33,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The name in the log and in the console, which is also that in the status.
+    /// The role's name, as the log, the console and the status show it.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Voter => "voter",
@@ -42,12 +43,13 @@ impl Role {
         }
     }
 
-    /// Whether its votes count.
+    /// Whether a member with this role counts towards a quorum.
     pub const fn votes(self) -> bool {
         matches!(self, Self::Voter | Self::Witness)
     }
 
-    /// Whether it holds the state, and so can serve clients. This never changes for a server id.
+    /// Whether a member with this role holds the tree, and so can serve clients. This never changes for a
+    /// server id.
     pub const fn holds_state(self) -> bool {
         matches!(self, Self::Voter | Self::Learner)
     }
@@ -58,17 +60,18 @@ impl Role {
     }
 }
 
-/// What a member's record keeps about how it got or lost a vote, which the membership would otherwise forget.
+/// How a member got or lost its vote, which decides what automatic changes may do with the member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Standing {
     #[default]
     Ordinary,
-    /// The leader gave it a vote, to grow the ensemble or to spread it over zones.
+    /// A leader promoted the member, to grow the ensemble or to spread the votes over zones.
     Promoted,
-    /// A leader has removed this silent server, which may therefore return as a spare. A voter with this
-    /// standing has its vote from a leader; a spare only holds the record (see `displacement`).
+    /// Records that a leader has automatically removed the silent server with this id, which may therefore
+    /// return as a spare. A voter with this standing got its vote from a leader; a spare only holds the
+    /// record (see `displacement`).
     Replaces(ServerId),
-    /// An operator has removed its former id, so only an operator gives it a vote.
+    /// An operator has removed this server under a former id, so only an operator may promote it.
     Dismissed,
 }
 
@@ -79,7 +82,7 @@ impl Standing {
     }
 }
 
-/// Who a server is (decision 0071).
+/// One server's record in the membership: its id, role and addresses (decision 0071).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Member {
     pub id: ServerId,
@@ -93,7 +96,8 @@ pub struct Member {
     pub client: String,
     /// The server's zone, meaning a failure domain, or empty.
     pub zone: String,
-    /// Drawn by a joining server, so that a repeated join request gets the same id. 0 for founders.
+    /// A random number from the joining server, so that a repeated join request gets the same id. 0 for
+    /// founders.
     pub token: u64,
     pub standing: Standing,
 }
@@ -144,7 +148,7 @@ impl Config {
         self.next_id <= ServerId::FIRST.next()
     }
 
-    /// Whether another server has taken the vote or the place of `id` without an operator.
+    /// Whether `id` was replaced or evicted automatically, rather than removed by an operator.
     pub fn has_replaced(&self, id: ServerId) -> bool {
         self.members.iter().any(|member| member.standing == Standing::Replaces(id))
     }
@@ -156,7 +160,8 @@ impl Config {
 
         for new in self.members.iter_mut().filter(|new| new.role.votes() && !before.is_voter(new.id)) {
             new.standing = match replaced {
-                // A namesake carries on the record of an earlier replacement.
+                // A new server at the old voter's address inherits the old voter's record of an earlier
+                // replacement.
                 Some(old) if new.peer == old.peer && is_stand_in(old) => old.standing,
                 Some(old) => Standing::Replaces(old.id),
                 None if is_stand_in(new) => new.standing,
@@ -165,8 +170,9 @@ impl Config {
         }
     }
 
-    /// Records which votes are an operator's after the requested change from `before` to this membership, so
-    /// that no leader moves them. Whoever sets the number of voters also decides on those that growth added.
+    /// Marks the votes that an operator has assigned in the change from `before` to this membership, so that
+    /// no leader moves them. An operator who changes the number of voters also takes over the votes that
+    /// automatic growth had added.
     pub fn record_requested_change(&mut self, before: &Self) {
         let is_resized = self.voters().len() != before.voters().len();
         for voter in self.members.iter_mut().filter(|member| member.role.votes()) {
@@ -233,8 +239,8 @@ pub enum ChangeError {
     Unknown,
 }
 
-/// The memberships that matter: the one in force, those before it that still govern open slots, and a pending
-/// one.
+/// The memberships that still matter: the current one, earlier ones that still govern open slots, and a
+/// chosen one that isn't in force yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConfigHistory {
     /// Each membership with the slot in which it was chosen; ascending and never empty. The founding one is
@@ -304,9 +310,9 @@ impl ConfigHistory {
         last.is_some_and(|(chosen, _)| self.governs_from(*chosen) <= slot)
     }
 
-    /// Whether a membership chosen in `slot` takes effect. One inside the window of the latest was proposed
-    /// without knowing that one, and re-proposed by a new leader. It is ignored, or it would undo the latest
-    /// and assign its ids again.
+    /// Whether a membership chosen in `slot` takes effect. A membership less than `alpha` slots after the
+    /// latest was proposed without knowledge of the latest, and re-proposed by a new leader. It must be
+    /// ignored, or it would undo the latest membership and reuse its server ids.
     pub fn admits(&self, slot: Slot) -> bool {
         let (latest, _) = self.latest();
         slot > latest && (latest == Slot::ZERO || slot >= self.governs_from(latest))
@@ -367,7 +373,7 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
             return apply_change(config, &Change::Voters(voters));
         }
         Change::Remove(ids) => {
-            // Repeating a removal is harmless, but a number that was never given out is a mistake.
+            // Repeating a removal is harmless, but an id that was never assigned is a mistake.
             if ids.iter().any(|id| *id >= config.next_id) {
                 return Err(ChangeError::Invalid("no such server"));
             }
@@ -394,7 +400,7 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
         }
     }
 
-    // ZooKeeper's tools change one server at a time, and so pass through even numbers.
+    // ZooKeeper's tools change one server at a time, and so pass through even numbers of voters.
     let allows_even = matches!(change, Change::Roles(_)) || next.voters().len() == config.voters().len();
     check_shape(&next, allows_even)?;
 
@@ -407,8 +413,8 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
 }
 
 /// Requires a full voter, more full voters than witnesses, at most [`VOTERS_LIMIT`] voters, and an odd number
-/// unless `allows_even` is set. Witnesses delete a value that every full voter holds, so it must exist on
-/// more than one.
+/// of voters unless `allows_even` is set. Witnesses delete a value once every full voter holds it, so an
+/// ensemble with a witness needs several full voters.
 fn check_shape(config: &Config, allows_even: bool) -> Result<(), ChangeError> {
     let voters = config.voters().len();
     let full = config.members.iter().filter(|m| m.role == Role::Voter).count();

@@ -10,8 +10,9 @@ use super::digests::Digest;
 use super::moment::Moment;
 use super::value::Value;
 
-/// This bit in the id of a `ReadIndex` says that its sender extends its granted lease on the response, so
-/// that the request can replace a round. Released versions never set it, and echo it with the id.
+/// A flag in the id of a `ReadIndex`: the sender extends the lease that it grants when the response arrives,
+/// so the request can replace a heartbeat round. Released versions never set the flag, and echo it with the
+/// id.
 pub const EXTENDS_GRANT: u64 = 1 << 63;
 
 /// A message with its addresses.
@@ -23,8 +24,8 @@ pub struct Envelope {
     /// The sender's incarnation.
     pub from_incarnation: Incarnation,
     pub to: ServerId,
-    /// The recipient's incarnation, as far as the sender knows it. A reply must have the current one; a
-    /// request need not.
+    /// The recipient's incarnation, as far as the sender knows it. A reply must name the current incarnation;
+    /// a request may leave it unknown.
     pub to_incarnation: Incarnation,
     /// The slot of the latest membership that the sender has applied.
     pub config_slot: Slot,
@@ -36,12 +37,12 @@ pub struct Envelope {
 pub enum Report {
     /// The acceptor's highest-numbered vote in the slot.
     Accepted { ballot: Ballot, value: Value },
-    /// It knows that this value is chosen.
+    /// The acceptor knows that this value is chosen.
     Chosen { value: Value },
 }
 
 impl Report {
-    /// Roughly the bytes of its value.
+    /// The approximate size of the reported value, in bytes.
     pub fn weight(&self) -> usize {
         let (Self::Accepted { value, .. } | Self::Chosen { value }) = self;
         value.weight()
@@ -71,11 +72,11 @@ pub struct Promise {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Heartbeat {
     pub ballot: Ballot,
-    /// The leader's chosen prefix, which confirms a follower's votes of this ballot only. A witness instead
-    /// gets the prefix that every full voter knows durably, in accepts too, and may delete its votes up to
-    /// there.
+    /// The leader's commit index. It confirms only the votes that a follower has cast at this ballot. A
+    /// witness instead gets the prefix that every full voter knows durably, also in `Accept`, and may delete
+    /// its votes up to that slot.
     pub chosen_upto: Slot,
-    /// Counts the rounds of this leadership.
+    /// The number of this heartbeat round, counted within the leadership.
     pub round: u64,
     /// The highest slot proposed at this ballot; 0 until `LeaderStart` is proposed.
     pub last_proposed: Slot,
@@ -98,11 +99,12 @@ pub struct HeartbeatAck {
     pub round: u64,
     /// The sender's chosen and applied prefix, as far as its values are durable there.
     pub applied_upto: Slot,
-    /// The prefix that it would know to be chosen after a crash, and so will never fetch or prepare again.
+    /// The prefix that the sender would know to be chosen after a crash, and so will never fetch or prepare
+    /// again.
     pub known_upto: Slot,
-    /// The sender's batch of touches that isn't registered yet (0: none).
+    /// The number of the sender's batch of session touches that isn't registered yet, or 0.
     pub touches: u64,
-    /// The encoded sessions.
+    /// The session ids in that batch of touches, encoded.
     pub payload: Bytes,
     /// The sender's monotonic clock.
     pub clock: Moment,
@@ -137,7 +139,7 @@ pub enum Message {
     /// Phase 1a for all slots from `from_slot` on.
     Prepare {
         ballot: Ballot,
-        /// The first slot of interest.
+        /// The first slot that the candidate doesn't know to be chosen.
         from_slot: Slot,
         /// The ballot of a leader that has given up its lease and requested this candidacy, or none.
         released: Ballot,
@@ -152,8 +154,8 @@ pub enum Message {
         /// The leader's chosen prefix.
         chosen_upto: Slot,
     },
-    /// Phase 2b: the sender's votes in these slots are durable. It goes to the ballot's owner, or from that
-    /// leader to a follower that forms a majority with it.
+    /// Phase 2b: the sender's votes in these slots are durable. Sent to the ballot's owner, or by that leader
+    /// to a follower that forms a majority with it (see `engine/shared_votes`).
     Accepted {
         ballot: Ballot,
         slots: Vec<SlotRange>,
@@ -164,9 +166,9 @@ pub enum Message {
         ballot: Ballot,
         /// The sender's promise.
         promised: Ballot,
-        /// The rest of a lease granted to another leader.
+        /// The remaining time of a lease that the sender has granted to another leader.
         lease_left: Duration,
-        /// The sender's chosen prefix. A candidate below its log floor must catch up first.
+        /// The sender's chosen prefix. A candidate that is too far behind must catch up to it first.
         chosen_upto: Slot,
     },
     Heartbeat(Heartbeat),
@@ -184,9 +186,9 @@ pub enum Message {
         /// The sender's chosen prefix.
         chosen_upto: Slot,
     },
-    /// Offers a snapshot to a server that is below the sender's log.
+    /// Offers a snapshot to a server that needs slots which have left the sender's log.
     SnapOffer {
-        /// The last slot that it covers.
+        /// The last slot that the snapshot covers.
         slot: Slot,
         /// The snapshot's length in bytes.
         bytes: u64,
@@ -211,8 +213,8 @@ pub enum Message {
     Forward {
         entries: Vec<Bytes>,
     },
-    /// Requests the slot that a read which starts now must wait for. It also confirms that the sender has
-    /// promised no ballot above the recipient's.
+    /// Requests the read index: the slot that a read which starts now must wait for. The request also
+    /// confirms that the sender has promised no ballot above the recipient's.
     ReadIndex {
         /// Echoed in the response.
         id: u64,
@@ -230,13 +232,13 @@ pub enum Message {
     },
     /// A leadership transfer: the recipient starts phase 1 at once, without a pre-vote.
     TransferNow {
-        /// The ballot that ends.
+        /// The ballot of the leader that is stepping down.
         ballot: Ballot,
     },
 }
 
 impl Message {
-    /// Whether it is a response, which must name the recipient's current incarnation.
+    /// Whether the message is a response, which must name the recipient's current incarnation.
     pub fn is_reply(&self) -> bool {
         matches!(
             self,
@@ -251,7 +253,7 @@ impl Message {
         )
     }
 
-    /// Whether it belongs on the bulk channel, where it can't delay heartbeats.
+    /// Whether the message belongs on the bulk channel, where it can't delay heartbeats.
     pub fn is_bulk(&self) -> bool {
         matches!(
             self,
@@ -278,7 +280,7 @@ impl Message {
         }
     }
 
-    /// The message's name, for dialogues and traces.
+    /// The message's name, for traces.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Canvass { .. } => "Canvass",

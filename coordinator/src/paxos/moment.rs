@@ -1,4 +1,4 @@
-//! Time as an argument: pure modules never read a clock.
+//! Clock readings, which are passed as arguments, because pure modules never read a clock.
 
 use std::fmt;
 use std::time::Duration;
@@ -46,11 +46,11 @@ impl fmt::Debug for Moment {
     }
 }
 
-/// The clock readings for one event.
+/// The monotonic and wall-clock readings that are passed with one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Now {
     /// The monotonic clock: durations, timeouts, leases.
     pub at: Moment,
-    /// The wall clock. It only goes into values.
+    /// The wall clock, which is used only for the timestamps in proposed values.
     pub wall: Timestamp,
 }

@@ -1,5 +1,6 @@
-//! Deliberate bugs. A simulator or model checker that misses one proves nothing, so `tests/sim/mutants.rs`
-//! and `tests/model_checking.rs` enable each and require that it is caught.
+//! Deliberately planted bugs, which test the tests. A simulator or model checker that misses such a bug
+//! proves nothing, so `tests/sim/mutants.rs` and `tests/model_checking.rs` enable each bug and require that
+//! it is caught.
 //!
 //! In a release build without the feature `mutants`, [`Mutations`] has no state and every check is false at
 //! compile time.
@@ -64,7 +65,7 @@ impl Mutation {
     ];
 }
 
-/// The bug enabled in one engine, if any.
+/// The planted bug that is enabled in one engine, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Mutations {
     #[cfg(any(debug_assertions, feature = "mutants"))]

@@ -1,7 +1,7 @@
-//! Pending writes, and the messages that must wait until these are durable.
+//! The engine's pending disk writes, and the messages that must wait until those writes are durable.
 //!
-//! Every step's writes leave as one [`Write`] with a ticket. Promises, votes and prepares are held under the
-//! newest ticket, and are released in order once that ticket is durable.
+//! All writes of one step are issued as one [`Write`] with a ticket. Promises, votes and prepares are held
+//! under the newest ticket, and are released in order once that ticket's write is durable.
 
 use std::collections::VecDeque;
 
@@ -10,10 +10,10 @@ use super::event::{Record, Ticket, Write};
 use super::message::Envelope;
 use super::moment::Moment;
 
-/// An output that waits for the disk.
+/// An output of the engine that is held back until a disk write is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Held {
-    /// A promise, prepare or acknowledgement.
+    /// A message to send: a promise, a prepare or a heartbeat acknowledgement.
     Send(Envelope),
     /// A vote, for the owner of the ballot, who may be this server.
     Vote { ballot: Ballot, slot: Slot },
@@ -21,13 +21,13 @@ pub(super) enum Held {
     OwnPromise(Ballot),
 }
 
-/// The writes in flight, and the outputs that wait for them.
+/// The engine's disk writes in flight, and the outputs that wait for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Outbox {
     issued: Ticket,
     persisted: Ticket,
     promise: Option<Ballot>,
-    /// The write with the latest promise, until it is durable.
+    /// The ticket of the write that holds the latest promise, until that write is durable.
     promise_ticket: Option<Ticket>,
     records: Vec<Record>,
     held: VecDeque<(Ticket, Held)>,
@@ -73,7 +73,7 @@ impl Outbox {
         self.held.push_front((Ticket(0), held));
     }
 
-    /// The write of this step, if it has one.
+    /// Issues this step's write, if the step has anything to write.
     pub fn flush(&mut self, chosen_upto: Slot, uncertain: bool, now: Moment) -> Option<Write> {
         if !self.is_dirty() {
             return None;
@@ -126,8 +126,8 @@ impl Outbox {
         self.promise.is_some() || !self.records.is_empty()
     }
 
-    /// The part of the chosen prefix whose values are durable here. After a crash they may not be known as
-    /// chosen.
+    /// The part of the chosen prefix whose values are durable on this server. After a crash, the server may
+    /// not know that those values are chosen.
     pub fn durable_upto(&self, chosen_upto: Slot) -> Slot {
         if self.is_clean() { chosen_upto } else { self.known_upto }
     }

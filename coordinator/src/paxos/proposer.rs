@@ -1,8 +1,8 @@
-//! The proposer: phase 1 once per leadership, phase 2 pipelined in a window.
+//! The proposer: phase 1 once per leadership, and phase 2 pipelined in a window of slots.
 //!
-//! It first proposes, slot by slot, the values that the promises of phase 1 require (P2c), then its own
-//! `LeaderStart`, and then clients' entries. It knows no network or disk: the engine sends its proposals, and
-//! passes it the durable votes.
+//! The proposer first proposes, slot by slot, the values that the promises of phase 1 require (P2c), then its
+//! own `LeaderStart`, and then clients' entries. It does no I/O: the engine sends the proposals, and passes
+//! the durable votes back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ use super::value_choice::{Finding, Promises};
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct InFlight {
     value: Value,
-    /// The weight of the value.
+    /// The approximate size of the value.
     bytes: usize,
     votes: Tally,
     sent: Moment,
@@ -66,7 +66,7 @@ impl Queue {
     }
 }
 
-/// The state from which the proposer picks its next proposal.
+/// The engine state that the proposer reads to pick its next proposal.
 pub(super) struct View<'a> {
     /// The chosen values.
     pub learner: &'a Learner,
@@ -81,7 +81,7 @@ pub(super) struct View<'a> {
     pub push_upto: Slot,
 }
 
-/// One ballot's proposals.
+/// The Multi-Paxos proposer of one leadership: the proposals at one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Proposer {
     ballot: Ballot,
@@ -94,7 +94,7 @@ pub(super) struct Proposer {
     assigned: u64,
     /// A membership to be proposed before the queued entries.
     config: Option<Arc<Config>>,
-    /// Where `LeaderStart` was proposed; 0 before.
+    /// The slot of this leader's `LeaderStart`; 0 until that is proposed.
     start: Slot,
     mutations: Mutations,
 }
@@ -130,12 +130,12 @@ impl Proposer {
         self.promises.add(server, promise);
     }
 
-    /// The highest slot proposed, once `LeaderStart` is among them; 0 before.
+    /// The highest slot proposed; 0 until `LeaderStart` is proposed.
     pub fn last_proposed(&self) -> Slot {
         if self.start == Slot::ZERO { Slot::ZERO } else { self.next.minus(1) }
     }
 
-    /// Where `LeaderStart` was proposed; 0 before.
+    /// The slot of this leader's `LeaderStart`; 0 until that is proposed.
     pub fn start(&self) -> Slot {
         self.start
     }
@@ -160,7 +160,7 @@ impl Proposer {
         self.assigned
     }
 
-    /// A membership to be proposed next.
+    /// Queues a membership, which is proposed before the queued entries.
     pub fn enqueue_config(&mut self, config: Arc<Config>) {
         self.config = Some(config);
     }
@@ -175,7 +175,7 @@ impl Proposer {
         self.in_flight.is_empty()
     }
 
-    /// The next proposal, if there is one to be made now. It counts as sent.
+    /// The next proposal, if one can be made now. The proposal is recorded as sent.
     pub(super) fn next_proposal(&mut self, now: Now, view: &View<'_>) -> Option<(Slot, Value)> {
         self.next = self.next.max(view.learner.chosen_upto().next());
         while view.learner.value(self.next).is_some() {
@@ -226,9 +226,9 @@ impl Proposer {
             return Some(Value::Noop);
         }
 
-        // A proposal costs every server the same, whatever its size. So a further one waits until as many
-        // entries are queued as are in flight: under load few proposals carry them all, and a slow link still
-        // fills within a round trip.
+        // A proposal has a fixed cost on every server, whatever its size. So a further proposal waits until
+        // as many entries are queued as are in flight. Under load a few large proposals then carry all
+        // entries, and a slow link still fills within a round trip.
         let is_worth_a_slot = view.disk_free && self.queue.entries.len() as u64 >= self.entries_in_flight();
         let is_batch_due =
             is_worth_a_slot || self.in_flight.is_empty() || self.queue.fills_batch(view.options);
@@ -243,7 +243,7 @@ impl Proposer {
         Some(Value::batch(time, batch))
     }
 
-    /// Whether `server` has promised without being certain of its vote in the next slot.
+    /// Whether `server` has promised, but may have lost its vote in the next slot to corruption.
     pub fn was_uncertain(&self, server: ServerId) -> bool {
         self.promises.is_uncertain(server, self.next)
     }
@@ -286,8 +286,9 @@ impl Proposer {
         chosen
     }
 
-    /// A slot was learned from another server. False if its value is not the one proposed here: a higher
-    /// ballot has then taken over, and nothing more may be announced at this one.
+    /// Handles a chosen value that was learned from another server. Returns false if this proposer proposed a
+    /// different value: a higher ballot has then taken over, and nothing more may be announced at this
+    /// ballot.
     pub fn learned(&mut self, slot: Slot, value: &Value) -> bool {
         let proposed_another = self.in_flight.get(&slot).is_some_and(|proposal| proposal.value != *value);
         if proposed_another && !self.mutations.has(Mutation::CommitIndexIgnoresBallot) {
@@ -298,7 +299,8 @@ impl Proposer {
         true
     }
 
-    /// The prefix has grown: reports below are no longer needed.
+    /// Drops the promises' reports and the proposals in flight for the slots up to `chosen_upto`, which are
+    /// chosen.
     pub fn chosen(&mut self, chosen_upto: Slot) {
         self.promises.prune_below(chosen_upto.next());
         self.in_flight = self.in_flight.split_off(&chosen_upto.next());

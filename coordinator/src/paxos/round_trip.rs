@@ -1,14 +1,14 @@
 //! The measured round trip between servers, by which the engine stretches its timeouts. Pure.
 //!
-//! Only liveness depends on it. The lease keeps its configured length: where a round trip outlasts it, the
-//! leader waits for a round of heartbeats instead (`engine/keep_alive`).
+//! Only liveness depends on the measurement. The lease keeps its configured length: if a round trip is longer
+//! than the lease, the leader waits for a round of heartbeats instead (`engine/keep_alive`).
 
 use std::time::Duration;
 
 use super::event::Options;
 use super::moment::Moment;
 
-/// The last two samples.
+/// Estimates the round trip from the last two samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundTrip {
     samples: [Duration; 2],
@@ -17,13 +17,14 @@ pub struct RoundTrip {
 }
 
 impl RoundTrip {
-    /// A request sent at `sent` has had its response, after `trips` round trips.
+    /// Records a sample: a request sent at `sent` got its response after `trips` round trips.
     pub fn sample(&mut self, sent: Moment, now: Moment, trips: u32, options: &Options) {
         let sample = (now.since(sent) / trips).min(options.round_trip_max);
         if sample < options.heartbeat / 2 {
             *self = Self::default();
         } else if self.sampled_at.is_none_or(|last| last <= sent) {
-            // Requests that overlap were delayed by the same pause, and count once.
+            // Requests that overlap in time may have been delayed by the same pause, so only the first
+            // counts.
             *self = Self { samples: [self.samples[1], sample], sampled_at: Some(now) };
         }
     }
@@ -33,8 +34,8 @@ impl RoundTrip {
         self.samples[0].min(self.samples[1])
     }
 
-    /// The configured options, stretched by the round trip. The election timeouts also spread, so that one
-    /// candidate is heard before the next one starts.
+    /// The configured options, with the timeouts stretched by the round trip. The range of election timeouts
+    /// also widens, so that one candidate is heard before the next starts.
     pub fn stretch(&self, configured: &Options) -> Options {
         let round_trip = self.estimate();
         Options {

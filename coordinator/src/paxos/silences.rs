@@ -1,7 +1,7 @@
-//! For how long each member has not responded to any leader.
+//! Counts each member's downtime: for how long the member has not responded to any leader.
 //!
-//! The leader counts, and reports to the others, so that its successor continues the count. Time without a
-//! leader is left out: a member has nobody to respond to then.
+//! The leader counts, and reports to the other servers, so that its successor continues the count. Time
+//! without a leader is left out, since a member has nobody to respond to then.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +10,8 @@ use super::ballot::ServerId;
 use super::membership::Config;
 use super::moment::Moment;
 
-/// A leader counts at every heartbeat. After a gap this long, it has been paused and has not listened.
+/// A leader updates the counts at every heartbeat. A gap this long means that the leader itself was paused,
+/// and couldn't hear the members.
 const PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -26,8 +27,8 @@ impl Silences {
         self.members.get(&member).copied().unwrap_or_default()
     }
 
-    /// The silences of which this leader has itself witnessed at least `span`. The rest of a count proves
-    /// less: a former leader's may be outdated, and nobody can respond to a paused leader.
+    /// The downtimes of which this leader has itself observed at least `span`. The rest of a count proves
+    /// less: a former leader's count may be outdated, and nobody can respond to a paused leader.
     pub fn witnessed_for(&self, span: Duration) -> BTreeMap<ServerId, Duration> {
         if self.counted_at.since(self.listening_since) < span {
             return BTreeMap::new();
@@ -61,7 +62,7 @@ impl Silences {
         self.members = others.map(|member| (member.id, self.of(member.id).saturating_add(elapsed))).collect();
     }
 
-    /// A member has responded.
+    /// Resets the downtime of a member that has responded.
     pub fn end(&mut self, member: ServerId) {
         self.members.remove(&member);
     }

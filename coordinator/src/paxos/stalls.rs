@@ -1,8 +1,8 @@
-//! The stalls of this server's own machine. A starved server must not mistake its own pauses for a dead
-//! leader. Pure.
+//! Tracks the pauses (*stalls*) of this server's own process, so that a CPU-starved server doesn't mistake
+//! its own pauses for a dead leader. Pure.
 //!
-//! A single stall is ignored. After `REPEATS` stalls within `WINDOW`, timeouts allow for the shortest of the
-//! `REPEATS` longest. The driver measures how late it wakes up.
+//! The driver measures how late its timer fires. A single stall is ignored. After `REPEATS` stalls within
+//! `WINDOW`, the election timeout allows for the shortest of the `REPEATS` longest stalls.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -16,11 +16,11 @@ const REPEATS: usize = 4;
 const WINDOW: Duration = Duration::from_secs(10);
 /// The most stalls that are kept.
 const KEPT: usize = 64;
-/// Timeouts are stretched by at most this fraction of the shortest. A process that was suspended a few times
-/// looks like a starved one, and its failover must stay below a second.
+/// The election timeout is extended by at most this fraction of `Options::election_min`. A process that was
+/// suspended a few times looks like a starved process, and its failover must stay below a second.
 const STRETCH_LIMIT: f64 = 2.0 / 3.0;
 
-/// The recent stalls.
+/// The recent pauses of this process, from which the election timeout is extended.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Stalls {
     recent: VecDeque<(Moment, Duration)>,

@@ -1,10 +1,10 @@
-//! The traffic on one connection to a peer, which decides how a narrow link is spared.
+//! Keeps resends from overloading a slow link to a peer, and large messages from delaying heartbeats.
 //!
 //! The engine assumes that any message may be lost, and resends on a timer. But a connection loses nothing
-//! until it breaks, so a second copy of a payload would only delay the first one's successors. And a
-//! heartbeat that waits behind payloads looks like a dead server. So the sender:
+//! until it breaks, so a second copy of a large message (a *payload*) would only delay later messages. And a
+//! heartbeat that waits behind payloads makes the sender look dead. So the sender:
 //!
-//! - drops a payload that the connection already carries;
+//! - drops a payload that it has already sent on this connection;
 //! - sends a copy of each heartbeat, acknowledgement and vote on the bulk channel during a backlog.
 //!
 //! Both are safe, because Paxos tolerates loss, duplication and reordering.
@@ -18,12 +18,13 @@ use super::moment::Moment;
 
 /// Fewer bytes than this are cheap enough to be resent on every timeout.
 pub const PAYLOAD_BYTES_MIN: usize = 4 << 10;
-/// The time for a byte on the narrowest link that is planned for, 8 Mbit/s. The real backlog is hidden in
+/// The time to send a byte on the slowest link that is planned for, 8 Mbit/s. The real backlog is hidden in
 /// the buffers of kernels, routers and proxies, so it is estimated at this rate.
 const BYTE_TIME: Duration = Duration::from_micros(1);
-/// A shorter backlog endangers no timeout.
+/// A send backlog below this endangers no timeout, so urgent messages need no copy on the bulk channel.
 const BACKLOG_HARMLESS: Duration = Duration::from_millis(50);
-/// The estimate's limit, about a full send queue. On a fast link it would otherwise grow without end.
+/// The limit of the estimated backlog, about a full send queue. On a fast link the estimate would otherwise
+/// grow without end.
 const BACKLOG_MAX: Duration = Duration::from_secs(32);
 /// The time for the recipient to store a payload and respond.
 const RESPONSE_TIME: Duration = Duration::from_secs(1);
@@ -45,7 +46,8 @@ impl Payload {
     fn of(message: &Message) -> Option<Self> {
         let is_large = message.weight() >= PAYLOAD_BYTES_MIN;
         match message {
-            // Even a small part of a second response would make the candidate discard the first one's parts.
+            // Resends of a multi-part promise are always tracked: even a small part of a second response
+            // would make the candidate discard the first response's parts.
             Message::Promise(promise) if is_large || promise.parts > 1 => Some(Self::Promise {
                 ballot: promise.ballot,
                 from_slot: promise.from_slot,
@@ -70,18 +72,19 @@ struct Carried {
     repeat_at: Moment,
 }
 
-/// What one connection has carried lately. A new connection begins with the default.
+/// The large messages recently sent on one peer connection, and the connection's estimated backlog. A new
+/// connection starts with the default.
 #[derive(Clone, Debug, Default)]
 pub struct Traffic {
     carried: VecDeque<Carried>,
     /// The response id of the last promise whose first part was sent.
     promise: Option<u64>,
-    /// When the narrowest link would have delivered all that was sent.
+    /// When the slowest planned link would have delivered all that was sent.
     drained_at: Moment,
 }
 
 impl Traffic {
-    /// Whether to send `envelope`. If so, it counts as sent.
+    /// Whether to send `envelope`, or drop it as a needless resend. An admitted envelope is recorded as sent.
     pub fn admit(&mut self, envelope: &Envelope, now: Moment) -> bool {
         let message = &envelope.message;
         let bytes = u32::try_from(message.weight()).unwrap_or(u32::MAX);
@@ -106,7 +109,8 @@ impl Traffic {
         }
 
         let message = match &envelope.message {
-            // With the commit index, the follower would fetch the very values that the copy has overtaken.
+            // The copy omits the commit index, or the follower would fetch the very values that the copy has
+            // overtaken.
             Message::Heartbeat(heartbeat) => {
                 Message::Heartbeat(Heartbeat { chosen_upto: Slot::ZERO, ..heartbeat.clone() })
             }
@@ -116,7 +120,8 @@ impl Traffic {
         Some(Envelope { message, ..*envelope })
     }
 
-    /// The peer's connection to this server was broken. Only a repeated proposal brings a lost vote again.
+    /// Allows proposals to be resent after the peer's connection to this server broke. Votes may have been
+    /// lost, and the peer repeats a vote only for a repeated proposal.
     pub fn on_responses_lost(&mut self) {
         self.carried.retain(|carried| !matches!(carried.payload, Payload::Proposal { .. }));
     }
@@ -125,7 +130,8 @@ impl Traffic {
         if let Message::Promise(promise) = &envelope.message
             && promise.part > 0
         {
-            // A promise counts only with all its parts, so the first part decides for the others.
+            // A promise counts only with all its parts, so later parts are sent exactly if the first part
+            // was.
             return self.promise != Some(promise.response_id);
         }
 
@@ -142,7 +148,8 @@ impl Traffic {
         }
 
         if message.is_bulk() {
-            // A server fetches one piece at a time. If it requests an earlier one, it has started over.
+            // A peer fetches one range or chunk at a time, so only the latest is remembered. A request for an
+            // earlier one means that the peer has started over.
             self.carried.clear();
         } else if self.carried.len() == CARRIED_MAX {
             self.carried.pop_front();

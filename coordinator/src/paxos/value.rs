@@ -12,9 +12,10 @@ use super::membership::Config;
 /// The value of a slot. Cloning is cheap: payloads are shared.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Value {
-    /// Fills a gap, or pushes a membership change through its window.
+    /// Fills a gap in the log, or one of the `alpha` slots until a membership change takes effect.
     Noop,
-    /// The first new value of each leadership; the latest applied one names the leadership epoch.
+    /// The first new value of each leadership. The ballot of the latest applied `LeaderStart` is the tree's
+    /// epoch.
     LeaderStart {
         ballot: Ballot,
         /// The leader's time.
@@ -51,7 +52,7 @@ impl Value {
         }
     }
 
-    /// Roughly the bytes that it takes in memory, on the wire and on disk.
+    /// The approximate bytes that the value takes in memory, on the wire and on disk.
     pub fn weight(&self) -> usize {
         match self {
             Self::Noop | Self::LeaderStart { .. } => 32,
@@ -60,7 +61,7 @@ impl Value {
         }
     }
 
-    /// How many entries it counts towards the snapshot threshold.
+    /// How many entries the value counts as, towards the snapshot threshold.
     pub fn entry_count(&self) -> u64 {
         match self {
             Self::Batch(batch) => batch.entries.len() as u64,

@@ -18,10 +18,10 @@ use super::value::Value;
 /// The most parts that a promise may have.
 const PARTS_LIMIT: u32 = 4096;
 
-/// The constraint that the promises put on a slot.
+/// The constraint that the promises of phase 1 put on a slot's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
-    /// Too few acceptors have promised, or are certain about the slot: wait.
+    /// Too few acceptors have promised and are certain of their vote in the slot, so the proposer must wait.
     Unknown,
     /// This value may have been chosen: it must be proposed.
     Bound(Value),
@@ -32,7 +32,7 @@ pub enum Finding {
 /// A promise with all its parts.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct CompletePromise {
-    /// The first slot that it covers.
+    /// The first slot that the promise covers.
     from: Slot,
     reports: BTreeMap<Slot, Report>,
     certain_below: Slot,

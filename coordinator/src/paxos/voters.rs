@@ -1,6 +1,7 @@
-//! The choice of the voters, by zone: for the leader's automatic changes, and for a retirement. Pure.
+//! Chooses the voters so that they are spread over zones, for the leader's automatic changes and for a
+//! server's retirement. Pure.
 //!
-//! A server without a zone is a zone of its own.
+//! A server without a zone counts as a zone of its own.
 
 use std::collections::BTreeSet;
 
@@ -11,12 +12,12 @@ use super::membership::Role;
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate<'a> {
     pub id: ServerId,
-    /// Its present role.
+    /// The server's present role.
     pub role: Role,
     pub zone: &'a str,
     pub leads: bool,
     pub is_out_of_sync: bool,
-    /// Whether it is about to leave the ensemble.
+    /// Whether the server is about to leave the ensemble.
     pub is_retiring: bool,
 }
 
@@ -25,8 +26,8 @@ pub fn share_zone(one: &str, other: &str) -> bool {
     !one.is_empty() && one == other
 }
 
-/// The best `seats` voters: all of `kept`, and the rest from `others`. `None` if they don't make up that many
-/// with more full voters than witnesses.
+/// The best set of `seats` voters: all of `kept`, and the rest from `others`. `None` if no such set has more
+/// full voters than witnesses.
 pub fn choose_voters<'a>(
     kept: &[Candidate<'a>],
     others: &[Candidate<'a>],
@@ -49,16 +50,17 @@ pub fn choose_voters<'a>(
     Some(chosen.iter().map(|voter| voter.id).collect())
 }
 
-/// A candidate's claim to the next seat. The fields are in the order of their weight, and the least wins.
+/// A candidate's rank for the next vote. The fields are compared in order, and the lowest rank wins.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
     is_out_of_sync: bool,
     is_retiring: bool,
     is_stateless: bool,
     votes_in_zone: usize,
-    /// Among equals a voter keeps its vote, so that nothing changes without a gain.
+    /// Among equal candidates a voter keeps its vote, so that nothing changes without a gain.
     is_spare: bool,
-    /// Two new votes in one zone can make its loss fatal, while one in each of two zones can't.
+    /// Two new votes in one zone can make that zone's loss fatal, while one new vote in each of two zones
+    /// can't.
     new_votes_in_zone: usize,
     follows: bool,
     id: ServerId,

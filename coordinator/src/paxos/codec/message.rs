@@ -1,4 +1,5 @@
-//! Envelopes as frames: version, addresses, the message's kind and fields, and a CRC-32 of all that.
+//! Encodes and decodes peer messages. A frame has a version, the addresses, the message's kind and fields,
+//! and a CRC-32 over all of these.
 
 use std::time::Duration;
 

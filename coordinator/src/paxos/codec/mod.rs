@@ -1,11 +1,11 @@
-//! Bytes of everything that leaves a server's memory: peers' frames, the ledger's records, memberships, and
-//! the engine's part of a snapshot. Versioned, big-endian; whatever is malformed is an error, never a panic.
+//! The binary formats of Paxos: peers' frames, the ledger's records, memberships, and the engine's part of a
+//! snapshot. All are versioned and big-endian. Malformed bytes give an error, never a panic.
 //!
 //! | file | job |
 //! |---|---|
 //! | `message` | envelopes and messages, with their checksum |
 //!
-//! docs/internals/formats.md has the tables.
+//! docs/internals/formats.md describes the layouts.
 
 mod message;
 
@@ -26,10 +26,12 @@ pub use message::{decode_envelope, encode_envelope};
 const VERSION: u8 = 2;
 /// The longest valid `host:port`.
 pub(crate) const ADDRESS_LIMIT: usize = 300;
-/// Released versions refuse a further field in a member, but pass its zone on unchanged. So the standing
-/// follows the zone, after a control character, which no zone has.
+/// Separates a member's zone from its `Standing` in the encoding. Released versions reject an extra field in
+/// a member, but pass the zone on unchanged. So the standing is appended to the zone, after a control
+/// character, which no zone name contains.
 const STANDING_SEPARATOR: char = '\t';
-/// The most memberships that a history holds: one per window, and few windows are open.
+/// The most memberships that a decoded history may hold. A real history has far fewer: at most one per
+/// `alpha` slots of the retained log.
 const HISTORY_LIMIT: usize = 1024;
 
 /// Why bytes can't be decoded.
@@ -76,7 +78,7 @@ pub(crate) trait PaxosFields: BufExt {
         Ok(ServerId::new(self.try_get_u16()?))
     }
 
-    /// A short text.
+    /// A string of at most `ADDRESS_LIMIT` bytes.
     fn text(&mut self) -> Result<String, CodecError> {
         let text = self.long_text()?;
         if text.len() > ADDRESS_LIMIT {
@@ -85,7 +87,7 @@ pub(crate) trait PaxosFields: BufExt {
         Ok(text)
     }
 
-    /// A text that a client wrote: only the frame bounds it.
+    /// A string from a client, whose length only the frame limits.
     fn long_text(&mut self) -> Result<String, CodecError> {
         String::from_utf8(self.try_get_prefixed()?.into()).map_err(|_| CodecError::Range("a text"))
     }
@@ -104,12 +106,12 @@ pub(crate) trait PaxosFields: BufExt {
         (0..count).map(|_| item(self)).collect()
     }
 
-    /// `value`, if nothing is left.
+    /// Returns `value` if all bytes were consumed, and otherwise an error.
     fn end<T>(self, value: T) -> Result<T, CodecError> {
         if self.has_remaining() { Err(CodecError::Long) } else { Ok(value) }
     }
 
-    /// The version byte.
+    /// Reads the version byte, and rejects an unknown version.
     fn version(&mut self) -> Result<(), CodecError> {
         match self.try_get_u8()? {
             VERSION => Ok(()),
@@ -172,7 +174,8 @@ fn take_value(reader: &mut Bytes) -> Result<Value, CodecError> {
     })
 }
 
-/// Entries are copied: the log keeps them, and a slice would keep the socket's whole read buffer with it.
+/// Decodes entries into copies. The log keeps the entries for long, and a slice would pin the socket's whole
+/// read buffer.
 fn take_entries(reader: &mut Bytes) -> Result<Vec<Bytes>, CodecError> {
     reader.list(usize::MAX, |reader| Ok(Bytes::copy_from_slice(&reader.try_get_prefixed()?)))
 }
@@ -222,7 +225,8 @@ pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
     put_bytes(out, member.client.as_bytes());
     let zone = match member.standing {
         Standing::Ordinary => member.zone.clone(),
-        // Older versions drop an unknown standing, but keep this one. No server has the id 0.
+        // `Promoted` is encoded as replacing server 0, which doesn't exist. Older versions would drop an
+        // unknown standing, but keep `replaces`.
         Standing::Promoted => format!("{}{STANDING_SEPARATOR}replaces 0", member.zone),
         Standing::Replaces(id) => format!("{}{STANDING_SEPARATOR}replaces {}", member.zone, id.raw()),
         Standing::Dismissed => format!("{}{STANDING_SEPARATOR}dismissed", member.zone),

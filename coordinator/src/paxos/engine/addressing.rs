@@ -6,20 +6,20 @@ use crate::paxos::ballot::{Incarnation, ServerId, Slot};
 use crate::paxos::event::{Action, Actions, Identity};
 use crate::paxos::message::{Envelope, Message};
 
-/// The result of checking an envelope's addresses.
+/// The result of checking an incoming envelope's ensemble, recipient and incarnations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     /// Not for this server, or from or to an earlier incarnation.
     Rejected,
-    /// A request to an earlier incarnation of this server. It is dropped, but its sender must learn the
-    /// current one.
+    /// A request to an earlier incarnation of this server. The request is dropped, but its sender must learn
+    /// the current incarnation.
     StaleIncarnation,
     Admitted,
     /// Valid, and the first message from a new incarnation of its sender.
     NewIncarnation,
 }
 
-/// Writes and reads envelopes.
+/// Addresses outgoing envelopes and checks incoming envelopes, by tracking each peer's incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Addressing {
     identity: Identity,
@@ -74,7 +74,7 @@ impl Addressing {
         }
     }
 
-    /// Sends at once.
+    /// Sends a message without waiting for a disk write.
     pub fn send(&self, actions: &mut Actions, to: ServerId, message: Message) {
         actions.push(Action::Send(self.envelope(to, message)));
     }

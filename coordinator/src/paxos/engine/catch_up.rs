@@ -1,4 +1,4 @@
-//! A server that lacks chosen values fetches them from another, in ranges.
+//! Catch-up: a server that lacks chosen values fetches them from a peer, a range of slots at a time.
 
 use std::time::Duration;
 
@@ -12,20 +12,20 @@ use crate::paxos::value::Value;
 
 /// The approximate bytes of values in one response.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// The fetch timeout in multiples of `Options::resend`. After it another server is tried.
+/// The fetch timeout, in multiples of `Options::resend`. After a timeout another server is tried.
 const TIMEOUT_RESENDS: u32 = 4;
 /// A source that has begun a large response may pause for this long, as TCP does on a slow link with losses.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
 /// After this many failed attempts, the fetch waits for the leader's next message.
 const TRIES_LIMIT: u32 = 6;
 
-/// A fetch in progress.
+/// A fetch of chosen values that is in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Fetch {
     source: ServerId,
-    /// Known to be chosen up to here.
+    /// The slot to catch up to: all slots up to here are known to be chosen.
     upto: Slot,
-    /// A server that has the values up to `upto`, if the request in flight may not bring them all.
+    /// A server known to have the values up to `upto`, to be asked next if `source` doesn't have them all.
     next_source: Option<ServerId>,
     sent: Moment,
     tries: u32,
@@ -58,8 +58,9 @@ impl Engine {
         self.addressing.send(step.actions, source, Message::FetchChosen { from });
     }
 
-    /// A member other than the leader, which is busy enough, or else `fallback`. A first attempt goes only
-    /// to one that responds, and a retry to any but `fallback`, which has just timed out.
+    /// Picks a random member to fetch from, sparing the busy leader; `fallback` if there is none. A first
+    /// attempt picks only a member that responds. A retry picks any member except `fallback`, which has just
+    /// timed out.
     fn another_source(&mut self, fallback: ServerId, is_retry: bool) -> ServerId {
         let mut everyone = self.sources();
         everyone.retain(|id| if is_retry { *id != fallback } else { self.responsive.contains(id) });
@@ -138,13 +139,14 @@ impl Engine {
         Ok(())
     }
 
-    /// Learns a chosen value from another server's log. A leader that proposed another value steps down.
+    /// Learns a chosen value from another server's log. A leader that proposed a different value steps down.
     ///
-    /// Otherwise its commit index would make followers take their votes for that other value as chosen.
+    /// Otherwise the leader's commit index would make followers treat their votes for its own value as
+    /// chosen.
     fn learn_elsewhere(&mut self, step: &mut Step<'_>, slot: Slot, value: Value) -> Outcome {
         let is_new = slot > self.learner.chosen_upto() && self.learner.value(slot).is_none();
-        // A vote for this value is record enough, unless a later vote in the slot may have been lost here:
-        // other servers may rely on that one.
+        // If this server has voted for the value, the vote's record suffices. That doesn't hold if a later
+        // vote in the slot may have been lost here, because other servers may rely on the lost vote.
         let certain = slot < self.acceptor.certain_below();
         let voted = certain && self.acceptor.accepted(slot).is_some_and(|(_, known)| *known == value);
         if is_new && !voted {
@@ -175,8 +177,8 @@ impl Engine {
         }
     }
 
-    /// Continues or ends the fetch after a response. `before` was the chosen prefix here until that response,
-    /// and `theirs` is its sender's.
+    /// Continues or ends the fetch after a response. `before` is this server's chosen prefix before the
+    /// response, and `theirs` is the sender's chosen prefix.
     fn fetched(&mut self, step: &mut Step<'_>, from: ServerId, before: Slot, theirs: Slot) {
         let now_at = self.learner.chosen_upto();
         let leads = self.is_leader();
@@ -196,7 +198,8 @@ impl Engine {
             fetch.tries = 0;
             self.send_fetch(step, from);
         } else if from == fetch.source && theirs <= now_at {
-            // The source lags, or an announcement has overtaken its response on the bulk channel.
+            // The source has nothing more: it lags, or the commit index that announced further slots has
+            // overtaken its response on the bulk channel.
             let Some(next) = fetch.next_source.take() else {
                 self.fetch = None;
                 return;
@@ -213,8 +216,8 @@ impl Engine {
         self.receiving = Some((source, step.at().after(SILENCE_MAX)));
     }
 
-    /// Until when more of a large response is expected. Another request would only compete with it for the
-    /// link.
+    /// Until when more of a large response is expected. A retry before then would only compete with the
+    /// response for the link.
     pub(super) fn receiving_until(&self) -> Moment {
         self.receiving.map_or(Moment::ZERO, |(_, until)| until)
     }

@@ -1,8 +1,8 @@
 //! Heartbeats, and the announcement of the commit index.
 //!
 //! A separate announcement per slot would double the messages of a lone write, so the index travels with the
-//! next proposal or heartbeat. Without one, it is sent at once to members whose clients wait, and a moment
-//! later to others.
+//! next proposal or heartbeat. If no proposal follows, the index is sent at once to members whose clients are
+//! waiting, and after `Options::announce_after` to the other members.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,8 @@ use crate::paxos::event::Options;
 use crate::paxos::message::{Heartbeat, Message};
 use crate::paxos::moment::Moment;
 
-/// After a request from a server's clients, it gets announcements at once for this many heartbeats.
+/// After a member has forwarded a client's request, the member gets each new commit index at once, for this
+/// many heartbeat intervals.
 const WAITING_ROUNDS: u32 = 20;
 
 /// The commit index as announced to each member.
@@ -20,7 +21,7 @@ const WAITING_ROUNDS: u32 = 20;
 pub(super) struct Announcements {
     /// The index announced to all members, by a proposal or a round of heartbeats.
     announced: Slot,
-    /// When a higher index is announced separately.
+    /// When a higher commit index must be sent in a heartbeat of its own, if no proposal carries it first.
     due: Moment,
     members: BTreeMap<ServerId, Recipient>,
 }
@@ -29,7 +30,7 @@ pub(super) struct Announcements {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Recipient {
     announced: Slot,
-    /// The member's clients are assumed to be waiting until then.
+    /// Until when the member's clients are assumed to be waiting for the commit index.
     waits_until: Moment,
 }
 
@@ -59,7 +60,7 @@ impl Announcements {
         self.due = Moment::NEVER;
     }
 
-    /// The members to which `upto` is due to be announced.
+    /// The members that must be sent the commit index `upto` now.
     fn recipients_due(&mut self, upto: Slot, now: Moment, options: &Options) -> Vec<ServerId> {
         let mut is_due = false;
         if self.announced < upto {
@@ -81,7 +82,8 @@ impl Engine {
         let chosen_upto = self.learner.chosen_upto();
         let Phase::Leader(leading) = &mut self.state else { return };
         if leading.transfer.is_some() && leading.announcements.announced < chosen_upto {
-            // A transfer waits for the members' progress, which they report in a new round.
+            // A leadership transfer waits for the members' progress, which they report only in a new
+            // heartbeat round.
             self.begin_round(step);
             return;
         }
@@ -91,14 +93,14 @@ impl Engine {
         }
     }
 
-    /// A round of heartbeats to every member; its acknowledgements extend the lease and confirm reads.
+    /// Sends a round of heartbeats to every member. The acknowledgements extend the lease and confirm reads.
     pub(super) fn begin_round(&mut self, step: &mut Step<'_>) {
         let Phase::Leader(leading) = &mut self.state else { return };
         let round = leading.leader_lease.begin_round(step.at());
         leading.leader_lease.acknowledge(self.identity.server, round, step.at());
         let ballot = leading.proposer.ballot();
-        // The leader has just counted itself towards the lease, so it must refuse candidates as any grantor
-        // does.
+        // The leader has just counted itself towards the lease's majority, so it must refuse other candidates
+        // like any acceptor that grants the lease.
         if !leading.leader_lease.is_given_up() {
             self.grant.extend(ballot, step.at(), &self.options);
         }

@@ -1,5 +1,5 @@
-//! Comparison of states: members send their digests to the leader, which returns the majority's (see
-//! `digests`). A server that differs from the majority stops.
+//! Detects diverged state machines: members send their digests to the leader, which returns the majority's
+//! digest (see `digests`). A server whose digest differs from the majority's stops.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ impl Engine {
     /// Compares this server's digest with the majority's.
     ///
     /// # Errors
-    /// If they differ.
+    /// [`Violation::StateDiffers`] if the digests differ.
     pub(super) fn on_verdict(&mut self, verdict: Digest) -> Outcome {
         if self.digests.contradicts(verdict) {
             return Err(Violation::StateDiffers { slot: verdict.slot });

@@ -20,10 +20,10 @@ use crate::paxos::value_choice::Promises;
 /// The base of the random backoff, which doubles with each failed candidacy.
 const BACKOFF: Duration = Duration::from_millis(50);
 const BACKOFF_LIMIT: Duration = Duration::from_secs(2);
-/// This many doublings reach the limit.
+/// The number of doublings after which the backoff reaches `BACKOFF_LIMIT`.
 const DOUBLINGS_LIMIT: u32 = 6;
 
-/// An election waits for writes that take up to this long.
+/// An election waits for disk writes that take up to this long, instead of starting over.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
 /// An election waits this long for the next part of a promise.
 const PART_TIME_MAX: Duration = Duration::from_secs(2);
@@ -32,14 +32,14 @@ const PART_TIME_MAX: Duration = Duration::from_secs(2);
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Candidacy {
     promises: Promises,
-    /// The ballot of a leader that requested this candidacy, or none.
+    /// The ballot of the leader that is transferring its leadership to this candidate, or `Ballot::NONE`.
     released: Ballot,
     resend_at: Moment,
     until: Moment,
 }
 
 impl Engine {
-    /// The ballot that this server leads or wants to lead at.
+    /// The ballot at which this server leads, or is running for election; `None` on a follower.
     pub(super) fn own_ballot(&self) -> Option<Ballot> {
         match &self.state {
             Phase::Follower => None,
@@ -69,9 +69,9 @@ impl Engine {
         self.stall_postponed = false;
     }
 
-    /// After granting a pre-vote, postpones this server's own candidacy, or the two would block each other
-    /// while they wait for their disks. This happens once until it runs itself or hears a leader, because the
-    /// other server may not get the response.
+    /// After granting a pre-vote, postpones this server's own candidacy. Otherwise the two candidates would
+    /// preempt each other while they wait for their disks. The other server may never get the response, so
+    /// this happens only once until this server runs for election or hears a leader.
     pub(super) fn defer(&mut self, step: &Step<'_>) {
         if matches!(self.state, Phase::Follower) && !self.deferred {
             let timeout = self.rng.span(self.options.election_min, self.options.election_max);
@@ -80,8 +80,8 @@ impl Engine {
         }
     }
 
-    /// This process was stalled. Heartbeats may be waiting unread, so the election is postponed. This happens
-    /// once, because a machine that always stalls must still run for election.
+    /// Handles a pause of this process. Heartbeats may be waiting unread, so the election is postponed, but
+    /// only once: a machine that pauses all the time must still run for election.
     pub(super) fn stalled(&mut self, step: &Step<'_>, span: Duration) {
         self.stalls.note(step.at(), span);
         let soon = step.at().after(self.options.heartbeat);
@@ -91,8 +91,8 @@ impl Engine {
         }
     }
 
-    /// Writes up to `ticket` are durable. After a slow one in an election, the other servers' promises get as
-    /// much time.
+    /// Handles the completion of the writes up to `ticket`. If a write was slow during an election, the other
+    /// servers' disks may be slow too, so the election waits longer for their promises.
     pub(super) fn persisted(&mut self, step: &Step<'_>, ticket: Ticket) {
         let took = self.outbox.oldest().map_or(Duration::ZERO, |since| step.at().since(since));
         self.outbox.persisted(ticket);
@@ -101,7 +101,7 @@ impl Engine {
         self.promises_due = if is_slow { step.at().after(took * 3) } else { Moment::ZERO };
     }
 
-    /// A part of a promise is sent or has arrived. If more follow, the election waits for them.
+    /// Extends the election's deadline if `promise`, which was just sent or received, has further parts.
     pub(super) fn await_parts(&mut self, now: Moment, promise: &Promise) {
         if promise.part.saturating_add(1) < promise.parts {
             self.promises_due = self.promises_due.max(now.after(PART_TIME_MAX));
@@ -129,12 +129,14 @@ impl Engine {
         if self.is_eligible() {
             self.canvass(step);
         } else if self.receiving_until() <= step.at() {
-            // During a catch-up, each member would send the same values again.
+            // Probe only while no large response is arriving, or each member would send the same values
+            // again.
             self.probe_all(step);
         }
     }
 
-    /// The connection to a peer broke. If it is the leader, the election is advanced to the end of its lease.
+    /// Handles a broken connection to a peer. If the peer is the leader, the election is brought forward to
+    /// the end of its lease.
     pub(super) fn unreachable(&mut self, step: &mut Step<'_>, server: ServerId) {
         self.receiving.take_if(|(source, _)| *source == server);
 
@@ -209,8 +211,8 @@ impl Engine {
         }
     }
 
-    /// Phase 1a, for every slot that is open here and all that follow. `released` is the ballot of a leader
-    /// that requested it.
+    /// Sends phase 1a for the first open slot and all later slots. `released` is the ballot of the leader
+    /// that is transferring its leadership to this server, if any.
     pub(super) fn prepare(&mut self, step: &mut Step<'_>, released: Ballot) {
         let ballot = self.next_ballot();
         let is_blocked_by_lease = self.grant.left(ballot, step.at()) > Duration::ZERO;
@@ -279,7 +281,7 @@ impl Engine {
         }
     }
 
-    /// This server's own promise is durable.
+    /// Counts this server's own promise towards its candidacy, now that the promise is durable.
     pub(super) fn own_promise(&mut self, step: &mut Step<'_>, ballot: Ballot) {
         let from = match &self.state {
             Phase::Candidate(candidacy) => candidacy.promises.from(),
@@ -314,9 +316,10 @@ impl Engine {
 
     /// Begins phase 2, once a majority of the first open slot's voters has promised.
     ///
-    /// A former leader may still believe that it leads, which is safe. Every majority of those voters now has
+    /// A former leader may still believe that it leads, which is safe: every majority of those voters now has
     /// a member that rejects lower ballots, and that has reported its earlier votes. The proposer checks slot
-    /// by slot that the promises suffice, and proposes the values that they require (`Promises::find`).
+    /// by slot that the promises suffice, and proposes the values that the promises require
+    /// (`Promises::find`).
     fn become_leader(&mut self, step: &mut Step<'_>) {
         let Phase::Candidate(candidacy) = std::mem::replace(&mut self.state, Phase::Follower) else {
             return;
@@ -357,7 +360,7 @@ impl Engine {
 
         if promised > ballot && self.own_ballot() == Some(ballot) {
             self.fail(step);
-            // Another server is a candidate, and retrying at once would only block it.
+            // Another server is a candidate, and an immediate retry would only preempt that server.
             let timeout = self.rng.span(self.options.election_min, self.options.election_max);
             self.election_at = self.election_at.max(step.at().after(timeout));
         }
@@ -365,8 +368,9 @@ impl Engine {
         self.step_down_if_behind(step, from, chosen_upto);
     }
 
-    /// `from` knows the chosen values up to `theirs`. A leader that lacks promises for its next slot steps
-    /// down to catch up: its own votes may be lost, and the others are too far ahead to report theirs.
+    /// Steps down to catch up if `from` knows more chosen values (up to `theirs`), and this leader lacks
+    /// promises for its next slot. Such a leader can't proceed: its own votes may be lost, and the other
+    /// servers are too far ahead to report their votes.
     pub(super) fn step_down_if_behind(&mut self, step: &mut Step<'_>, from: ServerId, theirs: Slot) {
         let Phase::Leader(leading) = &self.state else { return };
         if theirs > self.learner.chosen_upto() && leading.proposer.lacks_promises(&self.configs) {
@@ -394,7 +398,7 @@ impl Engine {
         self.await_leader(step);
     }
 
-    /// Every voter of an open slot but this server.
+    /// The voters of all open slots, except this server.
     pub(super) fn other_voters(&self) -> Vec<ServerId> {
         let open = self.configs.open(self.learner.chosen_upto());
         let mut voters: std::collections::BTreeSet<ServerId> =

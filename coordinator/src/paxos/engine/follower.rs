@@ -16,13 +16,13 @@ use crate::paxos::mutation::Mutation;
 use crate::paxos::outbox::Held;
 use crate::paxos::value::Value;
 
-/// How far beyond its chosen prefix a server accepts. A server that lags further catches up first. Not
-/// responding is always safe, and keeps its memory bounded.
+/// How many slots beyond its chosen prefix a server votes in. A server that lags further catches up first.
+/// Not voting is always safe, and keeps the server's memory bounded.
 const AHEAD_LIMIT: u64 = 16_384;
 /// The most votes that a witness keeps while a full voter is away.
 const WITNESS_VOTES_LIMIT: usize = 1 << 20;
-/// The most bytes of their values. Beyond either limit the ensemble waits until that voter is back or
-/// replaced.
+/// The most bytes of values that a witness keeps. Beyond either limit, the ensemble waits until the missing
+/// full voter is back or replaced.
 const WITNESS_BYTES_LIMIT: usize = 256 << 20;
 
 impl Engine {
@@ -67,7 +67,8 @@ impl Engine {
         }
     }
 
-    /// Votes for a proposal (P1a), its own or another's. False if a promise forbids it.
+    /// Votes for a proposal (P1a), whether from this server or another. Returns false if a promise forbids
+    /// the vote.
     ///
     /// # Errors
     /// One ballot carried two values: the process must stop.
@@ -85,7 +86,8 @@ impl Engine {
                 let planted = self.mutations.has(Mutation::AcceptBelowPromise);
                 assert!(ballot == self.acceptor.promised() || planted, "I2: a vote is cast at the promise");
                 if new_promise && !self.mutations.has(Mutation::PromiseInRecordOnly) {
-                    // The promise is written separately, because it must survive corruption of the record.
+                    // The promise is written separately, because it must survive corruption of the vote's
+                    // record.
                     self.outbox.promise(ballot);
                 }
                 self.outbox.record(Record::Accepted { ballot, slot, value: value.clone() });
@@ -103,7 +105,7 @@ impl Engine {
         Ok(true)
     }
 
-    /// A vote for a slot whose value is known to be chosen: it needs no record, only the promise.
+    /// Votes in a slot whose value is known to be chosen. Such a vote needs no record, only the promise.
     ///
     /// The value is durable on the majority that chose it, where every later phase 1 finds it.
     fn vote_for_chosen(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Acceptance {
@@ -111,9 +113,9 @@ impl Engine {
             return Acceptance::Rejected;
         }
 
-        // The value was chosen at a later ballot, which this server learned from another's log without
-        // promising it. A proposer of another value at an earlier ballot is outdated, and P2b does not
-        // constrain it.
+        // A different value was chosen at a later ballot, which this server never promised: it learned the
+        // value from a peer's log. The proposer is merely outdated, since P2b doesn't constrain earlier
+        // ballots.
         if self.learner.value(slot).is_some_and(|known| known != value) {
             return Acceptance::Rejected;
         }
@@ -147,7 +149,8 @@ impl Engine {
     /// Handles the commit index of the leader at `ballot`.
     fn on_commit_index(&mut self, step: &mut Step<'_>, ballot: Ballot, chosen_upto: Slot) -> Outcome {
         if self.is_witness() {
-            // A leader sends a witness not its own commit index, but the lowest that a full voter has stored.
+            // For a witness, `chosen_upto` is not the leader's commit index, but the lowest index that any
+            // full voter has stored.
             self.release_upto(step, chosen_upto);
             return Ok(());
         }
@@ -215,7 +218,7 @@ impl Engine {
         self.follow(step, ballot);
         let new_promise = self.acceptor.prepare(ballot) == Prepared::Promised;
         if new_promise {
-            // The lease granted below must outlast a restart, which only promises do (I15).
+            // The lease granted below must survive a restart, and only the promise is stored (I15).
             self.outbox.promise(ballot);
         }
 
@@ -230,13 +233,14 @@ impl Engine {
         self.on_verdict(heartbeat.verdict)?;
         self.on_commit_index(step, ballot, heartbeat.chosen_upto)?;
         // Only a heartbeat that names this incarnation was certainly sent after the votes were lost. An older
-        // one may report too low a `last_proposed`.
+        // heartbeat may report too low a `last_proposed`.
         if addressed {
             self.end_uncertainty(ballot, heartbeat.last_proposed);
         }
 
-        // An acknowledgement lets the leader rely on the lease, so none may overtake the promise (I15). Only
-        // the one that made the promise waits for it, or they would pile up behind a stalled disk.
+        // An acknowledgement lets the leader rely on the lease, so none may be sent before the promise is
+        // durable (I15). Only the heartbeat that caused the promise is acknowledged after the write. Later
+        // heartbeats get no response until then, or their responses would pile up behind a stalled disk.
         if !new_promise && !self.outbox.is_promise_durable() {
             return Ok(());
         }
@@ -255,8 +259,8 @@ impl Engine {
         Ok(())
     }
 
-    /// A leader at `ballot`, which may be this server, has proposed up to `last_proposed`. Votes lost here
-    /// don't matter beyond that slot.
+    /// Tells an uncertain acceptor that the leader at `ballot`, which may be this server, has proposed up to
+    /// `last_proposed`. Lost votes beyond that slot don't matter.
     pub(super) fn end_uncertainty(&mut self, ballot: Ballot, last_proposed: Slot) {
         if self.acceptor.is_uncertain() {
             self.acceptor.on_leader_progress(ballot, last_proposed);

@@ -1,14 +1,15 @@
-//! Session keep-alives ("touches") on their way to the leader, and its confirmation that it has registered
-//! them.
+//! Carries session keep-alives (*touches*) to the leader, and returns the leader's confirmation that it has
+//! *registered* them.
 //!
-//! The confirmation guarantees the sessions a full timeout. So the leader gives it only when no other server
-//! can have been timing them as they arrived: under a valid lease, or once a majority has acknowledged a
-//! later round of heartbeats, which works at any latency. And a server passes it on only after applying all
-//! entries that the leader had queued when the touches arrived, because one of those may expire a session.
+//! The confirmation guarantees the sessions a full timeout. So the leader confirms only if no other leader
+//! can have been timing the sessions when the touches arrived. A valid lease proves that, and so does a
+//! majority's acknowledgement of a later round of heartbeats, which works at any latency. A server passes the
+//! confirmation on only after applying all entries that the leader had queued when the touches arrived,
+//! because one of those entries may expire a session.
 //!
 //! Each server numbers its batches of touches, and a batch repeats every touch that isn't registered yet (see
-//! the driver's `touch_batches`). So a newer batch may replace a pending one, and the confirmation of a batch
-//! covers all earlier ones, even those that the leader never received.
+//! the driver's `touch_batches`). So a newer batch may replace a pending batch, and the confirmation of a
+//! batch covers all earlier batches, even those that the leader never received.
 
 use std::collections::BTreeMap;
 
@@ -20,12 +21,13 @@ use crate::paxos::event::Action;
 use crate::paxos::lease::LeaderLease;
 use crate::paxos::proposer::Proposer;
 
-/// The touches of the sessions that are connected here.
+/// This server's batches of session touches, until the leader has registered them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Touches {
     /// The newest batch that hasn't been registered by a leader yet.
     pending: Option<(u64, Bytes)>,
-    /// A batch that a leader has registered. It counts once this slot is applied here.
+    /// A batch that a leader has registered, with the leader's ballot and the slot that must be applied here
+    /// before the registration is reported.
     registered: Option<(Ballot, u64, Slot)>,
     /// The last batch whose registration was reported to the driver.
     reported: u64,
@@ -40,28 +42,29 @@ impl Touches {
     }
 }
 
-/// A leader's progress, in entries and rounds of heartbeats.
+/// A point in a leader's progress: a number of entries, and a heartbeat round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct Point {
     entries: u64,
     round: u64,
 }
 
-/// A leader's record of one server's batches.
+/// A leader's record of one server's batches of touches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Batches {
     newest: u64,
-    /// A batch that is registered once the leader has passed the point of its arrival.
+    /// The next batch to register, and the leader's progress when the batch arrived. The batch is registered
+    /// once the leader has passed that point.
     next: Option<(u64, Point)>,
     registered: u64,
 }
 
-/// A leader's record of all servers' batches, including its own.
+/// A leader's record of the batches of touches from all servers, including itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct KeepAlives(BTreeMap<ServerId, Batches>);
 
 impl KeepAlives {
-    /// A restarted server numbers its batches from 1 again.
+    /// Forgets the batches of a restarted server, which numbers its batches from 1 again.
     pub fn reset(&mut self, server: ServerId) {
         self.0.remove(&server);
     }
@@ -72,7 +75,7 @@ impl KeepAlives {
         let is_new = batch > batches.newest;
         if is_new {
             batches.newest = batch;
-            // Later batches don't delay one that is waiting.
+            // A later batch doesn't replace a waiting batch, whose registration it would delay.
             batches.next.get_or_insert((batch, now));
         }
         is_new
@@ -83,8 +86,8 @@ impl KeepAlives {
         self.0.get(&server).is_some_and(|batches| batches.next.is_some())
     }
 
-    /// The last batch that is registered, when the entries up to `done` have their slots and its round is
-    /// confirmed.
+    /// Registers the waiting batch of `server` if the leader has passed the batch's arrival, and returns the
+    /// last registered batch. `done` holds the entries that have slots, and the last confirmed round.
     fn register(&mut self, server: ServerId, done: Option<Point>, now: Point) -> u64 {
         let Some(batches) = self.0.get_mut(&server) else { return 0 };
         let is_past = |arrival: Point| {
@@ -98,14 +101,15 @@ impl KeepAlives {
     }
 }
 
-/// The entries that were queued and the round that was begun.
+/// The leader's current point: the entries queued so far, and the latest heartbeat round begun.
 fn begun(proposer: &Proposer, leader_lease: &LeaderLease) -> Point {
     Point { entries: proposer.enqueued(), round: leader_lease.round() }
 }
 
 impl Engine {
-    /// Sends a batch of touches to the leader at once, and again with every acknowledgement until it is
-    /// registered. An acknowledgement also grants the lease, which needs a durable promise (I15).
+    /// Sends a batch of touches to the leader at once, and again with every heartbeat acknowledgement until
+    /// the batch is registered. The batch travels in an acknowledgement, which also grants the lease, and so
+    /// needs a durable promise (I15).
     pub(super) fn touch(&mut self, step: &mut Step<'_>, batch: u64, payload: Bytes) {
         self.touches.pending = Some((batch, payload.clone()));
         if self.is_leader() {
@@ -177,10 +181,12 @@ impl Engine {
         }
     }
 
-    /// The leader at a ballot has registered a batch, and had proposed up to a slot by then.
+    /// Handles a leader's registration of touches: the leader's ballot, the batch, and the last slot that the
+    /// leader had proposed by then.
     pub(super) fn touches_registered(&mut self, step: &mut Step<'_>, registration: (Ballot, u64, Slot)) {
         let (ballot, batch, _) = registration;
-        // One that waits is not replaced: under load, each later one would move its slot out of reach.
+        // A registration that waits for its slot is not replaced. Under load, each later registration would
+        // name a higher slot, and none would ever complete.
         let waits = self.touches.registered.is_some_and(|(by, _, _)| by == ballot);
         if batch > self.touches.reported && !waits {
             self.touches.registered = Some(registration);

@@ -27,7 +27,7 @@ use crate::paxos::proposer::{Proposer, View};
 use crate::paxos::value::Value;
 use crate::paxos::value_choice::Promises;
 
-/// The leader's record of another member.
+/// The leader's record of another member's replication progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Progress {
     /// The member's chosen prefix, as far as it is durable there.
@@ -36,15 +36,17 @@ pub(super) struct Progress {
     known: Slot,
     /// The member's lag in slots at its last acknowledgement.
     pub lag: u64,
-    /// Our chosen prefix at an earlier acknowledgement, and the deadline for it to get there.
+    /// The leader's chosen prefix at an earlier acknowledgement, and the deadline for the member to reach
+    /// that slot.
     goal: Option<(Slot, Moment)>,
-    /// Whether it reached its last goal in time. Under load, a learner always lacks the newest slots.
+    /// Whether the member reached its last `goal` in time. The lag alone can't show that the member keeps up,
+    /// since under load a learner always lacks the newest slots.
     pub keeps_pace: bool,
-    /// The time of its first acknowledgement.
+    /// When the member first acknowledged a heartbeat of this leader.
     pub first_heard: Moment,
-    /// The time of its last acknowledgement.
+    /// When the member last acknowledged a heartbeat.
     pub heard: Moment,
-    /// The time of its last acknowledgement at which it had caught up.
+    /// When the member last acknowledged a heartbeat while it was caught up.
     pub caught_up_at: Option<Moment>,
 }
 
@@ -71,31 +73,34 @@ impl Progress {
 pub(super) struct Leadership {
     pub proposer: Proposer,
     pub leader_lease: LeaderLease,
-    /// Whether its `LeaderStart` is applied, so that the end of the chosen prefix is known and reads may be
-    /// served.
+    /// Whether this leader's `LeaderStart` is applied, so that the end of the chosen prefix is known and
+    /// reads may be served.
     pub started: bool,
     pub members: BTreeMap<ServerId, Progress>,
     pub keep_alives: KeepAlives,
     pub barriers: Barriers,
     pub transfer: Option<Transfer>,
-    /// A slot that was chosen before the leader's own vote was durable, and when that was noticed.
+    /// A slot that was chosen before the leader's own vote was durable, and when that was noticed. Used to
+    /// detect that the leader's disk is slower than the others.
     pub chosen_without: Option<(Slot, Moment)>,
     pub change: Option<PendingChange>,
     /// When this leadership began.
     pub since: Moment,
-    /// Whether it began by a transfer, and not after a lease's length of silence.
+    /// Whether this leadership began by a transfer, rather than after the former leader was silent for a
+    /// lease.
     pub by_transfer: bool,
-    /// The next periodic round. Other rounds don't postpone it, or steady reads would starve its checks.
+    /// When the next periodic heartbeat round is due. Rounds for reads don't postpone it, or steady reads
+    /// would starve the periodic checks.
     heartbeat_at: Moment,
     pub announcements: Announcements,
     pub shared_votes: SharedVotes,
     prepare_at: Moment,
-    /// When a majority last voted for one of its proposals.
+    /// When a majority last voted for a proposal of this leader.
     chosen_at: Moment,
 }
 
 impl Leadership {
-    /// Phase 1 has just succeeded.
+    /// The state of a leader whose phase 1 has just succeeded.
     pub fn new(
         promises: Promises,
         by_transfer: bool,
@@ -140,7 +145,7 @@ impl Leadership {
         self.heartbeat_at.min(self.proposer.next_resend(options)).min(transfer).min(self.announcements.due())
     }
 
-    /// Fails the reads and the change that wait for this leadership.
+    /// Fails the reads and the membership change that were waiting for this leader.
     pub fn abandon(self, actions: &mut Actions, addressing: &Addressing) {
         self.barriers.abandon(actions, addressing);
         if let Some(change) = self.change {
@@ -180,7 +185,8 @@ impl Engine {
         }
     }
 
-    /// Queues a follower's entries. They are never forwarded again, because that server retries.
+    /// Queues the entries that a follower has forwarded. A server that no longer leads drops them, because
+    /// the follower retries.
     pub(super) fn on_forward(&mut self, step: &Step<'_>, from: ServerId, entries: Vec<Bytes>) {
         if let Phase::Leader(leading) = &mut self.state {
             leading.announcements.wait(from, step.at(), &self.options);
@@ -230,8 +236,8 @@ impl Engine {
         self.addressing.send(step.actions, to, Message::Accept { ballot, slot, value, chosen_upto });
     }
 
-    /// The recipients of a proposal: the voters of the slot's membership. A witness is one only while a full
-    /// voter isn't responding (Cheap Paxos' auxiliary acceptor).
+    /// The recipients of a proposal: the voters of the slot's membership. A witness is included only while a
+    /// full voter isn't responding (Cheap Paxos' auxiliary acceptor).
     fn acceptors_of(&self, slot: Slot, now: Moment) -> Vec<ServerId> {
         let config = self.configs.at(slot);
         let Phase::Leader(leading) = &self.state else { return Vec::new() };
@@ -260,8 +266,8 @@ impl Engine {
         if self.configs.open(chosen_upto).any(stateless) { self.known_by_all() } else { chosen_upto }
     }
 
-    /// The prefix that every full voter of an open membership knows durably to be chosen. None of them will
-    /// send a prepare for it.
+    /// The prefix that every full voter of an open membership durably knows to be chosen. No such voter will
+    /// send a prepare for these slots, so a witness may delete its votes in them.
     fn known_by_all(&self) -> Slot {
         let chosen_upto = self.learner.chosen_upto();
         let open = self.configs.open(chosen_upto);
@@ -303,13 +309,14 @@ impl Engine {
         self.deliver(step)
     }
 
-    /// The prefix has grown to `upto`.
+    /// Advances all that waits on the leader for the chosen prefix, which has grown to `upto`.
     pub(super) fn on_prefix_grown(&mut self, step: &mut Step<'_>, upto: Slot) {
         let Phase::Leader(leading) = &mut self.state else { return };
         leading.proposer.chosen(upto);
 
-        // `LeaderStart` is this leader's first own value, proposed after all that an earlier leader may have
-        // chosen. Once the prefix includes it, every acknowledged write is applied here.
+        // `LeaderStart` is this leader's first own value, proposed after all values that an earlier leader
+        // may have had chosen. Once `LeaderStart` is in the chosen prefix, every acknowledged write is
+        // applied here.
         let start = leading.proposer.start();
         if !leading.started && start != Slot::ZERO && start <= upto {
             leading.started = true;
@@ -330,8 +337,8 @@ impl Engine {
             leading.heartbeat_at = step.at().after(self.options.heartbeat);
             let confirmed = leading.leader_lease.confirmed_at(self.configs.open(self.learner.chosen_upto()));
             let timeout = self.options.election_max + self.stalls.stretch(step.at(), &self.options);
-            // Votes are a sign of life too: a leader that is busy with large values begins its rounds late.
-            // They extend no lease, and confirm no read.
+            // Votes also show that a majority is reachable, which matters because a leader that is busy with
+            // large values sends its heartbeats late. But votes extend no lease, and confirm no read.
             if confirmed.max(leading.chosen_at).after(timeout) <= step.at() {
                 // Without a majority for this long, another server may be leading already.
                 self.step_down(step);
@@ -362,8 +369,9 @@ impl Engine {
         }
     }
 
-    /// Resends the prepare if proposals lack promises: to voters that have given none, such as those of a new
-    /// membership, and to those that were uncertain then, this server included.
+    /// Resends the prepare if the next proposal lacks promises. The prepare goes to voters that haven't
+    /// promised, such as those of a new membership, and to voters that were uncertain of their votes when
+    /// they promised, including this server.
     fn request_promises(&mut self, step: &mut Step<'_>) {
         let others = self.other_voters();
         let Phase::Leader(leading) = &mut self.state else { return };
@@ -420,7 +428,8 @@ impl Engine {
 
         let has_new_touches = self.touched(step, from, ack.touches, ack.payload);
         if has_new_touches {
-            // Clients wait for this confirmation. The driver bounds the rate of batches.
+            // Clients' pings wait for the heartbeat that confirms their touches, so send it now. The driver
+            // bounds the rate of batches.
             self.send_heartbeat(step, from);
         }
 

@@ -8,14 +8,15 @@ use crate::paxos::moment::Moment;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberState {
-    /// For how long it has not responded to this leader or its predecessors.
+    /// For how long the member has not responded to this leader or its predecessors.
     pub silent_for: Duration,
-    /// For how long it has not been known to have caught up.
+    /// The time since the member was last known to have caught up.
     pub behind_for: Duration,
-    /// The chosen slots that it lacks; `None` if it holds no state, or has not responded to this leader.
+    /// The number of chosen slots that the member lacks; `None` if it holds no state, or has not responded to
+    /// this leader.
     pub lag: Option<u64>,
-    /// Whether it has responded and been caught up within an election timeout. A lag in slots can't tell
-    /// that, because a slot may hold a byte or a megabyte.
+    /// Whether the member has responded and been caught up within an election timeout. A lag in slots can't
+    /// show this, because a slot may hold a byte or a megabyte.
     pub in_sync: bool,
 }
 

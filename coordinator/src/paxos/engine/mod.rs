@@ -105,25 +105,25 @@ enum Phase {
     Follower,
     /// Collects pre-votes.
     PreCandidate {
-        /// The ballot that it would use.
+        /// The ballot that this server would prepare.
         ballot: Ballot,
-        /// The servers that have granted theirs.
+        /// The servers that have granted their pre-vote.
         pre_votes: Tally,
-        /// When it sent the request.
+        /// When the pre-vote request was sent.
         since: Moment,
     },
-    /// Phase 1.
+    /// Runs phase 1, and collects promises.
     Candidate(Candidacy),
-    /// Phase 2.
+    /// Leads, and proposes values in phase 2.
     Leader(Box<Leadership>),
 }
 
-/// One server's Paxos.
+/// One server's Multi-Paxos state machine: acceptor, learner, and proposer while it leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Engine {
     identity: Identity,
     configured: Options,
-    /// The configured options, stretched by the round trip.
+    /// The options in effect: `configured`, with the timeouts stretched by the measured round trip.
     options: Options,
     round_trip: RoundTrip,
     mutations: Mutations,
@@ -142,13 +142,15 @@ pub struct Engine {
     seen: Ballot,
     /// The latest commit index from a leader, with that leader's ballot.
     announced: (Ballot, Slot),
-    /// The latest leader that has shared its votes, and the slot up to which they are durable.
+    /// The ballot of the latest leader that has sent its own votes here, and the slot up to which those votes
+    /// are durable (see `shared_votes`).
     leader_votes: (Ballot, Slot),
     /// The election timer.
     election_at: Moment,
-    /// Until when an election waits for long promises, or for disks that are as slow as this server's.
+    /// Until when an election keeps waiting for promises that are large, or that come from disks as slow as
+    /// this server's.
     promises_due: Moment,
-    /// Whether the election was postponed once because of a stall.
+    /// Whether the election was already postponed once because this process was paused.
     stall_postponed: bool,
     /// Whether the election was postponed for another candidate, since this server last ran or heard a
     /// leader.
@@ -159,7 +161,7 @@ pub struct Engine {
     /// The ballot and round of the last acknowledged heartbeat.
     acknowledged: (Ballot, u64),
     fetch: Option<Fetch>,
-    /// The servers that have sent a message, and have let no fetch time out since.
+    /// The servers that have sent a message since a fetch from them last timed out.
     responsive: BTreeSet<ServerId>,
     download: Option<Download>,
     /// The server that last sent a part of a large response, and until when more is expected.
@@ -170,15 +172,17 @@ pub struct Engine {
     stalls: Stalls,
     silences: Silences,
     reads: LocalReads,
-    /// The number of promises sent, which distinguishes the parts of two.
+    /// The number of promises sent. It serves as the response id, which keeps the parts of different promises
+    /// apart.
     promises_sent: u64,
-    /// This server's step in the staggering of snapshots.
+    /// This server's random offset of the snapshot thresholds, so that the servers don't take snapshots at
+    /// the same time.
     snapshot_share: u64,
     /// The content of the last `Action::Peers`.
     reported_peers: Config,
     /// Whether `Event::Start` was handled.
     started: bool,
-    /// A violation was found.
+    /// Whether a safety violation has stopped the engine.
     stopped: bool,
 }
 
@@ -264,7 +268,7 @@ impl Engine {
         }
     }
 
-    /// What holds between two steps.
+    /// Asserts the invariants that hold between two steps.
     fn check_invariants(&self) {
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
@@ -316,7 +320,8 @@ impl Engine {
         }
     }
 
-    /// The prefix that is known to be chosen, whether its values have come here or not.
+    /// The end of the prefix that is known to be chosen, even if this server hasn't received all the values
+    /// yet.
     pub fn known_chosen(&self) -> Slot {
         self.announced.1.max(self.learner.chosen_upto())
     }
@@ -354,7 +359,7 @@ impl Engine {
         self.round_trip.estimate()
     }
 
-    /// A request sent at `sent` has had its response, after `trips` round trips.
+    /// Records a round-trip sample: a request sent at `sent` got its response after `trips` round trips.
     fn sample_round_trip(&mut self, sent: Moment, now: Moment, trips: u32) {
         let before = self.round_trip();
         self.round_trip.sample(sent, now, trips, &self.configured);
@@ -449,7 +454,8 @@ impl Engine {
 
         self.responsive.insert(from);
         if !self.is_leader() {
-            // A leader of 0.3.0 sends no reports, so nothing else would end an old silence.
+            // A leader of version 0.3.0 sends no health reports, so only a message can reset the sender's
+            // recorded silence.
             self.silences.end(from);
         }
 
@@ -497,8 +503,8 @@ impl Engine {
         Ok(())
     }
 
-    /// A peer has restarted. Its earlier grants and acknowledgements no longer count, and if it led, its
-    /// lease has ended.
+    /// Handles a peer's restart. The peer's earlier lease grants and acknowledgements no longer count, and if
+    /// the peer was the leader, its lease has ended.
     fn on_peer_restart(&mut self, step: &mut Step<'_>, server: ServerId) {
         self.fetch_again(step, server);
         if let Phase::Leader(leading) = &mut self.state {

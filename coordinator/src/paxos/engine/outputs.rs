@@ -67,7 +67,8 @@ impl Engine {
         Ok(any)
     }
 
-    /// Applies the slots that have joined the chosen prefix, and advances all that waits for them.
+    /// Applies the slots that have joined the chosen prefix, and continues the reads, touches and changes
+    /// that waited for them.
     pub(super) fn deliver(&mut self, step: &mut Step<'_>) -> Outcome {
         let before = self.learner.chosen_upto();
         // A pending membership may come into force here, which changes the peers too.
@@ -82,7 +83,8 @@ impl Engine {
                 membership_changed = true;
             }
             if let Value::LeaderStart { ballot, .. } = &value {
-                // A server that is the only voter from now on may not have seen that ballot in any other way.
+                // Record the ballot, so that the next candidacy exceeds it. A server that becomes the only
+                // voter may not have seen the ballot in any other way.
                 self.see(*ballot);
             }
             step.act(Action::Apply { slot, value });

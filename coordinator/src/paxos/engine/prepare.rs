@@ -1,7 +1,8 @@
 //! The acceptor's side of elections: pre-votes and prepares.
 //!
-//! Phase 1b of the paper: a promise never to accept below the ballot again, with all that was accepted
-//! before. One promise covers every slot from the requested one on. It is sent in parts once it is durable.
+//! In phase 1b, an acceptor promises never to accept a proposal below the ballot again, and reports all that
+//! it accepted before. One promise covers every slot from the requested slot on. The promise is sent in
+//! parts, once it is durable.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::paxos::outbox::Held;
 
 /// About how many bytes of values go into one part of a promise.
 const PART_BYTES: usize = 512 * 1024;
-/// On a narrow link, a longer promise takes a good share of an election timeout.
+/// A promise above this size may take much of an election timeout on a slow link, so it is announced by an
+/// empty first part.
 const LONG_PROMISE_BYTES: usize = 64 * 1024;
 /// How many slots go into one part of a promise.
 const PART_ITEMS: usize = 4096;
@@ -43,24 +45,24 @@ impl Engine {
         self.addressing.send(step.actions, from, response);
 
         if candidate_at > chosen_upto && !self.is_eligible_candidate(from) && !self.is_leader() {
-            // The candidate got its vote in a slot that this server has missed, and may be the only one left
-            // that has the slot.
+            // The candidate was promoted to voter in a slot that this server has missed, and may be the only
+            // live server that has the slot.
             self.fetch_chosen(step, from, candidate_at);
         }
     }
 
-    /// Whether this server has deleted its vote in `slot`. A witness deletes what every full voter knows
-    /// durably. A candidate that prepares such a slot was removed without knowing it, or has lost its disk,
-    /// and would take a missing report to mean that the slot is free.
+    /// Whether this server has deleted its vote in `slot`. A witness deletes the votes that every full voter
+    /// knows durably. A candidate that prepares such a slot was removed without knowing it, or has lost its
+    /// disk. That candidate would mistake the missing vote for a free slot.
     fn has_released(&self, slot: Slot) -> bool {
         slot <= self.learner.floor()
     }
 
-    /// Whether `candidate` may lead, as far as this server knows. A removed server finds out through the
-    /// chosen prefix in the rejection.
+    /// Whether `candidate` may lead, as far as this server knows. A removed candidate learns of its removal
+    /// by catching up to the chosen prefix in the rejection.
     ///
-    /// A witness applies no log, so its memberships may be outdated, and it rules out nobody. That is safe:
-    /// this decides only a pre-vote.
+    /// A witness applies no log, so its memberships may be outdated, and it accepts any candidate. That is
+    /// safe, because only a pre-vote depends on the result.
     fn is_eligible_candidate(&self, candidate: ServerId) -> bool {
         self.is_witness()
             || self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(candidate))
@@ -80,8 +82,8 @@ impl Engine {
         }
 
         self.see(ballot);
-        // Only `TransferNow` makes a candidate name a ballot, and its leader has given up the lease before
-        // that.
+        // A prepare names a `released` ballot only after `TransferNow`, and the leader at that ballot gave up
+        // its lease before sending `TransferNow`.
         if !released.is_none() {
             self.grant.release(released);
         }
@@ -90,8 +92,9 @@ impl Engine {
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
 
-        // A promise carries every chosen value that the candidate lacks. One that lacks more than `alpha`
-        // slots must fetch them first, which bounds the promise. A witness has no such values to send.
+        // A promise carries every chosen value that the candidate lacks. To bound the promise's size, a
+        // candidate that lacks more than `alpha` slots must fetch them first. A witness has no chosen values
+        // to send.
         let is_candidate_behind = self.has_released(from_slot)
             || (!self.is_witness() && chosen_upto.since(from_slot) > self.options.alpha);
         let is_blocked_by_lease = ballot > promised && lease_left > Duration::ZERO;
@@ -132,8 +135,8 @@ impl Engine {
         }
     }
 
-    /// A higher ballot was promised to another server. That ends this one's leadership or candidacy, and
-    /// restarts its election timer.
+    /// Ends this server's leadership or candidacy after it has promised a higher ballot to another server,
+    /// and restarts the election timer.
     fn yield_to(&mut self, step: &mut Step<'_>, ballot: Ballot) {
         if self.own_ballot().is_some_and(|mine| mine < ballot) {
             self.step_down(step);
@@ -196,7 +199,7 @@ fn into_parts(items: Vec<(Slot, Report)>) -> Vec<Vec<(Slot, Report)>> {
     }
 
     if parts.len() > 1 || bytes > LONG_PROMISE_BYTES {
-        // An empty part arrives at once, and tells the candidate that the others are worth waiting for.
+        // An empty first part arrives at once, and tells the candidate to wait for the large parts.
         parts.insert(0, Vec::new());
     }
     parts

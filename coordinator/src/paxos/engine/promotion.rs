@@ -1,9 +1,9 @@
-//! The leader's automatic changes of membership, and why a member has no vote. The rules are in
+//! The leader's automatic membership changes, and the reasons why a member has no vote. The rules are in
 //! `automatic_changes`.
 //!
-//! Timeouts decide only which change is proposed. It then takes the path of an operator's change: one at a
+//! Timeouts decide only which change is proposed. The change then runs like an operator's change: one at a
 //! time, only if a majority of the new voters is live, and chosen through the log. So a voter that is wrongly
-//! taken for dead loses its vote, but the ensemble loses nothing that was chosen.
+//! considered dead loses its vote, but the ensemble loses nothing that was chosen.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -86,33 +86,34 @@ impl Engine {
         members.map(|member| (member.id, self.silences.of(member.id))).collect()
     }
 
-    /// Adopts the silences that the leader at `ballot` has counted. If this server leads next, it continues
-    /// that count, so elections don't keep postponing the replacement of a dead voter.
+    /// Adopts the members' downtimes that the leader at `ballot` has counted. If this server leads next, it
+    /// continues that count, so that elections don't keep postponing the replacement of a dead voter.
     pub(super) fn on_silences(&mut self, ballot: Ballot, silences: BTreeMap<ServerId, Duration>) {
         if ballot == self.view.ballot && !self.is_leader() {
             self.silences.adopt(silences);
         }
     }
 
-    /// What automatic changes are decided from; `None` if there can be none.
+    /// The members' health as input for automatic changes; `None` if no automatic change is possible.
     fn health_for_changes(&self, leading: &Leadership, now: Moment) -> Option<Health> {
         let (_, latest) = self.configs.latest();
-        // Without a spare, only a demotion is possible, and only zones are a reason for one.
+        // Without a spare, the only possible change is a demotion, and only zones can call for a demotion.
         let is_fixed = latest.members.iter().all(|member| member.role.votes() && member.zone.is_empty());
         if !self.options.auto_promote || is_fixed {
             return None;
         }
 
-        // A former leader's count may be outdated, so every member first gets time to respond to this one.
+        // A former leader's count of downtime may be outdated, so every member first gets time to respond to
+        // this leader.
         let has_listened = now.since(leading.since) >= self.options.election_max;
         let silent = |id: ServerId| if has_listened { self.silences.of(id) } else { Duration::ZERO };
         let replace_after = self.options.replace_after;
         let mut dead = latest.voters();
         dead.retain(|id| *id != self.identity.server && silent(*id) >= replace_after);
 
-        // The spare in the best zone is worth a wait while it may still catch up, as any member may that was
-        // heard recently. After a second `replace_after` the wait ends: with `catching_up` empty, the best of
-        // the spares that have caught up gets the vote.
+        // Wait for the spare in the best zone if it was heard recently, since it may still catch up. After
+        // twice `replace_after` the wait ends: `catching_up` is then empty, and the best spare that has
+        // caught up gets the vote.
         let is_urgent = dead.iter().any(|id| silent(*id) >= replace_after * 2);
         let everyone = latest.members.iter().map(|member| member.id);
         let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();

@@ -1,15 +1,16 @@
-//! Read barriers: the slot that must be applied before a read sees all writes acknowledged before it began.
+//! Read barriers, which make `sync` linearizable. The *read index* is the slot that must be applied before a
+//! read sees all writes that were acknowledged before the read began.
 //!
-//! The leader knows it once majorities have acknowledged a round of heartbeats *begun after the read*. A
-//! follower requests it from the leader, and waits until it has applied that slot. Many reads share one round
-//! and one request.
+//! The leader confirms the read index once majorities have acknowledged a round of heartbeats *begun after
+//! the read*. A follower requests the index from the leader, and waits until it has applied that slot. Many
+//! reads share one round and one request.
 //!
 //! The round shows that a majority had promised no higher ballot when the read began, so that no successor
-//! had acknowledged a write. A follower's request shows the same of that follower. So if the two are a
-//! majority, the leader responds without a round.
+//! had acknowledged a write. A follower's request shows the same for that follower. So if leader and follower
+//! are a majority, the leader responds without a round.
 //!
-//! The leader's lease does not replace that round. Brokers rely on a `sync` for a while, even after this
-//! server has stepped down, so the next leader must be able to bound the time of the last one
+//! The leader's lease does not replace the round. Brokers rely on a `sync` for a while, even after this
+//! server has stepped down, so the next leader must be able to bound the time of the last `sync`
 //! (`driver/sessions`). For that bound, the majority that confirms a read refuses other candidates for a
 //! whole lease afterwards, with or without a round.
 
@@ -25,7 +26,7 @@ use crate::paxos::mutation::Mutation;
 
 /// The most reads in one queue. Further ones are rejected.
 const READS_LIMIT: usize = 65_536;
-/// How often a request is retried before its reads are rejected.
+/// How often a `ReadIndex` request is retried before its reads are rejected.
 const TRIES_LIMIT: u32 = 5;
 
 /// The origin of a read.
@@ -35,7 +36,7 @@ enum Reader {
     Remote { server: ServerId, id: u64 },
 }
 
-/// Reads at a leader that wait for a round.
+/// The reads on a leader that wait for a heartbeat round to confirm their read index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Barriers {
     waiting: Vec<Reader>,
@@ -53,7 +54,8 @@ impl Barriers {
     }
 }
 
-/// The reads of this server's clients. A leader's wait in [`Barriers`] until they have their read index.
+/// The read barriers of this server's clients. On a leader, the reads wait in [`Barriers`] until they have
+/// their read index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LocalReads {
     last: u64,
@@ -63,7 +65,7 @@ pub(super) struct LocalReads {
     indexed: BTreeMap<Slot, Vec<ReadId>>,
 }
 
-/// A request to the leader.
+/// A `ReadIndex` request in flight to the leader, and the reads that share it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ReadIndexRequest {
     id: u64,
@@ -86,7 +88,7 @@ impl Engine {
         }
     }
 
-    /// Handles a follower's request on behalf of its clients.
+    /// Handles a follower's `ReadIndex` request.
     pub(super) fn on_read_index(&mut self, step: &mut Step<'_>, from: ServerId, id: u64) {
         let reader = Reader::Remote { server: from, id };
         let is_majority = self.is_majority_with(from) || self.mutations.has(Mutation::AnyMemberConfirmsRead);
@@ -99,7 +101,8 @@ impl Engine {
 
         leading.announcements.wait(from, step.at(), &self.options);
         if is_confirmed && let Some(slot) = read_index {
-            // The leader counts itself towards the majority, so it extends its grant as it does in a round.
+            // The leader counts itself towards the majority, so it extends its own lease grant, as in a
+            // heartbeat round.
             if !leading.leader_lease.is_given_up() {
                 self.grant.extend(leading.proposer.ballot(), step.at(), &self.options);
             }
@@ -180,10 +183,10 @@ impl Engine {
 
     /// Requests the read index for all waiting reads. One request is in flight at a time.
     ///
-    /// A read never joins that request: its index may date from before the read began.
+    /// A new read never joins the request in flight, whose index may date from before the read began.
     ///
-    /// The leader counts the request as this server's confirmation. That is safe, because a server that
-    /// promises a higher ballot stops following, and a server's own ballots only rise.
+    /// The leader counts the request as this server's confirmation of its leadership. That is safe, because a
+    /// server that promises a higher ballot stops following, and a server's own ballots only rise.
     fn request_read_index(&mut self, step: &mut Step<'_>) {
         let reads = &mut self.reads;
         if reads.in_flight.is_some() || reads.waiting.is_empty() {
@@ -202,11 +205,12 @@ impl Engine {
 
     pub(super) fn on_read_index_ok(&mut self, step: &mut Step<'_>, id: u64, slot: Slot) {
         let Some(request) = self.reads.in_flight.take_if(|request| request.id == id) else { return };
-        // One trip to the leader, and the leader's round if it needs one.
+        // The request took one round trip, and a second if the leader needed a heartbeat round.
         let trips = if self.is_majority_with(self.view.leader) { 1 } else { 2 };
         self.sample_round_trip(request.first_sent, step.at(), trips);
 
-        // The request may have replaced a round, whose heartbeat would have extended the grant.
+        // The request may have replaced a heartbeat round, which would have extended the lease granted to the
+        // leader.
         self.grant.extend(self.view.ballot, step.at(), &self.options);
 
         self.reads.indexed.entry(slot).or_default().extend(request.reads);
@@ -245,7 +249,7 @@ impl Engine {
         }
     }
 
-    /// Retries an overdue request: it or its response may be lost.
+    /// Retries an overdue `ReadIndex` request, since the request or its response may be lost.
     pub(super) fn retry_read_index(&mut self, step: &mut Step<'_>) {
         let deadline = self.read_index_deadline();
         let leader = self.view.leader;

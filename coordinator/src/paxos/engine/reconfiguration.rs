@@ -1,12 +1,13 @@
 //! Membership changes on the leader.
 //!
-//! One is made at a time. A membership chosen in slot `i` governs from `i + alpha` on, and an idle leader
-//! fills the slots between with no-ops. Before it proposes in a slot of the new membership, it needs promises
-//! from that membership's majority. Until the change is complete, its lease and its reads need majorities of
-//! both.
+//! One change is made at a time. A membership chosen in slot `i` governs from slot `i + alpha` on, and an
+//! idle leader fills the slots between with no-ops. Before the leader proposes in a slot of the new
+//! membership, it needs promises from that membership's majority. Until the change is complete, the lease and
+//! reads need majorities of both memberships.
 //!
-//! A change is done when the new voters would know after a crash that it governs. Only then may the former
-//! voters be stopped. A server stores its commit index with its next vote, so the leader adds no-ops.
+//! A change is complete when the new voters would know after a crash that the new membership governs. Only
+//! then may the former voters be stopped. A server stores its commit index only with its next vote, so the
+//! leader adds no-ops.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,18 +22,18 @@ use crate::paxos::moment::Moment;
 use crate::paxos::mutation::Mutation;
 use crate::paxos::value::Value;
 
-/// A change that this leader has begun.
+/// A membership change that this leader has begun.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct PendingChange {
     /// The request; `None` for an automatic change.
     id: Option<RequestId>,
     config: Arc<Config>,
-    /// The slot of the last no-op that is to make the voters store their commit index; 0 before the first.
+    /// The slot of the latest no-op that makes the voters store their commit index; 0 before the first.
     flush_slot: Slot,
 }
 
 impl PendingChange {
-    /// The leadership has ended, so the outcome of the change is unknown.
+    /// Reports an unknown outcome to the requester, because the leadership has ended.
     pub fn abandon(self, actions: &mut Actions) {
         if let Some(id) = self.id {
             actions.push(Action::Reconfigured { id, outcome: Err(ChangeError::Unknown) });
@@ -75,14 +76,16 @@ impl Engine {
                 leading.proposer.enqueue_config(config.clone());
                 config
             }
-            // The request may repeat one that a former leader did not finish.
+            // The membership is already as requested, but a former leader may not have completed the change,
+            // so wait until the change is durable.
             None => self.configs.latest().1.clone(),
         };
         leading.change = Some(PendingChange { id, config, flush_slot: Slot::ZERO });
         Ok(true)
     }
 
-    /// The membership after a change that may begin now; `None` if there is nothing to be changed.
+    /// Checks that a change may begin now, and returns the resulting membership; `None` if nothing would
+    /// change.
     pub(super) fn check_change(&self, now: Moment, change: &Change) -> Result<Option<Config>, ChangeError> {
         if !matches!(&self.state, Phase::Leader(leading) if leading.started && leading.transfer.is_none()) {
             return Err(ChangeError::NotLeader { leader: self.view.leader });
@@ -129,12 +132,14 @@ impl Engine {
         begun || self.configs.pending(self.learner.chosen_upto())
     }
 
-    /// The members that respond to this leader and keep pace or lag by at most alpha slots, including itself.
+    /// The members that respond to this leader, and keep pace or lag by at most alpha slots. Includes the
+    /// leader.
     pub fn live_members(&self, now: Moment) -> BTreeSet<ServerId> {
         self.members_within(now, self.options.alpha)
     }
 
-    /// The members that respond to this leader and keep pace or lag by at most `lag` slots, including itself.
+    /// The members that respond to this leader, and keep pace or lag by at most `lag` slots. Includes the
+    /// leader.
     pub fn members_within(&self, now: Moment, lag: u64) -> BTreeSet<ServerId> {
         let Phase::Leader(leading) = &self.state else { return BTreeSet::new() };
         let (_, latest) = self.configs.latest();
@@ -146,7 +151,7 @@ impl Engine {
         responding.map(|(id, _)| *id).chain([self.identity.server]).collect()
     }
 
-    /// An idle leader proposes no-ops up to this slot, so that a change takes effect.
+    /// The slot up to which an idle leader proposes no-ops, so that a membership change takes effect.
     pub(super) fn push_upto(&self) -> Slot {
         let (slot, _) = self.configs.latest();
         if self.configs.pending(self.learner.chosen_upto()) {
@@ -157,7 +162,8 @@ impl Engine {
         leading.change.as_ref().map_or(Slot::ZERO, |change| change.flush_slot)
     }
 
-    /// Whether the latest membership could elect a leader without its predecessor, even after a power cut.
+    /// Whether the latest membership could elect a leader without the previous membership, even after a power
+    /// cut.
     fn is_membership_durable(&self, now: Moment) -> bool {
         let (slot, latest) = self.configs.latest();
         if slot == Slot::ZERO {
@@ -167,8 +173,8 @@ impl Engine {
         let knows = |id: &ServerId| self.known_by(*id) >= self.configs.governs_from(slot);
         let mut counted: BTreeSet<ServerId> = latest.voters().into_iter().filter(knows).collect();
 
-        // A witness has no log, and helps whichever full voter runs for election. So it stands in only for
-        // full voters that are down.
+        // A witness has no log, and helps whichever full voter runs for election. So a witness counts only if
+        // every responding full voter knows the new membership.
         let responding = self.members_within(now, u64::MAX);
         if responding.iter().filter(|id| latest.may_lead(**id)).all(knows) {
             counted.extend(responding.iter().filter(|id| latest.role(**id) == Some(Role::Witness)));
@@ -176,8 +182,8 @@ impl Engine {
         has_live_majority(latest, &counted)
     }
 
-    /// Requests another no-op for a change that isn't durable yet. A lagging voter has stored too low a
-    /// commit index with the last one.
+    /// Requests another no-op for a change that isn't durable yet, because a lagging voter may have stored
+    /// too low a commit index with the last no-op.
     pub(super) fn flush_change_again(&mut self) {
         if let Phase::Leader(leading) = &mut self.state
             && let Some(change) = &mut leading.change
@@ -187,7 +193,8 @@ impl Engine {
         }
     }
 
-    /// The prefix has grown here or on a member, which may complete a change or remove this leader.
+    /// Completes a pending change if it has become durable, and hands over the leadership if this leader was
+    /// removed. Called when the chosen prefix grows here or on a member.
     pub(super) fn advance_change(&mut self, step: &mut Step<'_>) {
         if self.configs.pending(self.learner.chosen_upto()) {
             return;
@@ -200,7 +207,8 @@ impl Engine {
             && change.config == *latest
         {
             if !is_durable {
-                // Even a removed leader goes on. That is safe, since only the new voters' votes count.
+                // Even a removed leader keeps leading until the change is durable. That is safe, since only
+                // the new voters' votes count.
                 change.flush_slot = change.flush_slot.max(self.configs.governs_from(slot).next());
                 return;
             }
@@ -229,7 +237,8 @@ impl Engine {
         }
     }
 
-    /// Whether the memberships known here predate this server's admission, so that their members may be gone.
+    /// Whether the memberships known here are older than this server's admission, so that their members may
+    /// be gone.
     fn is_before_entry(&self) -> bool {
         self.configs.latest().1.next_id <= self.identity.server
     }

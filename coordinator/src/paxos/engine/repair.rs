@@ -1,8 +1,9 @@
-//! Repairs corruption that is found on the disk while the server runs, from its state in memory.
+//! Repairs disk corruption that is found while the server runs, from the state in memory.
 //!
-//! Every open vote, and every chosen value beyond the prefix, is written again, and a new snapshot covers the
-//! prefix. Once all that is durable, everything written before the corruption was found may be deleted. After
-//! a crash before that, the next start finds the corruption and the server is uncertain, as usual.
+//! Every open vote, and every chosen value beyond the chosen prefix, is written again, and a new snapshot
+//! covers the prefix. Once these writes are durable, everything written before the corruption was found may
+//! be deleted. If the server crashes earlier, the next start finds the corruption, and the acceptor is
+//! uncertain as after any corrupt start.
 
 use std::collections::VecDeque;
 
@@ -22,12 +23,13 @@ pub(super) struct Repair {
     slots: VecDeque<Slot>,
     /// Whether a snapshot of `covered` is stored, or none is needed.
     has_snapshot: bool,
-    /// The write with the last piece. Later ones are not awaited, because a busy server always has some.
+    /// The write that holds the repair's latest records. Later writes are not awaited, because a busy server
+    /// always has some in flight.
     awaited: Ticket,
 }
 
 impl Engine {
-    /// The driver has found corruption, so everything written so far is suspect.
+    /// Starts a repair. The driver has found corruption, so everything written so far is suspect.
     pub(super) fn start_repair(&mut self, step: &mut Step<'_>) {
         let covered = self.learner.chosen_upto();
         let beyond = self.learner.beyond().map(|(slot, _)| slot);
@@ -53,12 +55,12 @@ impl Engine {
         }
     }
 
-    /// A snapshot is stored, or couldn't be.
+    /// Continues a repair after a snapshot was stored, or has failed (`None`).
     pub(super) fn repair_snapshot_done(&mut self, step: &mut Step<'_>, stored: Option<Slot>) {
         let Some(repair) = &mut self.repair else { return };
         repair.has_snapshot |= stored.is_some_and(|slot| slot >= repair.covered);
-        // A snapshot that was in progress may cover too little. After a failure, the next ordinary one
-        // counts.
+        // A snapshot that was already in progress may cover too little, so request another. After a failure,
+        // the repair waits for the next ordinary snapshot instead.
         if stored.is_some() {
             self.request_repair_snapshot(step);
         }
@@ -78,8 +80,8 @@ impl Engine {
             let accepted = self.acceptor.accepted(slot);
             let vote =
                 accepted.map(|(ballot, value)| Record::Accepted { ballot, slot, value: value.clone() });
-            // After the vote, which may be for another value: a start trusts the last record of a chosen
-            // slot.
+            // The learned value is written after the vote, which may be for another value, because recovery
+            // trusts the last record of a chosen slot.
             let chosen = self.learner.value(slot).map(|value| Record::Learned { slot, value: value.clone() });
             for record in vote.into_iter().chain(chosen) {
                 bytes += record.value().weight();

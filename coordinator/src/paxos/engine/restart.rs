@@ -1,9 +1,9 @@
-//! Recovery after a restart: a server's votes and chosen values, from its ledger.
+//! Recovers a server's votes and chosen values from its ledger after a restart.
 //!
-//! The *commit hint* is a slot up to which the server knew all chosen values. Up to there, a slot's last
-//! record has the chosen value: a server records a value that it learns unless it has voted for it, and casts
-//! no new vote in a slot that it knows to be chosen. A repair that rewrites both records keeps that order.
-//! A hint that is too low only makes the server learn those slots again.
+//! The *commit hint* is a slot up to which the server knew all chosen values. Up to the hint, a slot's last
+//! record has the chosen value: a server records each value that it learns unless it has voted for that
+//! value, and casts no new vote in a slot that it knows to be chosen. A repair that rewrites both records
+//! keeps that order. A hint that is too low only makes the server learn some slots again.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
     let mut acceptor = Acceptor::new(recovered.promised.max(in_records.unwrap_or_default()), mutations);
     let mut learner = Learner::new(recovered.snapshot);
 
-    // Where records may be missing, a vote that is left may have been superseded: the hint proves nothing
-    // there.
+    // Ignore the hint for slots whose records may be missing: a surviving vote there may have been superseded
+    // by a lost record.
     let hint =
         recovered.uncertain_above.map_or(recovered.chosen_upto, |above| recovered.chosen_upto.min(above));
     let mut chosen: BTreeMap<Slot, Value> = BTreeMap::new();
@@ -36,8 +36,8 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
             Record::Accepted { ballot, slot, value } => {
                 acceptor.recover(*ballot, *slot, value.clone());
                 if *slot <= hint {
-                    // The last vote before the prefix passed a slot was for the value chosen there, or else
-                    // the chosen one was recorded as learned.
+                    // Up to the hint, a slot's last vote is for the chosen value, unless a later `Learned`
+                    // record replaces it.
                     chosen.insert(*slot, value.clone());
                 }
             }
@@ -50,14 +50,14 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
     if let Some(above) = recovered.uncertain_above {
         acceptor.recover_uncertain(above);
     }
-    // A witness has no snapshot, and may have deleted its votes up to the hint. With its floor there, it
-    // rejects a prepare for those slots instead of reporting no vote.
+    // A witness has no snapshot, and may have deleted its votes up to the hint. Raising the log's floor to
+    // the hint makes the witness reject a prepare for those slots, instead of reporting no vote.
     if recovered.configs.latest().1.role(server).is_some_and(|role| !role.holds_state()) {
         learner.skip_to(hint);
     }
 
     for (slot, value) in chosen {
-        // One value per slot: they come from a map.
+        // Learning can't fail, since the map has only one value per slot.
         let learned = learner.learn(slot, value, Ballot::NONE);
         learned.expect("a slot is named once");
     }

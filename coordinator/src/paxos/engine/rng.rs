@@ -21,7 +21,7 @@ impl Rng {
         z ^ (z >> 31)
     }
 
-    /// A number below `limit`. Nothing is drawn if there is only one.
+    /// A random number below `limit`. A limit of 0 or 1 doesn't advance the generator.
     pub fn below(&mut self, limit: u64) -> u64 {
         if limit <= 1 { 0 } else { self.next() % limit }
     }

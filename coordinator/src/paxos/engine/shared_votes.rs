@@ -1,12 +1,12 @@
-//! One round trip at a follower that forms a majority with its leader, as each does among three voters.
+//! Lets a follower commit in one round trip if it forms a majority with its leader, as with three voters.
 //!
 //! While a follower's clients wait for a slot, the leader *shares* its own durable vote with that follower,
-//! as an ordinary `Accepted`. With the follower's durable vote at the same ballot, the slot is chosen by the
-//! definition of the paper. The follower applies it without waiting for the commit index.
+//! as an ordinary `Accepted`. Together with the follower's durable vote at the same ballot, the slot is
+//! chosen by the paper's definition. The follower applies the slot without waiting for the commit index.
 //!
-//! So a client may see a slot before the leader knows that it is chosen. Whatever the leader decides from its
-//! own prefix must allow for the shared slots: the read index, the expiry of sessions, and the memberships
-//! whose majorities it relies on.
+//! So a client may see a slot before the leader knows that the slot is chosen. Whatever the leader decides
+//! from its own chosen prefix must allow for the shared slots: the read index, the expiry of sessions, and
+//! the memberships whose majorities it relies on.
 //!
 //! Released versions ignore a vote for another server's ballot, and wait for the commit index.
 
@@ -22,22 +22,23 @@ use crate::paxos::mutation::Mutation;
 use crate::paxos::proposer::Proposer;
 use crate::paxos::quorum::Tally;
 
-/// The votes that a leader shares. It is empty while no follower's client waits.
+/// Tracks which of its own votes a leader has sent to followers. Empty while no follower's client waits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SharedVotes {
     followers: BTreeMap<ServerId, WaitingFollower>,
-    /// Each rise of the shared prefix that is still beyond the leader's chosen prefix, with its time.
+    /// The slots up to which votes were shared beyond the leader's chosen prefix, each with the time of
+    /// sharing; ascending.
     ahead: VecDeque<(Slot, Moment)>,
 }
 
 /// A follower whose clients wait for a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct WaitingFollower {
-    /// The number of its last forwarded entry, until that entry has a slot.
+    /// The number of the follower's last forwarded entry, until that entry has a slot.
     queued_entry: Option<u64>,
-    /// Its clients wait for no later slot than this one, apart from that of `queued_entry`.
+    /// The highest slot that the follower's clients wait for, apart from the future slot of `queued_entry`.
     awaited: Slot,
-    /// The prefix that was shared with it.
+    /// The slot up to which the leader has shared its votes with this follower.
     shared: Slot,
 }
 
@@ -53,7 +54,7 @@ impl SharedVotes {
         self.ahead.back().map_or(chosen_upto, |(slot, _)| chosen_upto.max(*slot))
     }
 
-    /// Follows the proposer's progress, and drops all that the chosen prefix covers.
+    /// Records the slots that forwarded entries have got, and drops the state that the chosen prefix covers.
     fn update(&mut self, proposer: &Proposer, chosen_upto: Slot) {
         for waiting in self.followers.values_mut() {
             if let Some(entry) = waiting.queued_entry {
@@ -66,7 +67,8 @@ impl SharedVotes {
         self.ahead.retain(|(slot, _)| *slot > chosen_upto);
     }
 
-    /// The followers that wait for votes up to `limit`, each with the prefix to send. That counts as shared.
+    /// The followers that wait for votes up to `limit`, each with the slot up to which votes must be sent.
+    /// Marks those votes as shared.
     fn take_due(&mut self, limit: Slot, chosen_upto: Slot, now: Moment) -> Vec<(ServerId, Slot)> {
         let mut due = Vec::new();
         for (follower, waiting) in &mut self.followers {
@@ -114,8 +116,8 @@ impl Engine {
             Some(pending) => pending.minus(1),
             None => leading.proposer.last_proposed(),
         };
-        // A follower's first open slot must have a membership that this leader knows. Otherwise voters that
-        // its lease and its reads don't count could elect a successor.
+        // Share only so far that the leader knows the membership of the follower's next open slot. Otherwise
+        // voters that the leader's lease and reads don't count could elect a successor.
         let known_upto = chosen_upto.plus(self.options.alpha).minus(1);
 
         let ballot = leading.proposer.ballot();
@@ -126,14 +128,15 @@ impl Engine {
         }
     }
 
-    /// For how long a follower may have known a slot that this leader has not applied; zero on a follower.
-    /// The state here has every write that was acknowledged before that time.
+    /// For how long a follower may have known a chosen slot that this leader has not applied; zero on a
+    /// follower. The leader's state has every write that was acknowledged longer ago than this.
     pub fn lag_behind_followers(&self, now: Moment) -> Duration {
         let Phase::Leader(leading) = &self.state else { return Duration::ZERO };
         leading.shared_votes.ahead.front().map_or(Duration::ZERO, |(_, since)| now.since(*since))
     }
 
-    /// The leader at `ballot` has durable votes in `slots`, and so for all its earlier proposals too.
+    /// Records that the leader at `ballot` has durable votes in `slots`, and so for all its earlier proposals
+    /// too.
     pub(super) fn on_shared_votes(&mut self, ballot: Ballot, slots: &[SlotRange]) {
         if let Some(range) = slots.last() {
             self.leader_votes = self.leader_votes.max((ballot, range.last));
@@ -142,9 +145,9 @@ impl Engine {
 
     /// At the end of a step, applies the slots that this follower's and its leader's votes have chosen.
     ///
-    /// Clients get their acknowledgements from this. It is safe, because both votes are durable and of one
-    /// ballot, and the two servers are a majority of the slot's voters. So every later phase 1 finds the
-    /// value, even if that leader is deposed by now.
+    /// Clients' writes are acknowledged as a result. That is safe, because both votes are durable and at the
+    /// same ballot, and the two servers are a majority of the slot's voters. So every later phase 1 finds the
+    /// value, even if the leader has been deposed by now.
     pub(super) fn learn_from_shared_votes(&mut self, step: &mut Step<'_>) -> Outcome {
         let (ballot, upto) = self.leader_votes;
         if ballot != self.view.ballot || self.is_witness() {
@@ -152,7 +155,7 @@ impl Engine {
         }
 
         let pair = [self.identity.server, ballot.owner()];
-        // One slot at a time, because only the prefix before a slot shows its membership.
+        // Apply one slot at a time, because a slot's membership is known only from the slots before it.
         while self.learner.chosen_upto() < upto {
             let slot = self.learner.chosen_upto().next();
             let Some(value) = self.acceptor.confirmed_by(slot, ballot) else { break };

@@ -1,5 +1,5 @@
-//! Snapshots: taking one, releasing the log that it covers, and sending one to a server that is below every
-//! log. The engine never holds a whole snapshot.
+//! Snapshots: taking one, releasing the log that it covers, and sending one to a server that is too far
+//! behind to catch up from the log. The engine never holds a whole snapshot in memory.
 
 use std::collections::VecDeque;
 
@@ -12,14 +12,15 @@ use crate::paxos::event::{Action, SnapshotMeta};
 use crate::paxos::message::Message;
 use crate::paxos::moment::Moment;
 
-/// The number of snapshots on offer. A receiver may still be fetching one when the next is stored.
+/// How many snapshots are kept available to peers. A peer may still be fetching a snapshot when the next is
+/// stored.
 const OFFERED: usize = 3;
 /// The timeout of a chunk, in multiples of `Options::resend`.
 const TIMEOUT_RESENDS: u32 = 4;
 /// How often a chunk is retried before the download is abandoned.
 const TRIES_LIMIT: u32 = 10;
 
-/// The snapshots stored here, the newest last.
+/// The snapshots on this server's disk that peers may fetch, the newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Stored {
     snapshots: VecDeque<SnapshotMeta>,
@@ -58,7 +59,7 @@ pub(super) struct Download {
     offset: u64,
     sent: Moment,
     tries: u32,
-    /// A chunk is on its way to the disk.
+    /// Whether a received chunk is being written to disk.
     storing: bool,
 }
 
@@ -95,7 +96,7 @@ impl Engine {
         self.repair_snapshot_done(step, Some(slot));
     }
 
-    /// Offers the newest snapshot to a server that is below the log.
+    /// Offers the newest snapshot to a server that needs slots which have left the log.
     pub(super) fn offer_snapshot(&mut self, step: &mut Step<'_>, to: ServerId) {
         if let Some(SnapshotMeta { slot, bytes }) = self.stored.newest() {
             self.addressing.send(step.actions, to, Message::SnapOffer { slot, bytes });
@@ -172,8 +173,8 @@ impl Engine {
 
     /// Installs a received snapshot, which is complete and durable.
     ///
-    /// The log up to `slot` is released. The snapshot holds only chosen values, and reaches beyond the prefix
-    /// here, so it replaces all of that log. The promise and the votes for later slots are kept.
+    /// Releasing the log up to `slot` is safe: the snapshot holds only chosen values, and reaches beyond this
+    /// server's chosen prefix. The promise and the votes for later slots are kept.
     pub(super) fn snapshot_received(
         &mut self,
         step: &mut Step<'_>,
@@ -187,7 +188,8 @@ impl Engine {
             return Ok(());
         }
 
-        // With an unreadable head the snapshot is ignored, and the leader's next message starts over.
+        // A snapshot whose membership history is unreadable is ignored. The leader's next message restarts
+        // the catch-up.
         let Ok(configs) = decode_history(head, self.options.alpha) else { return Ok(()) };
 
         self.step_down(step);
@@ -207,7 +209,7 @@ impl Engine {
         self.confirm(step)
     }
 
-    /// Retries an overdue chunk: it may be lost, or its sender dead.
+    /// Requests an overdue chunk again, since the chunk may be lost, or its sender dead.
     pub(super) fn retry_chunk(&mut self, step: &mut Step<'_>) {
         if self.download_deadline() > step.at() {
             return;

@@ -70,8 +70,8 @@ impl Engine {
         }
     }
 
-    /// The target did not take over. The lease can't be regained at this ballot, so this server prepares a
-    /// new one.
+    /// Ends a transfer whose target did not take over. The lease can't be regained at this ballot, so this
+    /// server prepares a new ballot.
     fn abort_transfer(&mut self, step: &mut Step<'_>) {
         self.step_down(step);
         if self.configs.latest().1.may_lead(self.identity.server) {
@@ -88,21 +88,22 @@ impl Engine {
         }
     }
 
-    /// A leader whose own disk stalls while the others continue transfers its leadership (grey failure). If
-    /// their disks are as slow, it stays.
+    /// Transfers the leadership if the leader's own disk stalls while the other voters continue (a grey
+    /// failure). If their disks are as slow, the leader stays.
     pub(super) fn watch_disk(&mut self, step: &mut Step<'_>) {
         let Phase::Leader(leading) = &mut self.state else { return };
         let Some(since) = self.outbox.oldest() else { return };
 
         let mut due = since.after(self.options.disk_stall);
         if let Some(slot) = self.outbox.oldest_vote() {
-            // The slot is not chosen without this vote, so the other disks are no faster.
+            // The slot hasn't been chosen without the leader's vote, so the other disks are no faster.
             if slot > self.learner.chosen_upto() {
                 return;
             }
             leading.chosen_without.take_if(|(known, _)| *known != slot);
             let (_, chosen_at) = *leading.chosen_without.get_or_insert((slot, step.at()));
-            // An equally slow write takes twice as long if it waits behind another.
+            // Allow twice the others' write time: even an equally fast disk needs that long if the write
+            // waits behind another.
             due = due.max(chosen_at.after(chosen_at.since(since) * 2));
         }
 
