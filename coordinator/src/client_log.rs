@@ -1,9 +1,10 @@
-//! Log lines about clients that are disconnected, rejected or over a quota: address, reason and remedy.
+//! Logs why a client is disconnected, rejected or over a quota, with its address and the remedy.
 //!
-//! Such a client sees only a closed connection, so the log must explain it. But the log must not fill up when
-//! a health check sends HTTP to this port every second, or a thousand clients return with expired sessions.
-//! Each address and kind of reason is logged once, again after a minute, then after two, and so on; the lines
-//! per minute are limited too. A client that connects and leaves without sending anything isn't logged.
+//! Such a client sees only a closed connection, so the log must explain the cause. But the log must not fill
+//! up when a health check sends HTTP to this port every second, or a thousand clients return with expired
+//! sessions. Each address and kind of reason is logged once, again after a minute, then after two, and so on;
+//! the lines per minute are limited too. A client that connects and leaves without sending anything isn't
+//! logged.
 
 use std::fmt;
 use std::mem::{Discriminant, discriminant};
@@ -14,14 +15,14 @@ use std::time::{Duration, Instant};
 use loggos_limits::LogLimiter;
 use parking_lot::Mutex;
 
-/// Lines per minute.
+/// The most log lines per minute.
 const LINES_MAX: usize = 20;
 /// The longest pause between two lines about one address and one kind of reason.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// Addresses and kinds that are remembered.
+/// The most pairs of address and kind of reason that the rate limiter remembers.
 const KEYS_MAX: usize = 4096;
 
-/// What is wrong with a client. Its text includes the remedy.
+/// Why a client is rejected, disconnected or warned about. The `Display` text includes the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Reason {
     /// A request exceeds the frame limit.
@@ -40,7 +41,7 @@ pub(crate) enum Reason {
     NoLogin,
     /// The client requests a node outside its user's subtrees.
     Forbidden { user: String },
-    /// The mode, the secret or its user has changed.
+    /// The security mode, the cluster secret or the client's user has changed.
     Revoked,
     /// The client connects to a peer port without the cluster secret.
     NoServer,
@@ -54,7 +55,7 @@ pub(crate) enum Reason {
     Unreadable,
     /// The connection limit is reached.
     Full { most: usize },
-    /// The connection limit of its address is reached.
+    /// The connection limit for the client's IP address is reached.
     FullOfAddress { most: usize },
     /// The client's session has expired, or is unknown.
     SessionGone { session: i64 },
@@ -102,7 +103,7 @@ impl Reason {
         (bytes > JAVA_RESPONSE_MAX).then_some(Self::LongResponse { bytes })
     }
 
-    /// Whether it happens in a healthy cluster too.
+    /// Whether this also happens in a healthy cluster, and so is logged as info instead of a warning.
     const fn is_expected(&self) -> bool {
         matches!(self, Self::SessionGone { .. } | Self::Ahead { .. } | Self::Revoked | Self::HungUp(_))
     }
@@ -219,7 +220,8 @@ impl Default for ClientLog {
 }
 
 impl ClientLog {
-    /// How many lines were suppressed since the last one, if this one is to be written.
+    /// Applies the rate limit. Returns `None` if the line is suppressed, or else how many lines were
+    /// suppressed before it.
     fn admit(&self, address: IpAddr, why: &Reason, now: Instant) -> Option<u64> {
         Some(self.0.lock().admit((address, discriminant(why)), now)?.total)
     }

@@ -18,7 +18,7 @@ const HOST_LIMIT: usize = 253;
 /// The default of `session_min`.
 const SESSION_MIN: Duration = Duration::from_millis(500);
 
-/// A function that is given the reason for which a server can't form or join an ensemble yet.
+/// A callback that is told why a server can't form or join an ensemble yet.
 #[derive(Clone)]
 pub struct WaitingObserver(Arc<dyn Fn(&str) + Send + Sync>);
 
@@ -57,11 +57,12 @@ pub struct CoordinatorOptions {
     /// Where the other servers connect to catch up; `None` takes the port 1000 above that of `peer_listen`,
     /// or a free one.
     pub bulk_listen: Option<SocketAddr>,
-    /// The name by which the other servers reach this one, `host:port`; `None` finds it out.
+    /// The name by which the other servers reach this server, `host:port`; `None` detects the name.
     pub peer_advertise: Option<String>,
-    /// Why the last server on this directory had to stop. This one then joins anew.
+    /// Why the previous server on this directory had to stop, if its data is unusable. This server then joins
+    /// under a new id.
     pub unusable: Option<Unusable>,
-    /// Is told why the server is no member yet, in the words of its log.
+    /// Called with the reason why the server is not a member yet, worded as in the log.
     pub on_waiting: WaitingObserver,
     /// All servers of a new ensemble; empty for a standalone server.
     pub servers: Vec<String>,
@@ -81,7 +82,8 @@ pub struct CoordinatorOptions {
     pub replace_after: Duration,
     /// The interval between scrubs of the ledger.
     pub scrub_every: Duration,
-    /// The servers compare their states at multiples of this slot. It must be equal on all of them.
+    /// The servers compare digests of their trees every this many slots. All servers must have the same
+    /// value.
     pub digest_slots: u64,
     /// Whether read-only clients are served while there is no leader.
     pub read_only: bool,
@@ -100,7 +102,7 @@ pub struct CoordinatorOptions {
     pub enforce_quota: bool,
     /// The longest frame of a client in bytes (ZooKeeper's `jute.maxbuffer`).
     pub frame_limit: usize,
-    /// The size of each file of a new ledger, a multiple of 4096. A write may take at most half of it.
+    /// The size of each file of a new ledger, a multiple of 4096. A write may take at most half of a file.
     pub ledger_file_bytes: u64,
     /// How many clients other than brokers may be connected at a time, if the descriptor limit allows it.
     pub connections_max: usize,
@@ -228,7 +230,8 @@ impl CoordinatorOptions {
             return true;
         }
 
-        // An operator who has set the peer port has chosen what stays on loopback.
+        // If the operator has set `--peer-listen`, the other listeners' loopback defaults count as
+        // deliberate.
         self.peer_listen == Self::default().peer_listen
             && self.last_name().is_some_and(|name| !has_loopback_host(&name))
     }
@@ -259,7 +262,8 @@ impl CoordinatorOptions {
     pub(crate) fn engine(&self) -> crate::paxos::event::Options {
         let default = crate::paxos::event::Options::default();
         crate::paxos::event::Options {
-            // A longer heartbeat suggests a slow link, where the default would send everything twice.
+            // A longer heartbeat suggests a slow link, on which the default resend timeout would send
+            // everything twice.
             resend: default.resend.max(self.heartbeat * 2),
             heartbeat: self.heartbeat,
             lease: self.lease,
@@ -290,7 +294,7 @@ pub(crate) fn ip_of(address: &str) -> Option<IpAddr> {
     host_and_port(address)?.0.parse().ok()
 }
 
-/// Whether `host:port` leads every machine to itself.
+/// Whether the host of `host:port` is a loopback name or address.
 pub(crate) fn has_loopback_host(address: &str) -> bool {
     host_and_port(address).is_some_and(|(host, _)| is_loopback(host))
 }

@@ -15,7 +15,7 @@ use crate::paxos::ballot::ServerId;
 pub enum CoordinatorError {
     #[error("{option}: {why}")]
     Option {
-        /// The flag.
+        /// The command-line flag whose value is invalid.
         option: &'static str,
         why: String,
     },
@@ -49,7 +49,8 @@ pub enum CoordinatorError {
     RunsElsewhere { server: u16, name: String },
     #[error("--peer-advertise: another server responds at {name}; give each server its own name")]
     NameTaken { name: String },
-    /// Another ensemble has called this server while it was about to found its own.
+    /// A server of an existing ensemble contacted this server as a member, while this server was about to
+    /// found a new ensemble.
     #[error(
         "--data-dir: it is empty, but the server at {caller} calls this one as a member of an existing coordinator, so \
          it founds no second one. Mount its volume, or replace the lost server: start with --join {caller}"
@@ -57,13 +58,14 @@ pub enum CoordinatorError {
     Called { caller: SocketAddr },
 }
 
-/// A member that can't go on under its id. A start with this value sets its files aside, and joins anew.
+/// Why a member can't continue under its server id. A start that is given this value joins under a new id,
+/// and moves the old files aside.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{cause}")]
 pub struct Unusable {
     pub server: ServerId,
     pub cause: UnusableCause,
-    /// Peer addresses of its ensemble that its directory may lack.
+    /// Peer addresses of the member's ensemble, which its directory may not know.
     pub contacts: Vec<String>,
 }
 
@@ -136,7 +138,7 @@ pub enum LedgerError {
         /// The coordinator's directory.
         path: PathBuf,
     },
-    /// The directory's ensemble was founded by mistake. The path is that of the file which says so.
+    /// The directory's ensemble was founded by mistake. `path` is the marker file that records this.
     #[error(
         "this server has founded a coordinator of its own, but another one calls it as its member, so it refuses \
          clients. Mount its volume, or start it on an empty data directory with --join. To keep it apart, remove it \
@@ -144,14 +146,14 @@ pub enum LedgerError {
         path.display()
     )]
     Called { path: PathBuf },
-    /// The server has voted, and its promise is gone.
+    /// The server has voted, but its promise file is gone.
     #[error(
         "{} is missing or empty, so this server must not vote again; restore that file, or start it on an empty data \
          directory with --join",
         path.display()
     )]
     PromiseLost { path: PathBuf },
-    /// No snapshot is left of those that have replaced votes.
+    /// Votes were deleted in favour of a snapshot, and no usable snapshot is left.
     #[error(
         "{} is missing or unreadable, and no older snapshot is usable; restore that file, or replace this server \
          if the coordinator has others",
@@ -184,8 +186,8 @@ impl LedgerError {
         }
     }
 
-    /// What the error means for a member whose ensemble has other voters; `None` if the directory may be
-    /// intact.
+    /// Why the error makes a member's directory unusable, so that the member must rejoin from the other
+    /// voters; `None` if the directory may be intact.
     pub(crate) fn unusable_cause(&self) -> Option<UnusableCause> {
         match self {
             Self::Superseded { .. } => Some(UnusableCause::Superseded),
@@ -241,10 +243,10 @@ pub enum NotReady {
     NoSecret,
     #[error("has another cluster secret")]
     OtherSecret,
-    /// It does not require TLS of its peers yet.
+    /// The server does not require TLS of its peers yet.
     #[error("waits for the other servers before it changes to TLS")]
     PeerTlsPending,
-    /// It does not know the secret exchange.
+    /// The server's version doesn't have the secret exchange.
     #[error("runs an older version; update it")]
     OldVersion,
     #[error("is unavailable: {0}")]

@@ -1,4 +1,5 @@
-//! The ensemble as its leader sees it, and whether it can spare a server. Pure.
+//! The ensemble's health as its leader sees it, and whether a server may be stopped without losing the
+//! quorum. Pure.
 
 use std::fmt;
 use std::time::Duration;
@@ -7,7 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::paxos::quorum::majority;
 
-/// The leader's report. Other versions read it, so a new field needs a default.
+/// The leader's report on the members' health. Other versions read the report, so a new field needs a
+/// default.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EnsembleHealth {
     pub members: Vec<MemberHealth>,
@@ -20,13 +22,14 @@ pub struct EnsembleHealth {
 pub struct MemberHealth {
     pub server: u16,
     pub votes: bool,
-    /// Whether it responds and has caught up.
+    /// Whether the member responds and has caught up.
     pub in_sync: bool,
-    /// For how long it has not responded to this leader or its predecessors.
+    /// For how long the member has not responded to this leader or its predecessors.
     pub silent_ms: u64,
-    /// For how long it has not been known to have caught up.
+    /// The time since the member was last known to have caught up.
     pub behind_ms: u64,
-    /// The chosen slots that it lacks; `None` for a witness, or before it has responded to this leader.
+    /// The number of chosen slots that the member lacks; `None` for a witness, or before the member has
+    /// responded to this leader.
     pub lag_slots: Option<u64>,
 }
 
@@ -59,7 +62,7 @@ pub enum QuorumRisk {
         /// The other voters that are silent or behind.
         out_of_sync: Vec<u16>,
     },
-    /// All other voters are in sync, so waiting can't mend it.
+    /// The ensemble has too few voters to spare any. All other voters are in sync, so waiting doesn't help.
     #[error("the coordinator would lose its quorum: it needs every voter, having only {voters}")]
     NeedsEveryVoter { voters: usize },
 }

@@ -48,7 +48,8 @@ loggos_metrics::declare! {
     pub(crate) ZXID: Gauge(Number) = "loggos_coordinator_zxid", "The newest zxid that is applied";
 }
 
-/// The metrics of requests, for reads and for writes. Looking them up costs more than updating them.
+/// The metric handles for read and write requests. They are cached, because a lookup costs more than an
+/// update.
 pub(crate) struct Requests([(Counter, Histogram); 2]);
 
 impl Default for Requests {
@@ -68,7 +69,7 @@ impl Requests {
     }
 }
 
-/// The metrics of durable writes.
+/// The metrics of the ledger's durable writes.
 #[derive(Clone)]
 pub(crate) struct Groups {
     entries: Histogram,

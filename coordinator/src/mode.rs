@@ -13,17 +13,18 @@ pub enum ServerMode {
     Witness,
     /// The only member of its ensemble.
     Standalone,
-    /// It has no leader, and serves read-only clients.
+    /// The server has no leader, and serves read-only clients.
     ReadOnly,
-    /// It has no leader, and serves no clients.
+    /// The server has no leader, and serves no clients.
     #[default]
     Looking,
-    /// It is no longer a member.
+    /// The server is no longer a member.
     Removed,
 }
 
 impl ServerMode {
-    /// The name in the status and in four-letter words. Tools and ZooKeeper's clients compare it.
+    /// The mode's name in the status and in four-letter words. Tools and ZooKeeper's clients depend on these
+    /// strings.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Leader => "leader",

@@ -24,9 +24,9 @@ use crate::wire::four_letter::{self, Word};
 const REDIRECTS_MAX: usize = 4;
 /// How long a check before a stop waits for the other voters to respond. `loggos health` waits for 2 s.
 const STOP_CHECK_DEADLINE: Duration = Duration::from_millis(1200);
-/// The interval at which that check reads the leader's report, and the time allowed for its way here.
+/// How often `check_stop` reads the leader's report, and the time allowed for the report to get here.
 const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
-/// A member that is out of sync and has not responded for so long gets no leadership.
+/// The leadership isn't transferred to a member that is out of sync and has been silent for this long.
 const SILENT_MS: u64 = 2000;
 /// How long a transfer waits to see its target lead.
 const TRANSFER_DEADLINE: Duration = Duration::from_secs(5);
@@ -50,7 +50,7 @@ impl Operator {
     }
 
     /// Checks that the ensemble keeps its quorum without this server. A voter counts only if it responds to
-    /// the leader after this call began, because it may have been stopped a moment ago.
+    /// the leader after this call began, because the voter may have been stopped a moment ago.
     #[boxed]
     pub async fn check_stop(&self) -> Result<(), QuorumRisk> {
         let began = Instant::now();
@@ -122,8 +122,8 @@ impl Operator {
         }
     }
 
-    /// A leader that doesn't know [`Change::Amend`] closes the connection. It gets the whole set of voters,
-    /// computed from its own membership.
+    /// Amends the voters at a leader whose version doesn't know [`Change::Amend`], and so has closed the
+    /// connection. That leader is sent the whole set of voters, computed from its own membership.
     async fn amend_at_older_leader(&self, leader: String, change: &Change) -> Result<(), OperatorError> {
         let result = send_request(&self.trust, &leader, Some(self.identity), &PeerRequest::Info).await;
         let (response, _) = result.map_err(|source| OperatorError::LeaderUnreachable { leader, source })?;
@@ -179,7 +179,8 @@ impl Operator {
         apply_change(&config, change).map(drop).map_err(|error| OperatorError::Rejected(error.to_string()))
     }
 
-    /// Checks that a server could take the leadership now. A transfer to a silent one would cost an election.
+    /// Checks that a server could take the leadership now. A transfer to a silent server would cost an
+    /// election.
     #[boxed]
     pub async fn validate_transfer(&self, to: u16) -> Result<(), OperatorError> {
         if !self.known_config().await?.may_lead(ServerId::new(to)) {
@@ -257,7 +258,8 @@ fn remaining_roles(config: &Config, removed: &[u16], demoted: &[u16]) -> Vec<(Se
         .collect()
 }
 
-/// Where a request goes next, given its response after so many `redirects`; `None` if it has succeeded.
+/// The leader to send a request to next, given its `response` after `redirects` redirects; `None` if the
+/// request has succeeded.
 fn next_leader(response: PeerResponse, redirects: usize) -> Result<Option<String>, OperatorError> {
     match response {
         PeerResponse::Done | PeerResponse::ServerInfo(_) => Ok(None),

@@ -1,8 +1,9 @@
 //! The security steps of a server's start: when `--secure` takes effect, and when the server must have its
 //! secret.
 //!
-//! A *call* is a connection from a server that takes this one for a member of its ensemble. An empty
-//! directory that is called belongs to a member that has lost its disk, and must not found a second ensemble.
+//! A *call* is a connection from a server that considers this server a member of its ensemble. A server with
+//! an empty directory that gets a call is a member that has lost its disk, and must not found a second
+//! ensemble.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +21,8 @@ use crate::seed::Seed;
 
 /// The interval between checks whether the log is replayed.
 const REPLAY_POLL: Duration = Duration::from_millis(2);
-/// How long a start waits for the replay. After that the server stays open, and its banner says so.
+/// How long a start waits for the log's replay. After this deadline the server stays in mode `open`, and its
+/// banner says so.
 const REPLAY_DEADLINE: Duration = Duration::from_secs(60);
 
 /// Checks the secret against the server's role, and applies `--secure` to a new data directory.
@@ -76,7 +78,8 @@ pub(crate) async fn become_member(
     if founds_alone && let Some(call) = await_calls(shared, listening).await.first() {
         return Err(CoordinatorError::Called { caller: call.from });
     }
-    // Only now, so that a refused directory has no secret that would keep it from joining.
+    // Generate the secret only after the check for calls. A refused directory must have no secret, which
+    // would keep it from joining.
     if founds_alone && exchange.trust.mode() != Mode::Local {
         secure_alone(exchange).await?;
     }
@@ -85,13 +88,14 @@ pub(crate) async fn become_member(
         file = bootstrap::ensure_member(shared, options, listening, info, file, seed) => file?,
         never = exchange.run() => match never {},
     };
-    // The ensemble's policy overrides this server's flags. Later rounds report a failure.
+    // The ensemble's policy overrides this server's flags. A failure is ignored here, since later rounds
+    // report it.
     let _ = exchange.round().await;
     Ok(file)
 }
 
-/// The calls that a sole voter gets before it serves. Only one that was given a name, and so expects peers,
-/// delays its start for them. The driver checks later calls.
+/// Waits for calls before a sole voter starts to serve. Only a server with `--peer-advertise` expects peers,
+/// and so delays its start. The driver checks later calls.
 pub(crate) async fn await_calls(shared: &Shared, listening: &Listening) -> Vec<Call> {
     if listening.given_name.is_none() {
         return Vec::new();
@@ -111,8 +115,8 @@ pub(crate) async fn secure_if_alone(exchange: &SecretExchange) -> Result<(), Coo
     Ok(())
 }
 
-/// Whether the ensemble has one server. The snapshot doesn't show it: others may have joined in the log after
-/// it.
+/// Whether the ensemble has only one server. Waits for the log's replay, because other servers may have
+/// joined after the snapshot.
 async fn is_alone(exchange: &SecretExchange) -> bool {
     let deadline = Instant::now() + REPLAY_DEADLINE;
     while exchange.listed() == 0 && Instant::now() < deadline {
@@ -141,7 +145,7 @@ async fn secure_alone(exchange: &SecretExchange) -> Result<(), CoordinatorError>
     });
     match stored.await {
         Err(error) if exchange.trust.options().secure => Err(cannot_store(error)),
-        // An open server starts on a full disk too. The exchange retries.
+        // A server in mode `open` must start even on a full disk. The secret exchange retries the write.
         _ => Ok(()),
     }
 }

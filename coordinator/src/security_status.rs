@@ -18,16 +18,18 @@ pub struct SecurityStatus {
     /// The server's id in the ensemble.
     pub server: u16,
     pub address: String,
-    /// The epoch of its policy, or why it can't follow a change of the policy.
+    /// The epoch of the server's policy, or why the server can't follow a change of the policy.
     pub epoch: Result<u64, NotReady>,
-    /// Whether its secret is older than the caller's, the same, or newer. This counts before the epoch, since
-    /// a crash of version 0.4.0 can leave a server with the new epoch and the old secret.
+    /// Whether the server's secret is older than the caller's, the same, or newer. This outranks the epoch,
+    /// since a crash of version 0.4.0 can leave a server with the new epoch and the old secret.
     pub secret_order: Ordering,
-    /// How it receives a replaced secret; `None` if it is unavailable, or too old for that.
+    /// The key for sending the server a new secret; `None` if the server is unavailable, or its version is
+    /// too old.
     pub recipient: Option<Recipient>,
-    /// Whether the operator has supplied its secret, in which case it has never shared it.
+    /// Whether the operator supplied the server's secret, in which case the server has never shared the
+    /// secret.
     pub is_supplied: bool,
-    /// The addresses of its ZooKeeper clients that lack TLS or a login.
+    /// The addresses of the server's ZooKeeper clients that lack TLS or a login.
     pub unauthenticated: Vec<String>,
 }
 
@@ -71,7 +73,8 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
     Ok(all)
 }
 
-/// Orders the secret with these `ids`, the current one first, against `secret`.
+/// Whether a server that trusts the secrets `ids` (its current secret first) has an older secret than
+/// `secret`, the same, or a newer one.
 fn compare_secrets(ids: &[String], secret: &ClusterSecret) -> Ordering {
     let own_ids = secret.ids();
     match ids.iter().position(|id| *id == own_ids[0]) {

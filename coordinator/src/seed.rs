@@ -1,7 +1,8 @@
 //! The seed: an imported tree with which a new ensemble begins (decision 0040).
 //!
-//! Listed servers copy the newest seed from each other, and the ensemble forms only when all full servers
-//! have the same one. Each stores it as its first snapshot before it takes its id, so no voter is ever empty.
+//! The servers in `--servers` copy the newest seed from each other, and the ensemble forms only when all full
+//! servers have the same seed. Each server stores the seed as its first snapshot before it takes its id, so
+//! no voter is ever empty.
 
 use std::io;
 use std::path::Path;
@@ -64,14 +65,16 @@ impl Seed {
         seed.ok().filter(|seed| seed.id == id).ok_or_else(|| io::Error::other("it has changed meanwhile"))
     }
 
-    /// Makes it the first snapshot of an ensemble that was founded with `founding`. Blocks on the disk.
+    /// Stores the seed as the first snapshot of an ensemble that was founded with `founding`. Blocks on the
+    /// disk.
     pub fn install(&self, dir: &Path, founding: &Config) -> Result<(), LedgerError> {
         let mut tree = Tree::restore(&self.state).map_err(|error| corrupt(dir, error))?;
         tree.configure(0, |zxid| config_text(founding, zxid));
         let history = ConfigHistory::founding(founding.clone(), Options::default().alpha);
 
         let (ledger, _) = Ledger::open(Arc::new(FsDisk), dir, 0, true)?;
-        // No server has a value for this slot, so one that joins later gets a snapshot.
+        // The snapshot takes slot 1, for which no server has a value, so a server that joins later must fetch
+        // a snapshot.
         let stored = ledger.begin_with(Slot::FIRST, &encode_history(&history), &tree.snapshot());
         ledger.close();
         stored

@@ -16,7 +16,8 @@ pub const TICK: Duration = Duration::from_millis(50);
 /// A longer gap between two calls is a stall of this server.
 pub const STALL: Duration = Duration::from_millis(200);
 
-/// The sessions and ephemeral nodes of one batch of expiries. Clients' writes wait while a batch is applied.
+/// The most sessions plus ephemeral nodes in one batch of expiries. Clients' writes wait while a batch is
+/// applied.
 const BATCH_WEIGHT: usize = 128;
 
 /// A session that is overdue by this long expires even if the batch is full.
@@ -29,7 +30,7 @@ pub struct SessionExpiry {
     buckets: BTreeMap<u64, BTreeSet<SessionId>>,
     /// The time of the last call.
     seen: Option<Duration>,
-    /// The sum of all stalls. Deadlines are in a time that excludes them.
+    /// The sum of all stalls. Deadlines are measured on a clock that excludes the stalls.
     stalled: Duration,
 }
 
@@ -79,8 +80,9 @@ impl SessionExpiry {
     /// As [`expired`](Self::expired), but only one batch, oldest first. `nodes` counts a session's ephemeral
     /// nodes. The remaining sessions stay tracked, and a touch still saves them.
     ///
-    /// Other servers may have acknowledged writes during the last `lag` that the caller has not applied. One
-    /// may move a session or lengthen its timeout, so deadlines in that time don't count yet.
+    /// During the last `lag`, other servers may have acknowledged writes that the caller has not applied.
+    /// Such a write may move a session or lengthen its timeout, so deadlines within that time don't count
+    /// yet.
     pub fn expired_batch(
         &mut self,
         now: Duration,

@@ -39,9 +39,10 @@ use crate::server::listener::{self, ConnectionLimits};
 use crate::stored_state::{self, Owner, StoredState};
 use crate::wire::outbox::Unsent;
 
-/// For this long after its founding, a lone server yields to an ensemble that calls it as a member.
+/// For this long after its founding, a lone server stops if another ensemble contacts it as a member.
 const NEWLY_FOUNDED: Duration = Duration::from_secs(24 * 3600);
 
+/// The entry point for starting a coordination server.
 #[derive(Debug)]
 pub struct Coordinator;
 
@@ -79,7 +80,7 @@ impl Drop for PeerListeners {
     }
 }
 
-/// A future that is compiled with this crate, and not with its caller's.
+/// A boxed future, so that its code is compiled with this crate and not with the caller's.
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 impl Coordinator {
@@ -294,7 +295,7 @@ struct RestoredMember {
 }
 
 impl Starting<'_> {
-    /// Becomes a member if it is none or an unusable one, and rebuilds that member's state.
+    /// Joins or forms an ensemble unless the server is a usable member, and rebuilds the member's state.
     async fn restore(
         self,
         file: Result<IdentityFile, Unusable>,
@@ -327,7 +328,7 @@ impl Starting<'_> {
             zone: own.zone.clone(),
             boot: info.boot,
             incarnation: identity.incarnation.raw(),
-            // A witness deletes its votes without a snapshot, and its prefix with them.
+            // A witness deletes its votes without a snapshot, so its stored prefix proves nothing.
             stored_slot: if own.role.holds_state() { stored.stored_slot().map(Slot::raw) } else { None },
             position: None,
         };
@@ -360,14 +361,14 @@ impl Starting<'_> {
         on_disk(&self.options.data_dir, close).await
     }
 
-    /// A sole voter needs nobody to lead, so it must find out first whether it is a copy from before its
-    /// ensemble grew. No member can join without it, so any member that it doesn't know is the proof.
+    /// Checks that a sole voter, which would lead at once, is not a copy from before its ensemble grew. No
+    /// member can join without the sole voter's vote, so an unknown member proves an old copy.
     async fn check_sole_voter(&self, membership: &Config) -> Result<(), Unusable> {
         for call in await_calls(self.shared, &self.listening).await {
             call.check(self.last_known.of_engine(), membership)?;
         }
 
-        // Nobody calls a server that was replaced, so it also asks the servers that its options name.
+        // No peer connects to a replaced server, so also ask the servers in `--servers` and `--join`.
         for contact in self.options.servers.iter().chain(&self.options.join) {
             let response = send_request(&self.shared.exchange.trust, contact, None, &PeerRequest::Info).await;
             if let Ok((PeerResponse::ServerInfo(peer), _)) = response
@@ -403,7 +404,7 @@ impl CoordinatorHandle {
         self.takes_clients
     }
 
-    /// The most file descriptors that its clients' connections take.
+    /// The most file descriptors that the client connections take.
     pub fn client_descriptors(&self) -> usize {
         self.capacity.total()
     }
@@ -413,17 +414,17 @@ impl CoordinatorHandle {
         self.peer_addr
     }
 
-    /// The name by which the other servers reach it, `host:port`.
+    /// The name by which the other servers reach this server, `host:port`.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The name under which it joined, which a replacement has inherited.
+    /// The name under which this server joined. A replacement inherits its predecessor's name.
     pub fn joined_as(&self) -> &str {
         &self.joined_as
     }
 
-    /// Whether it has founded its ensemble, or has the name of a server that did.
+    /// Whether this server is a founder of its ensemble, or has a founder's name.
     pub const fn has_founders_name(&self) -> bool {
         self.has_founders_name
     }
@@ -478,7 +479,7 @@ impl CoordinatorHandle {
         }
 
         if let Some(accepting) = &mut self.accepting {
-            // The task's own wait has a deadline.
+            // This wait is bounded, because the accepting task has its own deadline.
             let _ = accepting.await;
         }
     }
@@ -527,7 +528,8 @@ fn is_witness(
     Ok(known.unwrap_or(options.witness))
 }
 
-/// A server on a random port was never anybody's member: it only has a port that a member once had.
+/// Until when this server counts as newly founded. On a random port it never does: a peer that connects there
+/// is looking for the port's previous owner.
 fn newly_founded_until(options: &CoordinatorOptions, identity: &Identity) -> Instant {
     let age = if options.peer_listen.port() == 0 {
         NEWLY_FOUNDED

@@ -1,4 +1,5 @@
-//! What a start finds in its directory, and whether the server can go on from there. Blocks on the disk.
+//! Reads a server's data directory at startup, and decides whether the server can continue from it. Blocks on
+//! the disk.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ use crate::paxos::event::{Record, Recovered};
 use crate::paxos::membership::{Config, ConfigHistory, Member};
 use crate::paxos::mutation::Mutations;
 
-/// The server that a directory belongs to.
+/// The server that a data directory belongs to, and its identity file unless the directory is unusable.
 pub(crate) struct Owner {
     /// The server's ensemble and id, with its last known membership as `entry`.
     pub last_known: Identity,
@@ -34,8 +35,8 @@ impl Owner {
         disk.create_dir_durably(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
         aside::resume(&disk, dir)?;
 
-        // This mark says that another ensemble took the newly founded server for its member. It has probably
-        // lost its disk, and would serve a second tree beside that ensemble's.
+        // This marker says that another ensemble contacted the newly founded server as its member. The server
+        // has probably lost its disk, and would serve a second tree beside that ensemble's.
         let path = dir.join(CALLED);
         if disk.exists(&path).map_err(|e| LedgerError::io("look into", dir, &e))? {
             return Err(LedgerError::Called { path });
@@ -44,8 +45,8 @@ impl Owner {
         let mut file = IdentityFile::open(&disk, dir, rand::random_range(1..=u64::MAX));
         let identity = file.as_ref().map(|file| file.get().clone()).unwrap_or_default();
 
-        // The last membership has a file of its own. If that names a member and the identity doesn't, the
-        // identity was lost, and the directory must not pass for a new one.
+        // The last membership has a file of its own. If that file names a member and the identity doesn't,
+        // the identity was lost, and the directory must not be treated as new.
         let last_known = match read_last_membership(&disk, dir) {
             Some(last) if (last.ensemble, last.server) == (identity.ensemble, identity.server) => {
                 Identity { entry: last.entry, ..identity }
@@ -65,7 +66,8 @@ impl Owner {
     }
 }
 
-/// The reason to join anew after `error`, or the error itself if the other servers can't make up for it.
+/// The reason to rejoin under a new id after `error`, or the error itself if no other voter can restore the
+/// data.
 pub(crate) fn unusable(error: LedgerError, last_known: &Identity) -> Result<Unusable, LedgerError> {
     let has_other_voters = last_known.entry.voters().iter().any(|voter| *voter != last_known.server);
     match error.unusable_cause() {
@@ -101,7 +103,7 @@ impl StoredState {
         self.ledger.close();
     }
 
-    /// The newest membership that has this server, whether it is known to be chosen or not.
+    /// The newest membership that includes this server, whether or not it is known to be chosen.
     pub fn membership(&self) -> &Config {
         let identity = self.file.get();
         let logged =
@@ -112,7 +114,8 @@ impl StoredState {
         newest.map_or(&identity.entry, |(_, config)| config)
     }
 
-    /// The prefix that the directory knows as chosen; `None` if it knows that it has lost some of it.
+    /// The end of the chosen prefix that the directory has stored; `None` if a part of the prefix may be
+    /// lost.
     pub fn stored_slot(&self) -> Option<Slot> {
         let is_whole = self.state.uncertain_above.is_none() && self.state.chosen_upto != Slot::ZERO;
         is_whole.then(|| self.state.chosen_upto.max(self.restored.applied))
@@ -155,7 +158,7 @@ fn restore(
     let (_, at_snapshot) = restored.configs.latest();
 
     if state.uncertain_above.is_some() && at_snapshot.voters().len() == 1 {
-        // It would lead at once, and no other server would restore the lost votes.
+        // A sole voter would lead at once, and no other server could restore the lost votes.
         let why = "entries that were acknowledged can't be read any more (`loggos coordinator recover` goes on without them)";
         return Err(LedgerError::Corrupt { path: dir.to_owned(), why: why.to_owned() });
     }
@@ -165,8 +168,8 @@ fn restore(
     Ok(restored)
 }
 
-/// A promise is durable before any vote. An acceptor that loses it can undo a chosen value, unless it is the
-/// only voter.
+/// Whether the server has voted but has no promise, although a promise is durable before any vote. An
+/// acceptor that loses its promise can undo a chosen value, unless it is the only voter.
 fn has_lost_promise(state: &LedgerState, at_snapshot: &Config, server: ServerId) -> bool {
     let latest = state.records.iter().rev().find_map(|record| record.value().config());
     let has_voted = state.records.iter().any(|record| matches!(record, Record::Accepted { .. }))
@@ -177,7 +180,8 @@ fn has_lost_promise(state: &LedgerState, at_snapshot: &Config, server: ServerId)
         && latest.map_or(at_snapshot, |config| config).voters().len() > 1
 }
 
-/// A standalone server has no peer to notify of new addresses, and so needs no change of the membership.
+/// Updates a standalone server's addresses in its membership. Such a server has no peer to notify, and so
+/// needs no membership change through the log.
 fn with_current_addresses(configs: ConfigHistory, own: &Member, alpha: u64) -> ConfigHistory {
     let [(slot, config)] = configs.entries() else { return configs };
     match config.members.as_slice() {

@@ -1,4 +1,5 @@
-//! Accepts plain and TLS connections on one port, and notices when the policy stops allowing one.
+//! Accepts plain and TLS connections on one port, and notices when the security policy stops allowing a
+//! connection.
 
 use loggos_trust::stream::{Stream, handshake_advice, has_hung_up, starts_with_tls};
 use loggos_trust::{Credentials, Subject, Trust};
@@ -10,7 +11,7 @@ use crate::client_log::Reason;
 
 /// Performs the TLS handshake if the client begins one. The caller sets the deadline.
 pub(crate) async fn accept(tcp: TcpStream, credentials: Option<Arc<Credentials>>) -> Result<Stream, Reason> {
-    // A socket's error recurs at the first read.
+    // A socket error is ignored here, because it recurs at the first read.
     if !starts_with_tls(&tcp).await.unwrap_or(false) {
         return Ok(tcp.into());
     }
@@ -40,7 +41,7 @@ pub(crate) fn subject(stream: &Stream, credentials: Option<Arc<Credentials>>) ->
 pub(crate) async fn until_disallowed(trust: &Trust, is_allowed: impl Fn() -> bool) {
     let mut changes = trust.changes();
     while is_allowed() {
-        // The sender lives as long as `trust`.
+        // This can't fail, since the sender lives as long as `trust`.
         let _ = changes.changed().await;
     }
 }

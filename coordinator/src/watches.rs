@@ -37,14 +37,14 @@ pub enum WatchKind {
     Data,
     /// Fires once, when the node's children change or it is deleted.
     Child,
-    /// Fires on all of these, until removed.
+    /// Fires on every data and child event of the node, until the watch is removed.
     Persistent,
     /// Fires when the node or a descendant is created, changed or deleted, until removed.
     Recursive,
 }
 
 impl WatchKind {
-    /// All of them, as `Any` means in checkWatches and removeWatches.
+    /// All kinds of watches: the meaning of `Any` in checkWatches and removeWatches.
     pub const ALL: [Self; 4] = [Self::Data, Self::Child, Self::Persistent, Self::Recursive];
 
     /// The kinds that a watcher type of checkWatches and removeWatches covers; `None` for an unknown type.
@@ -96,12 +96,12 @@ pub struct Watches {
     by_connection: BTreeMap<ConnectionId, ConnectionWatches>,
     count: usize,
     bytes: usize,
-    /// A limit below [`BYTES`].
+    /// A memory limit that overrides [`BYTES`] with a lower value.
     bytes_max: Option<usize>,
 }
 
 impl Watches {
-    /// No watches, with a limit of at most `bytes_max` on their memory.
+    /// An empty set of watches, whose memory is limited to at most `bytes_max`.
     pub fn within(bytes_max: usize) -> Self {
         Self { bytes_max: Some(bytes_max.min(BYTES)), ..Self::default() }
     }
@@ -115,10 +115,10 @@ impl Watches {
         }
     }
 
-    /// Sets a watch. It is idempotent.
+    /// Sets a watch. Setting the same watch again changes nothing.
     ///
     /// # Errors
-    /// `TooManyWatches` when the connection's watches, or all of them, take too much memory.
+    /// `TooManyWatches` when the connection's watches, or all watches together, take too much memory.
     pub fn add(
         &mut self,
         connection: ConnectionId,

@@ -1,7 +1,7 @@
 //! Joins a running ensemble: as a new server, or as a member whose directory has become unusable.
 //!
-//! A join request carries a random token, and a repeated request gets the same id. So a server just repeats
-//! it until it finds its token in the ensemble's membership, and relies on no response.
+//! A join request carries a random token, and a repeated request gets the same id. So a server repeats the
+//! request until it finds its token in the ensemble's membership, and doesn't rely on any response.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::listener::Shared;
 use crate::peer::send_request;
 
-/// Gets a new id for the member that was `former`, and then sets its files aside.
+/// Joins under a new id in place of the member `former`, and then moves the old files aside.
 ///
-/// That loses nothing: a majority has chosen the admission while the former id was silent, so it holds all
-/// that was ever chosen. Without such a majority the files stay, for `loggos coordinator recover`.
+/// That loses nothing: a majority has chosen the admission while the former id was silent, so that majority
+/// holds all that was ever chosen. Without such a majority the files stay, for `loggos coordinator recover`.
 pub(crate) async fn rejoin(
     shared: &Shared,
     options: &CoordinatorOptions,
@@ -39,7 +39,8 @@ pub(crate) async fn rejoin(
     let path = dir.to_owned();
     on_disk(dir, move || {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
-        // After a crash from here on, this file keeps the emptied directory from founding an ensemble.
+        // After a crash from here on, the `members` file keeps the emptied directory from founding a new
+        // ensemble.
         store_last_membership(&disk, &path, identity.of_engine(), &identity.entry)?;
         let moved_to = aside::set_aside(&disk, &path)?;
 
@@ -102,11 +103,12 @@ impl Joiner<'_> {
             info.ensemble == former.ensemble && info.config.next_id > former.server && !is_superseded
         };
 
-        // The old token would get the former id back, whose votes this directory can't vouch for.
+        // Use a new token. The old token would get the former id back, whose votes this directory may have
+        // lost.
         let token = rand::random_range(1..=u64::MAX);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            // Servers that call this one lead to the ensemble even if all known names are outdated.
+            // Servers that connect to this server lead to the ensemble, even if all known names are outdated.
             let callers = BTreeSet::from_iter(self.shared.calls.addresses());
             let contacts: Vec<String> = named.union(&callers).cloned().collect();
             let infos = self.poll_all(&contacts).await;
@@ -114,8 +116,9 @@ impl Joiner<'_> {
             let responses =
                 || contacts.iter().zip(&infos).filter_map(|(at, info)| Some((at, info.as_ref()?)));
 
-            // A recovered ensemble goes before the one that it replaces. Then comes the membership with the
-            // latest admission, then a name before a caller's address, then the leader, to save a redirect.
+            // Prefer a recovered ensemble to the ensemble that it replaces, then the membership with the
+            // latest admission, then a configured name to a caller's address, then the leader, to save a
+            // redirect.
             let serving = responses()
                 .filter(|(_, info)| !info.leader.is_none())
                 .filter(|(_, info)| is_own_ensemble(info) || info.ensemble.succeeds(former.ensemble))
@@ -136,8 +139,8 @@ impl Joiner<'_> {
                 return Ok(Identity { token, ..identity });
             }
 
-            // This directory may be a copy of a server that still runs, and must not displace it. So the name
-            // that the ensemble has for the former id is polled before any request to join.
+            // This directory may be a copy of a server that still runs, and must not displace that server. So
+            // the address that the ensemble has for the former id is polled before any request to join.
             let recorded = info.config.member(former.server).map(|member| &member.peer);
             if let Some(moved_to) = recorded.filter(|name| !contacts.contains(name)) {
                 named.insert(moved_to.clone());
@@ -153,7 +156,8 @@ impl Joiner<'_> {
                 });
             }
 
-            // Under its former name it inherits its own vote, even if it has moved as well.
+            // By joining under its former name, this server inherits its former vote, even if it has also
+            // moved.
             let own = responses()
                 .find(|(name, info)| info.boot == self.info.boot && named.contains(*name))
                 .map(|(name, _)| name);
@@ -168,8 +172,8 @@ impl Joiner<'_> {
         }
     }
 
-    /// The name under which to join the ensemble whose server at `target` has sent `ensemble`; `None` if it
-    /// is too early to tell.
+    /// The name under which to join the ensemble that the server at `target` has described in `ensemble`;
+    /// `None` if it is too early to tell.
     ///
     /// A server that joins under a member's name replaces that member. The choices, in order: a member's name
     /// that leads to this process, `preferred` unless another server responds there, `--peer-advertise`, and
@@ -183,7 +187,8 @@ impl Joiner<'_> {
         let finder = NameFinder { trust: self.trust, listening: self.listening, boot: self.info.boot };
         let members = ensemble.config.members.as_slice();
         if ensemble.leader.is_none() {
-            // A server that is still starting may not know the predecessor yet.
+            // Without a leader, `target` may still be starting, and not yet know the member that this server
+            // replaces.
             self.warn(&format!("{target} knows no leader"));
             return Ok(None);
         }
@@ -206,7 +211,8 @@ impl Joiner<'_> {
             finder.check_given_name(given).await?;
         }
 
-        // A member's name that leads here is a predecessor's, however the operator has spelled this server's.
+        // A member's name that leads to this process is a predecessor's, and is inherited even if the
+        // operator has spelled this server's name differently.
         let mut names: Vec<String> = members.iter().map(|member| member.peer.clone()).collect();
         names.sort_by_key(|name| Some(name) != self.listening.given_name.as_ref().or(preferred));
         if let Some(inherited) = finder.first_own(names).await {
@@ -256,14 +262,15 @@ impl Joiner<'_> {
     }
 }
 
-/// The standing of the server that was `former`, and now joins `config` as `name`. Joining anew must not undo
-/// an operator's removal, so such a server is `Dismissed`, and gets no vote by itself.
+/// The standing of the server that had the id `former`, and now joins `config` as `name`. Joining again must
+/// not undo an operator's removal, so a removed server is `Dismissed`, and isn't promoted automatically.
 fn standing(config: &Config, former: ServerId, name: &str) -> Standing {
     let namesake = config.members.iter().find(|member| member.peer == name);
     let is_dismissed = match namesake.or_else(|| config.member(former)) {
         // A dismissal is inherited, unless an operator has given the predecessor a vote since.
         Some(predecessor) => predecessor.standing == Standing::Dismissed && !predecessor.role.votes(),
-        // The former id was removed. The leader records its own replacements, so any other is an operator's.
+        // The former id was removed. The leader records its automatic replacements, so any other removal was
+        // an operator's.
         None => !config.has_replaced(former),
     };
     if is_dismissed { Standing::Dismissed } else { Standing::Ordinary }

@@ -1,15 +1,15 @@
-//! Forming or joining an ensemble.
+//! Forms a new ensemble, or joins an existing ensemble.
 //!
 //! | file | job |
 //! |---|---|
 //! | `join` | joins a running ensemble: a new server, or an unusable member |
 //! | `own_name` | finds the name by which the others reach this server |
 //!
-//! A server id belongs to one data directory for good. Each empty directory draws a token, and ids are
-//! assigned to tokens, so a server that has lost its disk joins under a new id. With a list of servers, the
-//! first one forms the ensemble once all others have responded that they are empty and have the same list. A
-//! server that learns of an existing ensemble never forms another. If a server has an imported tree, all
-//! must have that `seed` first.
+//! A server id belongs to one data directory forever. Each empty directory draws a random token, and ids are
+//! assigned to tokens, so a server that has lost its disk joins under a new id. With `--servers`, the first
+//! listed server forms the ensemble once all others have responded that they are empty and have the same
+//! list. A server that learns of an existing ensemble never forms another. If a server has an imported tree
+//! (a `seed`), all full servers must have that tree first.
 
 mod join;
 pub(crate) mod own_name;
@@ -38,17 +38,18 @@ pub(crate) use join::rejoin;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// The interval between warnings while the ensemble can't be formed or joined.
 const WARNING_INTERVAL: Duration = Duration::from_secs(5);
-/// A new ensemble whose servers all run has its secret within this time.
+/// How long to wait for the cluster secret before warning. A new ensemble whose servers all run has its
+/// secret sooner.
 const SECRET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This server's listen addresses and zone.
 #[derive(Clone, Debug)]
 pub(crate) struct Listening {
     pub peer: SocketAddr,
-    /// The name that the operator has given it.
+    /// The name from `--peer-advertise`, if any.
     pub given_name: Option<String>,
     pub bulk: SocketAddr,
-    /// `None` on a witness.
+    /// The client address; `None` on a witness.
     pub client: Option<SocketAddr>,
     pub zone: String,
 }
@@ -69,13 +70,13 @@ impl Listening {
         self.client.is_none()
     }
 
-    /// The name of a server that has no peer to ask.
+    /// The name of a standalone server, which has no peer to tell it how it is reached.
     fn lone_name(&self) -> String {
         self.given_name.clone().unwrap_or_else(|| advertised(&own_name::host_name(), self.peer))
     }
 
-    /// This server's description for its peers, before it serves. The peer completes a client address that
-    /// has no host.
+    /// This server's description for its peers, before it serves. If the client address has no host, the peer
+    /// fills that in.
     pub fn info(&self, options: &CoordinatorOptions, identity: &Identity) -> ServerInfo {
         ServerInfo {
             boot: rand::random(),
@@ -144,7 +145,7 @@ pub(crate) async fn ensure_member(
         }
         file.store(Identity { incarnation, token, ..identity })?;
 
-        // The seed is the ledger's first snapshot by now, and a member never reads its file again.
+        // The seed is now the ledger's first snapshot, so the seed file is no longer needed.
         if seed.is_some() {
             remove_seed(&FsDisk, &path)?;
         }
@@ -178,7 +179,7 @@ struct Joiner<'a> {
     info: &'a ServerInfo,
     seed: Option<Seed>,
     on_waiting: &'a WaitingObserver,
-    /// When it last logged why it waits, and that reason.
+    /// When the reason for waiting was last logged, and that reason.
     logged: Option<(Instant, String)>,
     /// Why a listed server did not respond to the latest poll.
     poll_error: Option<String>,
@@ -268,8 +269,8 @@ impl<'a> Joiner<'a> {
         }
     }
 
-    /// The seed that this server must copy, and a server that has it. While one is silent nothing is copied,
-    /// because it may have formed the ensemble with the present seeds.
+    /// The seed (imported tree) that this server must copy, and a server that has it. Nothing is copied while
+    /// any listed server is silent, because that server may have formed the ensemble with the present seeds.
     fn missing_seed<'s>(
         &self,
         servers: &'s [String],
@@ -316,7 +317,8 @@ impl<'a> Joiner<'a> {
             (Instant::now(), format!("{why}{cause}"))
         });
 
-        // The exchange logs its own problem. Another secret, for instance, is why the requests here fail.
+        // Include the secret exchange's problem, which the exchange logs by itself: a different secret, for
+        // instance, is why the requests here fail.
         let reason = match self.shared.exchange.problem() {
             Some(problem) => format!("{NO_MEMBER_YET}: {problem}; {logged}"),
             None => format!("{NO_MEMBER_YET}: {logged}"),
@@ -354,8 +356,8 @@ impl<'a> Joiner<'a> {
     }
 }
 
-/// A server that belongs to an ensemble, with its address. One that knows a leader is preferred: another may
-/// be left over from before a recovery.
+/// A listed server that already belongs to an ensemble, with its address. A server that knows a leader is
+/// preferred, since the others may be left over from before a recovery.
 fn formed<'a>(servers: &'a [String], infos: &'a [Option<ServerInfo>]) -> Option<(&'a str, &'a ServerInfo)> {
     let responses =
         servers.iter().zip(infos).filter_map(|(server, info)| Some((server.as_str(), info.as_ref()?)));
@@ -371,7 +373,7 @@ fn newest_seed<'a>(servers: &'a [String], infos: &[Option<ServerInfo>]) -> Optio
     seeds.max_by_key(|(_, id)| id.zxid)
 }
 
-/// This directory's identity in the ensemble of `info`, if that ensemble has assigned an id to its token.
+/// This directory's identity in the ensemble of `info`, if that ensemble has assigned an id to `token`.
 fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
     let member = info.config.members.iter().find(|member| member.token == token)?;
     Some(Identity {

@@ -1,9 +1,9 @@
-//! Finds the name by which the other servers reach this one.
+//! Finds the name (`host:port`) by which the other servers reach this server.
 //!
-//! A host name and an IP address can't be compared as text. So a server connects to a name, and takes it for
-//! its own if it finds its own `boot` there.
+//! A host name and an IP address can't be compared as text. So a server connects to a name, and concludes
+//! that the name is its own if the response has its own `boot`.
 //!
-//! `boot` is a random number that each process draws at its start, and reports to whoever requests its info.
+//! `boot` is a random number that each process draws at startup, and reports in its `Info` response.
 
 use std::time::Duration;
 
@@ -21,19 +21,20 @@ use crate::peer::exchange::request_data;
 use crate::peer::handshake::{PeerRequest, PeerResponse, Resolution, ServerInfo};
 use crate::peer::send_request;
 
-/// How long a restart waits for each server that it looks at. DNS often lags, and other machines may be down.
+/// How long a restarting server waits for each name that it probes. DNS often lags, and other machines may be
+/// down.
 const RESTART_TIMEOUT: Duration = Duration::from_millis(300);
-/// No limit beyond that of the request itself.
+/// A probe without a timeout beyond that of the request itself.
 const NO_TIMEOUT: Duration = Duration::MAX;
 
-/// Who responds at a name.
+/// Which server responds at a probed name.
 pub(super) enum Found {
     ThisServer,
     Another(Box<ServerInfo>),
     Nobody,
 }
 
-/// A server whose peer port is open.
+/// Finds this server's name by probing candidates. The server's peer port must already be open.
 pub(crate) struct NameFinder<'a> {
     pub trust: &'a Trust,
     pub listening: &'a Listening,
@@ -71,7 +72,7 @@ impl NameFinder<'_> {
                 return Ok(name);
             }
             if listed.is_empty() {
-                // A port mapping may work only from outside.
+                // Keep the recorded name anyway: a port mapping may work only from outside.
                 tracing::warn!(
                     name = own.peer,
                     "this server's name doesn't lead to it: mend that DNS entry, or restart with --peer-advertise"
@@ -87,7 +88,7 @@ impl NameFinder<'_> {
         }
     }
 
-    /// Refuses a copy of a server that runs, also one that has moved since the copy was made.
+    /// Refuses to start a copy of a running server, even if the original has moved since the copy was made.
     async fn check_for_twin(&self, identity: &Identity, config: &Config) -> Result<(), CoordinatorError> {
         let known: Vec<String> = config.members.iter().map(|member| member.peer.clone()).collect();
         let mut probed = self.probe_all(known.clone(), RESTART_TIMEOUT).await;
@@ -114,7 +115,8 @@ impl NameFinder<'_> {
         Ok(())
     }
 
-    /// This server's entry in a list that has its `recorded` name. Two machines may have exchanged theirs.
+    /// This server's entry in a `--servers` list that contains its `recorded` name. The entry may be a
+    /// different name, if two machines have swapped names.
     async fn entry_in(&self, listed: &[String], recorded: &str) -> String {
         // While DNS lags, another server's name can lead to an IP address that this machine has taken over.
         if self.is_named_after_this_machine(recorded) {
@@ -131,16 +133,18 @@ impl NameFinder<'_> {
         })
     }
 
-    /// The name of a member for which the options have none.
+    /// Searches for a member's name when neither `--peer-advertise` nor `--servers` settles it.
     async fn search(&self, own: &Member, config: &Config, options: &CoordinatorOptions) -> Option<String> {
-        // Version 0.3.0 let a replacement join by its IP address, beside the voter that has its host name.
+        // Version 0.3.0 let a replacement join by its IP address, without replacing the voter that has its
+        // host name. Such a non-voter takes the voter's name now.
         let voters = config.members.iter().filter(|voter| voter.role.votes() && !own.role.votes());
         let candidates = voters.map(|voter| &voter.peer).chain(&options.servers).cloned().collect();
         if let Some(name) = self.first_own(candidates).await {
             return Some(name);
         }
 
-        // That version also recorded every joiner by its IP address, which a replacement would not have.
+        // Version 0.3.0 also recorded every joiner by its IP address. Switch to the host name, because a
+        // replacement would not have the same IP address.
         if ip_of(&own.peer).is_some()
             && let Some(target) = options.join.as_ref().filter(|target| ip_of(target).is_none())
             && let Some(name) = self.as_seen_by(target, config).await.filter(|name| ip_of(name).is_none())
@@ -154,7 +158,7 @@ impl NameFinder<'_> {
         self.after_move(own, config).await
     }
 
-    /// A new name for a member whose recorded one leads elsewhere.
+    /// A new name for a member whose recorded name no longer leads to it.
     async fn after_move(&self, own: &Member, config: &Config) -> Option<String> {
         let at_new_port = address::with_port(&own.peer, self.listening.peer.port());
         if at_new_port != own.peer && matches!(self.probe(&at_new_port).await, Found::ThisServer) {
@@ -190,7 +194,7 @@ impl NameFinder<'_> {
         Some(address::join(&local.ip().to_string(), listen.port()))
     }
 
-    /// Whether this machine's host name leads all members that respond here.
+    /// Whether every responding member resolves this machine's host name to this machine.
     async fn is_known_by_host_name(&self, config: &Config) -> bool {
         let names = config.members.iter().map(|member| member.peer.clone()).collect();
         let mut resolutions = Vec::new();
@@ -202,8 +206,8 @@ impl NameFinder<'_> {
         !resolutions.is_empty() && resolutions.iter().all(|found| *found == Some(Resolution::Caller))
     }
 
-    /// The host name of a member that `peer` resolves and this machine doesn't. The two would never connect,
-    /// which no health check shows while a third server leads.
+    /// The host name of a member that `peer` resolves and this machine doesn't. This server could never
+    /// connect to that member, which no health check shows while a third server leads.
     pub(super) async fn unresolved_member<'m>(&self, peer: &str, members: &'m [Member]) -> Option<&'m str> {
         for member in members {
             let Some((host, port)) = host_and_port(&member.peer) else { continue };
@@ -215,7 +219,8 @@ impl NameFinder<'_> {
         None
     }
 
-    /// Where `host` leads `peer`; `None` if that doesn't respond, or its version doesn't know the request.
+    /// Asks `peer` how it resolves `host`; `None` if `peer` doesn't respond, or its version doesn't know the
+    /// request.
     async fn resolve_at(&self, peer: &str, host: String) -> Option<Resolution> {
         let data = request_data(self.trust, peer, &PeerRequest::Resolve { host }).await.ok()?;
         serde_json::from_slice(&data).ok()
@@ -239,8 +244,9 @@ impl NameFinder<'_> {
             && host_and_port(name).is_some_and(|(host, port)| (first_label(host), port) == own)
     }
 
-    /// Whether `peer` shows that a joiner's given name is mistyped, or a stopped member's. The joiner could
-    /// not correct it later, because an open ensemble sends its secret only there.
+    /// Whether `peer`'s DNS shows that a joiner's `--peer-advertise` is mistyped, or is a stopped member's
+    /// name. The joiner could not correct the name later, because an open ensemble sends its secret only to
+    /// that name.
     pub(super) async fn is_mistaken(&self, name: &str, peer: &str, members: &[Member]) -> bool {
         let (host, _) = host_and_port(name).unwrap_or_default();
         match self.resolve_at(peer, host.to_owned()).await {
@@ -252,7 +258,7 @@ impl NameFinder<'_> {
         }
     }
 
-    /// Refuses another server's name, as from a copied config file.
+    /// Refuses a `--peer-advertise` at which another server responds, as happens with a copied config file.
     pub(super) async fn check_given_name(&self, name: &str) -> Result<Found, CoordinatorError> {
         match self.probe(name).await {
             Found::Another(_) => Err(CoordinatorError::NameTaken { name: name.to_owned() }),

@@ -17,6 +17,7 @@ use crate::peer::handshake::{PeerRequest, PeerResponse};
 use crate::peer::send_request;
 use crate::tree::Command;
 
+/// The time on which a majority of the voters' wall clocks agree, and the polls that establish it.
 #[derive(Default)]
 pub(super) struct ClockSurvey {
     agreement: Agreement,

@@ -11,6 +11,7 @@ use crate::paxos::ballot::Slot;
 use crate::peer::notice::Position;
 use crate::tree::Tree;
 
+/// The tree's fingerprint after each slot that is still in the log.
 pub(super) struct Fingerprints {
     first_slot: u64,
     values: VecDeque<u32>,

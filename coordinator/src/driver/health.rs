@@ -14,6 +14,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 /// A report older than this is ignored.
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
+/// The latest health report from a leader, with that leader's ballot and the time of arrival.
 struct Received {
     ballot: Ballot,
     at: Instant,

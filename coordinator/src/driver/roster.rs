@@ -11,6 +11,7 @@ use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::membership::{Change, Config, Member};
 use crate::peer::notice::{Conflict, Introduction};
 
+/// What this server knows of one server from its introductions and heartbeat acknowledgements.
 #[derive(Default)]
 struct Entry {
     /// The introduction of the server's latest process that did not run on an old copy of its directory.

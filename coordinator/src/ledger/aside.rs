@@ -1,7 +1,7 @@
-//! Moves an unusable member's files to `aside/N` in its directory, so that it can begin empty.
+//! Moves an unusable member's files to `aside/N` in its directory, so that the server can start empty.
 //!
 //! The directory itself stays, because it may be a mount point. So the files move one by one, into
-//! `aside/moving`. While that exists, a start finishes the move before it reads anything.
+//! `aside/moving`. If `aside/moving` exists, a start finishes the move before it reads anything.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::error::LedgerError;
 
 const DIR: &str = "aside";
 const MOVING: &str = "moving";
-/// What belongs to no server id.
+/// The files that belong to no server id, and so are not moved.
 const STAYS: [&str; 4] = [DIR, MEMBERS_FILE, reserve::FILE, "lost+found"];
 /// How many sets of files are kept.
 const KEPT: usize = 3;
@@ -37,8 +37,8 @@ pub(crate) fn resume(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError
 fn move_files(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
     let aside = dir.join(DIR);
     let moving = aside.join(MOVING);
-    // `moving` is durable before the first file leaves, and is renamed only after the last has durably left.
-    // So no start takes a part of the files for a whole ledger.
+    // `moving` is durable before the first file is moved, and is renamed only after the last move is durable.
+    // So no start mistakes a part of the files for a whole ledger.
     disk.create_dir_all(&moving)?;
     disk.sync_dir(&aside)?;
     disk.sync_dir(dir)?;
@@ -58,7 +58,8 @@ fn move_files(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
     disk.rename(&moving, &target)?;
     disk.sync_dir(&aside)?;
 
-    // No server reads these files again: a majority went on without them. They are only kept for operators.
+    // Deleting the oldest sets is safe: a majority continued without these files, and no server reads them
+    // again. They are kept only for operators.
     for old in numbers.iter().rev().skip(KEPT - 1) {
         if let Err(error) = disk.remove_dir_all(&aside.join(old.to_string())) {
             tracing::warn!(%error, path = %aside.display(), "can't delete files that were set aside earlier");

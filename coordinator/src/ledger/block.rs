@@ -1,4 +1,5 @@
-//! A small value that is replaced atomically: two copies in one file. It holds the promise, or the identity.
+//! A small value that is replaced atomically, by keeping two copies in one file. Used for the promise and the
+//! identity.
 //!
 //! Each copy has a sequence number and a checksum. A write goes to copy A, is synced, goes to copy B, is
 //! synced, and only then returns. So one copy is always intact, and the intact copy with the highest number
@@ -17,12 +18,13 @@ use loggos_storage::reserve::Reserve;
 use crate::error::LedgerError;
 
 const MAGIC: &[u8; 8] = b"lgblock1";
-/// Magic, number, length; the checksum follows the payload.
+/// The bytes of a copy's header: magic, sequence number and length. The checksum follows the payload.
 const HEAD_LEN: usize = 8 + 8 + 4;
 
 /// The interval between retries of a write on a full disk.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
+/// A file that holds a small value in two checksummed copies, so that a torn write leaves one copy intact.
 #[derive(Debug)]
 pub(super) struct Block {
     path: PathBuf,
@@ -63,16 +65,17 @@ impl Block {
         match newest {
             Some((number, payload)) => {
                 block.number = number;
-                // A write was interrupted between the copies, so the first may be in the page cache alone.
-                // Its value counts from now on. Writing the same bytes over it can't tear it.
-                // A torn second copy is mended too, or the next write would risk the only intact one.
+                // A write was interrupted between the copies, so the first copy may be only in the page
+                // cache. Its value is used from now on, so it must be made durable. Overwriting the first
+                // copy with the same bytes can't tear it. A torn second copy is repaired too, or the next
+                // write would risk the only intact copy.
                 if block.read(1)?.is_none_or(|(second, _)| second < number) {
                     block.write_copies(&payload)?;
                 }
                 Ok((block, Some(payload)))
             }
             // The first write was interrupted, so no value was ever acknowledged. A truncated file looks the
-            // same: the caller tells them apart by the files that are written after this one.
+            // same: the caller tells the two cases apart by the files that are written after this file.
             None if !existed || length < copy_len as u64 => Ok((block, None)),
             None if block.is_blank(length)? => Ok((block, None)),
             None => Err(LedgerError::Corrupt {
@@ -135,11 +138,12 @@ impl Block {
         }
     }
 
-    /// Rewrites both copies with their current `payload` if one is unreadable. Returns whether it did.
+    /// Rewrites both copies with the current `payload` if either copy is unreadable. Returns whether it did.
     pub fn repair(&mut self, payload: &[u8]) -> Result<bool, LedgerError> {
         for copy in 0..2 {
             if self.read(copy)?.is_none() {
-                // The number stays, so that a torn write leaves the intact copy's bytes as they are.
+                // The sequence number stays the same, so that a torn write leaves the intact copy's bytes as
+                // they are.
                 self.write_copies(payload)?;
                 return Ok(true);
             }

@@ -1,8 +1,8 @@
 //! This server's identity: its ensemble, its id, its incarnation, and its first membership.
 //!
-//! A server id belongs to one data directory. The file is written when the server forms or joins an ensemble,
-//! before it sends anything under that id, and at each start, with the next incarnation. A directory without
-//! it never takes an id that was assigned before.
+//! A server id belongs to one data directory. The identity file is written when the server forms or joins an
+//! ensemble, before the server sends anything under that id, and at each start, with the next incarnation. A
+//! directory without the file never takes an id that was assigned before.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -17,10 +17,11 @@ use crate::paxos::codec::{decode_config, encode_config};
 use crate::paxos::event;
 use crate::paxos::membership::Config;
 
-/// Enough for memberships of the maximum size.
+/// The bytes of each copy in the identity file, enough for memberships of the maximum size.
 const COPY_LEN: usize = 64 << 10;
-/// A second identity, whose `entry` is the last membership that the server has seen itself in. It outlives
-/// the other files, so that an unusable member finds its ensemble. A server that was always alone has none.
+/// The file with a second identity, whose `entry` is the last membership that included this server. The file
+/// stays when the other files are set aside, so that an unusable member finds its ensemble. A server that was
+/// always alone has no such file.
 pub(super) const MEMBERS_FILE: &str = "members";
 
 /// The identity stored in a data directory.
@@ -32,7 +33,7 @@ pub struct Identity {
     pub server: ServerId,
     /// The number of starts so far.
     pub incarnation: Incarnation,
-    /// Drawn when the directory was created. It makes a join request idempotent.
+    /// A random number, drawn when the directory was created, which makes a join request idempotent.
     pub token: u64,
     /// The ensemble's first membership, which determines the tree's initial content.
     pub founding: Config,
@@ -100,7 +101,8 @@ impl IdentityFile {
                 path: path.clone(),
                 why: "it is of another version".to_owned(),
             })?,
-            // The identity is durable before the ledger is created, so this is no interrupted first write.
+            // The identity is durable before the ledger is created, so an empty file here is not an
+            // interrupted first write.
             None if has_ledger => {
                 return Err(LedgerError::Corrupt { path, why: "it is missing or truncated".to_owned() });
             }
@@ -126,7 +128,7 @@ impl IdentityFile {
     }
 }
 
-/// Reads [`MEMBERS_FILE`]. A member can run without it, so an unreadable one counts as none.
+/// Reads [`MEMBERS_FILE`]. A member can run without the file, so an unreadable file counts as missing.
 pub(crate) fn read_last_membership(disk: &Arc<dyn Disk>, dir: &Path) -> Option<Identity> {
     let path = dir.join(MEMBERS_FILE);
     if !disk.exists(&path).ok()? {

@@ -8,15 +8,15 @@
 //! | `votes` | records on `loggos_storage::journal`, released as snapshots replace them |
 //! | `seed` | an imported tree, until the ensemble is formed |
 //! | `snapshot` | files of snapshots: written, sent to and received from peers |
-//! | `snapshot_mark` | shows that a snapshot is missing |
+//! | `snapshot_mark` | marker files that reveal a missing snapshot |
 //!
-//! A write of the engine is durable in the order of its parts: the promise first, then the records. Writes
-//! become durable in the order in which they were handed over.
+//! A write of the engine becomes durable in the order of its parts: the promise first, then the records.
+//! Writes become durable in the order in which they were submitted.
 //!
 //! Three terms recur. A *hint* is an entry among the votes that says how far the chosen prefix reaches. The
-//! *uncertainty marker* is stored with the promise once votes are found corrupt: above its slot, the server
-//! must not claim to have accepted nothing, also after a restart. The *reserve* is a file whose space is
-//! given up when the disk is full.
+//! *uncertainty marker* is stored with the promise once votes are found corrupt: above the marker's slot, the
+//! server must not claim to have accepted nothing, even after a restart. The *reserve* is a file whose space
+//! is given up when the disk is full.
 
 pub(crate) mod aside;
 mod block;
@@ -55,14 +55,14 @@ pub(crate) use votes::{JOURNAL_FILE_BYTES, entry_bytes_max};
 
 /// Bytes of each copy of the promise.
 const PROMISE_COPY_LEN: usize = 4096;
-/// The part of the reserve that is for a start, and for the small files.
+/// The part of the reserved disk space that is kept for a restart, and for the small files.
 const RESERVE_BASE_BYTES: u64 = 2 << 20;
-/// An empty file: the directory's ensemble was replaced by a recovered one.
+/// The name of an empty marker file: the directory's ensemble was replaced by a recovered ensemble.
 pub(crate) const SUPERSEDED: &str = "superseded";
-/// An empty file: another ensemble has called this newly founded server as its member.
+/// The name of an empty marker file: another ensemble has contacted this newly founded server as its member.
 pub(crate) const CALLED: &str = "called";
 
-/// The callback for when a write and all before it are durable, or have failed. It must not block.
+/// The callback that runs when a write and all earlier writes are durable, or have failed. It must not block.
 pub type OnDurable = Arc<dyn Fn(Result<Ticket, LedgerError>) + Send + Sync>;
 
 /// The state recovered from a directory.
@@ -115,7 +115,7 @@ pub fn check_not_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), Ledg
     Ok(())
 }
 
-/// Creates the empty file `name`, which every later start on `dir` heeds. Blocks on the disk.
+/// Creates the empty marker file `name`, which every later start on `dir` checks. Blocks on the disk.
 pub(crate) fn mark(disk: &dyn Disk, dir: &Path, name: &str) -> Result<(), LedgerError> {
     let path = dir.join(name);
     let created = disk.open(&path, OpenMode { create: true, ..OpenMode::default() });
@@ -141,7 +141,8 @@ pub struct Ledger {
     /// The size of the newest snapshot.
     snapshot_bytes: AtomicU64,
     queue: Mutex<WriteQueue>,
-    /// Set once a write is durable that suspects no lost votes, and so holds their replacements.
+    /// Set once a write without the `uncertain` flag is durable. By then, the records that replace any lost
+    /// votes are durable too.
     certain: Arc<AtomicBool>,
     closed: Arc<AtomicBool>,
     inline: bool,
@@ -155,7 +156,7 @@ struct PromiseBlock {
     uncertain_above: Option<Slot>,
 }
 
-/// Writes that are queued after a promise.
+/// The writes that wait for a write of the promise block.
 #[derive(Default)]
 struct WriteQueue {
     /// Whether `write_queued` is running. Later writes must then queue too, to stay in order.
@@ -195,7 +196,8 @@ impl Ledger {
         let open = || Self::open_with(Arc::clone(&disk), dir, keep, inline, file_bytes);
         let (ledger, state) = Reserve::new(Arc::clone(&disk), dir).spend_on(open)?;
 
-        // A start must not shrink the reserve of a tree that has outgrown its snapshot.
+        // Create the reserve only if it is missing: resizing it here could shrink the reserve of a tree that
+        // has outgrown its snapshot.
         if !disk.exists(&dir.join(reserve::FILE)).unwrap_or(false) {
             ledger.keep_reserve(0);
         }
@@ -246,8 +248,9 @@ impl Ledger {
         let state = LedgerState {
             promised,
             records: found.records,
-            // The lost snapshot may have been a peer's, which replaced votes for values that were not chosen.
-            // Under the hint, those votes would pass for chosen.
+            // Discard the hint if a newer snapshot is lost. That snapshot may have come from a peer, and
+            // superseded votes for values that were not chosen. With the hint, those votes would count as
+            // chosen.
             chosen_upto: if newer_lost { Slot::ZERO } else { found.chosen_upto },
             snapshot,
             uncertain_above,
@@ -270,7 +273,7 @@ impl Ledger {
         let clears_marker = queue.marked && !self.suspects(&write);
         let changes_promise_block = write.promise.is_some() || clears_marker;
         if !queue.busy && !changes_promise_block && queue.failed.is_none() {
-            // Under the lock, so that the journal has the writes in order.
+            // Append under the lock, so that the journal gets the writes in order.
             self.append(write, on_durable);
             return;
         }
@@ -328,13 +331,14 @@ impl Ledger {
         }
     }
 
-    /// Whether the uncertainty marker must stay. The first certain write may hold the replacements of the
-    /// lost votes, and the marker is written before its records, so only a later write clears it.
+    /// Whether the uncertainty marker must stay. The first write without the `uncertain` flag may hold the
+    /// records that replace the lost votes. The marker is written before a write's records, so only a later
+    /// write may clear it.
     fn suspects(&self, write: &Write) -> bool {
         write.uncertain || !self.certain.load(Ordering::Acquire)
     }
 
-    /// Returns whether the uncertainty marker is still set.
+    /// Updates the promise block for `write`, and returns whether the uncertainty marker is still set.
     fn write_promise(&self, write: &Write) -> Result<bool, LedgerError> {
         let mut promise = self.promise.lock();
         let mut above = promise.uncertain_above;
@@ -370,14 +374,14 @@ impl Ledger {
         Ok(meta)
     }
 
-    /// Refills the reserve, so that it has space for a file of votes and for two snapshots of a tree
-    /// of about `tree_bytes`. Returns whether it is whole. Blocks on the disk.
+    /// Refills the reserved disk space, to hold a file of votes and two snapshots of a tree of about
+    /// `tree_bytes`. Returns whether the reserve is complete. Blocks on the disk.
     pub fn keep_reserve(&self, tree_bytes: u64) -> bool {
         let bytes = if self.inline {
             reserve::SIMULATED_BYTES
         } else {
             let snapshot_bytes = self.snapshot_bytes.load(Ordering::Relaxed).max(tree_bytes);
-            // In whole MiB, so that it seldom changes.
+            // Rounded down to whole MiB, so that the reserve's size seldom changes.
             (RESERVE_BASE_BYTES + JOURNAL_FILE_BYTES + 2 * snapshot_bytes) >> 20 << 20
         };
         self.reserve.keep(bytes).is_ok()
@@ -407,7 +411,8 @@ impl Ledger {
     /// Deletes the votes up to `upto`, as far as the oldest snapshot covers them. Blocks on the disk.
     ///
     /// A start falls back to an older snapshot if the newest is unreadable, and then needs the votes after
-    /// it. So those stay, and the oldest snapshot is marked as required before any vote is deleted.
+    /// the older snapshot. So those votes stay, and the oldest snapshot is marked as required before any vote
+    /// is deleted.
     pub fn release(&self, upto: Slot) -> Result<(), LedgerError> {
         let Some(oldest) = self.reserve.spend_on(|| self.snapshots.lock().require_oldest())? else {
             return Ok(());
@@ -415,9 +420,9 @@ impl Ledger {
         self.votes.release(upto.min(oldest))
     }
 
-    /// Deletes a witness's votes up to `upto`, which every full voter knows to be chosen. The hint is written
-    /// first and stays, because a witness without them must not seem to have accepted nothing. Blocks on the
-    /// disk.
+    /// Deletes a witness's votes up to `upto`, which every full voter knows to be chosen. A hint for `upto`
+    /// is written first and kept, so that the witness doesn't seem to have accepted nothing in those slots.
+    /// Blocks on the disk.
     pub fn release_as_witness(&self, upto: Slot) -> Result<(), LedgerError> {
         self.append_hint(upto)?;
         self.votes.release(upto.minus(1))
@@ -435,18 +440,18 @@ impl Ledger {
         Ok(VotesScrubbed { next: next.map(JournalPosition), bytes, corruption })
     }
 
-    /// Deletes the votes before `position`, and the snapshots before `upto`, which need them. A newer
-    /// snapshot and the later writes replace both. Blocks on the disk.
+    /// Deletes the votes before `position`, and the snapshots before `upto`, which are useless without those
+    /// votes. A newer snapshot and the later writes replace both. Blocks on the disk.
     pub fn delete_before(&self, position: JournalPosition, upto: Slot) -> Result<(), LedgerError> {
         self.reserve.spend_on(|| self.snapshots.lock().delete_before(upto))?;
-        // On a full disk the reserve has paid for the new snapshot, and gets the old one's space before
-        // another program does.
+        // On a full disk, the new snapshot took its space from the reserve. The reserve takes the old
+        // snapshot's space before another program does.
         let _ = self.reserve.take_back(self.snapshot_bytes.load(Ordering::Relaxed));
         self.votes.release_before(position.0)
     }
 
-    /// Deletes a witness's votes before `position`. It has no snapshot, so a new hint must show that it may
-    /// have voted up to `upto`. Blocks on the disk.
+    /// Deletes a witness's votes before `position`. A witness has no snapshot, so a new hint must show that
+    /// it may have voted up to `upto`. Blocks on the disk.
     pub fn delete_before_as_witness(&self, position: JournalPosition, upto: Slot) -> Result<(), LedgerError> {
         self.append_hint(upto)?;
         self.votes.release_before(position.0)
@@ -456,7 +461,7 @@ impl Ledger {
     /// Blocks on the disk.
     pub fn reset(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
         self.write_snapshot(slot, head, state)?;
-        // Corrupt votes at the journal's end must lie before the released position.
+        // Append first, so that corrupt votes at the journal's end lie before the released position.
         self.append_hint(slot)?;
         self.delete_before(self.durable_end(), slot)?;
 
@@ -466,7 +471,7 @@ impl Ledger {
     }
 
     /// Gives a new ledger its first snapshot. A voter with a snapshot and no promise would seem to have lost
-    /// it, so this promises a ballot below all that are issued. Blocks on the disk.
+    /// its promise, so a ballot below all real ballots is promised too. Blocks on the disk.
     pub(crate) fn begin_with(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
         self.write_snapshot(slot, head, state)?;
 
@@ -533,7 +538,8 @@ impl PromiseBlock {
         self.write(self.promised, Some(slot))
     }
 
-    /// Before the first promise there is nothing to repair.
+    /// Repairs an unreadable copy of the promise, and returns whether it did. Before the first promise there
+    /// is nothing to repair.
     fn repair(&mut self) -> Result<bool, LedgerError> {
         if self.promised.is_none() {
             return Ok(false);

@@ -7,7 +7,7 @@ use loggos_storage::disk::{Disk, OpenMode, ReplaceOptions};
 
 use crate::error::LedgerError;
 
-/// The file holds a snapshot of the tree, which has its own version and checksum.
+/// The path of the seed file. The file holds a snapshot of the tree, with its own version and checksum.
 pub(crate) fn seed_path(dir: &Path) -> PathBuf {
     dir.join("imported-tree")
 }
@@ -30,7 +30,8 @@ pub(crate) fn read_seed(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, Le
 
 /// Removes the seed of a directory that has become a member's. Blocks on the disk.
 ///
-/// The caller has made it the ledger's first snapshot, and has stored the identity.
+/// That is safe because the caller has made the seed the ledger's first snapshot, and has stored the
+/// identity.
 pub(crate) fn remove_seed(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError> {
     let path = seed_path(dir);
     disk.remove_file(&path)

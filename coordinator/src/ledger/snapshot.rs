@@ -28,7 +28,7 @@ const TEMPORARY: &str = ".tmp";
 const KEPT: usize = 3;
 /// Bytes of the state under one checksum.
 const PIECE: usize = 1 << 20;
-/// The longest valid head.
+/// The longest valid head, which is the engine's part of a snapshot.
 const HEAD_LIMIT: usize = 16 << 20;
 /// Bytes of one chunk for a peer.
 const CHUNK: usize = 256 << 10;
@@ -36,13 +36,13 @@ const CHUNK: usize = 256 << 10;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Snapshot {
     pub meta: SnapshotMeta,
-    /// The engine's part.
+    /// The engine's part of the snapshot: the encoded membership history.
     pub head: Bytes,
-    /// The tree.
+    /// The encoded tree.
     pub state: Bytes,
 }
 
-/// The result of storing a received chunk.
+/// The progress of a snapshot download after a received chunk was stored.
 #[derive(Debug)]
 pub enum Received {
     /// The next chunk starts at this offset.
@@ -57,16 +57,17 @@ pub(super) struct SnapshotStore {
     dir: PathBuf,
     /// The slots of the kept snapshots, oldest first.
     kept: Vec<Slot>,
-    /// The newest snapshot that was ever stored.
+    /// Marks the newest snapshot that was ever stored.
     covered: SnapshotMark,
-    /// The oldest snapshot after which no votes were released.
+    /// Marks the oldest snapshot from which a start can recover, because all later votes are still kept.
     required: SnapshotMark,
     /// The snapshot being received: its slot, its file and its length so far.
     incoming: Option<(Slot, Arc<dyn DiskFile>, u64)>,
 }
 
 impl SnapshotStore {
-    /// Returns the newest readable snapshot of a ledger, and whether a newer one is unreadable or missing.
+    /// Opens the store. Also returns the newest readable snapshot, and whether a newer snapshot is unreadable
+    /// or missing.
     pub fn open(disk: Arc<dyn Disk>, ledger: &Path) -> Result<(Self, Option<Snapshot>, bool), LedgerError> {
         let mark = |prefix| SnapshotMark::read(&*disk, ledger, prefix);
         let covered = mark("covered-")?;
@@ -91,7 +92,7 @@ impl SnapshotStore {
                 continue;
             };
 
-            // Older ones are read when they are needed.
+            // Only the newest readable snapshot is read now. Older snapshots are read when they are needed.
             if newest.is_none() {
                 match store.read(slot) {
                     Ok(found) => newest = Some(found),
@@ -107,7 +108,7 @@ impl SnapshotStore {
         }
 
         let found = store.kept.last().copied();
-        // An older snapshot replaces a lost one only while all votes after it are kept.
+        // An older snapshot can replace a lost snapshot only if all votes after the older one are still kept.
         let has_usable_snapshot = found.is_some() && found >= store.required.slot();
         if let Some(lost) = expected
             && !has_usable_snapshot
@@ -115,7 +116,8 @@ impl SnapshotStore {
             return Err(LedgerError::SnapshotLost { path: store.path(lost) });
         }
 
-        // Earlier versions wrote no mark. A full disk must not prevent the start.
+        // Add the `covered` mark, which earlier versions didn't write. Errors are ignored, because a full
+        // disk must not prevent the start.
         if let Some(slot) = found
             && found > store.covered.slot()
         {
@@ -160,8 +162,8 @@ impl SnapshotStore {
         self.verify(&file, temporary, slot).map(drop)
     }
 
-    /// Deletes an incomplete snapshot: the disk may be short of space. If it can't be removed, the next start
-    /// does.
+    /// Deletes an incomplete snapshot, since the disk may be short of space. If that fails, the next start
+    /// deletes the file.
     fn remove_temporary(&self, slot: Slot) {
         drop(self.disk.remove_file(&self.temporary(slot)));
     }
@@ -188,7 +190,8 @@ impl SnapshotStore {
         Ok(SnapshotMeta { slot, bytes: file.len().map_err(|e| LedgerError::io("read", path, &e))? })
     }
 
-    /// The oldest snapshot, whose votes may be released now: no start accepts an older one from here on.
+    /// Marks the oldest kept snapshot as required, so that no start accepts an older snapshot, and returns
+    /// its slot. The votes that it covers may then be released.
     pub fn require_oldest(&mut self) -> Result<Option<Slot>, LedgerError> {
         let Some(&oldest) = self.kept.first() else { return Ok(None) };
         self.required.advance(&*self.disk, oldest)?;
@@ -274,7 +277,8 @@ impl SnapshotStore {
             let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
             let file = self.disk.open(&temporary, mode).map_err(io)?;
             self.incoming = Some((slot, Arc::clone(&file), 0));
-            // A full disk shows at the first chunk, which alone can be repeated with space from the reserve.
+            // Allocate the whole file now, so that a full disk fails at the first chunk. Only the first chunk
+            // can be retried with space from the reserve.
             file.reserve(0, total.max(1)).map_err(io)?;
         }
 

@@ -1,5 +1,6 @@
-//! An empty file whose name has the slot of a snapshot. Without it, a server whose snapshots were
-//! deleted would start from an empty tree, and deny the votes that they had replaced.
+//! A marker that a snapshot has existed: an empty file with the snapshot's slot in its name. Without the
+//! marker, a server whose snapshots were deleted would start from an empty tree, and deny the votes that the
+//! snapshots had replaced.
 
 use std::path::{Path, PathBuf};
 
@@ -40,7 +41,7 @@ impl SnapshotMark {
             disk.sync_dir(&self.dir).map_err(io)?;
             self.slot = Some(slot);
 
-            // A mark that can't be removed does no harm: the highest counts.
+            // An old mark that can't be removed does no harm, since the mark with the highest slot counts.
             if let Some(previous) = previous {
                 drop(disk.remove_file(&previous));
             }

@@ -20,7 +20,7 @@ use crate::paxos::event::{Record, Ticket, Write};
 use crate::paxos::value::Value;
 
 const DIR: &str = "/ledger";
-/// Small, so that short histories span files.
+/// Small journal files, so that even short histories span several files.
 const FILE_BYTES: u64 = 256 << 10;
 
 fn open(disk: &SimDisk) -> Result<(Arc<Ledger>, LedgerState), LedgerError> {
@@ -101,7 +101,7 @@ fn random_write(rng: &mut SmallRng, at: &mut u64) -> Write {
     }
 }
 
-/// Runs a random history until it ends or the disk does.
+/// Runs a random history of ledger operations, until it ends or the disk crashes.
 fn run_history(ledger: &Arc<Ledger>, rng: &mut SmallRng, model: &mut Model, at: &mut u64) -> Result<(), ()> {
     for _ in 0..12 {
         match rng.random_range(0..8) {
@@ -193,7 +193,7 @@ fn corrupt_votes_make_the_server_uncertain_until_a_write_clears_that() {
     (1..=9).for_each(|slot| assert!(model.persist(&ledger, accepted(slot))));
     drop(ledger);
     let file = Path::new(DIR).join("votes").join(&journal_files(&disk)[0].name);
-    // A group takes a page, so this corrupts the fifth.
+    // Each group commit takes a page, so this corrupts the fifth write.
     disk.rot(&file, 4 * 4096 + 2000);
     let (ledger, memory) = open(&disk).expect("corrupt votes do not lose the promise");
     assert_eq!(memory.uncertain_above, Some(Slot::new(3)), "the fourth write said that three were chosen");
@@ -246,7 +246,8 @@ fn the_uncertainty_marker_stays_until_the_lost_votes_are_durably_replaced() {
     let mut model = Model::default();
     (1..=3).for_each(|slot| assert!(model.persist(&ledger, accepted(slot))));
     drop(ledger);
-    // The next group overwrites the corrupt last one, and then only the marker records the loss.
+    // The next group commit overwrites the corrupt last group, after which only the uncertainty marker
+    // records the loss.
     disk.rot(&Path::new(DIR).join("votes").join(&journal_files(&disk)[0].name), 2 * 4096 + 2000);
     let mut marked = 0;
     for crash_at in 1.. {
@@ -325,7 +326,7 @@ fn a_deleted_snapshot_costs_the_hint_and_the_last_one_the_start() {
     }
 }
 
-/// A ledger with a promise, and votes of 64 KB for so many slots.
+/// A ledger with a promise, and a vote of 64 KB in each of `slots` slots.
 fn voted(disk: &SimDisk, slots: u64) -> Arc<Ledger> {
     let ledger = open(disk).expect("a healthy disk").0;
     let ballot = Ballot::of(1, ServerId::new(1));
@@ -361,7 +362,7 @@ fn small_votes_are_released_and_then_an_older_snapshot_is_rejected() {
 
 #[test]
 fn deleted_or_emptied_votes_make_the_server_uncertain() {
-    // The first file is plain, and the second is prepared.
+    // The first journal file is created on demand, and the second is prepared in advance.
     for (slots, suffix, empties) in
         [(1, "", false), (1, "0.journal", false), (1, "0.journal", true), (3, "1.journal", false)]
     {
@@ -504,7 +505,8 @@ mod system_tests {
         let mut model = Model::default();
         assert!(model.persist(&ledger, write.clone()), "it is no failure of the disk");
         drop(ledger);
-        // Most steps prepare files: one before the first append, and another before the last.
+        // Most disk steps prepare journal files: one file before the first append, and another before the
+        // last.
         let crash_at = before + (healthy.steps() - before) * 3 / 4;
         let (_, memory) = open(&healthy).expect("again");
         model.check(&memory, "a healthy disk");

@@ -1,9 +1,10 @@
-//! The ledger's records in the commit journal: a growing chain of files, deleted as snapshots cover them.
+//! The ledger's votes and learned values, in a journal: a growing chain of files, which are deleted as
+//! snapshots cover them.
 //!
-//! Each write of the engine is one append: a hint of the chosen prefix, then its records. A long write is
-//! several appends, and the last has the hint. A torn end was never acknowledged, and the journal truncates
-//! it. Corruption has destroyed acknowledged records, and is reported as the slot above which votes may be
-//! missing.
+//! Each write of the engine is one append: a *hint* of how far the chosen prefix reaches, then the records. A
+//! long write is several appends, and the last has the hint. A torn end was never acknowledged, and the
+//! journal truncates it. Corruption elsewhere has destroyed acknowledged records, and is reported as the slot
+//! above which votes may be missing.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -23,9 +24,10 @@ use crate::paxos::event::Record;
 pub(super) const DIR: &str = "votes";
 /// Bytes of each journal file, by default.
 pub(crate) const JOURNAL_FILE_BYTES: u64 = 16 << 20;
-/// One append fills at most this part of a journal file. A leader's whole window is more than a file holds.
+/// One append fills at most 1/n of a journal file. Writes are split, because a leader's whole window of
+/// proposals may not fit into a file.
 const PIECES_PER_FILE: usize = 4;
-/// The journal has one release point for each span of this length.
+/// One `ReleasePoint` is kept per this many bytes of the journal.
 const RELEASE_POINT_BYTES: u64 = 1 << 20;
 /// The tag of an entry that holds the end of the chosen prefix.
 const HINT: u8 = 0;
@@ -42,7 +44,7 @@ pub(super) type Appended = Box<dyn FnOnce(Result<(), LedgerError>) + Send>;
 /// The callback shared by all pieces of a write. The last piece runs it, or the first that fails.
 type AppendedOnce = Arc<Mutex<Option<Appended>>>;
 
-/// The result of replaying the journal.
+/// The records and the chosen prefix that a replay of the vote journal has recovered.
 #[derive(Debug, Default)]
 pub(super) struct Found {
     /// The records, in the order in which they were written.
@@ -54,14 +56,15 @@ pub(super) struct Found {
     pub corruption: Option<(PathBuf, u64)>,
 }
 
-/// A journal position, with the highest slot in the records and hints before it.
+/// A journal position, with the highest slot in the records and hints before it. The journal can be deleted
+/// up to this position once that slot is released.
 #[derive(Clone, Copy, Debug)]
 struct ReleasePoint {
     highest: Slot,
     end: Lsn,
 }
 
-/// Records that are appended as one.
+/// The part of a write's records that goes into one journal append.
 #[derive(Default)]
 struct Piece {
     entries: Vec<Entry>,
@@ -69,6 +72,7 @@ struct Piece {
     highest: Slot,
 }
 
+/// The journal that stores the ledger's votes and learned values.
 #[derive(Debug)]
 pub(super) struct Votes {
     journal: Journal,
@@ -81,7 +85,7 @@ pub(super) struct Votes {
 
 impl Votes {
     /// Opens the journal in `dir`, and returns the records of the slots above `floor`. If votes are lost,
-    /// `record_loss` gets the last certain slot before any file is replaced.
+    /// `record_loss` is called with the last certain slot, before any file is replaced.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -115,8 +119,8 @@ impl Votes {
         Ok((votes, found))
     }
 
-    /// Stores the release position if it is missing or corrupt. Its file also shows that there has been a
-    /// journal. Blocks on the disk.
+    /// Stores the release position again if its file is missing or corrupt. The file also shows that a
+    /// journal has existed. Blocks on the disk.
     pub fn repair_release(&self) {
         let released = self.released.lock();
         if matches!(read_release(&self.disk, &self.dir), Ok(None))
@@ -141,8 +145,8 @@ impl Votes {
             piece.entries.push(Entry { head: vec![RECORD], body });
         }
 
-        // Only in the last piece: a vote below the hint is taken as the chosen value, unless a record says
-        // otherwise.
+        // The hint goes only into the last piece. Recovery treats a vote below the hint as the chosen value,
+        // so any record that corrects such a vote must be written by then.
         let mut hint = vec![HINT];
         hint.extend_from_slice(&chosen_upto.raw().to_be_bytes());
         piece.entries.insert(0, Entry { head: hint, body: Bytes::new() });
@@ -192,8 +196,8 @@ impl Votes {
         Ok(())
     }
 
-    /// Deletes the journal before `lsn`. The position is durable first, or a start after a crash would take
-    /// the missing files for corruption.
+    /// Deletes the journal before `lsn`. The position is made durable first, or a start after a crash would
+    /// mistake the missing files for corruption.
     fn store_release(&self, lsn: Lsn) -> Result<(), LedgerError> {
         let mut released = self.released.lock();
         if lsn > *released {
@@ -214,9 +218,10 @@ impl Votes {
         self.journal.durable_end()
     }
 
-    /// Deletes everything before a position. Blocks on the disk.
+    /// Deletes the journal before `lsn`. Blocks on the disk.
     ///
-    /// The caller has a durable snapshot or later records for all that is still needed of it.
+    /// That is safe because the caller has a durable snapshot, or later records, for all that is still
+    /// needed.
     pub fn release_before(&self, lsn: Lsn) -> Result<(), LedgerError> {
         self.release_points.lock().retain(|point| point.end > lsn);
         self.store_release(lsn)
@@ -314,8 +319,8 @@ impl Replay {
     }
 }
 
-/// The position from which the journal is needed. It is stored, so that a start doesn't read released
-/// records.
+/// Reads the release position, from which the journal is still needed. The position is stored so that a start
+/// doesn't read released records.
 fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerError> {
     let path = dir.join("released");
     let io = |e: std::io::Error| LedgerError::io("read", &path, &e);

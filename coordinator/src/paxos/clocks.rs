@@ -22,6 +22,7 @@ struct Offset {
     most: i64,
 }
 
+/// One peer's clock in the current window: its first offset, and whether a later offset has contradicted it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Observation {
     /// When the heartbeat of `base` was sent, and when it was acknowledged.

@@ -272,6 +272,7 @@ pub struct SnapshotMeta {
     pub bytes: u64,
 }
 
+/// Identifies one run of one server of one ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Identity {
     pub ensemble: EnsembleId,
@@ -279,6 +280,7 @@ pub struct Identity {
     pub incarnation: Incarnation,
 }
 
+/// The timeouts, window sizes and thresholds of the Paxos engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Options {
     /// The interval between the leader's heartbeats.

@@ -19,6 +19,7 @@ pub const MEMBERS_LIMIT: usize = 64;
 /// The longest name of a zone in bytes.
 pub const ZONE_LIMIT: usize = 255;
 
+/// Whether a member of the ensemble votes, and whether it holds the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -102,6 +103,7 @@ pub struct Member {
     pub standing: Standing,
 }
 
+/// A membership: the servers of the ensemble, with their roles and addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Config {
     /// All members, ordered by id.

@@ -112,6 +112,7 @@ pub struct HeartbeatAck {
     pub digest: Digest,
 }
 
+/// A message from one server's Paxos engine to another's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum Message {
     /// A pre-vote request: would the recipient promise this ballot? It changes no state.

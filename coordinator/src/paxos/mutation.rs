@@ -5,6 +5,7 @@
 //! In a release build without the feature `mutants`, [`Mutations`] has no state and every check is false at
 //! compile time.
 
+/// A deliberate bug in Paxos, which the simulator or the model checker must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Mutation {
     /// A promise is sent before it is on disk.

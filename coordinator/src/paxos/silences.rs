@@ -14,6 +14,7 @@ use super::moment::Moment;
 /// and couldn't hear the members.
 const PAUSE: Duration = Duration::from_secs(5);
 
+/// For how long each member has not responded to this leader or its predecessors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Silences {
     members: BTreeMap<ServerId, Duration>,

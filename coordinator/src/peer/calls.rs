@@ -1,7 +1,7 @@
-//! The servers that call this one as a member of their ensemble.
+//! Records *calls*: connections from servers that consider this server a member of their ensemble.
 //!
-//! A sole voter needs no peer to serve clients. If it is really a member that has lost its disk, or a copy
-//! from before its ensemble grew, only these calls show that it would be a second lock service.
+//! A sole voter needs no peer to serve clients. If that voter is really a member that has lost its disk, or a
+//! copy from before its ensemble grew, only these connections reveal the split brain.
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -13,19 +13,22 @@ use crate::error::{Unusable, UnusableCause};
 use crate::paxos::event::Identity;
 use crate::paxos::membership::{Config, MEMBERS_LIMIT};
 
-/// An ensemble calls a member that has come back within this time: its backoff, or TCP's first retry.
+/// An ensemble reconnects to a restarted member within this time, after its dial backoff or TCP's first
+/// retry.
 pub(crate) const CALL_INTERVAL: Duration = Duration::from_millis(1700);
 
+/// A connection from a server that considers this server a member of its ensemble.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Call {
     pub hello: Hello,
-    /// The caller's IP address with this server's peer port, which is usually the caller's too.
+    /// The caller's IP address with this server's peer port, which is usually the caller's peer port too.
     pub from: SocketAddr,
 }
 
 impl Call {
-    /// Checks the call against the newest membership that this server has voted for. A sole voter has voted
-    /// for every id that its ensemble has assigned.
+    /// Fails if the caller proves that this sole voter is an old copy. `config` is the newest membership that
+    /// this server has voted for. A sole voter has voted for every id that its ensemble has assigned, so it
+    /// must know the caller's id.
     pub fn check(&self, own: Identity, config: &Config) -> Result<(), Unusable> {
         let is_unknown_member = self.hello.ensemble == own.ensemble && self.hello.from >= config.next_id;
         if is_unknown_member && config.voters() == [own.server].into() {
@@ -39,7 +42,7 @@ impl Call {
     }
 }
 
-/// The latest calls.
+/// The latest connections from servers that consider this server a member of their ensemble.
 #[derive(Debug, Default)]
 pub(crate) struct Calls(Mutex<Vec<Call>>);
 
@@ -53,7 +56,8 @@ impl Calls {
         calls.push(call);
     }
 
-    /// The callers' addresses. They lead an old copy to its ensemble after all names that it knows are gone.
+    /// The callers' addresses. A server on an old copy finds its ensemble through them if all names that it
+    /// knows are outdated.
     pub fn addresses(&self) -> Vec<String> {
         self.0.lock().iter().map(|call| call.from.to_string()).collect()
     }

@@ -39,8 +39,9 @@ impl FramedSocket {
         accepted: Addresses,
         credentials: Option<&Credentials>,
     ) -> io::Result<Self> {
-        // The ids in a welcome come too late: at a stranger's address, the first frame could stop a newly
-        // founded server, or lead to a grant of the secret.
+        // Use a remembered IP address only if TLS authenticates the peer. The ids in the `Welcome` come too
+        // late: at an unrelated host, the first frame could stop a newly founded server, or lead to a grant
+        // of the secret.
         let check = PeerCheck::Certificate { has_tls: credentials.is_some() };
         let accepted = if check.allows_remembered() { accepted } else { Addresses::Current };
         let tcp = loggos_dial::dial(address, accepted, DIAL_DEADLINE).await?.socket;
@@ -75,7 +76,8 @@ impl FramedSocket {
         self.frame_in_parts(|| {}).await
     }
 
-    /// The next frame. `on_part` is called whenever a part of it has arrived, and more is to come.
+    /// Reads the next frame. `on_part` is called whenever a part of the frame has arrived, and more is to
+    /// come.
     pub async fn frame_in_parts(&mut self, mut on_part: impl FnMut()) -> io::Result<Bytes> {
         loop {
             if let Some(frame) = self.decode()? {
@@ -88,7 +90,7 @@ impl FramedSocket {
         }
     }
 
-    /// The response to what was sent, however long it is, unless the peer is silent for `silence_max`.
+    /// Reads a response frame, however long that takes, unless the peer is silent for `silence_max`.
     pub async fn response(&mut self, silence_max: Duration) -> io::Result<Bytes> {
         loop {
             if let Some(frame) = self.decode()? {
@@ -122,8 +124,9 @@ fn silence(step: &str) -> io::Error {
 
 pub(super) fn configure(tcp: &TcpStream) -> io::Result<()> {
     tcp.set_nodelay(true)?;
-    // A peer can vanish and return at another address. Without this the kernel would retransmit to the old
-    // one for a quarter of an hour, and for up to two minutes after a partition heals.
+    // A peer can vanish and return at another address. Without this timeout, the kernel would retransmit to
+    // the old address for a quarter of an hour, and pause for up to two minutes after a network partition
+    // heals.
     loggos_platform::socket::set_retransmission_timeout(tcp.as_fd(), WRITE_DEADLINE)?;
     sockopt::set_tcp_keepidle(tcp, KEEPALIVE)?;
     Ok(sockopt::set_socket_keepalive(tcp, true)?)

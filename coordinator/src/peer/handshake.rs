@@ -17,11 +17,12 @@ use crate::paxos::membership::{Change, Config, MEMBERS_LIMIT};
 /// The first bytes of a peer connection; the last digit is the protocol version.
 const MAGIC: u64 = u64::from_be_bytes(*b"lgpeer02");
 
+/// What a connection between two servers is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Channel {
     /// The Paxos messages that must not be delayed.
     Agreement,
-    /// Catching up.
+    /// Chosen values and snapshots for a server that catches up.
     Bulk,
     /// One request and its response.
     Request,
@@ -57,13 +58,14 @@ pub(crate) enum PeerRequest {
     Transfer(Option<ServerId>),
     /// A client's `reconfig`.
     Reconfig(ReconfigRequest),
-    /// Requests the server's part of the secret exchange. It needs no authentication.
+    /// Requests the server's announcement in the secret exchange. The request needs no authentication.
     Announcement { needs_secret: bool },
     /// Requests the sealed policy.
     Policy { for_witness: bool },
     /// Requests the clients that mode `required` would reject.
     Unauthenticated,
-    /// Requests a chunk of the seed of a server without an ensemble. The chunk at its end is empty.
+    /// Requests a chunk of the imported tree of a server that has no ensemble yet. An empty chunk marks the
+    /// end.
     Seed { offset: u64 },
     /// Requests the server's wall clock.
     Clock,
@@ -71,7 +73,7 @@ pub(crate) enum PeerRequest {
     Resolve { host: String },
 }
 
-/// Where a host name leads the server that was asked.
+/// What a host name resolves to on the server that was asked: the asking server, another host, or nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum Resolution {
     Caller,
@@ -93,7 +95,7 @@ pub(crate) struct ReconfigRequest {
     pub joining: Option<String>,
     /// The ids of the servers that leave.
     pub leaving: Option<String>,
-    /// Instead of the other two: the complete new membership.
+    /// The complete new membership, as an alternative to `joining` and `leaving`.
     pub members: Option<String>,
     /// The version of the membership that the client expects, or -1.
     pub version: i64,
@@ -107,12 +109,12 @@ const IDENTITIES_MAX: usize = 1024;
 /// A server's description of itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ServerInfo {
-    /// Drawn at each start, so that a server recognises a connection to itself.
+    /// A random number drawn at each start, by which a server recognises a connection to itself.
     pub boot: u64,
     pub ensemble: EnsembleId,
     pub server: ServerId,
     pub token: u64,
-    /// The list that it was started with.
+    /// The server's `--servers` list.
     pub servers: Vec<String>,
     pub bulk_port: u16,
     /// The client address: host and port, or only `:port` for the peer to complete. Empty for a witness.
@@ -124,8 +126,8 @@ pub(crate) struct ServerInfo {
     pub config: Config,
     /// The leader, as far as the server knows.
     pub leader: ServerId,
-    /// The server's imported tree, until it is a member. A version without seeds can't decode a description
-    /// that has one, and so forms no ensemble with this server.
+    /// The server's imported tree, until the server is a member. A version without imports can't decode a
+    /// description with this field, and so forms no ensemble with this server.
     pub seed: Option<SeedId>,
 }
 
@@ -142,7 +144,7 @@ pub(crate) enum PeerResponse {
     Configured(i64),
     /// A client's change has failed, with this ZooKeeper error code.
     Failed(i32),
-    /// The response to a security request.
+    /// The response to a request for raw data, such as an announcement, a policy or a chunk of a seed.
     Data(Bytes),
 }
 

@@ -32,8 +32,8 @@ use crate::tls;
 
 /// The most incoming connections: two per member, and requests.
 const CONNECTIONS_MAX: usize = 512;
-/// Under a low descriptor limit, each of the two ports gets one descriptor in so many, but not less than the
-/// minimum.
+/// Under a low descriptor limit, each of the two peer ports gets this fraction (1/n) of the descriptors, but
+/// at least `CONNECTIONS_MIN`.
 const DESCRIPTORS_PER_CONNECTION: usize = 16;
 const CONNECTIONS_MIN: usize = 16;
 /// The deadline for a peer's first frame.
@@ -58,7 +58,7 @@ pub(crate) struct PendingRequest {
     pub response: oneshot::Sender<PeerResponse>,
 }
 
-/// The handler of incoming connections.
+/// How the peer ports handle incoming connections, depending on whether the server is a member yet.
 #[derive(Clone, Debug)]
 pub(crate) enum ListenerState {
     /// A server without an ensemble, with its description and the bytes of its seed.
@@ -72,10 +72,10 @@ pub(crate) enum ListenerState {
     },
 }
 
-/// What both listeners share.
+/// The state that the listeners of the peer port and the bulk port share.
 #[derive(Debug)]
 pub(crate) struct Shared {
-    /// It changes when the server gets a seed, and when it becomes a member.
+    /// Changes when the server copies an imported tree, and when it becomes a member.
     pub state: RwLock<ListenerState>,
     pub exchange: Arc<SecretExchange>,
     pub log: ClientLog,
@@ -100,7 +100,7 @@ enum End {
 
 impl From<io::Error> for End {
     fn from(error: io::Error) -> Self {
-        // Frames that are too long or malformed.
+        // The kind `Other` stands for frames that are too long or malformed.
         if error.kind() == io::ErrorKind::Other {
             Self::Rejected(Reason::NoPeer)
         } else {
@@ -109,7 +109,7 @@ impl From<io::Error> for End {
     }
 }
 
-/// Accepts on `listener` until it is dropped with its task.
+/// Accepts peer connections on `listener`, until the task is aborted.
 pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     let most = (descriptor_limit() / DESCRIPTORS_PER_CONNECTION).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
     let permits = Arc::new(Semaphore::new(most));
@@ -133,7 +133,8 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
             match serve(stream, &shared).await {
-                // While an ensemble forms, some servers have the secret before others.
+                // Not worth logging: while an ensemble forms, some servers have the secret, and so use TLS,
+                // before others.
                 Err(End::Rejected(Reason::Tls)) if shared.exchange.trust.mode() != Mode::Local => {}
                 Err(End::Rejected(reason)) => shared.log.report(peer, &reason),
                 Err(End::Broken(error)) => tracing::debug!(%error, "a peer's connection ended"),
@@ -159,8 +160,9 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let hello = Hello::decode(hello).map_err(io::Error::other)?;
 
-    // A *call* is a server that dials this one as a member. It can show a sole voter that it is an old copy
-    // or has lost its disk, and so stop it. Hence only a peer that may connect or join counts.
+    // A *call* is a connection from a server that considers this server a member. A call can show a sole
+    // voter that it is an old copy or has lost its disk, and so stop that voter. Hence a call counts only if
+    // the peer may connect or join.
     let is_call = hello.channel == Channel::Agreement && !hello.from.is_none();
     if is_call && (is_allowed() || admits_strangers(trust)) {
         shared.calls.push(Call { hello, from: caller });
@@ -203,7 +205,8 @@ fn is_public(request: &PeerRequest, trust: &Trust) -> bool {
     }
 }
 
-/// An open ensemble that made its own secret lets servers join, and gives it to them once they are members.
+/// Whether servers without the secret may join. An open ensemble that generated its own secret allows that,
+/// and gives them the secret once they are members.
 fn admits_strangers(trust: &Trust) -> bool {
     trust.mode() == Mode::Open && trust.origin() != SecretOrigin::Supplied
 }
@@ -214,7 +217,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
         return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of a coordinator yet"));
     };
 
-    // Sent to servers of other ensembles too, so that they learn of their mistake.
+    // The welcome is sent to servers of other ensembles too, so that they learn of their mistake.
     let ensemble = identity.ensemble;
     let server = identity.server;
     let incarnation = identity.incarnation;
@@ -228,7 +231,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     let mut on_part = || {
         if hello.channel == Channel::Bulk && reported_at.elapsed() >= PROGRESS_INTERVAL {
             reported_at = Instant::now();
-            // It is only a hint, which the next part repeats.
+            // The event may be dropped, since it is only a hint, which the next part repeats.
             drop(frames.try_send(PeerEvent::Receiving(hello.from)));
         }
     };
@@ -236,7 +239,8 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     let mut envelope = next_envelope(&mut socket, &mut on_part).await?;
     let connection = Arc::new(());
     let connected = PeerEvent::Connected { peer: hello.from, connection: Arc::downgrade(&connection) };
-    // Only its first frame shows that the peer has stopped dropping messages for lack of a connection.
+    // `Connected` is reported only after the first frame, which shows that the peer no longer drops messages
+    // for lack of a connection.
     if hello.channel == Channel::Agreement {
         let Ok(()) = frames.send(connected).await else { return Ok(()) };
     }

@@ -4,7 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `listener` | incoming connections |
-//! | `calls` | the callers that show a lone server to be mistaken |
+//! | `calls` | connections which show that a lone server belongs to a larger ensemble |
 //! | `handshake` | the first frames, and requests |
 //! | `notice` | one-way messages outside of Paxos |
 //! | `exchange` | sharing the cluster secret, and changing to mutual TLS |
@@ -12,11 +12,11 @@
 //! | `framing` | frames on a socket, with deadlines |
 //!
 //! Each server opens two connections to each peer: the agreement channel, and a bulk channel so that catch-up
-//! can't delay it. Messages may be lost: a full queue and a broken connection both drop them. Host names are
-//! looked up at every connect. [`crate::paxos::traffic`] has the rules for narrow links.
+//! can't delay agreement. Messages may be lost: a full queue and a broken connection both drop them. Host
+//! names are looked up at every connect. [`crate::paxos::traffic`] has the rules for slow links.
 //!
-//! A server also keeps a link to every server of its ensemble that is connected to it. The caller may have
-//! joined while this server was down, or be a leader that is completing its own removal.
+//! A server also keeps a link to every server of its ensemble that has connected to it, even a non-member.
+//! Such a peer may have joined while this server was down, or be a leader that is completing its own removal.
 
 pub(crate) mod calls;
 pub(crate) mod exchange;
@@ -54,7 +54,8 @@ use handshake::{Channel, Hello, PeerRequest, PeerResponse, Welcome};
 use notice::{Introduction, Notice, PeerAddress, Position};
 use send_queue::{DialFailure, SendQueue};
 
-/// The deadline for each of connecting, TLS and the welcome. After it the peer is dialled again.
+/// The deadline for each step of a dial: connecting, TLS and the welcome. After a timeout the peer is dialled
+/// again.
 const DIAL_DEADLINE: Duration = Duration::from_secs(2);
 /// A peer that reads nothing for this long is dialled again.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
@@ -72,7 +73,7 @@ pub(crate) enum PeerEvent {
     /// A peer has a new agreement connection to this server. Its earlier messages may have been lost.
     Connected {
         peer: ServerId,
-        /// Lives as long as the connection.
+        /// Alive as long as the connection is open.
         connection: Weak<()>,
     },
     Notice {
@@ -83,7 +84,7 @@ pub(crate) enum PeerEvent {
     Unreachable(ServerId),
     /// A part of a large frame has arrived on a peer's bulk channel.
     Receiving(ServerId),
-    /// A member's address belongs to an ensemble that was recovered from this one.
+    /// A member's address now belongs to an ensemble that a recovery has created from this ensemble.
     Superseded,
 }
 
@@ -104,7 +105,7 @@ impl Drop for Link {
     }
 }
 
-/// The connections to all peers.
+/// This server's outgoing connections to all its peers.
 #[derive(Debug)]
 pub(crate) struct Links {
     trust: Trust,
@@ -115,8 +116,8 @@ pub(crate) struct Links {
     members: BTreeMap<ServerId, PeerAddress>,
     /// The servers that have connected to this one, each with its latest connection.
     callers: BTreeMap<ServerId, Weak<()>>,
-    /// The addresses at which servers have last been found. They override the membership's, which can change
-    /// only while a majority is connected.
+    /// The addresses at which peers were last found. These override the membership's addresses, which can be
+    /// updated only while a majority is connected.
     found_at: BTreeMap<ServerId, PeerAddress>,
     introduction: Arc<Mutex<Introduction>>,
 }
@@ -202,7 +203,8 @@ impl Links {
         Link { address, agreement, bulk, tasks: [agreement_task, bulk_task] }
     }
 
-    /// Continues the panic of a link's task, without which the peer would never hear from this server again.
+    /// Resumes the panic of a link's task. Otherwise the peer would silently never hear from this server
+    /// again.
     pub fn resume_panic(&mut self) {
         for task in self.links.values_mut().flat_map(|link| &mut link.tasks).filter(|task| task.is_finished())
         {
@@ -242,7 +244,8 @@ impl Links {
         }
     }
 
-    /// Links to a member that a poll has found at `address`, unless it is connected and has said better.
+    /// Links to a member that a poll has found at `address`, unless the member is connected, and so has
+    /// introduced itself with its current address.
     pub fn on_found(&mut self, peer: ServerId, address: PeerAddress) {
         if self.members.contains_key(&peer) && !self.callers.contains_key(&peer) {
             self.on_address(peer, address);
@@ -254,7 +257,7 @@ impl Links {
         self.links.values().map(|link| link.address.peer.clone()).collect()
     }
 
-    /// Sets the position with which this server introduces itself on new connections.
+    /// Sets the applied slot and fingerprint that this server sends in its introduction on new connections.
     pub fn set_position(&self, position: Option<Position>) {
         self.introduction.lock().position = position;
     }
@@ -293,7 +296,8 @@ impl Links {
         }
     }
 
-    /// What keeps this server from connecting to the members that are up, now or at the next attempt.
+    /// The closed ports and slow DNS lookups that keep this server from connecting to members that are up,
+    /// now or at the next attempt.
     pub fn problems(&self, is_up: impl Fn(ServerId) -> bool) -> Vec<NetworkProblem> {
         let mut problems = Vec::new();
         for id in self.members.keys().filter(|id| is_up(**id)) {
@@ -413,7 +417,7 @@ impl Dialler {
         }
     }
 
-    /// The failure as it is reported; `None` if the lookup failed, which is reported by itself.
+    /// The dial failure to report; `None` if the DNS lookup failed, which is reported separately.
     fn dial_failure(&self, error: &io::Error) -> Option<DialFailure> {
         let cause = match error.get_ref().and_then(|inner| inner.downcast_ref::<DialError>()) {
             Some(DialError { step: Step::Lookup(_), .. }) => return None,
@@ -424,7 +428,7 @@ impl Dialler {
     }
 
     async fn dial(&self, credentials: Option<&Credentials>) -> io::Result<Arc<Stream>> {
-        // The welcome shows which server responds.
+        // A remembered IP address is acceptable, because the welcome shows which server responds.
         let dialled = FramedSocket::dial(&self.address(), Addresses::Remembered, credentials).await;
         if credentials.is_some() && dialled.as_ref().is_err_and(is_handshake_failure) {
             self.call_without_tls().await?;
@@ -448,8 +452,8 @@ impl Dialler {
         Ok(socket.into_stream())
     }
 
-    /// A member that has lost its disk has lost the secret too, and must still learn that it is
-    /// [called](calls). Nothing is read from it.
+    /// Sends a `Hello` without TLS, and reads nothing. A member that has lost its disk has lost the secret
+    /// too, and must still learn that it is [called](calls) as a member.
     async fn call_without_tls(&self) -> io::Result<()> {
         if self.hello.channel == Channel::Agreement {
             let mut socket = FramedSocket::dial(&self.peer, Addresses::Current, None).await?;
@@ -483,7 +487,8 @@ fn is_handshake_failure(error: &io::Error) -> bool {
     )
 }
 
-/// Writes `bytes`, for as long as the peer keeps reading. Even without any, it flushes what TLS has buffered.
+/// Writes `bytes`, for as long as the peer keeps reading. Also flushes what TLS has buffered, even if `bytes`
+/// is empty.
 async fn write(stream: &Stream, mut bytes: &[u8]) -> io::Result<()> {
     while !bytes.is_empty() {
         match stream.try_write(bytes) {
@@ -517,7 +522,7 @@ pub(crate) async fn send_request(
         _ => outgoing(trust),
     };
 
-    // This request finds out who has a name now.
+    // `Info` finds out which server has a name now, so it needs a fresh DNS lookup.
     let accepted = if *request == PeerRequest::Info { Addresses::Current } else { Addresses::Remembered };
     let mut socket = FramedSocket::dial(address, accepted, credentials.as_deref()).await?;
     let local = socket.local_addr()?;

@@ -1,7 +1,8 @@
-//! What a server tells its peers outside of Paxos, without a response. Pure.
+//! Notices: one-way messages to peers, outside of Paxos. Pure.
 //!
-//! Released versions close a connection on any unknown message or handshake, but skip an envelope for another
-//! server. So a notice is JSON in a `Forward` to no server. Unknown notices and fields are skipped too.
+//! Released versions close a connection on any unknown message or handshake, but skip an envelope that is
+//! addressed to another server. So a notice is JSON in a `Forward` that is addressed to no server. Unknown
+//! notices and fields are skipped too.
 
 use loggos_protocol::network::NetworkProblem;
 use serde::{Deserialize, Serialize};
@@ -13,12 +14,13 @@ use crate::paxos::event::Identity;
 use crate::paxos::membership::{Member, ZONE_LIMIT};
 use crate::paxos::message::{Envelope, Message};
 
+/// A one-way message to a peer, outside of Paxos.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Notice {
     /// The first frame on each connection.
     Introduction(Introduction),
-    /// The recipient's process with this `boot` can't go on under its id.
+    /// Tells the recipient's process with this `boot` number that it must not continue under its server id.
     Refusal { boot: u64, conflict: Conflict },
     /// The periodic report of the leader at `ballot`.
     Health { ballot: u64, health: EnsembleHealth },
@@ -26,23 +28,25 @@ pub(crate) enum Notice {
     Network { problems: Vec<NetworkProblem> },
 }
 
-/// Who a server is now, and how far it has come.
+/// What a server tells a peer on each new connection: its current addresses, and how far its log reaches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Introduction {
     pub address: PeerAddress,
     pub client: String,
     pub zone: String,
-    /// Drawn at each start.
+    /// A random number that identifies the process, drawn at each start.
     pub boot: u64,
     pub incarnation: u64,
-    /// The prefix that its directory knew as chosen at the start; `None` if that proves nothing.
+    /// The chosen prefix that was stored in the server's directory at startup; `None` if the directory can't
+    /// show that, as on a witness or after corruption.
     pub stored_slot: Option<u64>,
-    /// `None` for a witness.
+    /// The server's applied slot and fingerprint; `None` for a witness.
     pub position: Option<Position>,
 }
 
 impl Introduction {
-    /// The member with these addresses and this zone; `None` if a membership couldn't hold them.
+    /// `member`, updated with the addresses and zone of this introduction; `None` if those are too long or
+    /// have control characters.
     pub fn applied_to(&self, member: &Member) -> Option<Member> {
         let fits = |text: &str, limit| text.len() <= limit && !text.contains(char::is_control);
         let PeerAddress { peer, bulk_port } = self.address.clone();
@@ -69,9 +73,9 @@ pub(crate) struct Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum Conflict {
-    /// One has forgotten what it had stored, and so may break a promise.
+    /// A server runs on an old copy of its directory, and so may have forgotten a promise.
     OldCopy,
-    /// They have applied different values.
+    /// The two servers have applied different values.
     Diverged,
 }
 

@@ -1,7 +1,7 @@
-//! Frames on their way to one peer.
+//! The queue of frames on their way to one peer.
 //!
-//! The caller writes directly while the socket has space: waking a task would cost more than the write. The
-//! remainder, and all later frames, wait for the link's task.
+//! The caller writes directly to the socket while the socket has space, because waking a task would cost more
+//! than the write. The remainder, and all later frames, wait for the link's task.
 
 use std::io;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use crate::paxos::traffic::Traffic;
 
 /// The most queued bytes. Further frames are dropped.
 const WAITING_MAX: usize = 32 << 20;
-/// After a connection has timed out, nothing overtakes its successors for this long. It outlasts their own
-/// timeout.
+/// After a connection has timed out, no overtaking copies are sent on the bulk channel for this long. That
+/// outlasts the write timeout of the next connection.
 const DISTRUST: Duration = Duration::from_secs(10);
 
 /// Why the last attempt to connect failed.
@@ -31,7 +31,7 @@ pub(super) struct DialFailure {
     pub cause: String,
 }
 
-/// How the channel has fared, across its connections.
+/// The channel's latest failures, which are kept across its connections.
 #[derive(Debug, Default)]
 struct History {
     dial_failure: Option<DialFailure>,
@@ -53,7 +53,7 @@ pub(super) struct SendQueue {
 struct LinkBuffer {
     stream: Option<Arc<Stream>>,
     waiting: BytesMut,
-    /// Whether the link's task is writing. The caller must not write then, or frames would interleave.
+    /// Whether the link's task is writing. The caller must not write meanwhile, or frames would interleave.
     is_taken: bool,
     traffic: Traffic,
     /// The last time that forwarded commands may have been lost.
@@ -86,7 +86,7 @@ impl SendQueue {
         }
     }
 
-    /// Sets the socket for later frames, and queues the one that must precede them all.
+    /// Sets the socket for later frames, and queues `first`, which must precede all other frames.
     pub fn on_connected(&self, stream: Arc<Stream>, first: &Envelope) {
         self.history.lock().dial_failure = None;
 
@@ -116,13 +116,13 @@ impl SendQueue {
         self.history.lock().dial_failure.clone()
     }
 
-    /// The connection has ended because it delivered nothing.
+    /// Records that the connection has timed out because the peer received nothing.
     pub fn on_timed_out(&self) {
         self.history.lock().timed_out_at = Some(Instant::now());
     }
 
-    /// Whether a backlog here is known to move. If only large packets vanish, heartbeats that overtake it
-    /// would keep a leader in office whose proposals never arrive.
+    /// Whether this channel is trusted to deliver its backlog. If the network drops only large packets,
+    /// heartbeats that overtake the backlog would keep a leader in office whose proposals never arrive.
     fn delivers(&self) -> bool {
         self.history.lock().timed_out_at.is_none_or(|at| at.elapsed() >= DISTRUST)
     }
@@ -151,7 +151,8 @@ impl SendQueue {
     pub fn lossless_for(&self) -> Duration {
         let state = self.state.lock();
         if state.is_taken {
-            // Copies would overflow a link that is backed up, and so cause the next loss.
+            // Report no loss while the link is backed up: resent commands would overflow the queue, and cause
+            // the next loss.
             return Duration::MAX;
         }
         state.lost_commands_at.map_or(Duration::MAX, |at| at.elapsed())
@@ -165,7 +166,7 @@ impl SendQueue {
             return;
         }
 
-        // An error is left to the link's task, which meets it again.
+        // An error is ignored here, because the link's task gets the same error again.
         if let Ok(written) = stream.try_write(&state.waiting) {
             state.waiting.advance(written);
         }
@@ -175,8 +176,8 @@ impl SendQueue {
         }
     }
 
-    /// Waits for bytes that didn't fit into the socket, and takes them. They must be written before the next
-    /// call.
+    /// Waits for bytes that didn't fit into the socket, and takes them. The caller must write them before the
+    /// next call.
     pub async fn rest(&self) -> BytesMut {
         loop {
             {

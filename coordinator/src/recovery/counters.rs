@@ -1,7 +1,7 @@
 //! Raises the registry's counters beyond all values that lost entries may have issued. Pure.
 //!
-//! Logs and clients remember leader epochs and producer ids. An epoch that came twice would hide a
-//! divergence, and a producer id that came twice would make new records look like duplicates.
+//! Logs and clients remember leader epochs and producer ids. A reused leader epoch would hide a log
+//! divergence, and a reused producer id would make new records look like duplicates.
 
 use loggos_protocol::registry::path::{CONTROLLER_EPOCH, PRODUCER_IDS, SEQID, TOPICS};
 use loggos_protocol::registry::record::{PartitionState, ProducerIdBlock, Record};
@@ -15,7 +15,7 @@ const PRODUCER_ID_GAP: i64 = 1 << 32;
 /// Added to generated broker ids.
 const BROKER_ID_GAP: i32 = 1000;
 
-/// The chroots that hold a cluster's registry; the root is the empty one.
+/// The chroots that hold a cluster's registry. The tree's root is the empty string.
 fn chroots(tree: &Tree) -> Vec<String> {
     let candidates = tree.paths().filter_map(|path| path.strip_suffix(CONTROLLER_EPOCH));
     candidates.filter(|root| tree.stat(&format!("{root}{TOPICS}")).is_some()).map(str::to_owned).collect()

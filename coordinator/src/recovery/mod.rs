@@ -45,7 +45,7 @@ pub enum RecoveryError {
     Ledger(#[from] LedgerError),
 }
 
-/// A summary of a survivor's state.
+/// A summary of the surviving server's state, which the operator sees before a recovery.
 #[derive(Clone, Debug)]
 pub struct Preview {
     pub ensemble: EnsembleId,
@@ -54,15 +54,15 @@ pub struct Preview {
     pub slot: u64,
     /// The zxid after that slot.
     pub zxid: i64,
-    /// The time of its last entry.
+    /// The timestamp of the survivor's last entry.
     pub time: Option<Timestamp>,
-    /// Slots with a vote that is not known to be chosen. They are kept, because clients may have had a
-    /// response.
+    /// The number of slots with a vote that is not known to be chosen. Recovery keeps these votes, because
+    /// their writes may have been acknowledged.
     pub unconfirmed: usize,
     /// Whether corruption has destroyed votes.
     pub has_lost_votes: bool,
     pub nodes: usize,
-    /// The sessions, which all end.
+    /// The number of sessions, all of which the recovery ends.
     pub sessions: usize,
     pub partitions: usize,
     /// For each broker, the number of partitions for which it is in sync or eligible to lead.
@@ -72,15 +72,16 @@ pub struct Preview {
 /// The state of the server at another member's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerState {
-    /// Unreachable, empty, or of an unrelated ensemble.
+    /// The server is unreachable, empty, or of an unrelated ensemble.
     Lost,
     /// A server of the same ensemble, without a leader.
     Running,
-    /// A server of the same ensemble that doesn't have this member's vote, and knows no leader.
+    /// A server of the same ensemble that knows no leader, and has another id, so it doesn't have this
+    /// member's vote.
     WithoutVote,
     /// A server of the same ensemble that knows a leader.
     Serving,
-    /// A server of an ensemble that was recovered from this one already.
+    /// A server of an ensemble that was already recovered from the survivor's ensemble.
     Recovered,
 }
 
@@ -90,7 +91,7 @@ pub struct Survivor {
     ledger: Ledger,
     tree: Tree,
     config: Config,
-    /// The membership of its first open slot. It differs from `config` during a change.
+    /// The membership that governs the survivor's first open slot. It differs from `config` during a change.
     governing: Config,
     preview: Preview,
 }
@@ -111,7 +112,8 @@ impl Survivor {
             Some(_) => {}
         }
 
-        // The 0 leaves out all records that the snapshot covers, so the replay below applies no slot twice.
+        // `keep` = 0 leaves out all records that the snapshot covers, so the replay below applies no slot
+        // twice.
         let (ledger, memory) = Ledger::open(Arc::clone(disk), dir, 0, true)?;
         let alpha = Options::default().alpha;
         let mut state = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
@@ -157,19 +159,19 @@ impl Survivor {
         &self.preview
     }
 
-    /// The id of the brokers' cluster, if its tree has one.
+    /// The id of the brokers' cluster, if the survivor's tree has one.
     pub fn cluster_id(&self) -> Option<String> {
         self.tree.cluster_id()
     }
 
-    /// Whether it is a standalone server that can start.
+    /// Whether the survivor is a standalone server that can start without a recovery.
     pub fn is_standalone(&self) -> bool {
         self.others().next().is_none()
             && !self.preview.has_lost_votes
             && self.config.may_lead(self.file.get().server)
     }
 
-    /// The number of servers in its ensemble, including itself.
+    /// The number of servers in the survivor's ensemble, including the survivor.
     pub fn member_count(&self) -> usize {
         self.others().count() + 1
     }
@@ -206,7 +208,7 @@ impl Survivor {
         peers
     }
 
-    /// Whether it would have a majority with those of `peers` that run.
+    /// Whether the survivor and the running `peers` form a majority, so that no recovery is needed.
     pub fn has_majority(&self, peers: &[(Member, PeerState)]) -> bool {
         let running =
             peers.iter().filter(|(_, state)| *state == PeerState::Running).map(|(member, _)| member.id);
@@ -216,7 +218,8 @@ impl Survivor {
             && has_live_majority(&self.governing, &live)
     }
 
-    /// Makes it the only member of a new ensemble, and returns that ensemble's id. Blocks on the disk.
+    /// Makes the survivor the only member of a new ensemble, and returns that ensemble's id. Blocks on the
+    /// disk.
     pub fn recover(mut self) -> Result<EnsembleId, RecoveryError> {
         let identity = self.file.get().clone();
         let own = self.config.member(identity.server).or_else(|| identity.entry.member(identity.server));
@@ -236,8 +239,8 @@ impl Survivor {
         self.file.store(Identity { ensemble, ..identity })?;
         let head = encode_history(&history);
 
-        // A membership governs only `alpha` slots after its own. The snapshot skips those slots, which the
-        // lost majority would have had to choose.
+        // A membership takes effect only `alpha` slots after it is chosen. The snapshot skips those slots,
+        // which the lost majority would have had to choose.
         self.ledger.reset(history.governs_from(chosen_at), &head, &self.tree.snapshot())?;
         self.ledger.close();
         Ok(ensemble)

@@ -13,7 +13,7 @@ use crate::tree::{CreateKind, Fence, Stamp, Write};
 const DIR: &str = "/coordinator";
 const OLD: EnsembleId = EnsembleId::new(9 << 64 | 1);
 const STATE: &str = "/kafka/brokers/topics/t/partitions/0/state";
-/// The last of them is only voted for.
+/// The survivor's nodes. The last node's creation has a vote, but is not known to be chosen.
 const NODES: [(&str, &str); 11] = [
     ("/kafka", ""),
     ("/kafka/controller_epoch", "3"),

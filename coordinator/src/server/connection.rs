@@ -54,6 +54,7 @@ pub(crate) struct Lanes {
     pub ordinary: mpsc::Sender<Input>,
 }
 
+/// The limits, log and security policy that all client connections share.
 #[derive(Clone, Debug)]
 pub(crate) struct Limits {
     /// The longest frame in bytes.
@@ -215,6 +216,7 @@ impl Socket for Stream {
     }
 }
 
+/// What a client sends first: a connect request, or a four-letter word.
 enum First {
     Connect(ConnectRequest),
     Word(Word),

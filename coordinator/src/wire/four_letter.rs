@@ -20,6 +20,7 @@ pub(crate) const VERSION: &str =
 /// The response of a server that isn't serving.
 pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
+/// One of ZooKeeper's four-letter commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Word {
     Ruok,

@@ -37,6 +37,7 @@ pub(crate) trait Socket: Send + Sync {
 /// Unsent bytes of all clients of a server.
 pub(crate) type Unsent = Arc<AtomicUsize>;
 
+/// The bounded queue of frames that wait to be sent to one client.
 #[derive(Debug, Default)]
 pub(crate) struct Outbox {
     state: Mutex<QueuedFrames>,

@@ -19,8 +19,10 @@ use crate::wire::four_letter::Last;
 use crate::wire::outbox::Outbox;
 use crate::wire::request::{Arrival, Shape, Transport};
 
+/// The result of a client's request: a reply, or a ZooKeeper error code.
 pub(super) type Outcome = Result<Reply, ErrorCode>;
 
+/// The driver's state for one ZooKeeper client connection.
 pub(super) struct Client {
     pub outbox: Arc<Outbox>,
     pub peer: SocketAddr,
@@ -51,6 +53,7 @@ pub(super) struct Client {
     has_read_only_flag: bool,
 }
 
+/// The stage of a client connection, which decides how the client's requests are handled.
 pub(super) enum Stage {
     /// The client's session is being created or moved here.
     Opening(Handshake),
@@ -93,6 +96,7 @@ pub(super) struct Pending {
     pub _permit: Option<Permit>,
 }
 
+/// How far an outstanding request has been processed.
 pub(super) enum Progress {
     /// A write that isn't applied yet.
     Proposed(Shape),

@@ -69,6 +69,7 @@ impl Progress {
     }
 }
 
+/// The state that a server has only while it leads at one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Leadership {
     pub proposer: Proposer,

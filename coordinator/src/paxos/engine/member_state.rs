@@ -6,6 +6,7 @@ use super::{Engine, Phase};
 use crate::paxos::membership::Member;
 use crate::paxos::moment::Moment;
 
+/// Whether a member responds to the leader and keeps up with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemberState {
     /// For how long the member has not responded to this leader or its predecessors.

@@ -1,6 +1,6 @@
-//! The task that keeps a server's [`Trust`] in step with its ensemble: it runs the rounds of `rules`, and
-//! applies the policy that an operator writes to the tree. Once all servers have the secret and require TLS,
-//! only witnesses poll.
+//! The secret exchange: the task that keeps a server's [`Trust`] in step with its ensemble. The task polls
+//! the other servers in rounds (see `rules`), and applies the policy that an operator writes to the tree.
+//! Once all servers have the secret and require TLS, only witnesses keep polling.
 
 mod rules;
 #[cfg(test)]
@@ -27,13 +27,13 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 /// The interval between warnings about a round that fails.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The servers to poll.
+/// The servers that the secret exchange polls.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerList {
     pub addresses: Vec<String>,
-    /// This server's position, where it is known.
+    /// This server's index in `addresses`, if known.
     pub own: Option<usize>,
-    /// Whether this is the membership, and not yet the list of the command line.
+    /// Whether the addresses come from the membership, rather than from the command line.
     pub is_membership: bool,
 }
 
@@ -41,7 +41,8 @@ pub(crate) struct ServerList {
 struct Rounds {
     /// The list of the next round.
     list: ServerList,
-    /// The checksum of the current round's list: grants are accepted from no other address.
+    /// The checksum of the addresses that the current round polls. Secrets are accepted from no other
+    /// address.
     polled: u32,
     grants: Vec<Grant>,
     /// Whether every listed server had a secret in the last round.
@@ -54,11 +55,12 @@ struct Rounds {
     problem: Option<String>,
 }
 
-/// One server's side of the exchange.
+/// One server's side of the exchange of the cluster secret and the security policy.
 #[derive(Debug)]
 pub(crate) struct SecretExchange {
     pub trust: Trust,
-    /// Unset while the server takes no part in the exchange.
+    /// This process's key for the first version of the exchange; unset while the server takes no part in the
+    /// exchange.
     key: OnceLock<LegacyExchangeKey>,
     is_witness: bool,
     state: Mutex<Rounds>,
@@ -96,7 +98,8 @@ impl SecretExchange {
         self.state.lock().list.addresses.len()
     }
 
-    /// The announcement for another server. Its request brings a server in mode `local` into the exchange.
+    /// This server's announcement, for another server that has requested it. Such a request also makes a
+    /// server in mode `local` join the exchange.
     pub fn announce(&self, needs_secret: bool) -> Option<Announcement> {
         let is_first = self.key.get().is_none() && self.key.set(LegacyExchangeKey::generate()).is_ok();
         if is_first || needs_secret {
@@ -212,7 +215,8 @@ impl SecretExchange {
         Ok(())
     }
 
-    /// The sealed policy for another server. During a replacement only the tree's record is addressed to it.
+    /// The sealed policy for another server. While the secret is being replaced, only the record in the tree
+    /// is addressed to that server.
     pub fn record(&self, for_witness: bool) -> Option<Bytes> {
         let policy = self.policy(for_witness)?;
         Some(if policy.secret.is_replacing() {
@@ -234,10 +238,10 @@ impl SecretExchange {
         };
         let Some(record) = record else { return Ok(()) };
 
-        // A record that doesn't open is forged, or is replayed from the log and older than the secret.
+        // A record that can't be decrypted is forged, or is replayed from the log and older than the secret.
         //
-        // Every genuine write of the node raises the epoch, so a record of epoch 0 is a planted copy. It
-        // could undo `--secure`, which changes the mode within that epoch.
+        // Every genuine write of the node raises the epoch, so a record of epoch 0 is a planted copy. Such a
+        // copy could undo `--secure`, which changes the mode within epoch 0.
         if let Some(policy) = self.open(&record).filter(|policy| policy.epoch > 0) {
             self.apply(Some(policy)).await?;
         }
@@ -263,7 +267,7 @@ impl SecretExchange {
         self.change(move |trust| trust.apply(&policy)).await
     }
 
-    /// Changes the trust on a blocking thread.
+    /// Applies a change to the [`Trust`] on a blocking thread, since the change is written to disk.
     pub async fn change(
         &self,
         change: impl FnOnce(&Trust) -> Result<(), TrustError> + Send + 'static,
@@ -282,7 +286,7 @@ fn seal_grant(own: &LegacyExchangeKey, to: &Announcement, policy: &Policy) -> Op
     Some(Grant { recipient: to.key.clone(), sealed: sealed?, is_hpke: to.hpke_key.is_some() })
 }
 
-/// A difference that only the operator can resolve.
+/// Describes a difference between two servers' security settings that only the operator can resolve.
 fn mismatch(own: &Announcement, other: &Announcement) -> Option<&'static str> {
     if own.has_secret() && other.has_secret() && !own.shares_secret(other) {
         Some(
@@ -316,7 +320,8 @@ async fn poll(list: &ServerList, own: &Announcement) -> Vec<Option<Announcement>
 
 /// Fetches a server's announcement, without TLS. An older version closes the connection instead.
 ///
-/// It holds no secret in the clear: a *grant* is the policy, encrypted for one listed server.
+/// An announcement holds no secret in the clear: a *grant* in it is the policy, encrypted for one listed
+/// server.
 pub(crate) async fn announcement_of(address: &str, needs_secret: bool) -> io::Result<Announcement> {
     let data = request_data(&Trust::default(), address, &PeerRequest::Announcement { needs_secret }).await?;
     Ok(serde_json::from_slice(&data)?)

@@ -1,13 +1,15 @@
-//! The rules by which the servers of an ensemble come to share one secret, and change to mutual TLS. Pure.
+//! The rules by which the servers of an ensemble come to share one secret, and switch to mutual TLS. Pure.
 //!
-//! Each server publishes an [`Announcement`], and in each round fetches those of all listed addresses. It
-//! acts only on these responses, so a host that can merely connect to it neither obtains a secret nor plants
-//! one.
+//! Each server publishes an [`Announcement`], and in each round fetches the announcements of all listed
+//! addresses. A server acts only on these responses, so a host that can merely connect to it can neither
+//! obtain nor plant a secret.
 //!
-//! 1. When all respond, agree on the list and have no secret, the first full server generates one.
-//! 2. A holder encrypts the secret for the public key at each listed address that lacks it, and publishes the
-//!    grant.
-//! 3. When all have the secret, they connect with TLS. When all do that, they reject plain connections.
+//! 1. When all servers respond, agree on the list and have no secret, the first full server generates a
+//!    secret.
+//! 2. A holder encrypts the secret for the public key of each listed server that lacks it, and publishes the
+//!    result as a *grant*.
+//! 3. When all servers have the secret, they connect with TLS. When all connect with TLS, they reject plain
+//!    connections.
 
 use loggos_trust::{PeerTls, SecretOrigin};
 use serde::{Deserialize, Serialize};
@@ -20,19 +22,21 @@ pub(crate) struct Announcement {
     /// The server's public key for the second version; `None` if it knows only the first.
     #[serde(default)]
     pub hpke_key: Option<Vec<u8>>,
-    /// Whether the operator has supplied its secret, in which case it has never shared it.
+    /// Whether the operator supplied the server's secret, in which case the server has never shared the
+    /// secret.
     #[serde(default)]
     pub is_supplied: bool,
-    /// The public ids of the secrets that it trusts, the current one first.
+    /// The public ids of the secrets that the server trusts, the current secret first.
     pub secret_ids: Vec<String>,
     pub epoch: u64,
     pub is_required: bool,
-    /// Whether its mode is `local`. It takes part only because another server of its ensemble is exposed.
+    /// Whether the server's mode is `local`. Such a server takes part only because another server of its
+    /// ensemble is exposed.
     pub is_local: bool,
     pub peer_tls: PeerTls,
     pub is_member: bool,
     pub is_witness: bool,
-    /// A checksum of the addresses that it polls.
+    /// A checksum of the addresses that the server polls.
     pub list: u32,
     pub grants: Vec<Grant>,
 }
@@ -42,12 +46,12 @@ pub(crate) struct Announcement {
 pub(crate) struct Grant {
     pub recipient: Vec<u8>,
     pub sealed: Vec<u8>,
-    /// Whether it is encrypted for the recipient's `hpke_key`.
+    /// Whether the grant is encrypted for the recipient's `hpke_key`.
     #[serde(default)]
     pub is_hpke: bool,
 }
 
-/// A step of a round. A failed step ends the round.
+/// A step in a round of the secret exchange. A failed step ends the round.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Action<'a> {
     Generate,
@@ -73,7 +77,7 @@ impl Announcement {
     }
 }
 
-/// The steps that follow from the response, if any, of each listed address.
+/// The steps that a server must take, given each listed address's announcement (`None` without a response).
 pub(super) fn decide<'a>(
     own: &Announcement,
     origin: SecretOrigin,
@@ -120,8 +124,8 @@ fn all(
             .all(|other| other.as_ref().is_some_and(|other| other.list == own.list && condition(other)))
 }
 
-/// A secured ensemble needs its secret before it forms. An open one forms first, as it may include older
-/// versions.
+/// Whether this server must generate the secret. A secured ensemble needs its secret before it forms. An open
+/// ensemble forms first, since it may include older versions.
 fn must_generate(own: &Announcement, listed: &[Option<Announcement>]) -> bool {
     let first = listed.iter().flatten().find(|other| !other.is_witness);
     first.is_some_and(|first| first.key == own.key)
@@ -131,8 +135,8 @@ fn must_generate(own: &Announcement, listed: &[Option<Announcement>]) -> bool {
         })
 }
 
-/// A secured ensemble that has formed never shares its secret: a host that inherits an address would inherit
-/// the cluster.
+/// Whether this server may send its secret to listed servers. A secured ensemble that has formed never does:
+/// a host that takes over a member's address would take over the cluster.
 fn may_grant(own: &Announcement, origin: SecretOrigin, listed: &[Option<Announcement>]) -> bool {
     match origin {
         _ if own.is_witness => false,
@@ -142,14 +146,15 @@ fn may_grant(own: &Announcement, origin: SecretOrigin, listed: &[Option<Announce
     }
 }
 
-/// At equal epochs a newcomer's flags yield to the ensemble, and among members the stricter mode wins.
+/// Whether `other` has a policy that this server must adopt. At equal epochs, the ensemble's policy overrides
+/// a newcomer's flags, and among members the stricter mode wins.
 fn has_newer_policy(own: &Announcement, other: &Announcement) -> bool {
     let wins_tie = other.is_required != own.is_required && (other.is_required || !own.is_member);
     let is_newer = other.epoch > own.epoch || (other.epoch == own.epoch && wins_tie);
     is_newer && other.is_member && !other.is_witness && other.shares_secret(own)
 }
 
-/// The highest state that disconnects no listed server.
+/// The strictest peer TLS setting that disconnects no listed server.
 fn safe_peer_tls(own: &Announcement, listed: &[Option<Announcement>]) -> PeerTls {
     let is_comparable =
         |other: &Announcement| other.shares_secret(own) && other.is_required == own.is_required;
@@ -163,7 +168,7 @@ fn safe_peer_tls(own: &Announcement, listed: &[Option<Announcement>]) -> PeerTls
         PeerTls::Off
     };
 
-    // A server that is further on has seen that step agreed, or has followed one that did. States never go
-    // back, so following it needs no response from the others.
+    // A server with a stricter setting has seen all servers agree to it, or has followed a server that did.
+    // The setting is never relaxed, so following that server needs no response from the others.
     agreed.max(reached.unwrap_or_default())
 }

@@ -19,7 +19,7 @@ struct Server {
     own: Announcement,
     origin: SecretOrigin,
     is_old_version: bool,
-    /// The responses of its current round.
+    /// The responses that the server has received in its current round.
     responses: Vec<Option<Announcement>>,
 }
 
