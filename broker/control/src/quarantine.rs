@@ -2,8 +2,8 @@
 //!
 //! Clients shape that state, so a panic that ended the process could be repeated on one server after another.
 //! Instead the state's owner drops it from memory, fails the waiting requests with a retriable error, and
-//! loads it again. That is as safe as a failover: the registry has all that was acknowledged, and gets
-//! nothing from the step that panicked.
+//! loads the state again. Reloading is as safe as a failover: the registry has all that was acknowledged, and
+//! gets nothing from the step that panicked.
 //!
 //! A subject that panics again is *quarantined*: its owner doesn't load it for a while. So a bug that its
 //! stored state triggers can't keep the broker and the registry busy.
@@ -27,14 +27,14 @@ loggos_metrics::declare! {
         "Groups, transactional ids and share partitions that are not served because they panicked repeatedly";
 }
 
-/// A panic within this time of the subject's last one begins a quarantine.
+/// A second panic of the same subject within this time begins a quarantine.
 const RECURRENCE_WINDOW: Duration = Duration::from_secs(3600);
 /// How long a quarantine lasts. It ends by itself, because the client that triggered the bug may be gone.
 const QUARANTINE_TIME: Duration = Duration::from_secs(300);
 /// The most subjects whose panics are remembered. Beyond that, the oldest panic is forgotten.
 const SUBJECTS_MAX: usize = 1000;
 
-/// State that is stored, loaded and dropped as a whole.
+/// What a panic is confined to: a unit of state that is stored, loaded and dropped as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Subject {
     Group(GroupId),
@@ -43,7 +43,7 @@ pub enum Subject {
 }
 
 impl Subject {
-    /// Whether a client may learn its name.
+    /// Whether a client is authorized to learn the subject's name.
     pub fn is_visible(&self, may_describe: &dyn Fn(Resource<'_>) -> bool) -> bool {
         match self {
             Self::Group(group) => may_describe(Resource::group(group.as_str())),
@@ -81,8 +81,8 @@ impl From<Panicked> for ErrorCode {
 /// Decides for a test whether the [`Quarantine::fail_point`] of this name panics.
 pub type FailPoints = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// One broker's record of contained panics. The default one catches none, so that a failed assertion fails
-/// a simulation.
+/// One broker's record of contained panics. The `Default` value catches no panics, so that a failed assertion
+/// fails a simulation.
 #[derive(Default)]
 pub struct Quarantine {
     catches_panics: bool,
@@ -111,8 +111,8 @@ impl Quarantine {
         Self { catches_panics: true, fail_points, history: Mutex::default() }
     }
 
-    /// Runs `work`. If that panics, the owner of the state that it used must drop the state before anybody
-    /// else sees it, and call [`Quarantine::record_panic`].
+    /// Runs `work`, and catches a panic. After a panic, the caller must drop the state that `work` used
+    /// before anybody else sees it, and call [`Quarantine::record_panic`].
     pub fn catch<T>(&self, work: impl FnOnce() -> T) -> Result<T, Panicked> {
         self.stop_unwinding(catch_unwind(AssertUnwindSafe(work)))
     }
@@ -130,7 +130,8 @@ impl Quarantine {
         }
     }
 
-    /// Reports that a subject's state was dropped after a panic, and quarantines it if that has recurred.
+    /// Reports that a subject's state was dropped after a panic, and quarantines the subject if the panic is
+    /// a repeat.
     pub fn record_panic(&self, subject: &Subject, now: Instant) {
         let mut history = self.history.lock();
         history.panic_count += 1;
@@ -187,7 +188,7 @@ impl Quarantine {
         QUARANTINED.set(self.subjects(now).len() as f64);
     }
 
-    /// Panics if a test asks for that.
+    /// Panics if a test has armed the fail point `name`.
     pub fn fail_point(&self, name: &str) {
         if self.fail_points.as_ref().is_some_and(|is_armed| is_armed(name)) {
             panic!("planted at {name}");

@@ -18,21 +18,22 @@ loggos_metrics::declare! {
         "Kafka clients that were refused, by reason; the log names them";
 }
 
-/// The pause between two lines about one kind and address.
+/// The least time between two log lines about the same kind of rejection and client address.
 const PAUSE: Duration = Duration::from_secs(60);
-/// Lines per minute, of all kinds and addresses.
+/// The most log lines per minute, over all kinds and addresses.
 const LINES_MAX: usize = 60;
-/// Addresses that are remembered, each with its kind.
+/// The most pairs of client address and kind that are remembered.
 const ADDRESSES_MAX: usize = 1024;
-/// Characters of a client id that are logged.
+/// The most characters of a client id that are logged.
 const CLIENT_ID_MAX: usize = 100;
 
+/// The category of a client's rejection, which labels the metrics and groups repeated log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Kind {
     /// The client's TLS handshake failed, or the listener has no TLS.
     Tls,
-    /// The client closed its connection during the TLS handshake. Some do so if they don't trust the server,
-    /// but so do healthy ones, so this is no warning.
+    /// The client closed its connection during the TLS handshake. Some clients do so if they don't trust the
+    /// server, but healthy clients do too, so this is not logged as a warning.
     HungUp,
     /// The client speaks without TLS where that is required.
     Plaintext,
@@ -57,7 +58,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The metrics' label.
+    /// The value of the metrics' `reason` label.
     fn name(self) -> &'static str {
         match self {
             Self::Tls | Self::HungUp => "tls",
@@ -91,7 +92,7 @@ impl Reason {
 static LIMITER: LazyLock<Mutex<LogLimiter<(Kind, IpAddr)>>> =
     LazyLock::new(|| Mutex::new(LogLimiter::new(LINES_MAX, ADDRESSES_MAX, PAUSE)));
 
-/// Counts a rejection, and logs it unless the same one was logged in the last minute.
+/// Counts a rejection, and logs it unless the same kind from the same address was logged in the last minute.
 pub fn report(client: SocketAddr, client_id: Option<&str>, reason: &Reason) {
     let family = match reason.kind {
         Kind::ErrorCode(_) => &REQUESTS_REFUSED_TOTAL,

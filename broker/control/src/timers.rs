@@ -1,4 +1,4 @@
-//! A deadline queue that many tasks fill and one waits for. Without a deadline, that task sleeps.
+//! A deadline queue that many tasks fill and one task waits on. While no deadline is set, that task sleeps.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ impl<K: Ord + Clone> Timers<K> {
         let at = Instant::now() + delay;
         let mut deadlines = self.deadlines.lock();
         if deadlines.first().is_none_or(|first| at < first) {
-            // The waiter reads the deadlines under this lock, so it sees the one that is set below.
+            // The waiter reads the deadlines under this lock, so it will see the deadline that is set below.
             self.has_earlier.notify_one();
         }
         if deadlines.get(key).is_none_or(|before| at < before) {
@@ -33,7 +33,7 @@ impl<K: Ord + Clone> Timers<K> {
         }
     }
 
-    /// Waits for the next deadline, and removes the keys that are due. It may be cancelled.
+    /// Waits for the next deadline, and removes the keys that are due. Cancel-safe.
     pub async fn due(&self) -> Vec<K> {
         loop {
             let first = self.deadlines.lock().first();

@@ -34,6 +34,7 @@ const SESSION_MIN_MS: i64 = 1000;
 /// The longest session. Much longer lifetimes overflow in clients.
 const SESSION_MAX_MS: i64 = i32::MAX as i64;
 
+/// The state that the authenticators of all listeners share.
 pub(super) struct Shared {
     pub trust: Trust,
     pub security: Arc<Security>,

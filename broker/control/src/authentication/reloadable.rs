@@ -21,6 +21,7 @@ const FOLLOWED: [&Key; 7] = [
     listener::sasl_jaas_config,
 ];
 
+/// The broker's startup configs, with the files from which TLS passwords and stores are read again.
 pub struct Reloadable {
     /// The configs' values when the broker started.
     pub start: Configs,

@@ -19,6 +19,7 @@ const LOAD_DEADLINE: Duration = Duration::from_secs(10);
 /// Each user's revocation time, keyed by the path of the user's node; `None` until the times have been read.
 type Times = Option<BTreeMap<String, i64>>;
 
+/// This broker's copy of the times before which each user's certificates are revoked.
 #[derive(Default)]
 pub(super) struct Revocations(watch::Sender<Times>);
 

@@ -68,6 +68,7 @@ pub enum SettingsError {
     IssuerTruststore(#[from] StoreError),
 }
 
+/// One listener's security protocol, TLS and SASL settings.
 pub struct Settings {
     pub name: Arc<str>,
     /// The listener's security protocol; `None` if the listener follows the cluster's security mode.

@@ -31,6 +31,7 @@ pub enum TlsError {
     NoCipherSuite(String),
 }
 
+/// One listener's keystore and truststore, and the rustls config that is built from them.
 pub(super) struct Tls {
     listener: String,
     configs: Arc<Reloadable>,
@@ -45,6 +46,7 @@ pub(super) struct Tls {
     changes: watch::Sender<()>,
 }
 
+/// The current contents of a listener's keystore, truststore and revocation lists.
 #[derive(Default)]
 struct Loaded {
     pair: Option<KeyPair>,

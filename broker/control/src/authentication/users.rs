@@ -36,6 +36,7 @@ pub fn credential_in(configs: &Configs, hash: Hash) -> Option<Credential> {
     configs.get(hash.mechanism().name())?.parse().ok()
 }
 
+/// Looks up users' SCRAM credentials, and checks passwords against them.
 pub struct Users {
     store: Store,
     registry: Registry,

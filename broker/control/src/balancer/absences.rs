@@ -12,6 +12,7 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
 use crate::metadata::View;
 
+/// The timers behind the balancer's delay and its timeout for absent brokers.
 #[derive(Clone, Debug)]
 pub struct Absences {
     /// The registry session in which the other fields were observed.

@@ -60,6 +60,7 @@ pub struct Inputs<'a> {
     pub now: Instant,
 }
 
+/// The result of a round of the balancer: the moves to begin, and what other moves wait for.
 pub struct Decision {
     pub cluster: Cluster,
     /// The moves to begin now.

@@ -19,6 +19,7 @@ pub const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 /// How often expired entries are dropped.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 
+/// The brokers that each partition was recently moved away from.
 #[derive(Clone, Debug, Default)]
 pub struct Departures {
     /// When each partition was moved away from each broker.

@@ -8,6 +8,7 @@ use super::departures::Departures;
 use super::quotas::Quotas;
 use crate::metadata::View;
 
+/// What the balancer has observed over time: absent brokers, recent moves and disk quotas.
 #[derive(Clone, Debug)]
 pub struct History {
     pub absences: Absences,

@@ -108,6 +108,7 @@ pub struct Balancer {
     last_status: tokio::sync::Mutex<Option<KeptStatus>>,
 }
 
+/// A balancer status that is served again until it expires or the view changes.
 struct KeptStatus {
     status: Status,
     view_version: u64,

@@ -19,6 +19,7 @@ struct Course {
     least_missing_bytes: u64,
 }
 
+/// Tracks the progress of all reassignments, for estimates of the time left and for stall alerts.
 #[derive(Debug, Default)]
 pub struct Tracker {
     observed_at: Option<Instant>,

@@ -26,6 +26,7 @@ struct Quota {
     log_bytes: u64,
 }
 
+/// The disk quota of each broker that seems to have one.
 #[derive(Clone, Debug, Default)]
 pub struct Quotas(BTreeMap<BrokerId, Quota>);
 

@@ -14,6 +14,7 @@ use super::departures::KEPT_FOR;
 use super::report::{GAP_MAX, Reports};
 use crate::metadata::View;
 
+/// How long replicas have not advanced, and how long brokers have had no working disk.
 #[derive(Debug, Default)]
 pub struct Stalls {
     /// The time and the session of the last observation.

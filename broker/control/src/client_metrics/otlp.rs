@@ -10,6 +10,7 @@ const METRICS_MAX: usize = 512;
 /// Metrics with longer names are dropped.
 const NAME_BYTES_MAX: usize = 160;
 
+/// One value for each metric name that a client has pushed.
 pub type Values = BTreeMap<String, f64>;
 
 #[derive(Message)]

@@ -91,6 +91,7 @@ impl From<SubscriptionError> for AdminError {
     }
 }
 
+/// A parsed subscription: which clients it matches, and which metrics it requests from them.
 #[derive(Debug)]
 pub struct Subscription {
     conditions: Vec<(Attribute, Regex)>,

@@ -363,6 +363,7 @@ impl Controller {
     }
 }
 
+/// Why the controller could not finish its work on a view.
 enum Interrupted {
     /// Another broker is the controller.
     Deposed,

@@ -16,6 +16,7 @@ use crate::metadata::{TopicDefaults, TopicView, View};
 
 static NO_CONFIGS: Configs = Configs::new();
 
+/// A topic, broker or group whose configs are stored in the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Entity {
     Topic(TopicName),

@@ -6,6 +6,7 @@ use loggos_protocol::registry::record::{Elr, PartitionState};
 
 use crate::metadata::PartitionView;
 
+/// The result of a leader election: a partition's next leader, leader epoch, ISR and ELR.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Elected {
     pub leader: BrokerId,
@@ -168,6 +169,7 @@ pub fn rejoined(partition: &PartitionView, returned: &[BrokerId]) -> PartitionVi
     PartitionView { isr, ..partition.clone() }
 }
 
+/// Why a requested election can't be held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NotElected {
     /// The partition has the requested leader already.

@@ -12,6 +12,7 @@ use loggos_registry::Assignment;
 use super::election::{self, Elected, NotElected};
 use crate::metadata::{PartitionView, TopicView};
 
+/// One registry write of a reassignment: the partition's next replica lists, and its new state if needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Step {
     pub assignment: Assignment,

@@ -9,6 +9,7 @@ use super::election::{self, Elected};
 use super::reassignment::{self, Step};
 use crate::metadata::{Link, PartitionView, TopicView, View};
 
+/// A partition state that an election has produced, ready to be written to the registry.
 #[derive(Clone, Debug)]
 pub struct Due {
     pub state: NewState,

@@ -17,6 +17,7 @@ pub type PartitionSet = BTreeSet<TopicIdPartition>;
 /// member.
 const BALANCE_ROUNDS: usize = 64;
 
+/// The cluster's topics as the assignors see them: names, ids and partition counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Topics {
     by_name: OrdMap<TopicName, (TopicId, i32)>,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::assignor::Topics;
 use loggos_config::{BrokerConfig, MigrationPolicy};
 
+/// The broker configs that apply to classic groups.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// `group.min.session.timeout.ms`.

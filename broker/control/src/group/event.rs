@@ -29,6 +29,7 @@ pub(super) fn next_epoch(epoch: i32) -> i32 {
     epoch.max(INITIAL_EPOCH).checked_add(1).unwrap_or(INITIAL_EPOCH)
 }
 
+/// Identifies a request to a group, so that the state machine's reply can be matched with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RequestId(pub u64);
 
@@ -108,6 +109,7 @@ impl MemberInfo {
     }
 }
 
+/// A JoinGroup request, as a group's state machine receives it.
 #[derive(Clone, Debug)]
 pub struct Join {
     /// The member's id; `None` for a new member.
@@ -125,6 +127,7 @@ pub struct Join {
     pub supports_skipping_assignment: bool,
 }
 
+/// A SyncGroup request, as a group's state machine receives it.
 #[derive(Clone, Debug)]
 pub struct Sync {
     pub caller: Caller,
@@ -163,6 +166,7 @@ impl MemberIdentity {
     }
 }
 
+/// An input of a group's state machine: a client's request, a change of topics, or a timer.
 #[derive(Clone, Debug)]
 pub enum Event {
     Join(Join, RequestId),
@@ -207,6 +211,7 @@ pub enum Action {
     Reply(RequestId, Reply),
 }
 
+/// A group's response to a client's request.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
     Joined(Joined),
@@ -225,6 +230,7 @@ pub enum Reply {
     StreamsHeartbeat(Result<StreamsReply, Rejection>),
 }
 
+/// A successful JoinGroup response.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Joined {
     pub generation: Generation,

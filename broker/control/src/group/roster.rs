@@ -8,6 +8,7 @@ use loggos_protocol::ids::MemberId;
 
 use super::record::{Change, HeadRecord, MemberRecord};
 
+/// A group member that is removed when one of its deadlines passes.
 pub trait Expiring {
     /// The earliest of a member's deadlines.
     fn first_deadline(&self) -> Instant;

@@ -30,6 +30,7 @@ struct History {
     probation: Duration,
 }
 
+/// Decides from the brokers' reports which links are bad, and which brokers to demote.
 #[derive(Default)]
 pub(super) struct Judge {
     histories: BTreeMap<Link, History>,

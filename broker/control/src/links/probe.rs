@@ -43,6 +43,7 @@ pub(super) struct Connections {
     spare: Option<Connection>,
 }
 
+/// Whether a probe of a link has passed, and if not, whether small requests still get through.
 pub(super) enum Outcome {
     Passed,
     Failed { passes_small_requests: bool },

@@ -33,6 +33,7 @@ struct Peer {
     probed_at: Instant,
 }
 
+/// The result of a probe, with the connections that the probe has used.
 struct Probed {
     peer: BrokerId,
     /// The peer's broker epoch when the probe began.
@@ -42,6 +43,7 @@ struct Probed {
     outcome: Outcome,
 }
 
+/// Schedules the probes of this broker's links, and publishes the peers that are unreachable.
 pub(super) struct Prober {
     me: BrokerId,
     /// This broker's own broker epoch, which changes with each new registration.

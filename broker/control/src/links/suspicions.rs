@@ -29,6 +29,7 @@ struct LastProbe {
     pause: Duration,
 }
 
+/// The suspected links that wait for a probe, with each suspicion's backoff.
 #[derive(Default)]
 pub(super) struct Suspicions {
     /// The suspicions that wait for a probe, each with the time when its probe is due.

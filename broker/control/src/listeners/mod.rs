@@ -1,4 +1,4 @@
-//! A broker's listeners: the default one of `--listen`, or those of Kafka's listener configs.
+//! A broker's listeners: the default listener of `--listen`, or the listeners from Kafka's listener configs.
 
 pub mod address;
 
@@ -89,6 +89,7 @@ pub enum ListenerError {
     ReplicationAdvertise,
 }
 
+/// What is wrong with the value of a listener config.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Problem {
     #[error("it applies only to the names in --set listeners")]
@@ -115,7 +116,8 @@ pub enum Problem {
     Duplicate(String),
 }
 
-/// The configured listeners, at least one. A lone `PLAINTEXT` is another spelling of `default`.
+/// Parses the listener configs into at least one listener. A lone `PLAINTEXT` listener behaves like the
+/// default listener, and follows the cluster's security mode.
 pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpec>, ListenerError> {
     let protocols = entries(configs, PROTOCOLS, ":")?.into_iter().collect();
     let named = entries(configs, LISTENERS, "://")?
@@ -172,7 +174,8 @@ fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Resul
     Ok(ListenerSpec { name, protocol: Some(protocol), listen, advertise, is_inter_broker: false })
 }
 
-/// The listener that the configs name for brokers; else PLAINTEXT, as in Kafka; else the first.
+/// The inter-broker listener: the listener that the configs name, else PLAINTEXT as in Kafka, else the first
+/// listener.
 fn inter_broker<'a>(
     configs: &Configs,
     all: &'a mut [ListenerSpec],

@@ -1,6 +1,6 @@
-//! What operators have declared to the balancer: the brokers' states, and a request to balance once. All of
-//! it is one node, so that two retirements can't each count on the other broker. The controller adds the
-//! disks that are nearly full, because any broker may create a topic.
+//! What operators have declared to the balancer: the brokers' states, and a request to balance once. All
+//! states share one node, so that two concurrent retirements can't each count on the other broker staying.
+//! The controller also publishes the nearly full disks here, because any broker may place a new topic.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +12,7 @@ use loggos_registry::{Op, Registry, RegistryError};
 use serde::{Deserialize, Serialize};
 
 pub(super) const NODE: &str = "/brokers/states";
-/// Each conflict is another broker's write, and many brokers may start at once.
+/// How often to try a write. Each conflict is another broker's write, and many brokers may start at once.
 const WRITE_ATTEMPTS: usize = 100;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,9 +22,9 @@ pub struct BrokerStates {
     states: BTreeMap<BrokerId, BrokerState>,
     /// Whether `loggos balance --execute` is running.
     pub is_balance_requested: bool,
-    /// The disks that new partitions avoid, as they were when that set last changed.
+    /// The disks that new partitions avoid, with their usage when this set last changed.
     pub nearly_full_disks: BTreeMap<BrokerId, Disk>,
-    /// The version of the node that this was read from; `None` before there is one.
+    /// The version of the node that these states were read from; `None` if the node doesn't exist yet.
     #[serde(skip)]
     version: Option<i32>,
 }
@@ -57,7 +57,7 @@ impl BrokerStates {
         self.states != earlier.states || is_newly_requested
     }
 
-    /// Whether this was read after a write that replaced `earlier`.
+    /// Whether these states were read after a write that replaced `earlier`.
     pub fn is_newer_than(&self, earlier: &Self) -> bool {
         self.version > earlier.version
     }
@@ -74,7 +74,7 @@ impl BrokerStates {
         Ok(Self { version: Some(node.version), ..states })
     }
 
-    /// Replaces the node that this was read from.
+    /// Writes the states, on the condition that the node is unchanged since they were read.
     ///
     /// # Errors
     ///
@@ -95,8 +95,9 @@ impl BrokerStates {
         }
     }
 
-    /// Ends the state that a broker's start outdates. A drain lasts until a restart. A retirement belongs to
-    /// one data directory, so a new machine that inherits the broker id takes replicas again.
+    /// Makes a starting broker active again if the start ends its state. A drain lasts until a restart. A
+    /// retirement belongs to one data directory, so a new machine that inherits the broker id takes replicas
+    /// again.
     #[boxed]
     pub async fn note_start(
         registry: &Registry,

@@ -1,4 +1,5 @@
-//! Reads brokers' registrations into a view, with the nodes that count only beside a registration.
+//! Reads the brokers' registrations into a view, with the nodes that are valid only for a current
+//! registration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +16,7 @@ pub(super) async fn list(registry: &Registry) -> Result<BTreeSet<BrokerId>, Regi
     Ok(names.iter().filter_map(|name| name.parse().ok()).map(BrokerId::new).collect())
 }
 
-/// Reads the `changes` of brokers and their links, and keeps what `view` has of the other brokers.
+/// Reads the changed brokers and link reports into `view`, and keeps the other brokers as they are.
 pub(super) async fn read(
     registry: &Registry,
     view: &mut View,
@@ -29,8 +30,8 @@ pub(super) async fn read(
         view.brokers.extend(live.into_iter().map(|(id, stored)| (id, broker_view(stored))));
     }
 
-    // An offline list and a link report count only in their broker's present epoch. So they are read again
-    // after each registration, and so is the broker's state, which a start may have ended.
+    // An offline list and a link report count only in their broker's present epoch. So both are read again
+    // after each registration, as is the broker's state, which a start may have ended.
     let reporters = changed | &changes.link_reports;
     let epochs: BTreeMap<_, _> =
         reporters.iter().filter_map(|id| Some((*id, view.brokers.get(id)?.epoch))).collect();

@@ -1,4 +1,4 @@
-//! Turns the paths that the watches report into what a view has to read again. Pure.
+//! Translates the paths from watch events into the parts of the metadata view that must be read again. Pure.
 
 use std::collections::BTreeSet;
 
@@ -8,15 +8,15 @@ use loggos_protocol::registry::path::{self, Subject};
 
 use super::{broker_states, links, offline, topic_defaults};
 
-/// A part of a view that is read as a whole.
+/// A part of the metadata view that is always read as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Part {
     BrokerStates,
     LinkVerdict,
     /// The names of all topics.
     TopicList,
-    /// The dynamic configs of all brokers. They override each other, so a new default beside an outdated
-    /// override could delete records.
+    /// The dynamic configs of all brokers. They are read together because they override each other: a new
+    /// default combined with an outdated override could delete records.
     BrokerConfigs,
     /// The last agreement on the topic defaults, with the defaults of all brokers.
     TopicDefaults,
@@ -24,17 +24,18 @@ pub(super) enum Part {
     Deletions,
 }
 
-/// What has to be read again of topics.
+/// The topics and partition states that must be read again.
 #[derive(Clone, Debug, Default)]
 pub(super) struct TopicChanges {
     /// The topics whose replicas or configs have changed.
     pub nodes: BTreeSet<TopicName>,
-    /// The topics that may have been created or deleted, so that no state of theirs can be kept.
+    /// The topics that may have been created or deleted, so that none of their cached partition states can be
+    /// kept.
     pub whole: BTreeSet<TopicName>,
     pub states: BTreeSet<(TopicName, PartitionId)>,
 }
 
-/// What has to be read again.
+/// The parts of the metadata view that must be read again from the registry.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Changes {
     /// The brokers whose registration, last incarnation or offline replicas have changed.
@@ -63,7 +64,8 @@ impl Changes {
     }
 
     fn add_topic_or_part(&mut self, path: &str) {
-        // The deletion may be over, and its mark must not be forgotten before the topic is found gone.
+        // If a deletion mark has changed, read the whole topic: the deletion may be complete, and the mark
+        // must not be forgotten before the topic is found to be gone.
         self.topics.whole.extend(SeenMarks::topic_of(path));
 
         let part = match path::subject(path) {
@@ -106,7 +108,8 @@ impl TopicChanges {
             self.states.insert((name.clone(), PartitionId::new(partition)));
             self.nodes.insert(name);
         } else {
-            // The identity and the parent of the partitions come and go only with their topic.
+            // A topic's identity node and the parent of its partitions are created and deleted only with the
+            // topic.
             self.whole.insert(name);
         }
     }
@@ -116,7 +119,8 @@ fn broker_below(parent: &str, path: &str) -> Option<BrokerId> {
     number_below(parent, path).map(BrokerId::new)
 }
 
-/// The name of the node at `path`, if that is a number and a child of `parent`.
+/// The number that names the node at `path`; `None` unless the node is a child of `parent` with a numeric
+/// name.
 fn number_below(parent: &str, path: &str) -> Option<i32> {
     path.strip_prefix(parent)?.strip_prefix('/')?.parse().ok()
 }

@@ -1,9 +1,13 @@
-//! The deleted topics. A topic that is gone may have been removed by hand, or the registry may be an older
-//! one. So its records, tiered history and committed offsets go only with a [`Deletion`]: its id is recorded
-//! in the registry, or this broker has seen its mark.
+//! Proof that topics were deleted on purpose.
 //!
-//! An id is in one of [`SHARDS`] children of [`ROOT`], so that a deletion rewrites only a small node. Each
-//! has one id per line, the newest first. So has the root, in which brokers of 0.4.0 record their deletions.
+//! A topic that is missing from the registry may have been removed by hand, or the registry may have been
+//! restored from an older backup. So a topic's records, tiered history and committed offsets are deleted only
+//! with a [`Deletion`]: the topic's id is recorded in the registry, or this broker has seen its deletion
+//! mark.
+//!
+//! An id is stored in one of [`SHARDS`] children of [`ROOT`], so that a deletion rewrites only a small node.
+//! Each child has one id per line, the newest first. Brokers of release 0.4.0 record their deletions in the
+//! root itself, in the same format.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,13 +27,13 @@ fn shard_of(id: TopicId) -> String {
     format!("{ROOT}/{}", id.to_bytes()[15] % SHARDS)
 }
 
-/// The latest deletions that this broker has witnessed. A clone shares their memory.
+/// The latest topic deletions that this broker has witnessed. Clones are cheap, since they share structure.
 #[derive(Clone, Debug, Default)]
 pub struct DeletedTopics {
     by_id: imbl::OrdMap<TopicId, Deletion>,
-    /// The names whose last topic is one of them.
+    /// The topic names whose most recent topic is among the deletions.
     names: imbl::OrdSet<TopicName>,
-    /// The oldest first.
+    /// The deletions, oldest first, so that the oldest can be forgotten.
     order: imbl::Vector<(TopicId, Option<TopicName>)>,
 }
 
@@ -38,7 +42,7 @@ impl DeletedTopics {
         self.by_id.get(&id).copied()
     }
 
-    /// Whether the last topic of this name is deleted, for what names no topic id.
+    /// Whether the most recent topic of this name was deleted. For data that records no topic id.
     pub fn has_name(&self, name: &TopicName) -> bool {
         self.names.contains(name)
     }
@@ -81,7 +85,7 @@ impl DeletedTopics {
         }
     }
 
-    /// No earlier deletion counts against a topic that exists.
+    /// Forgets earlier deletions of a topic that exists now, so that they can't delete its data.
     pub(super) fn forget(&mut self, name: &TopicName, id: TopicId) {
         self.by_id.remove(&id);
         self.names.remove(name);
@@ -89,7 +93,7 @@ impl DeletedTopics {
 }
 
 /// Records the deletion of a marked topic, and then removes its nodes and its mark. So no broker can find the
-/// topic gone, and its id unrecorded.
+/// topic gone while its id is not yet recorded.
 ///
 /// # Errors
 /// As [`Registry::delete_topic`].
@@ -98,7 +102,8 @@ pub(crate) async fn complete_deletion(
     name: &TopicName,
     fence: &Fence,
 ) -> Result<(), RegistryError> {
-    // A topic that has one id before and after its name is found marked is the marked one.
+    // Read the topic's id before and after checking the mark. If both ids agree, the mark belongs to that
+    // topic.
     registry.session().sync().await?;
     if let Some(id) = id_of(registry, name).await?
         && registry.session().get(&path::deletion(name)).await?.is_some()
@@ -106,7 +111,8 @@ pub(crate) async fn complete_deletion(
     {
         match record_deletion(registry, id).await {
             Err(error) if error.retriable() || matches!(error, RegistryError::Conflict) => return Err(error),
-            // A registry that is full must still be freed. The running brokers have seen the mark.
+            // Delete the topic anyway, since a full registry must still be freed. The running brokers have
+            // seen the mark.
             Err(error) => {
                 tracing::warn!(topic = %name, %error, "can't record a deletion; absent brokers keep the records as strays")
             }
@@ -118,17 +124,17 @@ pub(crate) async fn complete_deletion(
 
 async fn id_of(registry: &Registry, name: &TopicName) -> Result<Option<TopicId>, RegistryError> {
     match registry.topic_partitions(name).await {
-        // No broker serves such a topic, and it must still be deleted.
+        // No broker serves a topic with a malformed node, but the topic must still be deletable.
         Err(RegistryError::Malformed(_)) => Ok(None),
         read => Ok(read?.map(|(id, _)| id)),
     }
 }
 
-/// Adds a topic whose deletion is decided.
+/// Records the id of a topic whose deletion is decided.
 ///
-/// An entry lets brokers delete records, so the topic must have been marked first. It names the topic by id,
-/// which a new topic of the same name doesn't share. An entry that is missing, or that newer ones have pushed
-/// out, only leaves strays for an operator to drop.
+/// An entry lets brokers delete records, so the topic must have been marked first. An entry names the topic
+/// by id, which a new topic of the same name doesn't share. An entry that is missing, or that newer entries
+/// have pushed out, only leaves strays for an operator to drop.
 async fn record_deletion(registry: &Registry, id: TopicId) -> Result<(), RegistryError> {
     let session = registry.session();
     let shard = shard_of(id);
@@ -151,7 +157,7 @@ async fn record_deletion(registry: &Registry, id: TopicId) -> Result<(), Registr
         };
 
         match session.multi(&[write]).await {
-            // Another deletion came between.
+            // Another deletion has written the shard meanwhile, so try again.
             Err(RegistryError::Refused { .. }) => {}
             written => return written.map(drop),
         }

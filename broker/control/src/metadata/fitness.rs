@@ -1,7 +1,8 @@
-//! Which live brokers lack something that a topic needs: a listener of its clients, the tier, or its
-//! retention. Pure.
+//! Decides which live brokers may hold a topic's replicas. A broker is unfit if it lacks a listener that the
+//! topic's clients use, lacks tiered storage, or has a shorter retention. Pure.
 //!
-//! Nothing tells which listeners a topic's clients use. So a topic needs those that reach all of it today.
+//! The listeners that a topic's clients use are unknown. So a topic needs every listener that all its brokers
+//! serve today.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,9 +13,10 @@ use loggos_protocol::ids::BrokerId;
 use super::{BrokerView, TopicView, View};
 use crate::features::TIER_STORE;
 
+/// Which live brokers of a view may get replicas of a topic.
 pub struct Fitness<'a> {
     view: &'a View,
-    /// The listeners that not all live brokers serve, each with the brokers that don't.
+    /// The listeners that not all live brokers serve, each with the brokers that lack it.
     missing_listeners: BTreeMap<&'a str, BTreeSet<BrokerId>>,
     without_tier: BTreeSet<BrokerId>,
 }
@@ -24,7 +26,8 @@ impl<'a> Fitness<'a> {
         let mut missing_listeners = BTreeMap::<_, BTreeSet<_>>::new();
         for owner in view.brokers.values() {
             for listener in owner.endpoints.for_clients() {
-                // The clients of a default listener are also sent to another one of its protocol.
+                // Clients of a default listener can also be sent to another broker's listener of the same
+                // protocol.
                 let is_default = owner.endpoints.inter_broker.is_none() && listener.name == listener.protocol;
                 let serves = |broker: &BrokerView| {
                     let has_protocol =
@@ -38,13 +41,14 @@ impl<'a> Fitness<'a> {
             }
         }
 
-        // Only a lone broker tiers without a shared store.
+        // Only a single-broker cluster may use tiered storage without a shared store.
         let lacks_tier = |id: &BrokerId| view.brokers.len() > 1 && view.lacks(*id, TIER_STORE);
         let without_tier = view.brokers.keys().copied().filter(lacks_tier).collect();
         Self { view, missing_listeners, without_tier }
     }
 
-    /// What each broker lacks for `topic`. Of its own brokers, one can lack only the tier.
+    /// What each broker lacks to hold replicas of `topic`. A broker that already holds the topic can lack
+    /// only the tier.
     pub fn lacks_for(&self, topic: &TopicView) -> Vec<(BrokerId, Lack)> {
         let shorter = self.view.topic_defaults.with_shorter_retention(topic);
         let mut lacks: Vec<_> = shorter.into_iter().map(|id| (id, Lack::Retention)).collect();
@@ -78,7 +82,7 @@ impl<'a> Fitness<'a> {
         unfit
     }
 
-    /// The brokers without a listener that half of the established brokers have, or more. A new topic's
+    /// The brokers that lack a listener which at least half of the brokers with replicas have. A new topic's
     /// clients are likely to use that listener.
     pub fn unfit_for_new_topics(&self) -> BTreeSet<BrokerId> {
         let live = || self.view.brokers.keys().copied();
@@ -94,11 +98,12 @@ impl<'a> Fitness<'a> {
         let unfit: BTreeSet<BrokerId> =
             self.missing_listeners.values().filter(is_usual).flatten().copied().collect();
 
-        // If each lacks a listener of another, none is a better place.
+        // If every established broker lacks some other broker's listener, none is a better place, so exclude
+        // none.
         if established.is_subset(&unfit) { &unfit - &established } else { unfit }
     }
 
-    /// The brokers that should lead no new partition: those that are unfit for new topics, and those that
+    /// The brokers that should lead no new partition: brokers that are unfit for new topics, and brokers that
     /// are demoted for a bad link.
     pub fn unfit_to_lead_new_partitions(&self) -> BTreeSet<BrokerId> {
         let mut unfit = self.unfit_for_new_topics();
@@ -120,7 +125,8 @@ mod tests {
     use super::*;
     use crate::metadata::PartitionView;
 
-    /// Brokers from 1 on. Each word names a listener, but `tier` is the shared store.
+    /// A view with brokers numbered from 1. Each word names a listener, except that `tier` means the shared
+    /// store.
     fn view_of(brokers: &[&str]) -> View {
         let broker = |words: &&str| {
             let mut broker = BrokerView::in_epoch(BrokerEpoch::new(1));

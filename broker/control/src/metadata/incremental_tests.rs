@@ -1,4 +1,5 @@
-//! A view that reads only the changes equals one that reads everything, and costs only those changes.
+//! Tests that a view that is updated incrementally equals a view that is read in full, and that an update
+//! reads only what has changed.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -22,7 +23,8 @@ use crate::registry_races::two_sessions;
 
 const BROKERS: i32 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
-/// A topic's leader epochs begin at this multiple of its id's bytes, so a state shows whose it is.
+/// Each test topic's leader epochs begin at a different multiple of this number, derived from the topic's id.
+/// So a partition state reveals which topic it belongs to.
 const EPOCHS_PER_TOPIC: i32 = 10_000;
 
 async fn register(registry: &Registry, id: BrokerId, retention: &str) -> BrokerEpoch {
@@ -261,7 +263,7 @@ async fn follow_random_changes(seed: u64) {
             writer.write().await;
         }
 
-        // The marker's event follows those of all writes.
+        // The marker's watch event arrives after the events of all earlier writes.
         writer.registry.session().set(MARKER, b"", None).await.expect("written");
         while let Some(path) = watch.changed().await.filter(|path| path != MARKER) {
             events.push_back(path);
@@ -406,7 +408,8 @@ async fn a_view_catches_up_after_lost_events_and_an_expired_session() {
     coordinator.shutdown().await;
 }
 
-/// The bytes of one of so many brokers for another's restart, and with that one's report of its links.
+/// The bytes that one broker of a cluster of this size exchanges with the coordinator for another broker's
+/// restart, and for that broker's link report.
 async fn bytes_of_restart_and_report(brokers: i32) -> [usize; 2] {
     let dir = tempfile::tempdir().expect("a directory");
     let (coordinator, _, writer) = two_sessions(&dir).await;

@@ -1,5 +1,6 @@
-//! The links between brokers, as the registry has them: each broker's report of whom it can't reach, and the
-//! verdict on who is demoted for that (decision 0083). The module `links` writes both.
+//! The registry's state of the network links between brokers (decision 0083): each broker's report of the
+//! peers that it can't reach, and the *verdict*, which lists the bad links and the demoted brokers. The
+//! module `links` writes both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -13,7 +14,8 @@ use super::{TopicView, View};
 
 /// The node of the verdict. Its children are the reports.
 pub(super) const ROOT: &str = "/brokers/links";
-/// Transactions move to the brokers without a bad link only if those are one in so many, or more.
+/// Transactions are confined to the brokers without any bad link only if those are at least 1/N of all
+/// brokers.
 const COORDINATORS_DIVISOR: usize = 3;
 
 /// The link between two brokers, in both directions.
@@ -29,7 +31,7 @@ impl Link {
         [self.0, self.1]
     }
 
-    /// Whether it has two different ends, in their order, as each link that a broker writes.
+    /// Whether the link has two different ends in ascending order, as every link written by a broker has.
     pub fn is_between_two(self) -> bool {
         self.0 < self.1
     }
@@ -40,12 +42,13 @@ impl Link {
     }
 }
 
-/// A peer to which no probe has passed for seconds.
+/// A peer that has failed this broker's probes for several seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkFailure {
     /// The peer's broker epoch when the last failed probe began.
     pub peer_epoch: BrokerEpoch,
-    /// When the first probe in that epoch failed. It only tells one failure from the next.
+    /// When the first probe in that epoch failed. The time serves only to distinguish one failure from the
+    /// next.
     pub since: Timestamp,
     /// Whether the peer has responded to a small request while a probe was waiting.
     pub passes_small_requests: bool,
@@ -54,10 +57,11 @@ pub struct LinkFailure {
 /// What one broker knows of its links.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkReport {
-    /// The report counts only in this broker epoch, so nobody has to remove it after a crash.
+    /// The report is valid only in this broker epoch, so nobody has to remove the report after a crash.
     pub broker_epoch: BrokerEpoch,
     pub unreachable: BTreeMap<BrokerId, LinkFailure>,
-    /// The brokers that report this one although it is running, each with the `since` of its report.
+    /// The brokers that report this broker as unreachable although it is running, each with the `since` of
+    /// its report.
     pub running_despite: BTreeMap<BrokerId, Timestamp>,
 }
 
@@ -105,13 +109,14 @@ pub(super) async fn read_reports(
     Ok(reports.collect())
 }
 
-/// Which links count as bad, and who is demoted for them.
+/// The cluster's decision on which links count as bad, and which brokers are demoted for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkVerdict {
-    /// The links that fail, or have not worked for long enough since.
+    /// The links that fail, or that have not yet worked for their probation period.
     pub links: BTreeSet<Link>,
-    /// It outlasts a broker epoch, because a bad link may also cost its broker the session.
+    /// The demoted brokers. A demotion outlasts a broker epoch, because a bad link may also cost the broker
+    /// its session.
     #[serde(rename = "aside")]
     pub demoted: BTreeSet<BrokerId>,
 }
@@ -120,6 +125,7 @@ impl Record for LinkVerdict {
     const WHAT: &'static str = "the verdict on the brokers' links";
 }
 
+/// The brokers' link reports and the verdict on them, as a view has read them from the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Links {
     pub verdict: LinkVerdict,
@@ -138,17 +144,18 @@ impl Links {
         Ok(())
     }
 
-    /// The write that replaces the verdict, if its node hasn't changed since this was read.
+    /// The registry operation that replaces the verdict, conditional on its node being unchanged since the
+    /// last read.
     pub(crate) fn replace_verdict(&self, verdict: &LinkVerdict) -> Option<Op> {
         Some(Op::Set { path: ROOT.to_owned(), data: verdict.to_bytes(), version: Some(self.version?) })
     }
 
-    /// What `from` reports of `to`.
+    /// The failure that broker `from` reports for its link to broker `to`, if any.
     pub fn failure(&self, from: BrokerId, to: BrokerId) -> Option<&LinkFailure> {
         self.reports.get(&from)?.unreachable.get(&to)
     }
 
-    /// Whether an end of the link has yet to pass a probe, for whatever reason.
+    /// Whether either end of the link reports the other end as unreachable, for whatever reason.
     pub fn is_reported(&self, Link(one, other): Link) -> bool {
         self.failure(one, other).is_some() || self.failure(other, one).is_some()
     }
@@ -157,8 +164,8 @@ impl Links {
 impl View {
     /// The links that are shown to be bad: one end can't reach the other, and that other end is running.
     ///
-    /// A peer that is dead, paused, starting or overloaded is unreachable too. But it doesn't respond to
-    /// small requests, and neither reports nor contradicts anybody.
+    /// A peer that is dead, paused, starting or overloaded is unreachable too. But such a peer doesn't
+    /// respond to small requests, and neither writes nor contradicts reports.
     pub fn failing_links(&self) -> BTreeSet<Link> {
         let current_failure = |from: BrokerId, to: BrokerId| {
             let epoch = self.brokers.get(&to)?.epoch;
@@ -193,9 +200,9 @@ impl View {
             && self.links.verdict.links.contains(&Link::between(one, other))
     }
 
-    /// Whether a partition's leader keeps `follower` out of the ISR: it is demoted for its link to that
-    /// leader, and `min.insync.replicas` remain without it. With a wrong MTU it would otherwise join whenever
-    /// the partition is idle, and stall the next large batch.
+    /// Whether a partition's leader keeps `follower` out of the ISR. The leader does so if the follower is
+    /// demoted for the link between them, and `min.insync.replicas` remain without the follower. With a wrong
+    /// MTU, the follower would otherwise join whenever the partition is idle, and stall the next large batch.
     pub fn shuns(&self, topic: &TopicView, id: PartitionId, follower: BrokerId) -> bool {
         if !self.is_demoted(follower) {
             return false;
@@ -209,7 +216,8 @@ impl View {
         is_cut_off(follower) && partition.isr.iter().filter(remains).count() >= needed
     }
 
-    /// Whether a broker leaves groups, transactional ids and the controller's role to the others.
+    /// Whether a broker is demoted, and so leaves groups, transactional ids and the controller's role to
+    /// other brokers.
     pub fn yields_coordination(&self, broker: BrokerId) -> bool {
         let demoted = &self.links.verdict.demoted;
         demoted.contains(&broker) && self.brokers.keys().any(|id| !demoted.contains(id))
@@ -223,7 +231,8 @@ impl View {
     /// The brokers among which transactional ids are spread.
     ///
     /// A broker that is demoted still leads where it has the only in-sync replica, and needs markers there.
-    /// So the other end of its bad link coordinates nothing either, unless that leaves too few brokers.
+    /// So the other end of its bad link coordinates no transactions either, unless that leaves too few
+    /// brokers.
     pub fn transaction_coordinators(&self) -> Vec<BrokerId> {
         let mut coordinators = Vec::from_iter(self.group_coordinators());
         if coordinators.len() == self.brokers.len() {
@@ -272,7 +281,7 @@ pub(crate) mod tests {
     pub(crate) const C: BrokerId = BrokerId::new(3);
     const EPOCH: BrokerEpoch = BrokerEpoch::new(1);
 
-    /// Brokers from 1 on.
+    /// A view with this many brokers, numbered from 1.
     pub(crate) fn cluster(brokers: i32) -> View {
         let brokers = (1..=brokers).map(|id| (BrokerId::new(id), broker_with(&[])));
         View { brokers: brokers.collect(), ..View::default() }

@@ -45,11 +45,11 @@ pub use topic_defaults::TopicDefaults;
 pub use view::{BrokerView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
 use watcher::{Watcher, Watches};
 
-/// Groups whose configs are read at the same time.
+/// How many groups' configs are read concurrently.
 const GROUP_READS: usize = 64;
-/// Topics whose config nodes are looked for in one request.
+/// How many topics' config nodes are read in one request.
 const CONFIG_READS: usize = 500;
-/// The configs of a topic whose own are lost.
+/// The configs for a topic whose own configs are lost. They delete no records.
 const KEEPING_ALL: [(&str, &str); 4] = [
     ("cleanup.policy", "delete"),
     ("retention.bytes", "-1"),
@@ -71,7 +71,7 @@ impl From<watch::Receiver<Arc<View>>> for Metadata {
 }
 
 impl Metadata {
-    /// Reads everything, and keeps it current until the last handle is dropped.
+    /// Reads the cluster's metadata, and keeps it current until the last handle is dropped.
     #[boxed]
     pub async fn start(registry: Registry, cluster_id: String) -> Result<Self, RegistryError> {
         // The watches come before the reads, so that no change falls between them.
@@ -86,8 +86,8 @@ impl Metadata {
         Ok(metadata)
     }
 
-    /// Whether the registry has proved older than this broker. No view follows then, and the broker must
-    /// restart.
+    /// Whether the registry was found to be rolled back to a state older than this broker has seen. No
+    /// further view is published then, and the broker must restart.
     pub fn has_gone_back(&self) -> bool {
         self.has_gone_back.load(Ordering::Acquire)
     }
@@ -127,7 +127,7 @@ impl Metadata {
     }
 }
 
-/// The view after `before`, of which it keeps only what the registry may lack.
+/// Reads a complete new view. From `before`, keeps only what the registry may lack.
 async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryError> {
     let session = Some(registry.session().id());
     let mut view = View {
@@ -204,7 +204,8 @@ async fn read(registry: &Registry, view: &mut View, changes: &Changes) -> Result
                 topics.whole.extend(view.deletions.difference(&marked).cloned());
                 view.deletions = marked;
             }
-            // These are read with the brokers, and after the topics.
+            // The brokers' states were read with the brokers above, and the topic defaults are read after the
+            // topics.
             Part::BrokerStates | Part::TopicDefaults => {}
         }
     }
@@ -226,9 +227,9 @@ async fn read(registry: &Registry, view: &mut View, changes: &Changes) -> Result
     Ok(())
 }
 
-/// Gives the topics whose config node has vanished the configs that they had in `before`, or else those that
-/// delete nothing. That node is created and deleted with its topic, and the defaults may delete records that
-/// the topic's own configs keep.
+/// Gives each topic whose config node has vanished the configs that it had in `before`, or else configs that
+/// delete nothing. The node is normally created and deleted with its topic, and the brokers' defaults might
+/// delete records that the topic's own configs would keep.
 async fn keep_vanished_configs(
     registry: &Registry,
     before: &View,

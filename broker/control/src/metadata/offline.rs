@@ -1,5 +1,6 @@
 //! The replicas that a live broker can't serve, because it can't recover or create their logs. Each broker
-//! lists its own in the registry, so that the controller elects others and every broker reports them.
+//! lists its offline replicas in the registry, so that the controller elects other leaders and every broker
+//! reports the replicas as offline.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,13 +12,13 @@ use loggos_registry::{Registry, RegistryError};
 use serde::{Deserialize, Serialize};
 
 pub(super) const ROOT: &str = "/brokers/offline";
-/// So many replicas fit into one node with room to spare.
+/// The most replicas in one list, which then fits into one node with room to spare.
 const LISTED_MAX: usize = 20_000;
 
 /// One broker's offline replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfflineReplicas {
-    /// The list counts only in this broker epoch, so nobody has to remove it after a crash.
+    /// The list is valid only in this broker epoch, so nobody has to remove the list after a crash.
     broker_epoch: BrokerEpoch,
     /// The partition numbers, by topic id.
     topics: BTreeMap<String, BTreeSet<PartitionId>>,
@@ -28,7 +29,7 @@ impl Record for OfflineReplicas {
 }
 
 impl OfflineReplicas {
-    /// `None` without partitions, since a healthy broker has no list.
+    /// A list of these partitions; `None` if there are none, since a healthy broker has no list.
     pub fn new(broker_epoch: BrokerEpoch, partitions: &BTreeSet<(TopicId, PartitionId)>) -> Option<Self> {
         if partitions.is_empty() {
             return None;
@@ -46,7 +47,7 @@ impl OfflineReplicas {
             && self.topics.get(&topic.to_string()).is_some_and(|listed| listed.contains(&partition))
     }
 
-    /// Replaces or removes a broker's list.
+    /// Replaces or removes a broker's list of offline replicas.
     #[boxed]
     pub async fn write(
         registry: &Registry,
@@ -65,7 +66,7 @@ fn node(broker: BrokerId) -> String {
     format!("{ROOT}/{}", broker.raw())
 }
 
-/// The lists of these brokers. A node that was just created is still empty, and counts as no list.
+/// Reads these brokers' offline replicas. A node that was just created is still empty, and counts as no list.
 pub(super) async fn read(
     registry: &Registry,
     brokers: Vec<BrokerId>,

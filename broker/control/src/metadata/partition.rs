@@ -20,17 +20,18 @@ pub struct PartitionView {
     pub leader_epoch: LeaderEpoch,
     pub isr: Vec<BrokerId>,
     pub elr: Elr,
-    /// The other replica in sync to which the leader is to hand the partition over.
+    /// The in-sync replica to which the leader must hand the partition over, if a handover is announced.
     pub successor: Option<BrokerId>,
     /// The leader epoch that the last unclean election has begun.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// Brokers that had all records in the named incarnation, whose data directory is missing.
+    /// Brokers that had all records in the named incarnation, but have returned without that data directory.
+    /// A leaderless partition waits for such a directory.
     pub awaited: BTreeMap<BrokerId, String>,
-    /// The version of its state's node; `None` before it has one.
+    /// The version of the partition's state node; `None` if the node doesn't exist yet.
     pub state_version: Option<i32>,
-    /// The transaction that wrote its state.
+    /// The zxid of the last write of the partition's state.
     pub state_written: Zxid,
-    /// The controller that elected its leader.
+    /// The epoch of the controller that elected the partition's leader.
     pub controller_epoch: i32,
 }
 
@@ -61,7 +62,8 @@ impl PartitionView {
         self.leader_epoch = stored.state.leader_epoch;
         self.isr = stored.state.isr;
         self.elr = stored.state.elr;
-        // A leader would wait for ever for a successor that it can't elect.
+        // Ignore a successor outside the ISR: the leader would wait forever for a successor that it can't
+        // elect.
         let is_electable = |successor: &BrokerId| *successor != self.leader && self.isr.contains(successor);
         self.successor = stored.state.successor.filter(is_electable);
         self.unclean_epoch = stored.state.unclean_epoch;
@@ -75,14 +77,15 @@ impl PartitionView {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// Whether a later state may belong to other replicas, which are in a separate node. Removing a replica
-    /// always raises the leader epoch, and an added one matters once it is in the ISR.
+    /// Whether the `later` state may belong to a different replica list, which is stored in a separate node.
+    /// Removing a replica always raises the leader epoch, and an added replica matters only once it is in the
+    /// ISR.
     pub(super) fn may_be_reassigned_in(&self, later: &StoredState) -> bool {
         later.state.leader_epoch != self.leader_epoch
             || later.state.isr.iter().any(|broker| !self.replicas.contains(broker))
     }
 
-    /// How many replicas it has without those that a reassignment is adding.
+    /// The number of replicas, not counting replicas that a reassignment is adding.
     pub fn replication_factor(&self) -> usize {
         self.replicas.len().saturating_sub(self.adding.len())
     }
@@ -92,8 +95,9 @@ impl PartitionView {
         self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
     }
 
-    /// Whether this state was written before the `epoch` since which a broker has lost no offset. It may have
-    /// lost records that it served in this leader epoch, and must not lead in it (decision 0005).
+    /// Whether this state was written before `epoch`, the broker epoch since which the leader's broker has
+    /// lost no offset. If so, the broker may have lost records that it served in this leader epoch, and must
+    /// not lead in the same epoch again (decision 0005).
     pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
         self.state_written.raw() < epoch.raw() && !Bug::KeepsEpochAfterRestart.is_planted()
     }

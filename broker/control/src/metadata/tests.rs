@@ -1,5 +1,5 @@
-//! No view pairs a partition's state with the replicas from the other side of a reassignment, or takes a
-//! vanished node for a deletion.
+//! Tests that no view pairs a partition's state with the replica list from the other side of a reassignment,
+//! or mistakes a vanished node for a deletion.
 
 use std::collections::BTreeMap;
 
@@ -71,7 +71,8 @@ async fn the_state_of_a_recreated_topic_is_not_taken_for_one_of_its_predecessor(
     let first = create(&writer, "orders", 1, 0).await;
     let mut view = read_all(&reader, &View::default()).await.expect("a view");
 
-    // The successor's node has the same version, and its state a higher one.
+    // The recreated topic's node has the same version as the old topic's, and its partition state a higher
+    // version.
     remove_by_hand(&writer, &first).await;
     let second = create(&writer, "orders", 1, 1).await;
     let partition = PartitionId::new(0);
@@ -140,7 +141,7 @@ async fn a_wide_reassignment_that_fails_midway_leaves_each_partition_whole() {
 async fn a_topic_whose_node_nearly_fills_a_request_is_reassigned() {
     let dir = tempfile::tempdir().expect("a directory");
     let (coordinator, reader, writer) = two_sessions(&dir).await;
-    // 890 kB of replicas, beside which 500 states would take 600 kB.
+    // The replica lists take 890 kB, and a batch of 500 states in the same write would add 600 kB.
     let topic = create(&writer, "widest", 800, 100).await;
 
     remove_replica(&writer, &topic).await.expect("smaller batches fit");

@@ -1,12 +1,12 @@
 //! The topic defaults and the agreed broker configs that hold in the whole cluster.
 //! `loggos_config::agreement` has the rules.
 //!
-//! Each view derives them from what the brokers have published and from the last agreement in the registry.
-//! So a change takes effect with the view that shows it, and waits for no write. Any broker then records the
-//! new agreement, for the time when brokers differ again.
+//! Each view derives the defaults from what the brokers have published and from the last agreement in the
+//! registry. So a change takes effect with the view that shows it, and waits for no write. Any broker then
+//! records the new agreement, for the time when brokers differ again.
 //!
-//! No view derives a default that deletes more, because it can't tell an operator's change from a broker's
-//! departure. The broker that carries out the operator's change records that agreement.
+//! No view derives a default that deletes more, because a view can't tell an operator's change from a
+//! broker's departure. The broker that carries out the operator's change records that agreement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,14 +27,14 @@ use super::{Metadata, TopicView, View};
 pub(super) const NODE: &str = "/brokers/topic_defaults";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 10;
-/// How long a broker waits for its own view to show the agreement that it has recorded.
+/// How long a broker waits for its own view to show the agreement that the broker has recorded.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The last agreement, as the registry has it.
+/// The brokers' last agreement on the topic defaults, as stored in the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Recorded {
     values: Configs,
-    /// The version of the node; `None` before there is one.
+    /// The version of the node; `None` if the node doesn't exist yet.
     version: Option<i32>,
 }
 
@@ -53,8 +53,8 @@ impl Recorded {
         Self { values, version: Some(node.version) }
     }
 
-    /// Replaces the node that this was read from. False if another broker was faster, whose write brings a
-    /// new view.
+    /// Writes a new agreement, conditional on the version that was read. Returns false if another broker
+    /// wrote first; that write then produces a new view.
     async fn replace(&self, registry: &Registry, values: &Configs) -> Result<bool, RegistryError> {
         let data = ConfigRecord::new(values.clone()).to_bytes();
         let op = match self.version {
@@ -75,16 +75,19 @@ impl Recorded {
 /// The topic defaults of one view.
 #[derive(Clone, Debug, Default)]
 pub struct TopicDefaults {
-    /// The agreement, by the names of `agreement::keys`.
+    /// The values that the brokers have agreed on, keyed by the names in `agreement::keys`.
     agreed: Configs,
-    /// The defaults in effect while a majority runs. For one that is missing, each broker applies its own.
+    /// The defaults in effect while a majority of the brokers runs. For a key that is missing here, each
+    /// broker applies its own value.
     in_effect: Configs,
-    /// Whether at most half of the brokers run that are live or hold replicas.
+    /// Whether at most half of the participants are running. Participants are the brokers that are live or
+    /// hold replicas.
     pub lacks_majority: bool,
-    /// The default `min.insync.replicas`. Before an agreement it is the lowest of the brokers', below which
-    /// no leader commits.
+    /// The default `min.insync.replicas`. Until the brokers agree, this is the lowest of their values, since
+    /// no leader commits with fewer in-sync replicas.
     pub min_in_sync: Option<usize>,
-    /// The last host of each broker that is live or holds replicas. Its node also has its defaults.
+    /// The last host of each broker that is live or holds replicas, read from the same node as the broker's
+    /// defaults.
     pub hosts: BTreeMap<BrokerId, String>,
     /// The defaults of each broker that is live or holds replicas.
     proposals: BTreeMap<BrokerId, Proposal>,
@@ -92,7 +95,8 @@ pub struct TopicDefaults {
 }
 
 impl TopicDefaults {
-    /// The defaults that follow the `last` agreement. The caller adds what is `recorded`, and the hosts.
+    /// Derives the defaults from the `last` agreement and the brokers' proposals. The caller fills in
+    /// `recorded` and `hosts`.
     fn following(last: &Configs, proposals: BTreeMap<BrokerId, Proposal>) -> Self {
         let participants = Vec::from_iter(proposals.values().cloned());
         let agreed = agreement::next(last, &participants);
@@ -110,7 +114,7 @@ impl TopicDefaults {
         Self { agreed, in_effect, lacks_majority, min_in_sync, proposals, ..Self::default() }
     }
 
-    /// The defaults that replace those of a broker with these sources.
+    /// The agreed defaults that override the own values of a broker with these config sources.
     pub(super) fn applied_by(&self, own: &ConfigSources) -> Configs {
         if !self.lacks_majority {
             return self.in_effect.clone();
@@ -126,7 +130,8 @@ impl TopicDefaults {
         self.in_effect == other.in_effect && self.lacks_majority == other.lacks_majority
     }
 
-    /// The defaults for which a broker has another value than the other brokers, or than the one in effect.
+    /// The defaults for which some broker's value differs from the other brokers' values, or from the value
+    /// in effect.
     pub fn differences(&self) -> Vec<DifferingDefault> {
         let mut differences = Vec::new();
         for key in agreement::keys() {
@@ -149,8 +154,9 @@ impl TopicDefaults {
         differences
     }
 
-    /// The brokers without a replica of `topic` that would delete its records sooner than one with a replica
-    /// does. That is possible only before a first agreement, as after an upgrade of brokers that differ.
+    /// The brokers without a replica of `topic` whose retention would delete records sooner than that of a
+    /// broker with a replica. Such brokers exist only before the first agreement, as after an upgrade of
+    /// brokers with different configs.
     pub(super) fn with_shorter_retention(&self, topic: &TopicView) -> BTreeSet<BrokerId> {
         let mut shorter = BTreeSet::new();
         for key in [retention_bytes, retention_ms] {
@@ -180,15 +186,16 @@ impl TopicDefaults {
         self.recorded.replace(registry, &self.agreed).await.map(drop)
     }
 
-    /// The defaults for which a broker has another value than in its last run, which `published` these.
+    /// The defaults whose value on `broker` has changed since its last run, in which it `published` these
+    /// values.
     pub fn changed_by_restart(&self, broker: BrokerId, published: &Configs) -> Changed {
         self.proposals.get(&broker).map(|now| now.changed_since(published)).unwrap_or_default()
     }
 
-    /// Puts into effect those of the defaults that an operator has just `changed` on which all participants
-    /// now agree, even if they delete more. The change must be in the registry.
+    /// Applies the defaults that an operator has just `changed`, where all participants now agree, even if
+    /// the new values delete more records. The change must already be in the registry.
     ///
-    /// If this fails, or the process ends before it, the records stay, and `doctor` reports the difference.
+    /// If this call fails, or the process ends first, the records stay, and `doctor` reports the difference.
     #[boxed]
     pub async fn apply_change(
         registry: &Registry,
@@ -200,7 +207,8 @@ impl TopicDefaults {
         }
 
         for _ in 0..ATTEMPTS {
-            // Of two brokers that change at once, the later one must see both changes.
+            // Sync first: if two brokers change their defaults at once, the later broker must see both
+            // changes.
             registry.session().sync().await?;
             let mut view = View::clone(&metadata.view());
             view.broker_configs = registry.broker_configs().await?;
@@ -228,7 +236,8 @@ impl TopicDefaults {
         let mut views = metadata.changes();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
-            // A view of an earlier session may be long out of date, and the next session brings a new one.
+            // Record only from a view of the current session: an older view may be long out of date, and a
+            // new view will follow.
             let is_current = view.session == Some(registry.session().id());
             if is_current && let Err(error) = view.topic_defaults.record(&registry).await {
                 tracing::warn!(%error, "can't record the topic defaults on which all brokers agree; retrying");
@@ -243,10 +252,10 @@ impl TopicDefaults {
         }
     }
 
-    /// Does what must precede the registration of a broker that publishes these defaults.
+    /// Updates the recorded agreement before a broker that publishes these defaults registers.
     ///
-    /// The founder of a cluster records its own, so that no second broker finds the cluster without an
-    /// agreement. And an agreement from before a rollback of all brokers is ended: once this broker has
+    /// A cluster's first broker records its own defaults, so that no second broker finds the cluster without
+    /// an agreement. And an agreement from before a rollback of all brokers is ended: once this broker has
     /// published its defaults, nothing would show that the agreement is outdated.
     #[boxed]
     pub async fn prepare_registration(
@@ -268,8 +277,9 @@ impl TopicDefaults {
     }
 }
 
-/// Whether some broker last ran without publishing its defaults, and no live one has published any. This
-/// spares most starts a second read of all topics.
+/// Whether all brokers may have been rolled back to an older release: some broker last ran without publishing
+/// its defaults, and no live broker has published any. This cheap check spares most starts a second read of
+/// all topics.
 async fn may_be_rolled_back(registry: &Registry) -> Result<bool, RegistryError> {
     let session = registry.session();
     let live = session.children(path::BROKER_IDS).await?;
@@ -297,17 +307,17 @@ fn life_in(node: Option<Znode>) -> Option<LifeRecord> {
     LifeRecord::from_bytes(&node?.data).ok()
 }
 
-/// The brokers that must agree: the live ones, and the stopped ones that hold replicas.
+/// The brokers that must agree on the defaults: the live brokers, and stopped brokers that hold replicas.
 fn participants(view: &View) -> BTreeSet<BrokerId> {
     view.brokers.keys().chain(view.replica_counts.keys()).copied().collect()
 }
 
-/// Whether other brokers must agree now than when the view's defaults were read.
+/// Whether the set of brokers that must agree has changed since the view's defaults were read.
 pub(super) fn has_other_participants(view: &View) -> bool {
     participants(view).iter().ne(view.topic_defaults.proposals.keys())
 }
 
-/// Gives `view` the defaults for its brokers, replicas and dynamic configs.
+/// Reads the agreement and all brokers' published defaults, and derives the topic defaults of `view`.
 pub(super) async fn read_all(registry: &Registry, view: &mut View) -> Result<(), RegistryError> {
     let (recorded, lives) = read_nodes(registry, participants(view)).await?;
     if recorded != view.topic_defaults.recorded {
@@ -318,7 +328,7 @@ pub(super) async fn read_all(registry: &Registry, view: &mut View) -> Result<(),
     Ok(())
 }
 
-/// As [`read_all`], but keeps what the brokers have published that are known and have not `changed`.
+/// As [`read_all`], but rereads only the brokers that are new or have `changed`.
 pub(super) async fn read_changed(
     registry: &Registry,
     view: &mut View,
@@ -328,7 +338,8 @@ pub(super) async fn read_changed(
     unread.retain(|id| changed.contains(id) || !view.topic_defaults.proposals.contains_key(id));
     let (recorded, lives) = read_nodes(registry, unread).await?;
 
-    // What is kept was read after the known agreement, but may be older than a new one.
+    // If the agreement has changed, read all brokers again: their cached defaults may be older than the new
+    // agreement.
     if recorded != view.topic_defaults.recorded {
         return read_all(registry, view).await;
     }
@@ -337,11 +348,11 @@ pub(super) async fn read_changed(
     Ok(())
 }
 
-/// The nodes of brokers' last incarnations; `None` for one that has vanished.
+/// The node of each broker's last incarnation; `None` if the node has vanished.
 type Lives = BTreeMap<BrokerId, Option<Znode>>;
 
-/// The agreement is read first. Beside older proposals, one that an operator has just lowered would be raised
-/// again for good.
+/// Reads the agreement, and then the brokers' nodes. The order matters: combined with older proposals, a
+/// default that an operator has just lowered would be raised again for good.
 async fn read_nodes(
     registry: &Registry,
     brokers: BTreeSet<BrokerId>,
@@ -354,8 +365,8 @@ async fn read_nodes(
     Ok((recorded, brokers.into_iter().zip(nodes).collect()))
 }
 
-/// Replaces the defaults of `view`. A broker that is not among `lives` counts as it was in the last view. So
-/// does a node that has vanished, so that no broker falls back to a default of its own.
+/// Replaces the topic defaults of `view`. A broker that is not in `lives` keeps its proposal from the last
+/// view. So does a broker whose node has vanished, so that no broker falls back to a default of its own.
 fn derive(view: &mut View, recorded: Recorded, mut lives: Lives) {
     let earlier = Arc::clone(&view.topic_defaults);
     let mut proposals = BTreeMap::new();
@@ -394,7 +405,8 @@ mod tests {
     const ONE: BrokerId = BrokerId::new(1);
     const TWO: BrokerId = BrokerId::new(2);
 
-    /// Registers a broker with this `log.retention.ms`, or without one as a version that publishes nothing.
+    /// Registers a broker with this `log.retention.ms`, or with `None` as an old release that publishes
+    /// nothing.
     async fn restart(registry: &Registry, id: BrokerId, retention: Option<&str>) {
         registry.deregister_broker(id).await.expect("stopped");
         let mut record = BrokerRecord::plaintext("localhost", 9092, None, 0);
@@ -408,7 +420,7 @@ mod tests {
         registry.begin_life(id, &record, ("life", lives)).await.expect("a response").expect("a vacant id");
     }
 
-    /// The retention on which a new view finds the brokers agreed, and which it records.
+    /// Reads a new view, records its agreement, and returns the agreed retention.
     async fn retention(registry: &Registry) -> Option<String> {
         let view = Metadata::start(registry.clone(), CLUSTER.to_owned()).await.expect("a view").view();
         view.topic_defaults.record(registry).await.expect("recorded");

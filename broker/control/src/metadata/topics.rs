@@ -1,8 +1,9 @@
 //! Reads the changes of topics into a view.
 //!
-//! No view may have a state that is newer than its partition's replicas, which are in the topic's node. With
-//! that state's version, a leader could return a removed replica to the ISR, although that replica deletes
-//! its log. An older state is harmless: its event follows, and each write that relies on it fails.
+//! No view may have a partition state that is newer than the partition's replica list, which is in the
+//! topic's node. With that state's version, a leader could return a removed replica to the ISR, although that
+//! replica deletes its log. An older state is harmless: a watch event will update it, and any write based on
+//! the old version fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,9 +15,9 @@ use loggos_registry::{Registry, RegistryError, StoredPartition};
 use super::changes::TopicChanges;
 use super::{PartitionView, TopicView, View};
 
-/// Topics that are read at the same time.
+/// How many topics are read concurrently.
 const TOPIC_READS: usize = 4;
-/// Topics whose versions are checked at the same time.
+/// How many topics' node versions are checked concurrently.
 const VERSION_READS: usize = 64;
 
 /// A topic of the last view, whose unchanged partitions need no read.
@@ -52,7 +53,7 @@ pub(super) async fn read(
     let mut topics: BTreeMap<TopicName, BTreeSet<PartitionId>> =
         names.map(|name| (name.clone(), BTreeSet::new())).collect();
 
-    // A topic that is read anyway brings its changed states.
+    // If a topic is read anyway, read its changed states together with it.
     let (mut with_topic, alone): (Vec<_>, Vec<_>) =
         states.into_iter().partition(|(name, _)| topics.contains_key(name));
     let outdated = read_states(registry, view, alone).await?;
@@ -77,8 +78,8 @@ pub(super) async fn read(
     Ok(())
 }
 
-/// Reads partitions' states into `view`. Returns those that it has left out, because their topic has changed
-/// too and must be read with them.
+/// Reads partitions' states into `view`. Returns the partitions that were skipped because their topic has
+/// changed too, and must be read together with their states.
 async fn read_states(
     registry: &Registry,
     view: &mut View,
@@ -94,7 +95,8 @@ async fn read_states(
         let Some(known) = topic.partitions.get(id) else { continue };
 
         if *created > known.state_written {
-            // This is not the node that the view has read, so it may be of a later topic with this name.
+            // The state node is newer than the node that the view has read, so it may belong to a recreated
+            // topic.
             outdated.insert(name.clone());
         } else if known.may_be_reassigned_in(stored) && !view.deletions.contains(name) {
             versions_to_check.insert(name.clone(), topic.version);
@@ -136,7 +138,7 @@ pub(super) async fn read_topic(
     let found = registry.topic_without_known_states(name, &is_known).await?;
     let Some((stored, placement)) = found else { return Ok(None) };
 
-    // The new view shares the unchanged partitions with the last, so their comparison is cheap too.
+    // Share the unchanged partitions with the last view, which also makes comparing the two views cheap.
     let mut partitions = known.map(|known| known.topic.partitions.clone()).unwrap_or_default();
     let gone = Vec::from_iter(partitions.keys().copied().filter(|id| !stored.partitions.contains_key(id)));
     for id in gone {

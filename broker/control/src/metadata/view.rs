@@ -1,5 +1,5 @@
-//! The cluster's metadata at one moment. A view is immutable, and the next one shares its unchanged parts, so
-//! making it and comparing the two cost only what has changed.
+//! The cluster's metadata at one moment. A view is immutable, and shares its unchanged parts with the
+//! previous view. So building a view and comparing two views cost only as much as has changed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -36,11 +36,11 @@ pub struct BrokerView {
     pub rack: Option<String>,
     pub features: BTreeSet<String>,
     pub epoch: BrokerEpoch,
-    /// An earlier broker epoch since which it has lost no offset (decision 0005).
+    /// An earlier broker epoch since which the broker has lost no offset (decision 0005).
     pub continues: Option<BrokerEpoch>,
-    /// How many times its id has been registered.
+    /// How many times this broker id has been registered.
     pub incarnation_count: i32,
-    /// The incarnations whose data its directory has completely.
+    /// The broker's incarnations whose data is completely present in its data directory.
     pub incarnations: Vec<String>,
 }
 
@@ -54,11 +54,11 @@ pub struct TopicView {
     pub configs: Configs,
     pub partitions: Partitions,
     pub placement: PlacementNotes,
-    /// The version of its node.
+    /// The version of the topic's registry node.
     pub version: i32,
 }
 
-/// The replicas that are assigned to a broker.
+/// The number of replicas that are assigned to a broker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaCounts {
     pub all: usize,
@@ -66,7 +66,7 @@ pub struct ReplicaCounts {
     pub preferred: usize,
 }
 
-/// The topics of one name in two views that differ in it. A recreated topic has another id.
+/// A topic that differs between two views, before and after the change. A recreated topic has a different id.
 #[derive(Clone, Copy, Debug)]
 pub struct TopicChange<'a> {
     pub name: &'a TopicName,
@@ -74,14 +74,15 @@ pub struct TopicChange<'a> {
     pub after: Option<&'a Arc<TopicView>>,
 }
 
+/// An immutable snapshot of the cluster's metadata: brokers, topics, partition states and configs.
 #[derive(Clone, Debug, Default)]
 pub struct View {
-    /// Increases with each view.
+    /// The view's sequence number, which increases with each new view.
     pub version: u64,
-    /// The session in which all of it was read, if there is one.
+    /// The registry session in which the whole view was read; `None` if the view spans several sessions.
     pub session: Option<i64>,
     /// The version of the view that was last read in full, as after a reconnect. The registry may have been
-    /// rolled back before it.
+    /// rolled back before that view.
     pub read_whole_at: u64,
     pub cluster_id: String,
     pub controller: Option<BrokerId>,
@@ -96,25 +97,26 @@ pub struct View {
     pub names: imbl::OrdMap<TopicId, TopicName>,
     /// The brokers that hold replicas, live or not.
     pub replica_counts: BTreeMap<BrokerId, ReplicaCounts>,
-    /// The throttles of the topics that are being reassigned under one, in bytes per second.
+    /// The replication throttle of each topic with a throttled reassignment, in bytes per second.
     pub move_throttles: BTreeMap<TopicName, u64>,
     /// Dynamic broker configs; the cluster default is under `None`.
     pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
     /// The overrides of the groups that have any.
     pub group_configs: imbl::OrdMap<GroupId, Configs>,
-    /// The version of the view that has last read each group's overrides. It also shows a change that was
-    /// undone before this broker saw it.
+    /// For each group, the version of the view that last read the group's configs. The version also reveals a
+    /// change that was undone before this broker saw it.
     pub group_configs_read_at: imbl::OrdMap<GroupId, u64>,
     /// The defaults of topics that hold on all brokers.
     pub topic_defaults: Arc<TopicDefaults>,
     /// Topics that are marked for deletion.
     pub deletions: BTreeSet<TopicName>,
-    /// The topics of earlier views whose deletion is proven. Any other that is gone has merely vanished.
+    /// The topics of earlier views whose deletion is proven. Any other missing topic has merely vanished, and
+    /// its records are kept.
     pub deleted: DeletedTopics,
 }
 
 impl BrokerView {
-    /// It may lead under the partition states that were written since this broker epoch.
+    /// The broker may act as leader under partition states that were written since this broker epoch.
     pub fn leads_since(&self) -> BrokerEpoch {
         self.continues.unwrap_or(self.epoch)
     }
@@ -138,7 +140,7 @@ impl BrokerView {
 }
 
 impl TopicView {
-    /// The brokers with replicas, without those that a reassignment is only adding.
+    /// The brokers that hold the topic's replicas, not counting replicas that a reassignment is still adding.
     pub fn holders(&self) -> BTreeSet<BrokerId> {
         let mut holders = BTreeSet::new();
         for partition in self.partitions.values() {
@@ -164,8 +166,8 @@ impl View {
         self.names.get(&id).and_then(|name| self.topics.get(name))
     }
 
-    /// [`BrokerView::leads_since`] of a broker's registration in `epoch`. One that this view doesn't show
-    /// continues nothing.
+    /// [`BrokerView::leads_since`] for a broker's registration in `epoch`. If this view doesn't show that
+    /// registration, returns `epoch` itself.
     pub fn leads_since(&self, broker: BrokerId, epoch: BrokerEpoch) -> BrokerEpoch {
         self.brokers.get(&broker).filter(|live| live.epoch == epoch).map_or(epoch, BrokerView::leads_since)
     }
@@ -176,7 +178,8 @@ impl View {
         self.offline.get(&broker).is_none_or(|offline| !offline.contains(live.epoch, topic, partition))
     }
 
-    /// Whether a replica may be chosen as the leader of a partition that has a working one.
+    /// Whether a replica may replace a working leader: it is online, and its broker is not in maintenance or
+    /// demoted.
     pub fn may_lead(&self, broker: BrokerId, topic: TopicId, partition: PartitionId) -> bool {
         self.is_online(broker, topic, partition)
             && self.broker_states.of(broker) != BrokerState::Maintenance
@@ -203,7 +206,8 @@ impl View {
             .filter(|id| !self.brokers.contains_key(id))
     }
 
-    /// The live brokers with their racks and states. Of their disks, a view knows only the nearly full ones.
+    /// The live brokers as the planner's input, with their racks and states. Disk usage is known only for
+    /// nearly full disks.
     pub fn live_brokers_for_planner(&self) -> BTreeMap<BrokerId, Broker> {
         let for_planner = |(id, live): (&BrokerId, &BrokerView)| {
             let broker = Broker {
@@ -248,8 +252,8 @@ impl View {
 
     /// A group's `loggos.group.paused.until`, if that is later than `now`.
     ///
-    /// Every heartbeat and share fetch needs it, so it parses no other override, and reads the clock only for
-    /// a group that has this one.
+    /// Every heartbeat and share fetch calls this method, so it parses no other override, and reads the clock
+    /// only for a group that has this config.
     pub fn group_paused_until(&self, group: &GroupId, now: impl FnOnce() -> Timestamp) -> Option<Timestamp> {
         let until = self.group_configs.get(group)?.get(keys::group::loggos_group_paused_until.name)?;
         Some(Timestamp::new(until.trim().parse().ok()?)).filter(|until| *until > now())
@@ -262,7 +266,7 @@ impl View {
         })
     }
 
-    /// The topics that take the dead letters of several groups.
+    /// The topics that are the dead-letter topic of several groups.
     pub fn shared_dead_letter_topics(&self) -> BTreeSet<TopicName> {
         let mut seen = BTreeSet::new();
         let names = self.group_configs.values().filter_map(dead_letter_topic);
@@ -304,8 +308,8 @@ impl View {
         self.deleted.insert(deletion, is_name_free.then(|| name.clone()));
     }
 
-    /// The topics of `before` that this view lacks, or has in an earlier state, although neither has a mark
-    /// for their deletion. Only a deletion and an older registry do that.
+    /// The topics of `before` that this view lacks, or has in an older state, although neither view has a
+    /// deletion mark for them. Only a deletion or a rolled-back registry can cause that.
     pub(super) fn undone_since(&self, before: &Self) -> BTreeSet<TopicId> {
         let is_undone = |earlier: &TopicView, now: &TopicView| {
             let is_older = |(id, earlier): (&PartitionId, &PartitionView)| {
@@ -335,14 +339,15 @@ impl View {
         })
     }
 
-    /// A topic whose name equals `name` if `.` and `_` are taken as one, as they are in metrics.
+    /// An existing topic whose name collides with `name` when `.` and `_` are treated as equal, as in metric
+    /// names.
     pub fn colliding_topic(&self, name: &str) -> Option<TopicName> {
         let is_used = |prefix: &TopicName| {
             self.topics.get_next(prefix).is_some_and(|(next, _)| next.as_str().starts_with(prefix.as_str()))
         };
 
-        // Only the spellings that begin some topic's name are extended, so their number doesn't double with
-        // each word.
+        // Extend only the spellings that are a prefix of some topic's name, so that their number doesn't
+        // double with each word.
         let mut words = name.split(['.', '_']);
         let mut prefixes = vec![TopicName::new(words.next()?)];
         for word in words {

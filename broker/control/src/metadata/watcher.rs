@@ -17,16 +17,18 @@ use super::{TopicView, View, keep_vanished_configs, read, read_all};
 
 /// The capacity of the queue of changes; a watcher waits when it is full.
 const CHANGES_MAX: usize = 8192;
-/// This many changes at once are likely to be followed by more, as when a broker joins or leaves.
+/// A batch of this many changes counts as a burst: more are likely to follow, as when a broker joins or
+/// leaves.
 const BURST_CHANGES: usize = 100;
-/// Some readers of a view visit all partitions, so a burst is collected for one millisecond per this many.
+/// After a burst, the watcher collects further changes for one millisecond per this many partitions, because
+/// some readers of a view visit all partitions.
 const BURST_PARTITIONS_PER_MS: usize = 5000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// The watches on everything that a view holds. Each change comes as a path.
+/// The ZooKeeper watches on everything that a view holds. Each change arrives as a node's path.
 pub(super) struct Watches {
     paths: mpsc::Receiver<String>,
-    /// They end with the connection that they watch.
+    /// The tasks that forward watch events. They end when their registry connection ends.
     tasks: JoinSet<()>,
 }
 
@@ -36,7 +38,8 @@ impl Watches {
         let mut tasks = JoinSet::new();
         for root in ["/brokers", "/config", "/controller", "/admin"] {
             let watch = registry.session().watch_tree(root).await?;
-            // The events of one write are to make one view. The bounded channel makes the task yield.
+            // Run unconstrained, so that all events of one write end up in one view. The bounded channel
+            // makes the task yield.
             tasks.spawn(tokio::task::coop::unconstrained(forward(watch, sender.clone())));
         }
         Ok(Self { paths, tasks })
@@ -51,7 +54,7 @@ async fn forward(mut watch: TreeWatch, sender: mpsc::Sender<String>) {
     }
 }
 
-/// Consecutive failures, of which only the first is a warning.
+/// Logs consecutive failures: the first as a warning, and the rest at debug level.
 #[derive(Default)]
 struct Failures {
     is_logged: bool,
@@ -68,14 +71,16 @@ impl Failures {
     }
 }
 
+/// The task that reads the registry's changes, and publishes new metadata views.
 pub(super) struct Watcher {
     registry: Registry,
     publish: watch::Sender<Arc<View>>,
     has_gone_back: Arc<AtomicBool>,
     watches: Watches,
-    /// The changes that no read has begun for.
+    /// The changes that have been reported, but not read yet.
     unread: Changes,
-    /// The marks of the changes that no view shows yet, and of the topics that are still marked.
+    /// The deletion marks seen in events that no view reflects yet, and the marks of topics that are still
+    /// being deleted.
     marks: SeenMarks,
 }
 
@@ -157,7 +162,7 @@ impl Watcher {
         }
     }
 
-    /// Reads what changed until it succeeds, and publishes it.
+    /// Reads the changes of `batch`, retrying until the read succeeds, and publishes the new view.
     async fn refresh(&mut self, batch: &Changes) {
         let began = Instant::now();
         let before = self.last_view();
@@ -165,7 +170,7 @@ impl Watcher {
         let view = loop {
             match self.read_changes(&before, batch).await {
                 Ok(view) => break view,
-                // The next session reads everything.
+                // Drop the batch: the next session reads everything anyway.
                 Err(RegistryError::Expired) => return,
                 Err(error) => failures.log(&error),
             }
@@ -191,8 +196,8 @@ impl Watcher {
         Ok(view)
     }
 
-    /// Sets new watches and reads everything, after a reconnect or a new session. It publishes nothing if the
-    /// registry has gone back.
+    /// Sets new watches and reads everything, after a reconnect or a new session. Publishes nothing if the
+    /// registry was rolled back.
     async fn reload(&mut self) {
         self.watches.tasks.abort_all();
         let before = self.last_view();
@@ -211,13 +216,15 @@ impl Watcher {
     }
 
     async fn read_anew(&mut self, before: &View) -> Result<View, RegistryError> {
-        // The new server may lag behind the previous one, and nodes that it lacks would look deleted.
+        // Sync first: the new coordination server may lag behind the previous server, and nodes that it lacks
+        // would look deleted.
         self.registry.session().sync().await?;
         self.watches = Watches::set(&self.registry).await?;
         let mut view = read_all(&self.registry, before).await?;
         self.find_deletions(before, &mut view).await?;
 
-        // A deletion is recorded before it takes the first node away.
+        // A deletion is recorded before any node is removed. So a topic that is gone or older without such a
+        // record means that the registry was rolled back.
         let undone = view.undone_since(before);
         if view.deleted.among(self.registry.session(), &undone).await?.len() < undone.len() {
             self.has_gone_back.store(true, Ordering::Release);
@@ -225,7 +232,7 @@ impl Watcher {
         Ok(view)
     }
 
-    /// Adds those topics of `before` to the deleted ones that are gone, and whose deletion is proven.
+    /// Finds the topics of `before` that are gone, and adds those with a proven deletion to `view.deleted`.
     async fn find_deletions(&mut self, before: &View, view: &mut View) -> Result<(), RegistryError> {
         let gone = view.topics_gone_since(before);
         if gone.is_empty() {
@@ -235,8 +242,9 @@ impl Watcher {
         let ids: BTreeSet<TopicId> = gone.iter().map(|topic| topic.id).collect();
         let recorded = view.deleted.among(self.registry.session(), &ids).await?;
 
-        // A full registry and a broker of 0.3.0 record nothing. The events of such a deletion were sent
-        // before the response that showed it, but may have come after this batch was taken.
+        // A deletion is not recorded if the registry is full, or by a broker of release 0.3.0. So also use
+        // the deletion marks. Their events were sent before the response that showed the deletion, but may
+        // have arrived after this batch was taken.
         self.note_waiting_changes();
         for name in &before.deletions {
             self.marks.note(&path::deletion(name));
@@ -258,7 +266,7 @@ impl Watcher {
     }
 
     fn publish_view(&mut self, before: &View, view: View) {
-        // No mark may outlast its topic, or it would count against the next one of that name.
+        // Forget a deletion mark with its topic, or the mark would count against the next topic of that name.
         if self.unread.is_empty() {
             self.marks.retain(|name| view.deletions.contains(name));
         } else {

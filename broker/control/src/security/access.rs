@@ -1,4 +1,4 @@
-//! One client's rights in the cluster's current mode, and the reporting of what it is denied.
+//! Authorizes one client's requests under the cluster's current security mode, and reports denials.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -59,12 +59,12 @@ impl fmt::Display for Basis<'_> {
     }
 }
 
-/// A decision in words, for the logs.
+/// An authorization decision in words, for the log and the audit log.
 pub struct Ruling {
     pub is_allowed: bool,
-    /// The error of a denial.
+    /// The error code to return if the request is denied.
     pub code: ErrorCode,
-    /// Such as `write topic orders`.
+    /// The requested action, such as `write topic orders`.
     pub action: String,
     pub reason: String,
     remedy: String,
@@ -119,7 +119,7 @@ impl Access {
         }
     }
 
-    /// Whether the client has to log in before it gets anything.
+    /// Whether the client must log in before any request is served.
     pub fn lacks_login(&self) -> bool {
         match self.principal() {
             Principal::Unauthenticated => true,
@@ -133,7 +133,7 @@ impl Access {
         self.enforcement() != Enforcement::On || self.is_granted(operation, resource)
     }
 
-    /// As `allows`, but false for a denial in a dry run.
+    /// Whether the ACLs grant the operation. Unlike `allows`, returns false for a denial in a dry run.
     pub fn is_granted(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.basis(&self.security.store.state().authorizer, operation, resource).is_allowed()
     }
@@ -144,8 +144,8 @@ impl Access {
             && self.security.store.state().authorizer.allows_any(self.action(operation), ResourceType::Topic)
     }
 
-    /// The resource that decides about creating or deleting a topic: the cluster if it is granted there, else
-    /// the topic.
+    /// The resource to authorize for creating or deleting a topic: the cluster if the operation is granted on
+    /// the cluster, else the topic.
     pub fn cluster_or_topic<'a>(&self, operation: Operation, topic: &'a str) -> Resource<'a> {
         // `audit::protects` guards only the topic's resource, which a right on the cluster must not bypass.
         if topic != audit::TOPIC && self.is_granted(operation, Resource::CLUSTER) {
@@ -176,7 +176,7 @@ impl Access {
         }
     }
 
-    /// Decides, and says why.
+    /// Decides whether the operation is allowed, with the reason and a remedy.
     pub fn ruling(&self, operation: Operation, resource: Resource<'_>) -> Ruling {
         let state = self.security.store.state();
         let basis = self.basis(&state.authorizer, operation, resource);
@@ -191,7 +191,7 @@ impl Access {
             }
             _ if operation == Operation::IdempotentWrite => "allow it to write a topic".to_owned(),
             (_, None) => "let the client use an ordinary name".to_owned(),
-            // Producers and consumers describe first, and then need more.
+            // Producers and consumers need Describe first, and then Read or Write, so suggest those too.
             (_, Some(command)) if operation == Operation::Describe && resource != Resource::CLUSTER => {
                 format!("{command} (or read for a consumer, write for a producer)")
             }
@@ -218,7 +218,7 @@ impl Access {
             Enforcement::DryRun => {
                 self.record_unenforced_denial(&format!("may not {action} ({reason})"), remedy)
             }
-            // The listener has logged that.
+            // The listener has already logged the missing login.
             Enforcement::On if self.lacks_login() => {}
             Enforcement::On => {
                 AUTHORIZATION_DENIALS_TOTAL.increment(1);

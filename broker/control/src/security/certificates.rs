@@ -1,7 +1,8 @@
-//! Which certificates of the cluster's authority are Kafka users', and the record of those in use.
+//! Decides which certificates from the cluster's authority belong to Kafka users, and records the
+//! certificates in use.
 //!
 //! The authority also certifies registry users, who may have a Kafka user's name. An *unmarked* certificate
-//! is from a version that didn't state the kind of its user.
+//! is from a release that didn't state the kind of its user.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -14,13 +15,13 @@ use rustls::pki_types::CertificateDer;
 use super::Security;
 use super::audit::Transition;
 
-/// A registry user's certificate was issued within so many seconds of the time in its record.
+/// A registry user's certificate was issued within this many seconds of the time in the user's record.
 const ISSUANCE_SECONDS: i64 = 60;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Security {
-    /// The holder of a chain. An unmarked certificate counts as a Kafka user's if no registry user can have
-    /// been given it.
+    /// The subject of a certificate chain. An unmarked certificate counts as a Kafka user's if it can't have
+    /// been issued to a registry user.
     pub(crate) fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         Some(match self.trust.credentials()?.authority().identify(chain)? {
             Subject::UnmarkedUser { name, issued_at }
@@ -32,7 +33,8 @@ impl Security {
         })
     }
 
-    /// A user with a certificate also has a password, which is random and never shown.
+    /// Whether a Kafka user exists. Even a user with a certificate has a password, which is random and never
+    /// shown.
     fn has_credentials(&self, user: &str) -> bool {
         let configs = self.store.user_config(user).unwrap_or_default();
         Hash::ALL.iter().any(|hash| configs.contains_key(hash.mechanism().name()))
@@ -49,7 +51,8 @@ impl Security {
         current.max(former).map_or(i64::MIN, |since| since.saturating_add(ISSUANCE_SECONDS))
     }
 
-    /// Records each user's certificate at its first use, so that it outlives a replacement of the secret.
+    /// Records each user's certificate at its first use, so that the certificate survives a replacement of
+    /// the secret.
     pub(super) async fn record_certificates(&self, registry: &Registry) {
         let mut policies = self.trust.changes();
         let mut recorded = BTreeSet::new();

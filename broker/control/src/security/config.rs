@@ -16,8 +16,8 @@ pub struct SecurityConfig {
     pub(super) has_authorizer: bool,
     pub(super) quota_window: Duration,
     pub(super) audit_level: Level,
-    /// Whether clients use the listener that follows the mode, and so will need TLS once security is
-    /// required.
+    /// Whether clients use the default listener, which follows the security mode, and so will need TLS once
+    /// security is required.
     pub(super) has_default_listener: bool,
 }
 

@@ -95,7 +95,7 @@ impl Security {
         self.has_authorizer || self.trust.mode() == Mode::Required
     }
 
-    /// Whether a principal may do this, for filtering lists. Nothing is logged.
+    /// Whether a principal may do this operation, for filtering lists. Nothing is logged.
     pub fn allows(
         self: &Arc<Self>,
         principal: &Principal,

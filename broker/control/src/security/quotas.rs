@@ -1,9 +1,9 @@
-//! Client quotas: which one applies to a client, the buckets that clients share, and each connection's
-//! throttle.
+//! Client quotas: which quota applies to a client, the token buckets that clients share, and each
+//! connection's throttle.
 //!
 //! A request is served and then charged. Its response carries the throttle time (KIP-219), and the
-//! connection's next request of that type waits out the rest of it, so the quota also holds for clients that
-//! ignore the field.
+//! connection's next request of that type waits out the rest of that time, so the quota also holds for
+//! clients that ignore the field.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,11 +25,12 @@ loggos_metrics::declare! {
 
 /// The longest throttle time: below the 30 s after which clients give a request up.
 const THROTTLE_MAX: Duration = Duration::from_secs(25);
-/// The longest for `request_percentage`, which also delays heartbeats.
+/// The longest throttle time for `request_percentage`. It is short, because this quota also delays
+/// heartbeats.
 const REQUEST_THROTTLE_MAX: Duration = Duration::from_secs(1);
-/// Buckets that are kept. Beyond that, new clients share one bucket for each default quota.
+/// The most token buckets that are kept. Beyond that, new clients share one bucket for each default quota.
 const METERS_MAX: usize = 100_000;
-/// Throttled clients that are reported.
+/// The most throttled clients that are reported.
 const REPORTED_MAX: usize = 100;
 /// For how long after its last throttle time a client is reported.
 const REPORTED_FOR_MS: i64 = 5 * 60 * 1000;
@@ -47,7 +48,8 @@ fn precedence(user: &EntityName, client: &EntityName) -> Vec<ClientEntity> {
     entities
 }
 
-/// Who shares a bucket under the quota of `entity`: a default gives each user or client id its own.
+/// The entity that shares one token bucket under the quota of `entity`. A default quota gives each user or
+/// client id its own bucket.
 fn sharers(entity: &ClientEntity, user: &EntityName, client: &EntityName) -> ClientEntity {
     match entity {
         ClientEntity::User(_) => ClientEntity::User(user.clone()),
@@ -56,7 +58,7 @@ fn sharers(entity: &ClientEntity, user: &EntityName, client: &EntityName) -> Cli
     }
 }
 
-/// A shared bucket, and what it has cost its clients.
+/// A token bucket that several connections share, with the throttle time that it has caused.
 struct Meter {
     bucket: TokenBucket,
     limit: f64,
@@ -67,6 +69,7 @@ struct Meter {
 
 type Meters = BTreeMap<(QuotaType, ClientEntity), Arc<Mutex<Meter>>>;
 
+/// The token buckets of all client quotas on this broker.
 pub struct Quotas {
     store: Store,
     window: Duration,
@@ -78,14 +81,15 @@ impl Quotas {
         Self { store, window, meters: Mutex::default() }
     }
 
-    /// The throttle for a request. `cached` is the connection's, and is replaced when it is out of date.
+    /// The throttle for a request. `cached` is the connection's last throttle, and is replaced when it is out
+    /// of date.
     pub fn throttle(&self, cached: &Mutex<Throttle>, principal: &Principal, client_id: &str) -> Throttle {
         if !self.store.has_quotas() || matches!(principal, Principal::Server | Principal::Unauthenticated) {
             return Throttle::default();
         }
 
-        // Read before the quotas, so that a change in between leaves the cache outdated, and not wrongly
-        // current.
+        // Read the version before the quotas, so that a change in between leaves the cache outdated, and not
+        // wrongly current.
         let version = self.store.version();
         let user = principal.name();
         let mut cached = cached.lock();
@@ -107,7 +111,7 @@ impl Quotas {
     fn limits(&self, user: &str, client_id: &str) -> BTreeMap<QuotaType, Limit> {
         let user = EntityName::new(Some(user));
         let client = EntityName::new(Some(client_id));
-        // Clients choose their ids, of up to 32 KiB.
+        // Shorten the client id for the bucket's key: clients choose their ids, of up to 32 KiB.
         let short = EntityName::Named(printable(client_id));
 
         let state = self.store.state();
@@ -122,7 +126,8 @@ impl Quotas {
         limits
     }
 
-    /// A new connection begins with the bucket's debt, so that reconnecting gains nothing.
+    /// A connection's share of a quota. A new connection inherits the bucket's debt, so that reconnecting
+    /// gains nothing.
     fn limit(&self, quota: QuotaType, limit: f64, set_for: &ClientEntity, sharers: ClientEntity) -> Limit {
         let now = Instant::now();
         let mut meters = self.meters.lock();
@@ -153,7 +158,7 @@ impl Quotas {
         }
     }
 
-    /// Evicts idle buckets, until it is aborted.
+    /// Evicts idle token buckets until the task is aborted.
     pub(super) async fn expire(&self) {
         loop {
             tokio::time::sleep(EXPIRY_INTERVAL).await;
@@ -164,7 +169,8 @@ impl Quotas {
                 if meter.last_throttled_ms <= since {
                     meter.throttled = Duration::ZERO;
                 }
-                // A full bucket that no connection holds equals a new one, so evicting it forgives no debt.
+                // A full bucket that no connection holds equals a new bucket, so evicting it forgives no
+                // debt.
                 Arc::strong_count(shared) > 1 || !meter.throttled.is_zero() || !meter.bucket.is_full(now)
             });
         }
@@ -201,7 +207,8 @@ fn capped(quota: QuotaType, wait: Duration) -> Duration {
 /// One quota of one connection.
 struct Limit {
     meter: Arc<Mutex<Meter>>,
-    /// The end of its throttle time. Others' later debts don't move it, so no connection starves.
+    /// When this connection's throttle time ends. Other connections' later debts don't postpone it, so no
+    /// connection starves.
     until: Mutex<Instant>,
 }
 
@@ -213,7 +220,7 @@ struct Resolved {
     limits: BTreeMap<QuotaType, Limit>,
 }
 
-/// A connection's quotas. The default has none.
+/// A connection's quotas and throttle times. The `Default` value has no quotas.
 #[derive(Clone, Default)]
 pub struct Throttle(Option<Arc<Resolved>>);
 

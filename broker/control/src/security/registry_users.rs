@@ -1,5 +1,5 @@
-//! Audits the changes of registry users. Tools write them to the coordinator's tree, so no broker gets a
-//! request.
+//! Audits the changes of registry users. Tools write these users directly to the coordinator's tree, so no
+//! broker gets a request.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ impl Security {
         RegistryUser::open(data, self.trust.credentials()?.secret(), &policy_path::registry_user(name)?)
     }
 
-    /// Records each change from the `known` nodes on.
+    /// Audits every change of the registry users, starting from the `known` nodes.
     pub(super) async fn audit_registry_users(&self, mut known: BTreeMap<String, Vec<u8>>) {
         let mut changes = self.store.changes();
         changes.mark_changed();

@@ -1,5 +1,5 @@
-//! Publishes the clients that required mode would deny in the registry, for `loggos security required`. A
-//! broker with nothing to report writes nothing.
+//! Publishes in the registry the clients that would be denied if security were required, for `loggos security
+//! required`. A broker with nothing to report writes nothing.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
@@ -29,11 +29,11 @@ pub(super) struct UnenforcedDenials(Mutex<Tally>);
 
 #[derive(Default)]
 struct Tally {
-    /// By the hash of what makes them equal, so that a repeat allocates nothing.
+    /// The denials, keyed by the hash of their identifying fields, so that a repeat allocates nothing.
     denials: HashMap<u64, Refusal>,
-    /// When one was last dropped because the map was full.
+    /// When a denial was last dropped because the map was full.
     overflow_ms: i64,
-    /// The number of denials that the metric doesn't have yet.
+    /// The number of denials that have not been added to the metric yet.
     uncounted: u64,
 }
 

@@ -1,4 +1,5 @@
-//! Delivers markers by WriteTxnMarkers, and handles those that are addressed to this broker's groups.
+//! Delivers transaction markers by WriteTxnMarkers, and handles the markers that are addressed to this
+//! broker's groups.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,19 +25,21 @@ use super::peers::wire_topics;
 use super::service::{Transactions, is_valid_name};
 
 const VERSION: i16 = 2;
-/// Partitions recognize a repeated marker by its number, so the epoch rule of transaction version 1 serves
-/// both protocols.
+/// The transaction version in markers. Partitions recognize a repeated marker by its transaction number, so
+/// the epoch rule of version 1 serves both transaction protocols.
 const TRANSACTION_VERSION: i8 = 1;
 /// How long one group may delay the response for the others.
 const GROUP_DEADLINE: Duration = Duration::from_secs(1);
-/// Keeps markers whose handler panics at every retry from flooding the log.
+/// The pause after the local marker handler has panicked, so that a panic at every retry doesn't flood the
+/// log.
 const PANIC_BACKOFF: Duration = Duration::from_secs(1);
 
 /// This broker's own handler of WriteTxnMarkers.
 pub type LocalMarkers =
     Arc<dyn Fn(WriteTxnMarkersRequest) -> BoxFuture<'static, WriteTxnMarkersResponse> + Send + Sync>;
 
-/// Whether a request carries markers for groups. Coordinators never mix them with markers for partitions.
+/// Whether a request carries markers for groups. Coordinators never mix such markers with markers for
+/// partitions.
 pub fn is_for_groups(request: &WriteTxnMarkersRequest) -> bool {
     let first = request.markers.first().and_then(|marker| marker.topics.first());
     first.is_some_and(|topic| matches!(Participant::from_wire(&topic.name, 0), Participant::Group(_)))
@@ -69,14 +72,15 @@ impl Transactions {
 
         let results =
             response.markers.iter().flat_map(|marker| &marker.topics).flat_map(|topic| &topic.partitions);
-        // A partition that fences a marker has seen a later transaction, which began only after this one was
-        // complete.
+        // A fenced marker needs no retry: the partition has seen a later transaction, which began only after
+        // this transaction was complete.
         let done =
             [ErrorCode::NONE, ErrorCode::INVALID_PRODUCER_EPOCH, ErrorCode::TRANSACTION_COORDINATOR_FENCED];
         results.map(|result| done.contains(&ErrorCode::new(result.error_code))).collect()
     }
 
-    /// The view may be older than a partition, so only the registry can confirm its deletion.
+    /// Returns for each marker whether its partition is deleted. The view may be older than a new partition,
+    /// so only the registry can confirm a deletion.
     async fn confirm_deleted(&self, deliveries: &[Delivery]) -> Result<Vec<bool>, RegistryError> {
         let connection = self.registry.session().connection();
         self.registry.session().sync().await?;
@@ -132,7 +136,7 @@ impl Transactions {
         let groups = Arc::clone(&self.groups);
         let outcome = Outcome::of(marker.transaction_result);
 
-        // A task of its own, so that the deadline doesn't interrupt the loading of a large group.
+        // Spawn a task, so that the deadline doesn't interrupt the loading of a large group.
         let ending = tokio::spawn(async move { groups.end_transaction(&group, key, outcome).await });
         match tokio::time::timeout(GROUP_DEADLINE, ending).await {
             Ok(Ok(result)) => result,

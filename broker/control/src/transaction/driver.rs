@@ -1,4 +1,5 @@
-//! The task that owns the [`Coordinator`]: it feeds it requests and results, and performs its actions.
+//! The task that owns the [`Coordinator`] state machine: feeds it requests and results, and performs its
+//! actions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -83,8 +84,8 @@ impl Driver {
             tokio::select! {
                 Some(command) = queue.recv() => {
                     self.on_command(command);
-                    // The other partitions of the same Produce request are about to follow; together they
-                    // cost one write.
+                    // Yield, because the other partitions of the same Produce request are about to follow,
+                    // and can share one write.
                     tokio::task::yield_now().await;
                 }
                 Some(result) = self.in_flight.join_next() => self.on_result(result),

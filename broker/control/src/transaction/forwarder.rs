@@ -20,12 +20,13 @@ use super::peers::{Peers, wire_topics};
 const BATCH: usize = 4096;
 const VERSION: i16 = 5;
 
-/// What a partition's leader or a group's coordinator requests before a transaction's first write.
+/// What a partition's leader or a group's coordinator asks of the transaction coordinator before a
+/// transaction's first write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Enlist {
     /// Add the participant to the transaction (protocol version 2).
     Add,
-    /// Check that the producer has added it (protocol version 1).
+    /// Check that the producer has already added the participant (protocol version 1).
     Verify,
 }
 
@@ -57,7 +58,8 @@ impl Forwarder {
         };
         let queue = {
             let mut queues = self.queues.lock();
-            // A task that has panicked over one client's request must not fail those of all others.
+            // Replace a forwarding task that has panicked over one client's request, or it would fail all
+            // other clients' requests.
             queues.retain(|_, queue| !queue.is_closed());
             queues.entry(broker).or_insert_with(start).clone()
         };
@@ -72,7 +74,8 @@ impl Forwarder {
 async fn forward(peers: Arc<Peers>, broker: BrokerId, mut queue: mpsc::Receiver<Queued>) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, BATCH).await > 0 {
-        // The other partitions of the same Produce request are about to follow; together they cost one write.
+        // Yield, because the other partitions of the same Produce request are about to follow, and can share
+        // one write.
         tokio::task::yield_now().await;
         batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(BATCH - batch.len()));
         batch.retain(|(_, reply)| !reply.is_closed());

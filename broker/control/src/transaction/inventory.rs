@@ -3,8 +3,8 @@
 //!
 //! Ids are hashed into buckets, and each bucket has one coordinator. An orphan is a transaction that is open
 //! in a partition, although no record lists that partition, as after an unclean election or a restore of the
-//! registry. No marker will come for it, so it would hold the last stable offset for ever. It is committed
-//! only if a record proves that decision, and aborted otherwise.
+//! registry. No marker will come for such a hanging transaction, so it would hold back the last stable offset
+//! forever. An orphan is committed only if a record proves that decision, and aborted otherwise.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -29,18 +29,18 @@ loggos_metrics::declare! {
         "Idle transactional ids that were evicted at loggos.transaction.ids.max";
 }
 
-/// Buckets that are read at the same time.
+/// How many buckets of transactional ids are read concurrently.
 const BUCKETS_AT_ONCE: usize = 8;
-/// Ids that one write deletes.
+/// The most transactional ids that one write deletes.
 const DELETES_AT_ONCE: usize = 128;
 /// How often the need for a scan is checked.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// A change of the brokers is followed by a second scan, for what the former coordinator wrote before it
-/// noticed.
+/// After the brokers have changed, a second scan follows this much later. It finds what the former
+/// transaction coordinator wrote before noticing the change.
 const RESCAN_AFTER: Duration = Duration::from_secs(5);
-/// The time between scans otherwise, while transactions are written or unfinished.
+/// The time between routine scans, which run only while transactions are written or unfinished.
 const SCAN_EVERY: Duration = Duration::from_secs(600);
-/// The longest time between scans while there are too many ids.
+/// The longest time between scans while this broker has more transactional ids than its limit.
 const EVICT_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,12 +49,13 @@ enum Buckets {
     All,
 }
 
+/// A transaction that is open in a partition, and for which no coordinator may ever send a marker.
 pub struct OpenTransaction {
     pub producer: Producer,
     pub participant: Participant,
-    /// The number in that producer's last marker there.
+    /// The transaction number in this producer's last marker in the partition.
     pub last_marker: Option<i32>,
-    /// The timestamp of its last batch.
+    /// The timestamp of the transaction's last batch.
     pub written: Timestamp,
 }
 
@@ -62,7 +63,8 @@ impl OpenTransaction {
     /// How the partition should end this transaction, given its producer's readable `records`; `None` if it
     /// must stay open.
     fn verdict(&self, records: &[TransactionRecord], is_any_unreadable: bool) -> Option<Outcome> {
-        // The record keeps a participant until it has its marker, so the coordinator will still send one.
+        // A record lists a participant until the participant has its marker, so the coordinator will still
+        // send the marker.
         if records.iter().any(|record| record.participants.contains(&self.participant)) {
             return None;
         }
@@ -81,25 +83,26 @@ impl OpenTransaction {
             return record.state.outcome();
         }
 
-        // Otherwise it is one of those after the last marker. A restored registry may lack it, but is then
-        // older than it.
+        // Otherwise the open transaction is one of the transactions after the last marker. A restored
+        // registry may lack the transaction, but the record is then older than the transaction's last batch.
         let earliest = self.last_marker.unwrap_or(0).checked_add(1)?;
         let decided = record.number - i32::from(record.state == TransactionState::Ongoing);
-        // All decisions from `commits_since` on were commits, so it doesn't matter which of them this was.
+        // All decisions from `commits_since` on were commits, so it doesn't matter which of those
+        // transactions this was.
         let is_committed =
             (record.commits_since?..=decided).contains(&earliest) && self.written <= record.updated;
         is_committed.then_some(Outcome::Commit)
     }
 }
 
-/// The epochs of the brokers that coordinate transactions. Buckets move only when these change.
+/// The epochs of the brokers that coordinate transactions. Buckets move only when these epochs change.
 fn broker_epochs(view: &View) -> Vec<BrokerEpoch> {
     let coordinators = view.transaction_coordinators();
     coordinators.iter().filter_map(|id| view.brokers.get(id)).map(|broker| broker.epoch).collect()
 }
 
 impl Transactions {
-    /// Scans this broker's buckets whenever that is due, until the task is cancelled.
+    /// Scans this broker's buckets of transactional ids whenever a scan is due, until the task is cancelled.
     pub(super) async fn keep_inventory(&self) {
         let mut scanned_for = Vec::new();
         let mut scanned_at = Instant::now();
@@ -136,7 +139,8 @@ impl Transactions {
         }
     }
 
-    /// Whether a new id may be created. Eviction begins at the limit, and rejection at twice the limit.
+    /// Whether a new transactional id may be created. Eviction begins at the limit, and rejection at twice
+    /// the limit.
     pub fn has_capacity(&self) -> bool {
         self.ids.load(Ordering::Relaxed) < self.share_of_ids().saturating_mul(2)
     }
@@ -167,7 +171,7 @@ impl Transactions {
         };
         self.scan(Buckets::Own, &mut visit).await?;
 
-        // Keeps the ids that were created during the scan.
+        // Add the difference instead of storing the count, so that ids created during the scan stay counted.
         self.ids.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
 
         self.needs_scan.fetch_or(!unfinished.is_empty(), Ordering::Relaxed);
@@ -213,7 +217,7 @@ impl Transactions {
         };
         self.scan(Buckets::Own, &mut sort).await?;
 
-        // Completion is written late, so the driver may know more than the registry.
+        // The state `Complete` is written lazily, so ask the driver, which may know more than the registry.
         let current =
             futures::future::join_all(decided.iter().map(|(id, _)| self.describe(id.clone()))).await;
         for ((id, stored), current) in decided.into_iter().zip(current) {
@@ -222,9 +226,9 @@ impl Transactions {
         Ok(())
     }
 
-    /// For transactions that are open in partitions: `None` if a coordinator may send the marker, else the
-    /// outcome with which the partition should end it. That holds only for a transaction that was open before
-    /// this call and still is.
+    /// Finds hanging transactions. For each transaction that is open in a partition, returns `None` if a
+    /// coordinator may still send the marker, else the outcome with which the partition should end the
+    /// transaction. The result is valid only for a transaction that was open before this call and still is.
     ///
     /// # Errors
     /// `COORDINATOR_NOT_AVAILABLE`.
@@ -278,8 +282,8 @@ impl Transactions {
             }
         }
 
-        // A later connection's server may lag behind the sync, and a missed id would make its transaction an
-        // orphan.
+        // Fail after a reconnection: the new server may lag behind the sync, and a missed id would make its
+        // transaction look like an orphan.
         if self.registry.session().connection() == connection {
             Ok(unreadable)
         } else {

@@ -1,5 +1,6 @@
-//! Offsets in transactions, at the group's coordinator (KIP-447). It reads the transaction's record from the
-//! registry itself, so consumers never wait for a transaction coordinator once the decision is durable.
+//! Commits and fetches offsets that are part of transactions, at the group coordinator (KIP-447). The group
+//! coordinator reads the transaction's record from the registry itself, so consumers never wait for a
+//! transaction coordinator once the decision is durable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,15 +19,15 @@ use crate::group::TopicNamePartition;
 use crate::group::event::Caller;
 use crate::group::{Client, Offsets, PendingCommit};
 
-/// A `require_stable` fetch waits for pending offsets up to this age. Older ones belong to long transactions,
-/// and the wait would delay the heartbeats that follow on the connection.
+/// A `require_stable` fetch waits for pending offsets up to this age. Older pending offsets belong to long
+/// transactions, and the wait would delay the heartbeats that follow on the connection.
 const STABLE_WAIT_MS: i64 = 500;
 
 /// A group's offsets, as one OffsetFetch request sees them.
 #[derive(Default)]
 pub struct FetchedOffsets {
     pub offsets: Offsets,
-    /// The partitions that had to be stable, and are not.
+    /// The partitions for which the request requires stable offsets, but which still have pending offsets.
     pub unstable: BTreeSet<TopicNamePartition>,
 }
 
@@ -77,8 +78,8 @@ impl Transactions {
             self.enlist(&id, producer, participant.clone(), mode).await?;
         }
 
-        // The guard comes before the read: a marker that passes in between would leave the offsets pending
-        // for ever.
+        // Take the guard before reading the transaction's record, or a marker that passes in between would
+        // leave the offsets pending forever.
         let guard = self.groups.guard_commit(&group, &caller, &client.user, producer.id).await?;
         let read = self
             .registry
@@ -107,10 +108,12 @@ impl Transactions {
             .await
     }
 
-    /// A group's offsets. Those of transactions that were decided before this call are no longer pending.
+    /// Serves OffsetFetch. The offsets of transactions that were decided before this call are no longer
+    /// pending.
     ///
-    /// For the partitions that `must_be_stable`, it waits briefly for the offsets that are pending on
-    /// arrival. Later ones count as having come after this fetch: a busy group is hardly ever without any.
+    /// For the partitions that `must_be_stable`, waits briefly for the offsets that are pending when the
+    /// request arrives. Offsets that become pending later count as coming after this fetch, since a busy
+    /// group nearly always has some.
     pub async fn fetch_offsets(
         &self,
         group: &GroupId,
@@ -150,7 +153,8 @@ impl Transactions {
         })
     }
 
-    /// Applies the decisions whose markers have not arrived yet, and returns whether there were any.
+    /// Commits or discards the pending offsets of decided transactions whose markers have not arrived yet.
+    /// Returns whether there were any.
     async fn end_decided(&self, group: &GroupId, offsets: &Offsets) -> Result<bool, ErrorCode> {
         let pending: BTreeMap<TransactionKey, TransactionalId> = offsets
             .values()
@@ -161,8 +165,8 @@ impl Transactions {
             return Ok(false);
         }
 
-        // `resolve` needs records that were read after the offsets. It aborts the offsets of a transaction
-        // that the record doesn't have, and an older record could lack one that is ongoing.
+        // `resolve` needs records that were read after the offsets. `resolve` aborts the offsets of a
+        // transaction that the record doesn't have, and an older record could lack an ongoing transaction.
         let (keys, ids): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
         let records = self.registry.transactions(&ids).await.map_err(|error| unavailable(&error))?;
         let endings = keys.into_iter().zip(records).filter_map(|(key, read)| {

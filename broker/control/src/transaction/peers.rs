@@ -1,4 +1,4 @@
-//! Calls to other brokers. Each call has a connection to itself: responses come in order, and a request that
+//! Calls to other brokers. Each call has a connection of its own: responses come in order, and a request that
 //! waits for a marker must not delay that marker.
 
 use std::collections::HashMap;
@@ -22,7 +22,7 @@ use crate::metadata::{Metadata, TopicView, View};
 
 /// How long connecting may take, and for how long the connection may then be silent.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A call that takes so long has the link probed.
+/// A call that takes this long triggers a probe of the link.
 const SUSPECT_AFTER: Duration = Duration::from_millis(750);
 
 const PRODUCE_VERSION: i16 = 9;
@@ -92,7 +92,8 @@ impl Peers {
     ) -> Result<T::Response, PeerError> {
         let epoch_in = |view: &View| view.brokers.get(&broker).map(|known| known.epoch);
         let epoch = epoch_in(&self.metadata.view()).ok_or(PeerError::NoResponse)?;
-        // A link that was bad before the call may still carry it, as a wrong MTU does a small one.
+        // Give up only if the link turns bad during the call. A link that was bad before may still carry the
+        // call, since small requests pass despite a wrong MTU.
         let is_cut = |view: &View| view.is_cut(self.dialer.me(), broker);
         let was_cut = is_cut(&self.metadata.view());
         let is_lost = |view: &View| epoch_in(view) != Some(epoch) || (is_cut(view) && !was_cut);

@@ -1,4 +1,5 @@
-//! Which broker coordinates a transactional id, and which takes a marker. Both follow from the view alone.
+//! Which broker coordinates a transactional id, and which broker receives a marker. Both follow from the view
+//! alone.
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::transaction::Participant;

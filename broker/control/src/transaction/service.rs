@@ -29,18 +29,20 @@ const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
 /// How long [`Transactions::enlist`] retries: longer than a failover.
 const ENLIST_DEADLINE: Duration = Duration::from_millis(1500);
 const ENLIST_BACKOFF: Backoff = Backoff::from_millis(1, 64);
-/// Commands that wait for the driver.
+/// The most commands that may wait for the driver.
 pub(super) const QUEUE: usize = 4096;
 /// The longest transactional id, and the longest id of a group in a transaction, in bytes.
 const NAME_BYTES_MAX: usize = 4096;
 
+/// A message to the transaction coordinator's driver task.
 pub enum Command {
     Request(Request, oneshot::Sender<Reply>),
-    /// Finish this id's transaction.
+    /// Take over this id's unfinished transaction, which a scan has found.
     Adopt(TransactionalId),
 }
 
-/// This broker's transaction coordinator, and its client of the others.
+/// This broker's transaction coordinator, which also forwards requests to other brokers' transaction
+/// coordinators.
 pub struct Transactions {
     pub(super) me: BrokerId,
     pub(super) registry: Registry,
@@ -49,9 +51,10 @@ pub struct Transactions {
     pub(super) groups: Arc<Groups>,
     pub(super) peers: Arc<Peers>,
     pub(super) commands: mpsc::Sender<Command>,
-    /// The ids in this broker's buckets: those of the last scan, and those created since.
+    /// The number of transactional ids in this broker's buckets: the count of the last scan, plus the ids
+    /// created since.
     pub(super) ids: AtomicUsize,
-    /// Whether a scan may find something that the last one didn't settle.
+    /// Whether a new scan may find something that the last scan didn't settle.
     pub(super) needs_scan: AtomicBool,
     forwarder: Forwarder,
 }
@@ -63,7 +66,7 @@ pub const fn is_valid_name(name: &str) -> bool {
 
 /// Logs a registry error, and returns the error code for clients.
 pub(super) fn unavailable(error: &RegistryError) -> ErrorCode {
-    // The broker's registration reports outages.
+    // Log an outage only at debug level, since the broker's registration already reports it.
     if error.retriable() {
         tracing::debug!(%error, "can't reach the registry for a transaction");
     } else {
@@ -133,9 +136,9 @@ impl Transactions {
         self.request(request).await?.record.map(|record| *record).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)
     }
 
-    /// Adds a participant to a producer's transaction, or verifies that it is there, at whichever broker
-    /// coordinates it. After a success the participant is sure to get a marker that was decided after this
-    /// call began.
+    /// Adds a participant to a producer's transaction, or verifies that the participant was added, at
+    /// whichever broker coordinates the transaction. After a success the participant is sure to get a marker
+    /// that was decided after this call began.
     ///
     /// # Errors
     /// `PRODUCER_FENCED`, `INVALID_PRODUCER_ID_MAPPING`, `TRANSACTION_ABORTABLE`; `COORDINATOR_NOT_AVAILABLE`

@@ -18,6 +18,7 @@ use crate::group::config::Limits;
 use crate::group::event::{Action, Caller, Event, MemberIdentity, MemberInfo, Reply, RequestId, unknown};
 use crate::group::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord, PauseStage};
 
+/// The state of a classic group, as in Kafka's `ClassicGroupState`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Phase {
     /// The group has no members, but may still have committed offsets.

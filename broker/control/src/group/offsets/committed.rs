@@ -19,6 +19,7 @@ use crate::metadata::View;
 /// A commit that repeats the stored offset is written only if the stored record is older than this age.
 pub(crate) const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 
+/// A group's offset records, by topic partition.
 pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
 
 /// Whether the offset's topic exists, and has not been recreated since the commit.
@@ -26,6 +27,7 @@ pub(crate) fn is_current(view: &View, partition: &TopicNamePartition, record: &O
     view.topics.get(&partition.0).is_some_and(|topic| record.is_of(topic.id))
 }
 
+/// One group's cached offsets, with the node version that fences their writes.
 #[derive(Debug)]
 pub struct Committed {
     /// The version of the group's registry node. Offset writes require this version, which fences a replaced

@@ -29,6 +29,7 @@ loggos_metrics::declare! {
         "Committed offsets that were written";
 }
 
+/// Queues the offset commits of all groups, and writes them to the registry in rounds.
 pub(crate) struct Committer {
     store: GroupStore,
     commits: Mutex<Commits<InFlightGuard>>,

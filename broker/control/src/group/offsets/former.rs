@@ -11,6 +11,7 @@ use crate::group::TopicNamePartition;
 /// Limits the offsets per log line, so that journald and most log collectors accept the line.
 const ENTRIES_PER_LINE: usize = 200;
 
+/// Why a group's offsets were replaced or removed.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Cause {
     Reset,

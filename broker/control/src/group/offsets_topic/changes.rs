@@ -60,6 +60,7 @@ enum Found {
     Value(Vec<u8>),
 }
 
+/// Watches the registry's groups, and yields the records that `__consumer_offsets` lacks.
 pub struct Changes {
     registry: Registry,
     watch: TreeWatch,

@@ -49,6 +49,7 @@ impl Summary {
     }
 }
 
+/// This broker's groups without members, indexed by last use and by expiry.
 #[derive(Debug, Default)]
 pub(super) struct Inventory {
     /// All empty groups, including loaded groups, ordered by when they last had a member or a commit.

@@ -173,6 +173,7 @@ impl LockedGroup {
     }
 }
 
+/// This broker's group coordinator: serves the requests of all groups that the broker coordinates.
 pub struct Groups {
     me: BrokerId,
     pub store: GroupStore,

@@ -16,6 +16,7 @@ use crate::group::assignor::{TopicIdPartition, Topics};
 /// How many tombstones are read concurrently.
 const READS: usize = 128;
 
+/// The start offsets that an expired share group leaves in the registry.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Tombstone {
     version: i32,

@@ -30,6 +30,7 @@ impl TryFrom<String> for TaskId {
     }
 }
 
+/// Whether a member runs a Kafka Streams task, or keeps a standby copy of the task's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Role {
@@ -37,6 +38,7 @@ pub(crate) enum Role {
     Standby,
 }
 
+/// A member's Kafka Streams tasks, each with its role.
 pub(super) type Tasks = BTreeMap<TaskId, Role>;
 
 /// A member as the assignor sees it: its process id, and the tasks whose state the member has.

@@ -14,7 +14,7 @@ fn hash(text: &str) -> String {
     hex::encode(digest(&SHA256, text.as_bytes()))
 }
 
-/// An entry's position in its chain.
+/// An audit entry's position in its hash chain.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Link {
     broker: i32,
@@ -38,11 +38,11 @@ impl Link {
         Self { broker, started_ms, sequence: 0, previous: String::new() }
     }
 
-    /// Formats the entry for `count` equal events at this position, and advances.
+    /// Formats the audit entry for `count` equal events at this position, and advances to the next position.
     pub(super) fn append(&mut self, time_ms: i64, event: &impl Serialize, count: u64) -> String {
         let mut text = serde_json::to_string(&Entry { time_ms, event, count, link: self })
             .expect("an event is a plain struct");
-        // Removes the closing brace, which follows the hash.
+        // Remove the closing brace, which is added again after the hash field.
         text.pop();
 
         self.sequence += 1;
@@ -51,11 +51,11 @@ impl Link {
     }
 }
 
-/// The part of a chain that has been verified.
+/// The part of a hash chain that has been verified so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Chain {
     pub broker: i32,
-    /// When that broker started.
+    /// When the broker started the run that this chain belongs to.
     pub started_ms: i64,
     /// The first sequence number seen. Above 0 if retention has removed the beginning.
     pub first: u64,
@@ -68,7 +68,7 @@ pub struct Chain {
     recent: BTreeMap<u64, String>,
 }
 
-/// The most entries that a broker sends, and so may repeat, at once.
+/// The most entries that a broker sends in one batch, and so the most that a retry can repeat.
 pub(super) const BATCH_ENTRIES: usize = 256;
 
 /// What is wrong with an entry. The fields are the broker's id and sequence numbers.
@@ -76,13 +76,13 @@ pub(super) const BATCH_ENTRIES: usize = 256;
 pub enum ChainError {
     #[error("not an audit entry")]
     NotAnEntry,
-    /// The entry's sequence number is not above the last one.
+    /// The entry's sequence number is not above the previous entry's.
     #[error("entry {1} of broker {0} is out of place")]
     OutOfOrder(i32, u64),
     /// The entry's hash doesn't match its text.
     #[error("entry {1} of broker {0} was altered")]
     Altered(i32, u64),
-    /// The entries of this inclusive range are missing before it.
+    /// The entries of this inclusive range are missing before the checked entry.
     #[error("entries {1} to {2} of broker {0} are missing")]
     Missing(i32, u64, u64),
     /// The entry names another predecessor.
@@ -128,7 +128,8 @@ impl Verifier {
         };
 
         chain.last = sequence;
-        // The stated hash, so that an altered entry doesn't also fail the link of its intact successor.
+        // Continue from the stated hash, so that an altered entry doesn't also fail the link of its intact
+        // successor.
         chain.hash = stated.to_owned();
         chain.recent.insert(sequence, own);
         if chain.recent.len() > 2 * BATCH_ENTRIES {
@@ -143,7 +144,7 @@ impl Verifier {
     }
 }
 
-/// An entry's link, its true hash and the hash that it states.
+/// Parses an entry into its position in the chain, its computed hash, and the hash that it states.
 fn parse(entry: &[u8]) -> Option<(Link, String, &str)> {
     let text = std::str::from_utf8(entry).ok()?;
     let (body, stated) = text.strip_suffix("\"}")?.rsplit_once(HASH_FIELD)?;

@@ -1,4 +1,4 @@
-//! What an audit entry says. Never secrets, passwords or records.
+//! The contents of an audit entry. An entry never contains secrets, passwords or records.
 
 use std::net::SocketAddr;
 
@@ -7,7 +7,7 @@ use serde::Serialize;
 use crate::client_text::{one_line, printable};
 use crate::security::identity::{Identity, Principal};
 
-/// Characters of an action, a reason, an error or a changed value.
+/// The most characters of an action, a reason, an error or a changed value.
 pub(super) const ITEM_LENGTH_MAX: usize = 2000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -20,7 +20,7 @@ pub enum EventKind {
     LoginFailed,
 }
 
-/// One changed value; `None` where it didn't exist.
+/// One changed value in an audit entry. `before` or `after` is `None` where the value didn't exist.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Transition {
     subject: String,
@@ -35,6 +35,7 @@ impl Transition {
     }
 }
 
+/// An audited action: who did or attempted what, through which listener, and with what result.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct Event {
     pub event: EventKind,
@@ -45,9 +46,9 @@ pub struct Event {
     pub client_id: String,
     pub api: String,
     pub actions: Vec<String>,
-    /// The deciding ACLs.
+    /// The reasons for the authorization decisions, such as the deciding ACLs.
     pub reasons: Vec<String>,
-    /// What failed of a change.
+    /// The errors of the parts of a change that failed.
     pub errors: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub changes: Vec<Transition>,

@@ -41,18 +41,18 @@ pub const TOPIC_RULE: &str =
 
 /// Repeats of an event within this time become one entry.
 const MERGE_INTERVAL: Duration = Duration::from_secs(60);
-/// Distinct events of one kind that are recorded in that time. Changes have no limit.
+/// The most distinct events of one kind that are recorded per [`MERGE_INTERVAL`]. Changes have no limit.
 const DISTINCT_MAX: usize = 1000;
-/// How long a shutdown waits for the topic.
+/// How long a shutdown waits for the queued entries to reach the audit topic.
 const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
-/// Bytes of entries that wait for the topic.
+/// The most bytes of entries that wait to be written to the audit topic.
 const QUEUE_BYTES: usize = 8 << 20;
-/// Actions, reasons and errors in one entry. A larger change has several entries.
+/// The most actions, reasons and errors in one entry. A larger change is split into several entries.
 const ITEMS_MAX: usize = 25;
-/// Changed values in one entry. With [`ITEM_LENGTH_MAX`], these keep an entry below the largest batch of the
-/// topic.
+/// The most changed values in one entry. With [`ITEM_LENGTH_MAX`], the limits keep an entry below the audit
+/// topic's largest batch.
 const CHANGES_MAX: usize = 8;
-/// The listener in entries about the coordinator's port.
+/// The listener name in entries about the coordinator's port.
 const COORDINATOR: &str = "COORDINATOR";
 
 /// Whether the action is denied because it is on the audit topic, whatever that topic's ACLs say.
@@ -70,7 +70,7 @@ pub fn protects(authorizer: &Authorizer, action: Action<'_>, resource: Resource<
     }
 }
 
-/// How much is recorded.
+/// Which events the audit log records.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Level {
     Off,
@@ -80,7 +80,7 @@ pub(super) enum Level {
 }
 
 impl Level {
-    /// From the config `loggos.audit`.
+    /// Derives the level from the config `loggos.audit`.
     pub(super) fn new(config: AuditLevel, has_authorizer: bool) -> Self {
         match config {
             AuditLevel::Off => Self::Off,
@@ -91,21 +91,23 @@ impl Level {
     }
 }
 
-/// Entries that the topic doesn't have yet.
+/// The entries that wait to be written to the audit topic.
 #[derive(Default)]
 struct Queue {
     entries: VecDeque<String>,
     bytes: usize,
 }
 
-/// The events of this interval, and how often each has happened since its entry.
+/// The events of the current merge interval, each with how often it has repeated since its entry was written.
 type Repeats = BTreeMap<EventKind, BTreeMap<Event, u64>>;
 
+/// One broker's audit log, which writes each entry to the log and queues it for the audit topic.
 pub struct Audit {
     level: Level,
     trust: Trust,
     next: Mutex<Link>,
-    /// Held while an event is recorded, so that none follows the switch to mode `open`.
+    /// The repeated events. The lock is held while an event is recorded, so that no event follows the switch
+    /// to mode `open`.
     repeats: Mutex<Repeats>,
     queue: watch::Sender<Queue>,
 }
@@ -113,7 +115,7 @@ pub struct Audit {
 impl Audit {
     pub(super) fn new(me: BrokerId, level: Level, trust: Trust) -> Self {
         if trust.options().is_unused {
-            // The policy that a new server starts with is no change.
+            // The security policy that a new server starts with is not a change, so discard its notices.
             trust.take_notices();
         }
 
@@ -220,7 +222,7 @@ impl Audit {
     }
 
     fn append(&self, event: &Event, count: u64) {
-        // Held to the end, so that the log and the queue are in the chain's order.
+        // Hold the lock to the end, so that the log and the queue get the entries in the chain's order.
         let mut next = self.next.lock();
         let entry = next.append(clock::now().raw(), event, count);
         tracing::info!(target: "audit", reserved = tracing::field::Empty, "audit {entry}");
@@ -235,7 +237,8 @@ impl Audit {
         });
     }
 
-    /// Records the server's notices, and the repeats of each interval.
+    /// The background task: records the server's security notices, and the repeated events at the end of each
+    /// interval.
     pub(super) async fn run(&self) {
         let mut next_merge = Instant::now() + MERGE_INTERVAL;
         loop {

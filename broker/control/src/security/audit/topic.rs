@@ -21,11 +21,11 @@ use crate::transaction::{PeerError, Peers};
 /// How long each step of a write may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// Failures in a row after which a warning is logged. A new topic or leader causes a few.
+/// A warning is logged after this many failures in a row. A new topic or leader causes a few failures.
 const FAILURES_TOLERATED: u64 = 20;
 /// A batch ends with the entry that passes this size.
 const BATCH_BYTES: usize = 256 << 10;
-/// 90 days or 1 GiB, whatever the brokers' defaults are.
+/// The audit topic's configs: a retention of 90 days or 1 GiB, whatever the brokers' defaults are.
 const CONFIGS: [(&str, &str); 5] = [
     ("cleanup.policy", "delete"),
     ("max.message.bytes", "1048588"),
@@ -54,7 +54,7 @@ impl TopicWriter {
         Self { admin, peers: Peers::new(dialer, metadata) }
     }
 
-    /// Drains the queue until it is aborted.
+    /// Writes the queued entries to the audit topic until the task is aborted.
     #[boxed]
     pub async fn run(self, security: Arc<Security>) {
         let queue = &security.audit.queue;
@@ -67,7 +67,8 @@ impl TopicWriter {
             let (count, batch) =
                 unacknowledged.take().unwrap_or_else(|| first_batch(&queue.borrow(), producer));
             let Err(error) = self.write(batch.clone()).await else {
-                // The ISR has the batch. Only this task removes entries, so they are still the first `count`.
+                // The ISR has the batch. Only this task removes entries, so the batch is still the queue's
+                // first `count` entries.
                 failures = 0;
                 producer.base_sequence = producer.base_sequence.plus(count as i32);
                 queue.send_modify(|queue| {
@@ -79,11 +80,13 @@ impl TopicWriter {
             };
 
             match error {
-                // As after an unclean election, this batch will never be accepted.
+                // The leader will never accept this batch, as after an unclean election, so start over with a
+                // new producer id.
                 WriteError::Produce(PeerError::Rejected(code)) if !code.retriable() => {
                     producer = new_producer()
                 }
-                // The leader may have it, and recognises only the same batch as a retry.
+                // Resend the same batch: the leader may have appended it, and deduplicates only an identical
+                // batch.
                 _ => unacknowledged = Some((count, batch)),
             }
 
@@ -102,7 +105,8 @@ impl TopicWriter {
     }
 }
 
-/// A producer whose id is far above those that the registry gives out, so it needs no request.
+/// A new idempotent producer. Its random id is far above the ids that the registry assigns, so no
+/// InitProducerId is needed.
 fn new_producer() -> BatchProducer {
     let id = ProducerId::new(rand::random_range(1 << 62..i64::MAX));
     BatchProducer { id, epoch: ProducerEpoch::new(0), base_sequence: Sequence::new(0) }

@@ -1,4 +1,5 @@
-//! The values before and after a change of security. A credential appears only as a description.
+//! Collects the values before and after a change of ACLs, quotas or credentials, for the audit log. A
+//! credential appears only as a description.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,7 +11,7 @@ use parking_lot::Mutex;
 use super::event::Transition;
 use loggos_config::Configs;
 
-/// The values that one request has changed so far. Clones share them.
+/// The values that one request has changed so far. Clones share the list.
 #[derive(Clone, Debug, Default)]
 pub struct Transitions(Arc<Mutex<Vec<Transition>>>);
 
@@ -41,8 +42,8 @@ impl Transitions {
     }
 }
 
-/// The checksum of its salt distinguishes a new credential from the old one, and says nothing about the
-/// password.
+/// Describes a credential by the checksum of its salt, which distinguishes a new credential from the old
+/// credential but reveals nothing about the password.
 fn describe_credential(stored: &str) -> String {
     let field = |name| stored.split(',').find_map(|field| field.strip_prefix(name)).unwrap_or_default();
     format!(

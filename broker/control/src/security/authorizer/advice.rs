@@ -11,9 +11,9 @@ use super::USER_TYPE;
 /// The longest name in an advised command, in bytes.
 const NAME_BYTES_MAX: usize = 400;
 
-/// The command that allows exactly this user this operation on this resource, quoted for a shell: clients
-/// choose the names in it. `None` if no ACL is that exact, as for a group named `*`, or if a name can't be
-/// printed as it is.
+/// The `loggos acl allow` command that grants exactly this user this operation on this resource. The names
+/// are quoted for a shell, since clients choose them. `None` if no ACL is that exact, as for a group named
+/// `*`, or if a name can't be printed as it is.
 pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -> Option<String> {
     let Resource { resource_type, name } = resource;
     let fits = |name: &str| {
@@ -25,7 +25,7 @@ pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -
         return None;
     }
 
-    // Without its type, such a name would be read as a whole principal, or as an option.
+    // Prefix `User:` if the name would otherwise be parsed as a whole principal, or as an option.
     let user_type = if user.contains(':') || user.starts_with('-') { USER_TYPE } else { "" };
     let literal = if name.ends_with(WILDCARD) { "--literal " } else { "" };
     let end_of_options = if name.starts_with('-') { "-- " } else { "" };
@@ -34,7 +34,7 @@ pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -
     Some(format!("loggos acl allow {user_type}{} {} {resource}", shell_word(user), operation.word()))
 }
 
-/// Why an ACL that Kafka accepts matches no request.
+/// Why an ACL that Kafka accepts can never match a request; `None` if the ACL is effective.
 pub fn why_ineffective(Acl { pattern, entry }: &Acl) -> Option<&'static str> {
     let is_wildcard = pattern.pattern_type == PatternType::Literal && pattern.name == WILDCARD;
     let has_operation = entry.operation == Operation::All

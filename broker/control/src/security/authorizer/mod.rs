@@ -24,10 +24,10 @@ const USER_TYPE: &str = "User:";
 
 #[derive(Debug, thiserror::Error)]
 pub enum SuperUsersError {
-    /// This entry can match no principal.
+    /// This entry of `super.users` can match no principal.
     #[error("super.users has {0:?}: write User:a;User:b, with semicolons")]
     Malformed(String),
-    /// It names the anonymous user on a server that other machines can reach.
+    /// `super.users` names the anonymous user, on a server that other machines can reach.
     #[error(
         "super.users has User:ANONYMOUS, which gives everything to every client without a login: \
          remove it, brokers don't need it"
@@ -35,7 +35,7 @@ pub enum SuperUsersError {
     Anonymous,
 }
 
-/// The broker configs that take part in decisions.
+/// The broker configs that affect authorization decisions.
 #[derive(Clone, Debug, Default)]
 pub struct Policy {
     super_users: Vec<String>,
@@ -68,11 +68,11 @@ pub struct Action<'a> {
     pub operation: Operation,
 }
 
-/// A decision, by its reason.
+/// An authorization decision, with its reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Decision<'a> {
     SuperUser,
-    /// This ACL allows or denies it.
+    /// This ACL allows or denies the action.
     Acl(&'a ResourcePattern, &'a AclEntry),
     /// The resource has no ACLs, and `allow.everyone.if.no.acl.found` is true.
     Unprotected,
@@ -102,7 +102,7 @@ impl fmt::Display for Decision<'_> {
     }
 }
 
-/// The entries of one pattern, sorted by user.
+/// The ACL entries of one resource pattern, sorted by user.
 #[derive(Debug)]
 struct PatternAcls {
     pattern: ResourcePattern,
@@ -114,7 +114,7 @@ fn user_of(entry: &AclEntry) -> Option<&str> {
 }
 
 impl PatternAcls {
-    /// The entry that decides `action` here: one that denies, else one that allows.
+    /// The entry of this pattern that decides `action`: an entry that denies, else an entry that allows.
     fn deciding(&self, action: Action<'_>) -> Option<&AclEntry> {
         let mut allowing = None;
         for user in [Some(action.user), Some(WILDCARD)] {
@@ -155,7 +155,7 @@ fn applies(entry: &AclEntry, action: Action<'_>) -> bool {
 struct Index {
     wildcard: Option<PatternAcls>,
     literals: HashMap<String, PatternAcls>,
-    /// By the length of the prefix.
+    /// The prefixed patterns, grouped by the length of the prefix.
     prefixes: BTreeMap<usize, HashMap<String, PatternAcls>>,
 }
 
@@ -237,7 +237,8 @@ impl Authorizer {
         let mut allowed = None;
         let literal = index.literals.get(resource.name).into_iter();
         for acls in literal.chain(index.prefixes_of(resource.name)).chain(&index.wildcard) {
-            // The resource has ACLs, if only for other users, so it is not unprotected.
+            // The resource has ACLs, even if only for other users, so `allow.everyone.if.no.acl.found`
+            // doesn't apply.
             default = Decision::NoMatch;
             match acls.deciding(action).map(|entry| Decision::Acl(&acls.pattern, entry)) {
                 Some(decision) if !decision.is_allowed() => return decision,
@@ -249,7 +250,7 @@ impl Authorizer {
 
     /// Whether the action is allowed on some resource of a type (KIP-679). Takes time linear in the patterns.
     pub fn allows_any(&self, action: Action<'_>, resource_type: ResourceType) -> bool {
-        // The empty name stands for those that only the wildcard matches.
+        // The empty name stands for all resources that only the wildcard pattern matches.
         match self.decide(action, Resource { resource_type, name: "" }) {
             Decision::NoMatch => {}
             decision => return decision.is_allowed(),

@@ -1,4 +1,4 @@
-//! Properties of the authorizer, beside a plain scan of all ACLs.
+//! Property tests of the authorizer, which compare it with a plain scan of all ACLs.
 
 use proptest::prelude::*;
 use proptest::sample::select;

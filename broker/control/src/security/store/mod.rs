@@ -1,4 +1,5 @@
-//! This broker's copy of the ACLs, users of both kinds and quotas in the registry, and the changes to them.
+//! This broker's copy of the registry's ACLs, quotas, Kafka users and registry users, and the writes that
+//! change them.
 //!
 //! Watches keep the copy current within milliseconds. A caller that is about to deny a client calls
 //! [`Store::refresh`] first, so a user or an ACL works on every broker as soon as its creation is
@@ -31,18 +32,18 @@ use crate::controller::AdminError;
 use loggos_config::Configs;
 pub use state::SecurityState;
 
-/// How long a refresh is waited for. After that, the known state decides.
+/// How long a caller waits for a refresh. After that, the cached state decides.
 const REFRESH_DEADLINE: Duration = Duration::from_secs(2);
-/// Attempts at a change that conflicts with other brokers' changes.
+/// How often to try a change that conflicts with other brokers' changes.
 const ATTEMPTS: u64 = 20;
-/// Patterns that are written at the same time.
+/// How many resource patterns' ACLs are written concurrently.
 const WRITES: usize = 32;
 /// The largest node of ACLs. ZooKeeper drops the connection of a client that sends a megabyte.
 const NODE_BYTES_MAX: usize = 900_000;
-/// The longest path of a user or client id.
+/// The longest registry path of a user or client id.
 const PATH_BYTES_MAX: usize = 8192;
 
-/// A change to an entity's configs. It runs again after a conflict.
+/// A function that changes an entity's configs. It is called again after a write conflict.
 pub type ConfigChange<'a> = &'a (dyn Fn(&mut Configs) -> Result<(), AdminError> + Sync);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,9 +56,9 @@ struct Shared {
     state: RwLock<SecurityState>,
     has_quotas: AtomicBool,
     version: watch::Sender<u64>,
-    /// Counts the requests for a refresh.
+    /// The number of refreshes that have been requested. Each request takes the next number as its ticket.
     tickets: AtomicU64,
-    /// The last of them that has been served.
+    /// The highest ticket whose refresh is complete.
     served: watch::Sender<u64>,
     refresh_requested: Notify,
     catch_up_requested: Notify,
@@ -83,7 +84,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Reads everything. The returned future keeps it current.
+    /// Reads all ACLs, users and quotas. The returned future keeps the store current.
     pub(super) async fn load(
         registry: Registry,
         policy: Policy,
@@ -130,7 +131,7 @@ impl Store {
         self.state().connection_creation_rate(address)
     }
 
-    /// Counts the changes.
+    /// A counter that increases with each change of the state.
     pub fn version(&self) -> u64 {
         *self.shared.version.borrow()
     }
@@ -154,15 +155,15 @@ impl Store {
     }
 
     async fn request_sync(&self, requested: &Notify) -> bool {
-        // The watcher reads `tickets` before it syncs, so only a sync that begins after this serves the
-        // ticket.
+        // The watcher reads `tickets` before it syncs, so only a sync that begins after this increment can
+        // serve the ticket.
         let ticket = self.shared.tickets.fetch_add(1, Ordering::SeqCst) + 1;
         requested.notify_one();
         let mut served = self.shared.served.subscribe();
         tokio::time::timeout(REFRESH_DEADLINE, served.wait_for(|served| *served >= ticket)).await.is_ok()
     }
 
-    /// Changes an entity's configs by compare-and-set, and waits until the state has them.
+    /// Changes an entity's configs by compare-and-set, and waits until this broker's copy has the change.
     #[boxed]
     pub async fn alter_entity(
         &self,
@@ -206,8 +207,8 @@ impl Store {
         Ok(())
     }
 
-    /// Creates or deletes ACLs, atomically for each pattern, and waits until the state shows it. Returns the
-    /// failures.
+    /// Creates or deletes ACLs, atomically for each pattern, and waits until this broker's copy has the
+    /// change. Returns the failures.
     #[boxed]
     pub async fn alter_acls(
         &self,

@@ -13,7 +13,7 @@ use loggos_registry::Znode;
 use crate::security::authorizer::{Authorizer, Policy};
 use loggos_config::Configs;
 
-/// Paths with their nodes, or `None` for deleted ones.
+/// Registry paths, each with its node, or with `None` if the node was deleted.
 pub(super) type Nodes = Vec<(String, Option<Znode>)>;
 
 pub struct SecurityState {
@@ -22,7 +22,7 @@ pub struct SecurityState {
     pub quotas: BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>,
     /// The configs of the users that have any.
     pub(super) users: BTreeMap<String, Configs>,
-    /// The sealed registry users, by name.
+    /// The encrypted records of the registry users, by name.
     pub(crate) registry_users: BTreeMap<String, Vec<u8>>,
     /// The nodes of deleted or replaced registry users that had an unmarked certificate, by name.
     pub(crate) former_registry_users: BTreeMap<String, Vec<u8>>,
@@ -89,8 +89,8 @@ impl SecurityState {
     pub(super) fn connection_creation_rate(&self, address: IpAddr) -> Option<f64> {
         let is_address =
             |name: &str| name.parse().is_ok_and(|ip: IpAddr| ip.to_canonical() == address.to_canonical());
-        // Backwards, so that the default comes last.
-        // `Ip` sorts after all other entities, and its default before all addresses.
+        // Search backwards, so that the default quota comes last. `Ip` sorts after all other entities, and
+        // its default before all addresses.
         let mut addresses = self.quotas.range(ClientEntity::Ip(EntityName::Default)..).rev();
         let (_, quotas) = addresses
             .find(|(entity, _)| matches!(entity, ClientEntity::Ip(ip) if ip.name().is_none_or(is_address)))?;
@@ -98,7 +98,8 @@ impl SecurityState {
     }
 }
 
-/// An unreadable node denies everything: it may have held an ACL that denies.
+/// Parses a node's ACL entries. An unreadable node denies everything, since it may have held an ACL that
+/// denies.
 fn entries(path: &str, data: &[u8]) -> Vec<AclEntry> {
     AclRecord::from_bytes(data).map(|record| record.acls).unwrap_or_else(|error| {
         tracing::error!(
@@ -113,7 +114,7 @@ fn entries(path: &str, data: &[u8]) -> Vec<AclEntry> {
 }
 
 fn configs(path: &str, data: &[u8]) -> Configs {
-    // The parser's error could quote a credential.
+    // Don't log the parser's error, which could quote a credential.
     ConfigRecord::from_bytes(data).map(|record| record.config).unwrap_or_else(|_| {
         tracing::error!(
             path,

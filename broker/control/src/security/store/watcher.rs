@@ -1,4 +1,4 @@
-//! The task that keeps the store current.
+//! The task that keeps this broker's copy of the ACLs, users and quotas current.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,16 +16,17 @@ use super::Shared;
 use super::state::{Nodes, SecurityState};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The least time between two syncs that denied clients cause.
+/// The least time between two registry syncs that are caused by denied clients.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The subtrees about the users of the coordinator's port.
+/// The subtrees that store the registry users, who may use the coordinator's port.
 const REGISTRY_USER_ROOTS: [&str; 2] = [REGISTRY_USERS, FORMER_REGISTRY_USERS];
 
+/// The ZooKeeper watches on the ACLs, users and quotas.
 pub(super) struct Watches {
     /// Changed paths, and `None` when a watch has ended.
     events: Vec<BoxStream<'static, Option<String>>>,
-    /// Whether the ensemble is too old to report changes.
+    /// Whether the ZooKeeper ensemble is too old for persistent watches, so that changes must be polled.
     is_polling: bool,
 }
 
@@ -49,7 +50,7 @@ pub(super) async fn load(registry: &Registry) -> Result<(Watches, Nodes), Regist
     Ok((watches, registry.nodes(paths).await?))
 }
 
-/// Follows changes and serves refreshes until it is aborted.
+/// Applies the registry's changes and serves refreshes until the task is aborted.
 pub(super) async fn run(shared: Arc<Shared>, registry: Registry, mut watches: Watches) {
     loop {
         follow(&shared, &registry, watches).await;
@@ -57,7 +58,7 @@ pub(super) async fn run(shared: Arc<Shared>, registry: Registry, mut watches: Wa
     }
 }
 
-/// Applies changes, and returns `None` when some may have been missed.
+/// Applies the registry's changes. Returns `None` when some changes may have been missed.
 async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> Option<()> {
     let mut next_refresh = Instant::now();
     loop {
@@ -71,7 +72,8 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
             () = shared.catch_up_requested.notified() => None,
         };
 
-        // Without a changed path, a sync was requested. It serves the tickets that were taken before it.
+        // No changed path means that a sync was requested. The sync serves all tickets that were taken before
+        // it began.
         let ticket = changed.is_none().then(|| shared.tickets.load(Ordering::SeqCst));
         if ticket.is_some() {
             if watches.is_polling {
@@ -79,7 +81,7 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
                 tokio::time::sleep(REFRESH_INTERVAL).await;
                 return None;
             }
-            // The events of all earlier writes arrive before the reply.
+            // ZooKeeper delivers the watch events of all earlier writes before the reply to `sync`.
             registry.session().sync().await.ok()?;
             next_refresh = Instant::now() + REFRESH_INTERVAL;
         }
@@ -106,7 +108,7 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
 async fn reload(shared: &Shared, registry: &Registry) -> Watches {
     let mut is_logged = false;
     loop {
-        // Read before `load` syncs, so that it serves no later request.
+        // Read the ticket before `load` syncs, so that this reload doesn't count for a later request.
         let ticket = shared.tickets.load(Ordering::SeqCst);
         match load(registry).await {
             Ok((watches, nodes)) => {

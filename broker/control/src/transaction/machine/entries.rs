@@ -14,14 +14,15 @@ use super::event::{Action, Now, Request, Ticket};
 use crate::deadlines::Deadlines;
 use crate::quarantine::{Panicked, Quarantine, Subject};
 
+/// All transactional ids in this coordinator's memory, with their deadlines.
 #[derive(Default)]
 pub(super) struct Entries {
     by_id: BTreeMap<TransactionalId, Box<Entry>>,
     timers: Deadlines<TransactionalId>,
     /// The ids that the next `advance` visits.
     due: BTreeSet<TransactionalId>,
-    /// The ids whose access to the registry was begun by an entry that has panicked since. The new entry
-    /// doesn't advance until that result has arrived, so that it can't take it for the result of its own.
+    /// The ids whose entry panicked while it had a registry access in flight. The replacement entry doesn't
+    /// advance until that access's result has arrived, so that it can't mistake the result for its own.
     abandoned: BTreeSet<TransactionalId>,
     /// The effects of the steps that have succeeded.
     outbox: Outbox,
@@ -43,7 +44,7 @@ impl Entries {
         self.on_event(&id, now, |entry, out| entry.enqueue(now, ticket, request, out));
     }
 
-    /// Lets an id's entry handle the result of its access to the registry.
+    /// Lets a transactional id's entry handle the result of its registry access.
     pub(super) fn on_result(
         &mut self,
         id: &TransactionalId,
@@ -59,7 +60,7 @@ impl Entries {
         self.due.insert(id.clone());
     }
 
-    /// Lets an id's entry handle any other event.
+    /// Lets a transactional id's entry handle an event other than the result of a registry access.
     pub(super) fn on_event(
         &mut self,
         id: &TransactionalId,
@@ -119,8 +120,9 @@ impl Entries {
             return entry;
         }
 
-        // No write, marker or response of this step leaves. The writes and markers of earlier steps may still
-        // take effect, which is as harmless as those of a second coordinator.
+        // The step has panicked, so discard its writes and markers, and turn its responses into errors. The
+        // writes and markers of earlier steps may still take effect, which is as harmless as the effects of a
+        // second coordinator.
         for action in effects.actions {
             if let Action::Reply(ticket, _) = action {
                 self.outbox.actions.push(Action::Reply(ticket, Err(Panicked.into())));

@@ -1,8 +1,8 @@
 //! One transactional id in a coordinator's memory: the cached record and the requests that wait for it.
 //!
 //! The cache may be stale, because another broker may have coordinated the id meanwhile. So a request gets
-//! its response only after a compare-and-set or a read that began after it arrived. All waiting requests
-//! share one such access.
+//! its response only after a compare-and-set or a read that began after the request arrived. All waiting
+//! requests share one such access.
 
 use std::time::{Duration, Instant};
 
@@ -17,18 +17,20 @@ use super::ongoing::{Admission, OngoingTransaction};
 use super::transition::{Denied, Transition};
 use crate::quarantine::Panicked;
 
-/// Requests that may wait for one id.
+/// The most requests that may wait for one transactional id.
 const WAITERS_MAX: usize = 4096;
 /// The backoff after a failed access to the registry.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// How long the state `Complete` waits for the next transaction's write, before it gets a write of its own.
+/// How long the state `Complete` waits to be replaced by the next transaction's write, before it is written
+/// by itself.
 const COMPLETE_AFTER: Duration = Duration::from_secs(1);
 /// How long an unused record stays cached.
 const CACHED_FOR: Duration = Duration::from_secs(30);
 /// Undelivered markers are reported after this time.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
-/// Where entries put the work that they need done.
+/// The effects that the transactional ids' entries have requested: registry reads and writes, markers and
+/// replies.
 #[derive(Default)]
 pub(super) struct Outbox {
     pub reads: Vec<TransactionalId>,
@@ -50,9 +52,9 @@ struct Waiter {
     ticket: Ticket,
     request: Request,
     arrived: Instant,
-    /// When it must be evaluated again.
+    /// When the request must be evaluated again.
     deadline: Instant,
-    /// Whether an access to the registry has begun since it arrived.
+    /// Whether a registry access has begun since the request arrived.
     is_covered: bool,
     /// The request's response, if the write in flight succeeds.
     reply: Option<Reply>,
@@ -66,16 +68,17 @@ enum Pending {
     Retry(Instant),
 }
 
+/// One transactional id's cached record, and the requests that wait for it.
 pub(super) struct Entry {
     id: TransactionalId,
-    /// The node as last seen, less the participants that have acknowledged their marker since.
+    /// The id's registry node as last seen, minus the participants that have acknowledged their marker since.
     stored: Option<StoredTransaction>,
     must_read: bool,
     pending: Option<Pending>,
     waiters: Vec<Waiter>,
     ongoing: Option<OngoingTransaction>,
     spare: Option<ProducerId>,
-    /// When to write the state `Complete`, which only the cache has yet.
+    /// When to write the state `Complete`, which so far exists only in the cache.
     complete_at: Option<Instant>,
     stuck_at: Option<Instant>,
     evict_at: Instant,
@@ -131,7 +134,7 @@ impl Entry {
         let pending = self.pending.take();
         assert!(matches!(pending, Some(Pending::Read)), "{}: a result without a read in flight", self.id);
 
-        // A node that was deleted and created again may repeat a version, but has another producer id.
+        // Compare the producer too: a recreated node may repeat a version, but has a different producer id.
         let identity = |stored: &StoredTransaction| (stored.version, stored.record.producer);
         match result {
             Ok(stored) if stored.as_ref().map(identity) == self.stored.as_ref().map(identity) => {}
@@ -152,7 +155,8 @@ impl Entry {
         match result {
             WriteResult::Durable => {
                 self.report(&record, timed_out, out);
-                // The write required the cached version, or created the node.
+                // The new version is known without a read: the write either required the cached version, or
+                // created the node.
                 let version = self.stored.as_ref().map_or(0, |stored| stored.version.wrapping_add(1));
                 self.adopt(now, Some(StoredTransaction { record: *record, version }), out);
                 self.send_replies(out);
@@ -243,8 +247,8 @@ impl Entry {
         is_finished && self.pending.is_none() && self.waiters.is_empty() && self.complete_at.is_none()
     }
 
-    /// Applies the timeout and the waiting requests to `draft`. Returns whether any of them lacks a producer
-    /// id.
+    /// Applies the timeout and the waiting requests to `draft`. Returns whether any of them needs a new
+    /// producer id.
     fn evaluate(&mut self, now: Now, draft: &mut Option<TransactionRecord>, timed_out: bool) -> bool {
         let mut transition = Transition { now: now.wall, spare: &mut self.spare };
         for waiter in &mut self.waiters {
@@ -252,7 +256,8 @@ impl Entry {
         }
 
         if timed_out && let Some(record) = draft.as_mut() {
-            // The abort bumps the epoch, which fails only for want of a new producer id.
+            // The abort bumps the epoch, which fails only if the epochs are exhausted and no new producer id
+            // is at hand.
             let aborted = transition.time_out(record);
             if aborted.is_err() {
                 return true;
@@ -292,8 +297,8 @@ impl Entry {
         let Some(StoredTransaction { record, .. }) = &mut self.stored else { return };
         let Prepare(marker) = record.state else { return };
         let Some(unmarked) = record.participants.iter().next() else {
-            // This may be lost: a coordinator that still reads `Prepare` repeats the markers, which is
-            // harmless.
+            // `Complete` is not durable yet and may be lost. A coordinator that then reads `Prepare` repeats
+            // the markers, which is harmless.
             record.state = Complete(marker.outcome);
             self.complete_at = Some(now + COMPLETE_AFTER);
             self.stuck_at = None;
@@ -378,8 +383,8 @@ impl Entry {
         }
     }
 
-    /// After a failure the node is read again even if no request comes: a decision may be durable and need
-    /// its markers.
+    /// Fails the waiting requests after a registry error. The node is read again even if no request comes,
+    /// since a decision may be durable and need its markers.
     fn back_off(&mut self, now: Instant, out: &mut Outbox) {
         self.must_read = true;
         self.pending = Some(Pending::Retry(now + RETRY_BACKOFF));

@@ -9,15 +9,16 @@ use loggos_registry::{StoredTransaction, TransactionWrite};
 
 use crate::group::ClientConnection;
 
+/// The current time on both clocks, as input to the transaction coordinator's state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Now {
-    /// For deadlines.
+    /// The monotonic time, for deadlines.
     pub instant: Instant,
-    /// For records, which other brokers read.
+    /// The wall-clock time, for records that other brokers read.
     pub wall: Timestamp,
 }
 
-/// Connects a reply with its request.
+/// Identifies a request to the transaction coordinator, so that the reply can be matched with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ticket(pub u64);
 
@@ -30,16 +31,17 @@ pub enum Protocol {
     V2,
 }
 
-/// A producer's request for an epoch.
+/// An InitProducerId request, by which a producer asks for a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Init {
     pub timeout_ms: i32,
-    /// A running producer's current id and epoch (KIP-360); `None` for a new one.
+    /// A running producer's current id and epoch (KIP-360); `None` for a new producer.
     pub expected: Option<Producer>,
     /// Whether there is capacity for another transactional id.
     pub may_create: bool,
 }
 
+/// What a request asks the transaction coordinator to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operation {
     /// Abort any ongoing transaction and bump the epoch.
@@ -48,32 +50,36 @@ pub enum Operation {
     Add(Producer, Vec<Participant>),
     /// Check that the ongoing transaction has this participant.
     Verify(Producer, Participant),
-    /// Commit or abort.
+    /// Commit or abort the transaction (EndTxn).
     End(Producer, Outcome, Protocol),
     Describe,
 }
 
+/// A request to the transaction coordinator about one transactional id.
 #[derive(Clone, Debug)]
 pub struct Request {
     pub id: TransactionalId,
     pub operation: Operation,
     /// The connection, if the request comes straight from the producer.
     pub connection: Option<ClientConnection>,
-    /// How long it may wait for the last transaction's markers before it gets `CONCURRENT_TRANSACTIONS`.
+    /// How long the request may wait for the last transaction's markers before it gets
+    /// `CONCURRENT_TRANSACTIONS`.
     pub max_wait: Duration,
 }
 
+/// The transaction coordinator's response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Granted {
     /// The producer id and epoch to use from now on.
     pub producer: Producer,
-    /// For `Describe`, the record. Participants that have their marker are left out.
+    /// For `Describe`, the transaction's record. Participants that already have their marker are left out.
     pub record: Option<Box<TransactionRecord>>,
 }
 
+/// The transaction coordinator's response, or the error code for the client.
 pub type Reply = Result<Granted, ErrorCode>;
 
-/// The result of reading an id: `None` if it is unknown.
+/// The result of reading a transactional id's record: `Ok(None)` if the id is unknown.
 pub type ReadResult = Result<Option<StoredTransaction>, ErrorCode>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -86,15 +92,17 @@ pub enum WriteResult {
     Unknown,
 }
 
+/// Where a transaction marker must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Destination {
     Leader(BrokerId),
     GroupCoordinator(BrokerId),
-    /// The partition seems deleted. It needs no marker if the registry confirms that.
+    /// The partition seems to be deleted. If the registry confirms the deletion, the partition needs no
+    /// marker.
     Deleted,
 }
 
-/// A marker for one participant.
+/// A transaction marker that must be delivered to one participant: a partition or a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Delivery {
     pub id: TransactionalId,
@@ -102,7 +110,8 @@ pub struct Delivery {
     pub participant: Participant,
 }
 
-/// An input. Every action except `Reply` and `Report` must be followed by the event with its result.
+/// An input of the transaction coordinator's state machine. Every action except `Reply` and `Report` must be
+/// followed by the event with its result.
 #[derive(Clone, Debug)]
 pub enum Event {
     Request(Ticket, Request),
@@ -119,12 +128,13 @@ pub enum Event {
     Delivered(Destination, Vec<bool>),
 }
 
+/// An effect of the transaction coordinator's state machine, which the driver performs.
 #[derive(Clone, Debug)]
 pub enum Action {
     Reply(Ticket, Reply),
     /// Read these ids, linearizably.
     Read(Vec<TransactionalId>),
-    /// Make these writes, all or none.
+    /// Make these registry writes atomically.
     Write(Vec<TransactionWrite>),
     /// Get an unused producer id.
     AllocateProducerId(TransactionalId),
@@ -133,14 +143,14 @@ pub enum Action {
     Report(TransactionalId, Report),
 }
 
-/// Something that an operator may want to know.
+/// Something about a transactional id that the driver counts in metrics or logs for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Report {
-    /// The id is new.
+    /// The transactional id was created.
     Created,
     Decided(Outcome),
     /// A transaction was aborted after this many milliseconds.
     TimedOut(i32),
-    /// This participant has not taken its marker for a long time.
+    /// This participant has not acknowledged its marker for a long time.
     Stuck(Participant),
 }

@@ -14,7 +14,8 @@ const REQUEST_MARKERS: usize = 4096;
 /// The backoff before failed markers are routed again.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Finds the destination for a participant's marker; `None` while it has no leader.
+/// Finds the destination for a participant's marker; `None` while no live broker is responsible for the
+/// participant.
 pub type Route<'a> = &'a dyn Fn(&Participant) -> Option<Destination>;
 
 #[derive(Default)]
@@ -36,20 +37,20 @@ impl MarkerQueues {
         self.unrouted.push(delivery);
     }
 
-    /// Takes the result of a request, and returns the markers that it delivered.
+    /// Handles the result of a WriteTxnMarkers request, and returns the markers that were delivered.
     pub(super) fn on_delivered(&mut self, destination: Destination, acknowledged: &[bool]) -> Vec<Delivery> {
-        // The queue is removed, so that `poll` never finds an idle one without markers.
+        // Remove the queue, so that `poll` never finds an idle queue without markers.
         let Queue { waiting, mut in_flight } = self.queues.remove(&destination).unwrap_or_default();
         assert!(!in_flight.is_empty(), "a result without markers in flight to {destination:?}");
 
         let mut flags = acknowledged.iter();
         self.failed.extend(in_flight.extract_if(.., |_| flags.next() != Some(&true)));
-        // Leaders may have moved while these waited.
+        // Route the waiting markers again, since leaders may have moved meanwhile.
         self.unrouted.extend(waiting);
         in_flight
     }
 
-    /// Sends the requests that may be sent.
+    /// Routes the queued markers, and sends a request to each destination that has none in flight.
     pub(super) fn poll(&mut self, now: Instant, route: Route<'_>, actions: &mut Vec<Action>) {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.unrouted.append(&mut self.failed);

@@ -5,13 +5,13 @@
 //! | `event` | requests, events and actions |
 //! | `transition` | the protocol's rules, on one record |
 //! | `entry` | one id's cached record and waiting requests |
-//! | `entries` | all ids in memory: their deadlines, and what a panic does to one |
+//! | `entries` | all ids in memory: their deadlines, and what a panic does to an id |
 //! | `ongoing` | a transaction's deadline; the defence against late EndTxn requests |
 //! | `rounds` | batches of reads and writes |
 //! | `markers` | queues of markers |
 //!
-//! Any number of coordinators may serve one id at the same time without harm, so none needs a lease or a
-//! loading phase.
+//! Any number of coordinators may serve one id at the same time without harm, so no coordinator needs a lease
+//! or a loading phase.
 
 mod entries;
 mod entry;
@@ -37,6 +37,7 @@ pub use markers::Route;
 use rounds::Rounds;
 pub use transition::verify;
 
+/// The transaction coordinator's pure state machine, for all transactional ids in memory.
 #[derive(Default)]
 pub struct Coordinator {
     entries: Entries,
@@ -49,8 +50,8 @@ impl Coordinator {
         Self { entries: Entries::new(quarantine), ..Self::default() }
     }
 
-    /// Takes an event. Its effects come out of the next [`Coordinator::poll`], so that events in a row share
-    /// their writes.
+    /// Handles an event. The effects come out of the next [`Coordinator::poll`], so that consecutive events
+    /// share their writes.
     pub fn handle(&mut self, now: Now, event: Event) {
         let Self { entries, rounds, markers } = self;
         let at = now.instant;

@@ -1,10 +1,11 @@
 //! What a coordinator knows about an ongoing transaction beyond its record: its deadline, and which
-//! connections may end it.
+//! connections may end the transaction.
 //!
 //! In protocol version 1, nothing in an EndTxn request names its transaction. A request that its client
-//! abandoned, for example in the socket of a paused broker, could end the *next* transaction halfway. So it
-//! is accepted at once only from a connection that got a response during this transaction. On any other it is
-//! held, to see whether its client has closed the connection after it (decision 0031).
+//! abandoned, for example in the socket of a paused broker, could end the *next* transaction halfway. So an
+//! EndTxn is accepted at once only from a connection that got a response during this transaction. On any
+//! other connection the request is held, to see whether its client has since closed the connection (decision
+//! 0031).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -14,20 +15,22 @@ use loggos_protocol::registry::transaction::{Producer, TransactionRecord, Transa
 use super::event::{Now, Operation, Protocol, Request};
 use crate::group::ClientConnection;
 
-/// Connections that are remembered per transaction; some clients use a pool.
+/// The most connections that are remembered per transaction. Some clients use a pool of connections.
 const CONNECTIONS_MAX: usize = 32;
 
 pub(super) struct OngoingTransaction {
     producer: Producer,
     number: i32,
     pub expires: Instant,
-    /// When this coordinator first saw it.
+    /// When this coordinator first saw the transaction.
     seen: Instant,
-    /// Whether it is known to be the first of its epoch, so that no request can be meant for an earlier one.
+    /// Whether this is known to be the first transaction of its producer epoch, so that no request can be
+    /// meant for an earlier transaction.
     is_first: bool,
     connections: VecDeque<ClientConnection>,
 }
 
+/// Whether an EndTxn request, which its client may have abandoned, may end the ongoing transaction.
 pub(super) enum Admission {
     Accept,
     HoldUntil(Instant),
@@ -44,7 +47,7 @@ impl OngoingTransaction {
                 && before.number.wrapping_add(1) == record.number
         });
 
-        // The clock of the broker that began it may be ahead of ours.
+        // The age can't be negative, though the clock of the broker that began the transaction may be ahead.
         let age = now.wall.raw().saturating_sub(record.started.raw()).max(0);
         let left = u64::try_from(i64::from(record.timeout_ms).saturating_sub(age)).unwrap_or(0);
         let expires = now.instant + Duration::from_millis(left);
@@ -70,8 +73,8 @@ impl OngoingTransaction {
         }
     }
 
-    /// Judges a request that arrived at `arrived`, and that may end the transaction in `draft`. `known` is
-    /// `None` while that transaction's beginning is not durable.
+    /// Decides whether a request that arrived at `arrived` may end the transaction in `draft`. `known` is
+    /// `None` while the beginning of that transaction is not durable.
     pub(super) fn admit(
         known: Option<&Self>,
         draft: Option<&TransactionRecord>,
@@ -92,14 +95,15 @@ impl OngoingTransaction {
             return Admission::Accept;
         }
 
-        // A client that still waits by then was waiting when this transaction had begun, so it means this
-        // one.
+        // A client that is still waiting at that time was also waiting after this transaction began, so its
+        // request is meant for this transaction.
         let until = arrived.max(known.seen) + ClientConnection::HOLD;
         if connection.is_open() && now < until {
             return Admission::HoldUntil(until);
         }
 
-        // A proxy may keep an abandoned connection open. It is suspect while the producer has another.
+        // A proxy may keep an abandoned connection open, so distrust this connection while the producer has
+        // another open connection.
         let is_only_connection =
             connection.is_open() && !known.connections.iter().any(ClientConnection::is_open);
         if is_only_connection { Admission::Accept } else { Admission::Reject }

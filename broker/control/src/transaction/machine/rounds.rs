@@ -8,16 +8,17 @@ use loggos_registry::TransactionWrite;
 
 use super::event::Action;
 
-/// The most ids in a round.
+/// The most transactional ids in one round of reads or writes.
 const ROUND_IDS: usize = 512;
 /// A round of writes is closed once it has this many bytes. With the largest record, it stays below
 /// ZooKeeper's 1 MiB.
 const ROUND_BYTES: usize = 256 << 10;
-/// The bytes of a write without its id and participants.
+/// The estimated bytes of a write, without its transactional id and participants.
 const WRITE_BYTES: usize = 320;
-/// Rounds of writes in flight. A round that is not full waits until there is none.
+/// The most rounds of writes in flight. A round that is not full waits until no round is in flight.
 const WRITE_ROUNDS: usize = 4;
 
+/// The transactional ids' registry reads and writes that wait to be batched.
 #[derive(Default)]
 pub(super) struct Rounds {
     reads: VecDeque<TransactionalId>,
@@ -45,7 +46,7 @@ impl Rounds {
         self.writing -= 1;
     }
 
-    /// Begins the rounds that may begin.
+    /// Begins new rounds of reads and writes, as far as the limits on rounds in flight allow.
     pub(super) fn poll(&mut self, actions: &mut Vec<Action>) {
         if !self.is_reading && !self.reads.is_empty() {
             self.is_reading = true;
@@ -69,7 +70,7 @@ impl Rounds {
             && bytes < ROUND_BYTES
             && let Some(write) = self.writes.pop_front()
         {
-            // Percent-encoding may triple the id.
+            // Percent-encoding in the node's path may triple the id's length.
             bytes += WRITE_BYTES + 3 * write.id.as_str().len() + write.record.participants.weight();
             round.push(write);
         }

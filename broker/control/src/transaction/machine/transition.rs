@@ -21,12 +21,13 @@ use super::event::{Granted, Init, Operation, Protocol};
 /// The most bytes that a transaction's participants may take in its record: about 80,000 partitions.
 const PARTICIPANTS_BYTES_MAX: usize = 480 << 10;
 
+/// Why an operation can't be applied to a transaction's record, or not yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Denied {
     Error(ErrorCode),
-    /// It must wait until the last transaction is complete.
+    /// The request must wait until the previous transaction is complete.
     AwaitsMarkers,
-    /// It must wait for an unused producer id.
+    /// The request must wait for an unused producer id.
     AwaitsProducerId,
 }
 
@@ -36,7 +37,7 @@ impl From<ErrorCode> for Denied {
     }
 }
 
-/// What transitions need besides the record.
+/// Applies operations to a transaction's record. Holds what the state transitions need besides the record.
 pub struct Transition<'a> {
     pub now: Timestamp,
     /// An unused producer id, taken for a new transactional id or when the epochs are exhausted.
@@ -136,11 +137,12 @@ impl Transition<'_> {
         }
 
         if record.state != Ongoing && !new.is_empty() {
-            // Markers carry the number as their coordinator epoch, so it wraps to 0 and is never negative.
+            // Markers carry the transaction number in their coordinator epoch field, so the number wraps to 0
+            // and is never negative.
             record.number = record.number.wrapping_add(1) & i32::MAX;
             record.state = Ongoing;
             record.started = self.now;
-            // The producer has used its current epoch, so a request with the previous one is no retry.
+            // The producer has used its current epoch, so a request with the previous epoch is no retry.
             record.previous = None;
         }
         Ok(())
@@ -166,7 +168,8 @@ impl Transition<'_> {
                 decide(record, fence, outcome);
             }
             (Protocol::V2, Prepare(_)) => return Err(Denied::AwaitsMarkers),
-            // The producer can't know whether any of its writes arrived.
+            // Accept an abort without an ongoing transaction: the producer can't know whether any of its
+            // writes arrived.
             (Protocol::V2, _) if outcome == Outcome::Abort => {
                 self.bump(record, Some(producer))?;
                 record.state = Complete(outcome);
@@ -177,8 +180,8 @@ impl Transition<'_> {
         Ok(())
     }
 
-    /// Bumps the epoch; only `previous` may repeat that request. Returns what markers must carry to fence the
-    /// old epoch.
+    /// Bumps the producer epoch. Only the producer `previous` may retry the request that caused the bump.
+    /// Returns the producer id and epoch that markers must carry to fence the old epoch.
     fn bump(
         &mut self,
         record: &mut TransactionRecord,
@@ -186,7 +189,7 @@ impl Transition<'_> {
     ) -> Result<Producer, Denied> {
         let epoch = record.producer.epoch.raw().saturating_add(1);
         let fence = Producer { id: record.producer.id, epoch: ProducerEpoch::new(epoch) };
-        // No client gets the last epoch, because nothing could fence it.
+        // No client gets the highest epoch, because no later epoch could fence it.
         let next = if epoch == i16::MAX { self.new_producer()? } else { fence };
         assert!(
             next != record.producer && next.epoch.raw() < i16::MAX,
@@ -209,8 +212,8 @@ fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) 
     assert_eq!(record.state, Ongoing, "a transaction is decided only once");
     record.state = Prepare(Marker { producer, number: record.number, outcome });
 
-    // The first of an unbroken run of commits. It proves the outcome of an earlier transaction to a partition
-    // that has lost the marker.
+    // Remember the first transaction of an unbroken run of commits. The number proves an earlier
+    // transaction's outcome to a partition that has lost its marker.
     record.commits_since =
         (outcome == Outcome::Commit).then(|| record.commits_since.unwrap_or(record.number));
 }
