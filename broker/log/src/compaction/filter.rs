@@ -1,4 +1,4 @@
-//! What remains of each batch in a pass. Pure.
+//! Decides which records of each batch a compaction pass keeps. Pure.
 //!
 //! | Record | Is removed |
 //! |---|---|
@@ -7,8 +7,8 @@
 //! | Transaction marker | After the delete horizon, which is set once its transaction has no records left |
 //! | Without a key, or undecodable | Never; nor is a later tombstone for a key of an undecodable batch |
 //!
-//! Each known producer keeps the header of its last batch and its last marker, from which a new replica
-//! learns its sequence and epoch.
+//! For each known producer, the header of its last batch and its last marker are kept. A new replica learns
+//! the producer's sequence and epoch from them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,13 +17,13 @@ use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 
 use super::offset_map::LatestOffsets;
 
-/// With more keys in undecodable batches, all later tombstones stay.
+/// The most keys of undecodable batches that are tracked. With more keys, all later tombstones are kept.
 const PINNED_KEYS_MAX: usize = 100_000;
 
 /// The batches that no `read_committed` consumer sees.
 pub(super) struct Invisible {
     pub log_start: Offset,
-    /// The marker's offset of each aborted transaction, by producer and first offset.
+    /// The offset of each aborted transaction's marker, by producer id and the transaction's first offset.
     pub aborted: BTreeMap<(ProducerId, Offset), Offset>,
 }
 
@@ -39,26 +39,29 @@ impl Invisible {
     }
 }
 
-/// When tombstones and markers are removed.
+/// The bounds that decide when tombstones and transaction markers are removed.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Expiry {
     pub now: Timestamp,
     pub delete_retention_ms: i64,
-    /// Horizons from this offset on were set by another replica or by an unfinished pass, and are set again.
+    /// Delete horizons from this offset on were set by another replica or by an unfinished pass, and so are
+    /// set anew.
     pub first_dirty: Offset,
     /// Only tombstones and markers before this offset are removed.
     pub removable_before: Offset,
-    /// The last record that consumers see stays: many read until they have it.
+    /// The last record that consumers can see is always kept, because many consumers read until they have
+    /// that record.
     pub last_visible: Offset,
 }
 
+/// What a compaction pass does with one batch.
 pub(super) enum Verdict {
     Keep,
     Replace(Batch),
     Remove,
 }
 
-/// Judges the batches of one pass, from the log's start and in order.
+/// Decides the retention of each batch in one pass. The batches must come in order, from the log start.
 pub(super) struct Filter {
     latest: LatestOffsets,
     invisible: Invisible,
@@ -67,10 +70,10 @@ pub(super) struct Filter {
     expiry: Expiry,
     /// The producers whose current transaction has records left.
     with_records: BTreeSet<ProducerId>,
-    /// The keys of the batches that can't be rewritten, whose tombstones must stay; `None` stands for any
-    /// key.
+    /// The keys in batches that can't be rewritten. Tombstones for these keys must stay. `None` stands for
+    /// all keys.
     pinned: Option<BTreeSet<Vec<u8>>>,
-    /// The earliest horizon among the batches that remain.
+    /// The earliest delete horizon among the batches that remain.
     pub next_horizon: Option<Timestamp>,
 }
 
@@ -115,7 +118,8 @@ impl Filter {
         }
     }
 
-    /// Keeps a batch that can't be rewritten. Consumers may still read it.
+    /// Keeps a batch that can't be rewritten, and pins its keys, because consumers may still read its
+    /// records.
     fn pin(&mut self, batch: &Batch) -> Verdict {
         let records = batch::records(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         // If the keys are unknown or too many, `pinned` stays `None`, which pins every key.
@@ -131,7 +135,8 @@ impl Filter {
         Verdict::Keep
     }
 
-    /// Filters committed records, or a marker that nothing needs, which expires like a tombstone.
+    /// Filters the records of a committed batch. Also handles a marker that is no longer needed, which
+    /// expires like a tombstone.
     fn filter_records(&mut self, batch: &Batch) -> Verdict {
         self.try_filter_records(batch).unwrap_or_else(|_| self.pin(batch))
     }

@@ -13,7 +13,7 @@
 //!
 //! A swap replaces segments by their cleaned file. `lock_files` first completes a swap that has failed
 //! halfway, which is why its guard is sometimes dropped at once. A checkpoint records only the logs that have
-//! changed, so a step that must be recorded raises the writer's `changes`.
+//! changed, so a step that must be recorded increments the writer's `changes`.
 
 mod filter;
 mod offset_map;
@@ -40,7 +40,7 @@ pub(super) use plan::Progress;
 const UNLIMITED: Offset = Offset::new(i64::MAX);
 
 pub struct CleanerResources<'a> {
-    /// The size of the offset map.
+    /// The most memory for the offset map, in bytes.
     pub offset_map_bytes: usize,
     /// Random bytes that key the offset map's hash.
     pub hash_secret: [u8; 16],
@@ -48,11 +48,12 @@ pub struct CleanerResources<'a> {
     pub throttle: &'a mut dyn FnMut(usize),
 }
 
+/// The result of one compaction pass.
 #[derive(Clone, Copy, Debug)]
 pub struct Cleaned {
-    /// The size of the replaced segments.
+    /// The total size of the segments that the pass replaced.
     pub bytes_before: u64,
-    /// The size of their replacements.
+    /// The total size of the segments that the pass wrote.
     pub bytes_after: u64,
     progress: Progress,
 }
@@ -68,7 +69,7 @@ impl Cleaned {
 pub struct Compaction {
     core: Arc<Core>,
     segments: Arc<Segments>,
-    /// Held by a pass or a repair, which write the same temporary files.
+    /// Held by a compaction pass or a repair, because both write the same temporary files.
     pub(super) rewriting: Mutex<()>,
     state: Mutex<CleaningState>,
 }
@@ -77,21 +78,22 @@ pub struct Compaction {
 struct CleaningState {
     progress: Progress,
     checkpointed: Checkpointed,
-    /// The writer's change count at the last truncation, which invalidates earlier passes and checkpoints.
+    /// The writer's change count at the last truncation. A truncation invalidates earlier passes and
+    /// checkpoints.
     truncated_at: u64,
     /// The writer's change count when the cleaner last requested a checkpoint.
     requested_at: u64,
-    /// Whether a sparse batch was copied since the leader last sent its high watermark.
+    /// Whether a batch with removed records was replicated since the leader last sent its high watermark.
     has_copied_sparse: bool,
-    /// How far the leader may have cleaned the batches that were copied from it.
+    /// The offset up to which the leader may have compacted the batches that this log has replicated.
     leader_cleaned_before: Offset,
 }
 
-/// What the last durable checkpoint says of the log.
+/// The log's state in the last durable checkpoint, as far as compaction needs it.
 #[derive(Clone, Copy, Default)]
 struct Checkpointed {
     changes: u64,
-    /// Recovery uses no file position in the segments before this offset, so they can be rewritten.
+    /// Recovery uses no file position in the segments before this offset, so those segments can be rewritten.
     sealed_before: Offset,
     journal: Lsn,
     progress: Progress,
@@ -111,7 +113,7 @@ impl Compaction {
         self.state.lock().progress
     }
 
-    /// Differs after each truncation.
+    /// A number that changes with each truncation.
     pub(super) fn truncated_at(&self) -> u64 {
         self.state.lock().truncated_at
     }
@@ -136,8 +138,8 @@ impl Compaction {
     pub(super) fn checkpointed(&self, recorded: &Recorded) {
         let mut state = self.state.lock();
         let record = &recorded.record;
-        // A state that was captured before the last truncation may call a segment sealed that is active
-        // again.
+        // Ignore a state that was captured before the last truncation: it may list a segment as sealed that
+        // is now active again.
         if recorded.changes >= state.truncated_at {
             debug_assert!(recorded.changes >= state.checkpointed.changes, "checkpoints complete in order");
             debug_assert!(record.since >= state.checkpointed.journal, "the replay fence never moves back");
@@ -159,7 +161,7 @@ impl Compaction {
         Some(Planner { segments, progress: self.progress(), config: TopicConfig::clone(&config) })
     }
 
-    /// How far the log is compacted; `None` if its policy has no `compact`.
+    /// How far the log is compacted. `None` if `cleanup.policy` doesn't include `compact`.
     pub fn status(&self) -> Option<CompactionStatus> {
         let planner = self.planner()?;
         Some(CompactionStatus {
@@ -180,25 +182,26 @@ impl Compaction {
             || progress.cleaned_before > Offset::ZERO
     }
 
-    /// Whether a replica that has the records before `offset` may miss a tombstone or marker if it continues
-    /// from this log.
+    /// Whether tombstones or markers may have been removed from `offset` on. A replica that has the records
+    /// before `offset` could miss them if it continued from this log.
     pub fn has_removed_from(&self, offset: Offset) -> bool {
         offset < self.progress().removed_before && self.is_compacted()
     }
 
-    /// Whether a cleaner may have passed `offset`, which shows that the record there was committed.
+    /// Whether compaction may have passed `offset`, which shows that the record at that offset was committed.
     pub fn has_cleaned_from(&self, offset: Offset) -> bool {
         offset < self.progress().cleaned_before
     }
 
-    /// Whether a truncation has taken records for which earlier ones were removed, so that the log must be
-    /// copied again.
+    /// Whether a truncation has removed records that had superseded earlier, now compacted records. Their
+    /// keys may have no record left, so the log must be replicated anew.
     pub fn is_truncated_into_cleaned(&self) -> bool {
         let end = self.core.end();
         self.core.start() < end && self.has_cleaned_from(end)
     }
 
-    /// Notes the leader's high watermark, which bounds its cleaning of the batches that were copied from it.
+    /// Records the leader's high watermark, which bounds how far the leader has compacted the batches that
+    /// this log has replicated.
     pub fn leader_cleans_before(&self, high_watermark: Offset) {
         if !self.core.config().cleanup_policy.compact {
             return;
@@ -206,9 +209,9 @@ impl Compaction {
 
         let mut state = self.state.lock();
 
-        // A sparse batch lacks records, which the leader may have removed for later ones anywhere below its
-        // high watermark. As this log copies those, they count as cleaned here too: truncating them would
-        // leave their keys without a record.
+        // The leader may have removed a sparse batch's missing records in favour of later records anywhere
+        // below its high watermark. As this log replicates those later records, they count as compacted here
+        // too: truncating them would leave their keys without a record.
         if state.has_copied_sparse {
             state.has_copied_sparse = false;
             state.leader_cleaned_before = high_watermark;
@@ -223,20 +226,21 @@ impl Compaction {
         state.checkpointed.changes < state.requested_at && !self.core.is_closed()
     }
 
-    /// Fails if a pass that began after the truncation `truncated_at` must stop.
+    /// Fails if a running pass must stop: the log was closed or truncated, or is no longer compacted.
+    /// `truncated_at` is the value from the start of the pass.
     fn check_cleanable(&self, truncated_at: u64) -> Result<(), LogError> {
         self.check_not_truncated(truncated_at)?;
         if self.core.config().cleanup_policy.compact { Ok(()) } else { Err(LogError::Closed) }
     }
 
-    /// Fails if the log was closed, or truncated after the truncation `truncated_at`.
+    /// Fails if the log was closed, or was truncated since `truncated_at` was read.
     pub(super) fn check_not_truncated(&self, truncated_at: u64) -> Result<(), LogError> {
         self.core.check()?;
         if self.state.lock().truncated_at == truncated_at { Ok(()) } else { Err(LogError::Closed) }
     }
 
-    /// Makes sure that no replay touches the segments before `end`, and returns the last truncation, for a
-    /// swap.
+    /// Writes the replay fence, so that no journal replay touches the segments before `end` and they can be
+    /// swapped. Returns the current `truncated_at` for the swap.
     pub(super) fn allow_swap_before(&self, end: Offset) -> Result<u64, LogError> {
         let CleaningState { checkpointed, truncated_at, .. } = *self.state.lock();
         if checkpointed.sealed_before < end {
@@ -248,7 +252,8 @@ impl Compaction {
         Ok(truncated_at)
     }
 
-    /// Cancels the current pass before a truncation. No segment is replaced until a checkpoint has followed.
+    /// Cancels the running compaction pass before a truncation. No segment is then replaced until after the
+    /// next checkpoint.
     pub(super) fn cancel_cleaning(&self, writer: &mut Writer) -> Result<(), LogError> {
         let _files = self.segments.lock_files()?;
         writer.changes += 1;
@@ -275,8 +280,8 @@ pub struct Cleaner<'a> {
 }
 
 impl Cleaner<'_> {
-    /// Closes the active segment if it is due. If a pass is due, requests the checkpoint that must precede it
-    /// and returns its urgency; higher is more urgent. Waits for the disk.
+    /// Rolls the active segment if compaction needs that. If a pass is due, requests the checkpoint that must
+    /// precede the pass, and returns the pass's urgency, where higher is more urgent. Waits for the disk.
     pub fn prepare_cleaning(&self, bounds: CleaningBounds) -> Result<Option<f64>, LogError> {
         let log = self.log;
         log.core.check()?;
@@ -298,7 +303,8 @@ impl Cleaner<'_> {
         let mut state = log.compaction.state.lock();
         state.requested_at = writer.changes;
 
-        // The checkpoint makes the reach of the pass durable before the pass removes anything.
+        // Record how far the pass will reach. The checkpoint makes that offset durable before the pass
+        // removes anything.
         let progress = &mut state.progress;
         progress.cleaned_before = progress.cleaned_before.max(plan.upto.min(log.log_end()));
         if bounds.fully_replicated && progress.next_horizon.is_some_and(|horizon| horizon <= bounds.now) {
@@ -309,8 +315,8 @@ impl Cleaner<'_> {
         Ok(Some(plan.urgency))
     }
 
-    /// Runs a pass. Returns `None` if none is due, or if a truncation, retention or a new policy cancelled
-    /// it. Waits for the disk.
+    /// Runs a compaction pass. Returns `None` if no pass is due, or if a truncation, retention or a new
+    /// `cleanup.policy` cancelled the pass. Waits for the disk.
     ///
     /// # Errors
     /// `Full`, `Corrupt` and `Io`. The log stays complete and usable.
@@ -354,12 +360,14 @@ impl Cleaner<'_> {
         }
     }
 
-    /// Records a pass, and drops the aborted transactions that it removed from the index.
+    /// Records a pass's progress, and removes the aborted transactions that the pass has cleaned from the
+    /// aborted index.
     fn record_pass(&self, progress: Progress, truncated_at: u64) {
         let mut writer = self.log.writer.lock();
         if self.log.compaction.check_cleanable(truncated_at).is_ok() {
             self.log.producers.lock().remove_aborted_before(progress.first_dirty);
-            // The pass has these two from its beginning, and a follower's fetches may have raised them since.
+            // Keep the current values of these two offsets: the pass copied them when it began, and a
+            // follower's fetches may have raised them since.
             let Progress { cleaned_before, removed_before, .. } = self.log.compaction.progress();
             self.log.compaction.restore(Progress { cleaned_before, removed_before, ..progress });
             writer.changes += 1;

@@ -11,7 +11,7 @@ use loggos_protocol::batch::{Batch, BatchError, BatchHeader, DEFAULT_RECORDS_LIM
 use loggos_protocol::ids::Offset;
 use siphasher::sip128::SipHasher13;
 
-/// A slot of the table: digest, relative offset and control byte.
+/// The size of one slot in the hash table: digest, relative offset and control byte.
 const SLOT_BYTES: usize = 16 + 4 + 1;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -37,13 +37,13 @@ impl Hasher for Prefix {
     }
 }
 
-/// The latest offsets of the keys in a run of batches. It grows on demand.
+/// The latest offset of each key in a run of batches. The table grows on demand.
 pub(super) struct OffsetMap {
     hasher: SipHasher13,
     capacity: usize,
     /// The offsets of the batches that were added.
     range: Option<Range<Offset>>,
-    /// Offsets relative to the start of `range`.
+    /// Each key's latest offset, relative to the start of `range`.
     latest: HashMap<Digest, u32, BuildHasherDefault<Prefix>>,
     /// Whether `range` has records that lack a key or can't be decoded.
     has_unmapped: bool,
@@ -58,7 +58,8 @@ impl OffsetMap {
         Self { hasher, capacity, range: None, latest: HashMap::default(), has_unmapped: false }
     }
 
-    /// Whether the next batch fits. The first always does, so that every pass makes progress.
+    /// Whether the next batch fits into the map. The first batch always fits, so that every pass makes
+    /// progress.
     pub(super) fn has_capacity_for(&self, header: &BatchHeader) -> bool {
         self.range.as_ref().is_none_or(|range| {
             self.latest.len() + header.record_count.unsigned_abs() as usize <= self.capacity
@@ -82,8 +83,8 @@ impl OffsetMap {
         }
     }
 
-    /// The digests of a batch's keys, with their offsets relative to `start`. They are collected before any
-    /// is added, because a record of an undecodable batch supersedes none.
+    /// The digests of a batch's keys, with their offsets relative to `start`. All keys are collected before
+    /// any is added to the map, because a record of an undecodable batch must not supersede another record.
     fn keys_of(&self, batch: &Batch, start: Offset) -> Result<Vec<(Digest, u32)>, BatchError> {
         let mut records = RecordStream::keys(batch, DEFAULT_RECORDS_LIMIT)?;
         let mut keys = Vec::new();
@@ -106,7 +107,8 @@ impl OffsetMap {
     }
 }
 
-/// A complete offset map. Within its range it looks up by offset, so that no key is hashed twice.
+/// A finished offset map. Records within the map's range are looked up by offset, so that no key is hashed
+/// twice.
 pub(super) struct LatestOffsets {
     map: OffsetMap,
     range: Range<Offset>,

@@ -1,4 +1,4 @@
-//! Writes one cleaned or repaired segment beside the log. Each run of removed batches becomes one
+//! Writes one compacted or repaired segment under a temporary name. Each run of removed batches becomes one
 //! placeholder, a batch without records, so that offsets stay contiguous.
 
 use std::io::{self, IoSlice};
@@ -17,13 +17,13 @@ use crate::segment::{BatchPosition, Hole, Segment, file_name};
 use crate::segment_list::Swap;
 use crate::swap::CLEANED_SUFFIX;
 
-/// Bytes that are written at once, which bounds the delay of the journal's writes.
+/// How many bytes are written at once, which bounds the delay for the journal's writes.
 const WRITE_BYTES: usize = 256 << 10;
 
-/// A cleaned segment under its temporary name, which is removed when this is dropped.
+/// Writes a replacement segment to a temporary `.cleaned` file. Dropping the writer removes that file.
 pub(crate) struct Output {
     pub path: PathBuf,
-    /// The segment as it will be after the swap. Its files must not be used before.
+    /// The segment as it will be after the swap. The segment's files must not be used before the swap.
     pub segment: Arc<Segment>,
     file: Arc<dyn DiskFile>,
     index_interval: u64,
@@ -48,12 +48,12 @@ impl Output {
         self.written + self.buffer.len() as u64
     }
 
-    /// The swap in which it replaces `old` alone, up to the offset `end`.
+    /// The swap in which this output replaces only the segment `old`, up to the offset `end`.
     pub(crate) fn swap_for(&self, old: &Arc<Segment>, end: Offset) -> Swap {
         Swap { old: vec![Arc::clone(old)], new: Arc::clone(&self.segment), offsets: old.base..end }
     }
 
-    /// Writes batches for the start of `missing`, and takes their offsets off it.
+    /// Writes batches that fill the start of `missing`, and advances `missing` past them.
     pub(crate) fn fill(&mut self, missing: &mut Range<Offset>, batches: &[Batch]) -> io::Result<()> {
         for batch in batches {
             assert_eq!(batch.header.base_offset, missing.start, "a repair leaves no gap");
@@ -64,7 +64,7 @@ impl Output {
         Ok(())
     }
 
-    /// Leaves out offsets that a repair could not fill.
+    /// Records a hole for offsets that a repair could not fill.
     pub(crate) fn leave_hole(&self, offsets: Range<Offset>) {
         assert!(self.removed.is_none(), "a repair removes no batch");
         self.segment.holes.lock().push(Hole { offsets, bytes: self.len()..self.len() });
@@ -80,8 +80,8 @@ impl Output {
         if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
     }
 
-    /// Adds a batch to the current run of removed ones. Callers pass all batches in order, to this or to
-    /// `keep`, so a run covers no batch that stays.
+    /// Adds a batch to the current run of removed batches. Callers pass every batch in order, to this method
+    /// or to `keep`, so a run never covers a batch that stays.
     pub(crate) fn remove(&mut self, header: &BatchHeader) {
         // A run ends with its leader epoch, because followers learn the epochs from the batches.
         if let Some(run) = &mut self.removed
@@ -132,7 +132,8 @@ impl Output {
 
 impl Drop for Output {
     fn drop(&mut self) {
-        // After a swap there is no such file. One that can't be removed now is removed at the next start.
+        // After a swap the file no longer exists. A file that can't be removed now is removed at the next
+        // start.
         let _ = removal::remove_records(self.segment.disk(), &self.path, Evidence::UnfinishedCopy);
     }
 }

@@ -1,8 +1,8 @@
-//! One pass over a log: build the offset map from the dirty segments, then rewrite all segments from the
-//! start.
+//! One compaction pass over a log: builds the offset map from the dirty segments, then rewrites all segments
+//! from the log start.
 //!
-//! Segments are replaced oldest first. Wherever a pass stops, no tombstone or marker is gone before the
-//! records that it applies to.
+//! Segments are replaced oldest first. So wherever a pass stops, no tombstone or marker has been removed
+//! before the records that it applies to.
 
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
@@ -21,12 +21,12 @@ use crate::segment::Segment;
 use crate::segment_list::{Swap, scan_error};
 use crate::{Log, LogError};
 
-/// Bytes that are read at once.
+/// How many bytes are read at once.
 const READ_BYTES: usize = 256 << 10;
-/// The most segments that are merged into one. All of them are open during the swap.
+/// The most segments that are merged into one segment. All of them are open during the swap.
 const MERGED_MAX: usize = 64;
 
-/// A sealed segment and the base of the next.
+/// A sealed segment to clean, and the base offset of the next segment.
 struct Source {
     segment: Arc<Segment>,
     end: Offset,
@@ -52,7 +52,8 @@ impl Pass<'_, '_> {
         let (map, upto) = self.map_keys(before.first_dirty..planned, &invisible)?;
         let mut filter = Filter::new(map.finish(), invisible, log.producers.last_batches(), self.expiry());
 
-        // Journal entries name positions in the old files, so the replay fence precedes the first swap.
+        // Journal entries refer to positions in the old files, so the replay fence must be written before the
+        // first swap.
         log.compaction.allow_swap_before(upto)?;
         let sources = self.sources(&(Offset::ZERO..upto));
         let mut rest = &sources[..];
@@ -76,13 +77,14 @@ impl Pass<'_, '_> {
         let log_start = self.log.log_start();
         let aborted = self.log.producers.aborted_transactions(log_start..upto)?.into_iter();
         let aborted = aborted.map(|one| ((one.producer_id, one.first_offset), one.last_offset)).collect();
-        // Index entries go when the log start passes them, so the start is read after them.
+        // Aborted index entries are removed when the log start passes them, so the log start is read after
+        // the entries.
         Ok(Invisible { log_start: self.log.log_start(), aborted })
     }
 
     fn expiry(&self) -> Expiry {
-        // An abort marker must outlive its entry in the aborted index, which is gone for good only with a
-        // checkpoint.
+        // An abort marker must outlive its entry in the aborted index, and the entry is permanently gone only
+        // after a checkpoint.
         let checkpointed = self
             .log
             .producers
@@ -105,7 +107,8 @@ impl Pass<'_, '_> {
         pairs.map(|pair| Source { segment: Arc::clone(&pair[0]), end: pair[1].base }).collect()
     }
 
-    /// Maps the keys in `dirty` until the map is full; returns it and the offset that it reaches.
+    /// Builds the offset map from the `dirty` offsets until the map is full. Returns the map and the offset
+    /// that it reaches.
     fn map_keys(
         &mut self,
         dirty: Range<Offset>,
@@ -134,7 +137,8 @@ impl Pass<'_, '_> {
         Ok((map, upto))
     }
 
-    /// Takes as many segments off `sources` as fit into one, and replaces them; returns the new size.
+    /// Takes as many segments from the front of `sources` as fit into one segment, and replaces them. Returns
+    /// the new segment's size.
     fn replace_some(
         &mut self,
         sources: &mut &[Source],

@@ -1,5 +1,5 @@
-//! When a log is cleaned and how far, when its active segment is closed for that, and which segments are
-//! merged. Pure.
+//! Plans compaction: when and how far a log is cleaned, when its active segment is rolled for that, and which
+//! segments are merged. Pure.
 
 use loggos_protocol::ids::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -7,27 +7,27 @@ use serde::{Deserialize, Serialize};
 use crate::TopicConfig;
 use crate::policy::SegmentFacts;
 
-/// The dirty ratio alone closes an active segment only at this size and age, so that small logs cost no
+/// The dirty ratio alone rolls an active segment only from this size and age on, so that small logs cause no
 /// syncs.
 const ROLL_BYTES_MIN: u64 = 1 << 20;
 const ROLL_AGE_MIN_MS: i64 = 60_000;
 
-/// How far a log is cleaned. The checkpoint stores it.
+/// How far a log has been compacted. The checkpoint stores this state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Progress {
-    /// No aborted record and no key twice lies before it.
+    /// The first dirty offset. Before this offset there are no aborted records, and no key occurs twice.
     pub first_dirty: Offset,
     /// The earliest time at which a tombstone or marker before `first_dirty` can be removed.
     pub next_horizon: Option<Timestamp>,
     /// Whether the last pass ended early because the offset map was full.
     pub has_backlog: bool,
     pub last_cleaned: Option<Timestamp>,
-    /// Records may have been removed for later ones before this offset. It is durable before the pass that
-    /// does so.
+    /// Before this offset, records may have been removed in favour of later records. The offset is durable
+    /// before the pass that removes them.
     #[serde(default)]
     pub cleaned_before: Offset,
-    /// Tombstones and markers may have been removed before this offset, here or in the log that this one was
-    /// copied from. It is durable before the pass that does so.
+    /// Before this offset, tombstones and markers may have been removed, in this log or in the log that it
+    /// was replicated from. The offset is durable before the pass that removes them.
     #[serde(default)]
     pub removed_before: Offset,
 }
@@ -37,10 +37,11 @@ impl Progress {
         *self == Self::default()
     }
 
-    /// What is appended from `end` on is dirty again. A log that starts there has nothing cleaned left.
+    /// Handles a truncation to `end`, after which records from `end` on are dirty again. If the log also
+    /// starts at `end`, no compacted records are left.
     ///
-    /// Otherwise `cleaned_before` stays, even beyond `end`: `is_truncated_into_cleaned` tells from it that
-    /// records may have been removed for later ones that are now gone.
+    /// Otherwise `cleaned_before` stays, even beyond `end`: `is_truncated_into_cleaned` tells from that
+    /// offset that records may have been removed in favour of later records that are now gone.
     pub(crate) fn truncate(&mut self, end: Offset, start: Offset) {
         self.first_dirty = self.first_dirty.min(end);
         self.removed_before = self.removed_before.min(end);
@@ -50,23 +51,25 @@ impl Progress {
         }
     }
 
-    /// Notes a batch that lacks records, which may have been tombstones or a marker.
+    /// Records that a replicated batch ending at `next` lacks records, which may have been tombstones or a
+    /// marker.
     pub(crate) fn copied_sparse(&mut self, next: Offset) {
         self.removed_before = self.removed_before.max(next);
     }
 }
 
-/// What a log's partition allows the cleaner to do.
+/// The partition's replication state, which limits what the cleaner may do.
 #[derive(Clone, Copy, Debug)]
 pub struct CleaningBounds {
-    /// The last stable offset. Records from it on are neither removed nor replace older ones.
+    /// The last stable offset. Records from this offset on are not removed, and don't supersede older
+    /// records.
     pub stable: Offset,
     /// Whether every replica has the tombstones and markers before `stable`, so that they may be removed.
     pub fully_replicated: bool,
     pub now: Timestamp,
 }
 
-/// A pass that is due.
+/// A compaction pass that is due.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Plan {
     /// The pass cleans the log before this offset.
@@ -75,17 +78,17 @@ pub(super) struct Plan {
     pub urgency: f64,
 }
 
-/// A snapshot of a compacted log.
+/// A snapshot of a compacted log's segments and progress, from which a pass is planned.
 #[derive(Clone, Debug)]
 pub(super) struct Planner {
-    /// All segments; the last is the active one.
+    /// All of the log's segments. The last is the active segment.
     pub segments: Vec<SegmentFacts>,
     pub progress: Progress,
     pub config: TopicConfig,
 }
 
 impl Planner {
-    /// The segments that are wholly clean, and the others.
+    /// Splits the segments into those that are entirely clean, and the dirty rest.
     fn split(&self) -> (&[SegmentFacts], &[SegmentFacts]) {
         let begun = self.segments.partition_point(|segment| segment.base <= self.progress.first_dirty);
         self.segments.split_at(begun.saturating_sub(1))
@@ -119,14 +122,15 @@ impl Planner {
             return Some(Plan { upto, urgency: ratio + f64::from(u8::from(is_overdue)) });
         }
 
-        // This pass leaves the dirty part alone: it would set new horizons, which would cause ever more
-        // passes.
+        // A pass that only removes expired tombstones leaves the dirty part alone: cleaning that part would
+        // set new delete horizons, which would cause ever more passes.
         let has_expired = self.progress.next_horizon.is_some_and(|horizon| horizon <= now);
         let upto = dirty.first()?.base;
         (has_expired && fully_replicated && upto <= limit).then_some(Plan { upto, urgency: 0.0 })
     }
 
-    /// Whether to close the active segment so that it can be cleaned, even if nothing more is appended.
+    /// Whether to roll the active segment so that its records can be compacted, even if nothing more is
+    /// appended.
     pub(super) fn must_roll(&self, segment_ms: i64, now: Timestamp) -> bool {
         let Some(active) = self.segments.last().filter(|active| active.len > 0) else { return false };
         let open_for = age(active.begun, now);
@@ -149,7 +153,8 @@ pub(super) fn may_merge(
     end: Offset,
     config: &TopicConfig,
 ) -> bool {
-    // Retention deletes whole segments, so old records would never expire if they kept joining new ones.
+    // Retention deletes whole segments, so old records would never expire if they kept being merged with new
+    // records.
     let span = merged.first_timestamp.map_or(0, |first| age(first, newest(next)));
     let delays_retention = config.cleanup_policy.delete
         && config.retention_ms.is_some_and(|retention| span > retention.min(config.segment_ms));
@@ -171,8 +176,8 @@ fn age(time: Timestamp, now: Timestamp) -> i64 {
     now.raw().saturating_sub(time.raw()).max(0)
 }
 
-/// The time of a segment's oldest record. Here and in [`newest`], a record counts as no younger than its
-/// append: future timestamps don't block the cleaner.
+/// The timestamp of a segment's oldest record. Here and in [`newest`], a timestamp is capped at the time of
+/// the append, so that timestamps in the future don't block the cleaner.
 fn oldest(segment: &SegmentFacts) -> Timestamp {
     segment.first_timestamp.map_or(segment.begun, |first| first.min(segment.begun))
 }
