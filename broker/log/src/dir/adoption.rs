@@ -1,4 +1,5 @@
-//! Brings kept records back: a stray replica becomes a log again, and a truncation returns to its log.
+//! Restores strays: a stray replica becomes a served log again, and truncated records are appended to their
+//! log again.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -17,10 +18,11 @@ use crate::stray::{Note, Stray};
 use crate::{Log, LogError, LogId, recovery, replay_fence};
 
 impl LogDir {
-    /// Makes logs of these strays, and returns them. One that fails is logged, and stays a stray. Waits for
-    /// the disk.
+    /// Turns these strays into logs, and returns the logs. If adopting a stray fails, the error is logged and
+    /// the stray stays. Waits for the disk.
     ///
-    /// A log is suspect unless its stray `is_current`, and has a note that says what it must hold.
+    /// An adopted log is marked as suspect unless its stray `is_current` and has a `stray.json` that says
+    /// which records it must hold.
     pub fn adopt(&self, strays: &[Stray], is_current: impl Fn(&Stray) -> bool) -> Vec<Arc<Log>> {
         let inner = &self.inner;
         let _changing = inner.strays.changing.lock();
@@ -42,7 +44,8 @@ impl LogDir {
             return adopted;
         }
 
-        // A replay skips the entries of a log that no checkpoint describes, so none may be served before one.
+        // A replay skips the entries of a log that no checkpoint describes, so the adopted logs must not be
+        // served before a checkpoint.
         if let Err(error) = inner.checkpoint().and_then(|()| inner.leave_shelves(&shelves)) {
             tracing::error!(logs = adopted.len(), %error, "can't adopt stray replicas");
             for log in &adopted {
@@ -55,14 +58,16 @@ impl LogDir {
 
         for log in &adopted {
             let _ = removal::remove_metadata(inner.disk.as_ref(), &log.core.dir.join(STRAY_FILE));
-            // A request from before the log could be found may have been dropped.
+            // Request the repair again: a request from before the log was listed in the directory may have
+            // been dropped.
             log.integrity.request_repair();
             tracing::warn!(log = %log.id(), end = %log.log_end(), "a stray replica is adopted");
         }
         adopted
     }
 
-    /// The one of a partition's strays that reaches furthest. Waits for the disk if there are several.
+    /// The stray that reaches furthest among one partition's `strays`. Waits for the disk if there are
+    /// several.
     pub fn longest(&self, mut strays: Vec<Stray>) -> Option<Stray> {
         if strays.len() > 1 {
             strays.sort_by_cached_key(|stray| self.inner.last_batch(stray));
@@ -70,13 +75,14 @@ impl LogDir {
         strays.pop()
     }
 
-    /// Appends a truncation to its log again, and returns whether it did. That needs a log to which nothing
-    /// else was written since. Waits for the disk.
+    /// Appends truncated records to their log again, and returns whether that was possible. It is possible
+    /// only if nothing else was appended since the truncation. Waits for the disk.
     ///
-    /// The caller has yet to serve the log. If the leader lacks the records, they are truncated once more.
+    /// The caller must not be serving the log yet. If the leader lacks the records, they are truncated once
+    /// more.
     ///
     /// # Errors
-    /// The disk's. The log may have got a part of the records, and the stray stays.
+    /// Disk errors. The log may then have got a part of the records, and the stray stays.
     pub fn put_back(&self, truncation: &Stray) -> Result<bool, LogError> {
         let Some(id) = &truncation.id else { return Ok(false) };
         let Some(log) = self.log(id.topic_id, id.partition) else { return Ok(false) };
@@ -84,7 +90,7 @@ impl LogDir {
             return Ok(false);
         }
 
-        // The copy goes only once the log's own is durable.
+        // The truncated copy is deleted only once the records are durable in the log.
         log.flush();
         self.checkpoint()?;
         tracing::warn!(log = %id, end = %log.log_end(), "truncated records are put back");
@@ -94,8 +100,8 @@ impl LogDir {
 }
 
 impl Inner {
-    /// Moves a stray to its replica's path, and opens it as a start would. After a crash or an error it lies
-    /// there as a stray.
+    /// Moves a stray to its replica's path, and opens it as recovery would. After a crash or an error, the
+    /// directory stays at that path as a stray.
     fn open_stray(
         &self,
         stray: &Stray,
@@ -107,7 +113,8 @@ impl Inner {
         *newest = (*newest).max(id.incarnation);
         let mut id = id.clone();
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
-        // Of a stray that this version has made, the journal has no deletion. Of any other it may.
+        // The journal holds no deletion entry for a stray that this version has set aside, but may hold one
+        // for any other stray. Such a stray gets a new incarnation, so that a replay doesn't delete it.
         let is_renumbered = stray.end.is_none() || stray.path == path;
         if is_renumbered {
             *newest = (*newest).max((self.clock)().raw().unsigned_abs()).saturating_add(1);
@@ -138,7 +145,7 @@ impl Inner {
     ) -> Result<Box<Recovering>, LogError> {
         let disk = self.disk.as_ref();
         let failed = |error| LogError::io("adopt", path, error);
-        // Its fence may name a position of another log directory's journal.
+        // The stray's replay fence may name a position in another log directory's journal.
         replay_fence::remove(disk, path).map_err(failed)?;
         if is_renumbered {
             replica_dir::rewrite_identity(disk, path, id).map_err(failed)?;
@@ -160,7 +167,8 @@ impl Inner {
         recovery::recover(&self.files, &self.path, record, now).map(|(log, _)| log)
     }
 
-    /// Syncs the shelves that strays have left, so that no power cut brings one back beside its log.
+    /// Syncs the `stray/<time>` directories that strays were moved out of, so that no power cut brings a
+    /// stray back beside its log.
     fn leave_shelves(&self, shelves: &BTreeSet<&Path>) -> Result<(), LogError> {
         for shelf in shelves {
             self.disk.sync_dir(shelf).map_err(|error| LogError::io("sync", shelf, error))?;

@@ -1,5 +1,5 @@
-//! Writing a checkpoint: sync what has changed since the last one, write the file, and release the journal
-//! before it.
+//! Writes a checkpoint: syncs the logs that have changed since the last checkpoint, writes the checkpoint
+//! file, and releases the journal before the checkpoint's position.
 
 use std::io;
 use std::sync::Arc;
@@ -15,27 +15,31 @@ use crate::file_system_sync::FileSystemSync;
 use crate::segment::Segment;
 use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
 
-/// A checkpoint is due when this share of the journal awaits one.
+/// A checkpoint is due when this share of the journal is in use.
 pub(super) const JOURNAL_USED_MAX: f64 = 0.5;
-/// A checkpoint is due when so many bytes have bypassed the journal: a start has to index them again.
+/// A checkpoint is due when this many bytes have bypassed the journal, because recovery would have to index
+/// those bytes again.
 const BYPASSED_BYTES_MAX: usize = 1 << 30;
-/// From this many logs on, syncing them one by one takes longer than is worth it (write-path.md).
+/// From this many logs on, one sync of the file system replaces the syncs of the single logs, which would
+/// take too long (write-path.md).
 const MANY_LOGS: usize = 2000;
 
 /// A log that has changed since the last checkpoint.
 pub(super) struct Changed {
     log: Arc<Log>,
     now: Recorded,
-    /// Whether its directory is yet to be synced.
+    /// Whether the log is new, so that its directory has yet to be synced.
     is_new: bool,
 }
 
 impl Inner {
     pub(super) fn checkpoint(&self) -> Result<(), LogError> {
-        // Serialized, so that an older checkpoint can't replace one for which the journal was released.
+        // Checkpoints are serialized, so that an older checkpoint can't replace a newer one for which the
+        // journal was already released.
         let _checkpointing = self.checkpointing.lock();
 
-        // Logs that aren't recorded yet are retried, unless the disk has failed.
+        // After an error, the next checkpoint retries the logs that weren't recorded, unless the disk has
+        // failed.
         let written = self.commit.reserve.spend_on(|| self.try_checkpoint());
         self.progress.note_checkpoint(&written);
         match &written {
@@ -50,13 +54,14 @@ impl Inner {
         for log in &logs {
             self.write_postponed(log)?;
             if log.failure().is_none() && log.producers.lock().needs_rebuild() {
-                // This replaces lost files. A failure closes the log and is logged.
+                // The rebuild replaces lost producer files. A failure marks the log as failed, and is logged.
                 let _ = log.writer.lock().rebuild_producers(log, (self.clock)());
             }
             log.producers.maintain_aborted_index();
         }
 
-        // The order matters: everything before `lsn` is in the segments when they are synced.
+        // Read `lsn` before capturing the logs, so that all batches before `lsn` are in the segments when
+        // those are synced.
         let (lsn, logs) = {
             let _structure = self.structure.lock();
             (self.commit.journal().durable_end(), self.capture())
@@ -78,7 +83,7 @@ impl Inner {
         self.logs.read().values().filter_map(changed).collect()
     }
 
-    /// Whether so many logs are better not synced one by one.
+    /// Whether this many logs are better synced by one sync of the file system than one by one.
     pub(super) fn are_many(&self, logs: usize) -> bool {
         logs >= MANY_LOGS.min(self.files.limit())
     }
@@ -108,7 +113,7 @@ impl Inner {
         let began = Instant::now();
         self.sync_all(&changed)?;
         if let Some(error) = self.commit.failure() {
-            // A failed log was not synced: the next start needs the journal for it.
+            // A failed log was not synced, so keep the journal, which the next start needs for that log.
             return Err(error);
         }
         let elapsed_ms = began.elapsed().as_millis() as u64;
@@ -122,9 +127,11 @@ impl Inner {
         {
             let recorded = self.recorded.lock();
             let records: Vec<_> = {
-                // Logs that were created meanwhile are skipped, as are deleted ones. Both lists are sorted.
+                // Merge two sorted lists: all replicas, and the changed logs. Logs that were created or
+                // deleted meanwhile are skipped.
                 let mut rest = changed.iter().peekable();
-                // In this order, because a log joins the others before it stops being deferred.
+                // Read the deferred replicas first, because a recovered log is added to `logs` before it
+                // stops being deferred.
                 let mut replicas = self.deferred.replicas.read().clone();
                 replicas.extend(self.logs.read().keys());
                 let record = |replica: &Replica| {
@@ -142,15 +149,17 @@ impl Inner {
             log.checkpointed(&now);
             log.producers.release_files();
             log.compaction.checkpointed(&now);
-            // Only now: after a failed write, the next checkpoint must treat these logs as changed.
+            // Record the state only after the write has succeeded: after a failed write, the next checkpoint
+            // must still treat these logs as changed.
             let mut recorded = self.recorded.lock();
             if self.has_log(&log) {
                 recorded.insert(log.id().replica(), now);
             }
         }
 
-        // The fence follows the checkpoint, because a start takes a checkpoint before the fence for outdated.
-        // Logs rely on the fence to bypass the journal, so they learn of it only once it is durable.
+        // The fence is written after the checkpoint, because recovery treats a checkpoint older than the
+        // fence as outdated. Logs rely on the fence to bypass the journal, so they are told only once the
+        // fence is durable.
         let journal = &self.journal_location;
         let fenced = journal.reserve.spend_on(|| replay_fence::write(self.disk.as_ref(), &journal.path, lsn));
         fenced.map_err(|error| LogError::io("write the replay fence in", &journal.path, error))?;
@@ -171,12 +180,14 @@ impl Inner {
             if self.are_many(due.len()) {
                 due = sync_together(file_system, due);
             }
-            // What is lost must be known before it is written again.
+            // Finish the syncs of closed files first, so that all lost bytes are known before they are
+            // rewritten.
             for segment in due.iter().flat_map(|one| one.log.segments.dirty()) {
                 segment.sync_while_closed();
             }
             if file_system.has_failed() {
-                // A file stays open from its rewrite to its sync.
+                // Sync in chunks that fit the limit on open files, because a file stays open from its rewrite
+                // to its sync.
                 return due.chunks(self.files.limit().div_ceil(2)).try_for_each(|logs| self.sync_each(logs));
             }
         }
@@ -184,10 +195,10 @@ impl Inner {
         self.sync_each(&due)
     }
 
-    /// Syncs each log by its own files.
+    /// Syncs each log's files individually.
     fn sync_each(&self, due: &[&Changed]) -> Result<(), LogError> {
-        // Everything is written back before the first sync, which then commits the lengths and names of all
-        // files, so that the later ones are short. Written and synced one by one, a thousand logs delayed all
+        // All logs are written back before the first sync. That sync then commits the lengths and names of
+        // all files, so the later syncs are short. Writing and syncing a thousand logs one by one delayed all
         // journals on the disk ten times as long (write-path.md).
         self.refill(due.iter().map(|one| &one.log))?;
         self.for_each_overlapped(due, 1, |one| {
@@ -198,14 +209,15 @@ impl Inner {
         })?;
 
         self.for_each_overlapped(due, 0, |one| {
-            // Appends have gone on meanwhile.
+            // Write out again, because appends have continued meanwhile.
             self.write_out_in_steps(&one.log)?;
             self.sync_log(&one.log, one.is_new)
         })
     }
 
     fn write_out_in_steps(&self, log: &Log) -> Result<(), LogError> {
-        // The batches of a bypass would escape the device's budget below.
+        // Write out the batches of a running bypass first, because the steps below would write them outside
+        // the device's I/O budget.
         log.write_out_held_ahead();
 
         let on_step = |bytes| {
@@ -221,7 +233,8 @@ impl Inner {
         self.logs.read().values().any(|log| log.segments.has_lost())
     }
 
-    /// Whether the journal is half full, an append waits for space in it, or much has bypassed it.
+    /// Whether the journal is half full, an append waits for journal space, or many bytes have bypassed the
+    /// journal.
     pub(super) fn needs_checkpoint(&self) -> bool {
         self.journal_used() > JOURNAL_USED_MAX
             || self.commit.journal().waits_for_space()
@@ -259,7 +272,8 @@ impl Inner {
     }
 }
 
-/// Syncs logs with one sync of their file system. Returns the others, whose own syncs report any error.
+/// Syncs logs with one sync of their file system. Returns the logs that this didn't cover, whose own syncs
+/// will report any error.
 fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec<&'a Changed> {
     let begin = |log: &Log| {
         let segments = log.segments.dirty();
@@ -290,9 +304,9 @@ fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec
     rest
 }
 
-/// Whether a log needs no sync despite `error`: it has failed with its directory, whose journal is never
-/// released, or it is being deleted and has no files any more. One that is only closed, or has failed alone,
-/// must not seem to be synced.
+/// Whether a checkpoint may ignore this sync `error`. That is safe if the log has failed with its directory,
+/// whose journal is then never released, or if the log is being deleted and has no files any more. A log that
+/// is only closed, or has failed alone, must not count as synced.
 fn needs_no_sync(log: &Log, error: &io::Error) -> bool {
     let is_offline = log.failure().is_some() && log.commit.failure().is_some();
     let is_deleted = error.kind() == io::ErrorKind::NotFound && log.core.is_closed();

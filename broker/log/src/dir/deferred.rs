@@ -1,7 +1,8 @@
-//! Recovers logs after their directory is open, so that a start needn't visit them all (write-path.md).
+//! Defers the recovery of logs until after their log directory is open, so that startup needn't visit every
+//! log (write-path.md).
 //!
-//! The journal has nothing for a deferred log, and nothing can be appended to it. So its record stays true,
-//! and each checkpoint repeats it.
+//! The journal has no entries for a deferred log, and nothing can be appended to such a log. So its
+//! checkpoint record stays true, and each checkpoint repeats that record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,11 +15,11 @@ use crate::entry::Replica;
 use crate::{LogError, LogId, Recorded, parallel, recovery};
 
 pub(super) struct Deferred {
-    /// The replicas that are not served yet. One that only waits for its checkpoint is among the directory's
-    /// logs too.
+    /// The replicas that are not served yet. A replica that is recovered and only waits for its checkpoint is
+    /// in the directory's `logs` too.
     pub replicas: RwLock<BTreeSet<Replica>>,
     pub recovering: Mutex<()>,
-    /// The topics that had a deferred log at the start, by name.
+    /// The ids of the topics that had a deferred log at startup, by topic name.
     topics: BTreeMap<String, BTreeSet<TopicId>>,
 }
 
@@ -36,18 +37,21 @@ impl Deferred {
     }
 }
 
-/// A recovered log has changed once, so the next checkpoint records it anew.
+/// The checkpoint states of the deferred logs. Their change count is 0, while a recovered log's is 1, so the
+/// next checkpoint records a recovered log anew.
 pub(super) fn recorded(records: BTreeMap<Replica, LogRecord>) -> BTreeMap<Replica, Recorded> {
     records.into_iter().map(|(replica, record)| (replica, Recorded { record, changes: 0 })).collect()
 }
 
 impl Inner {
-    /// Whether a log that was deferred still owns the path of `id`. It does so whatever lies there, or its
-    /// recovery would adopt the directory of a new topic of its name, and its deletion would remove that.
+    /// Whether a log that was deferred still owns the path of `id`. The log owns the path whatever lies
+    /// there. Otherwise the log's recovery would take over the directory of a new topic with the same name,
+    /// and the log's deletion would remove that directory.
     pub(super) fn is_reserved(&self, id: &LogId) -> bool {
         self.deferred.topics.get(id.topic.as_str()).into_iter().flatten().any(|topic_id| {
             let replicas = || Replica::all_of(*topic_id, id.partition);
-            // In this order, because a log joins the others before it stops being deferred.
+            // Check the deferred replicas first, because a recovered log is added to `logs` before it stops
+            // being deferred.
             let is_deferred = self.deferred.replicas.read().range(replicas()).next().is_some();
             is_deferred || self.logs.read().range(replicas()).next().is_some()
         })
@@ -68,10 +72,10 @@ impl LogDir {
         self.inner.deferred.replicas.read().range(Replica::all_of(topic_id, partition)).next().is_some()
     }
 
-    /// Recovers those of these logs that are deferred. Waits for the disk.
+    /// Recovers the logs of these partitions, as far as they are still deferred. Waits for the disk.
     ///
     /// # Errors
-    /// The first of the disk's. The logs that it concerns stay deferred, and the others are recovered.
+    /// The first disk error. The logs that had an error stay deferred, and the other logs are recovered.
     pub fn recover(&self, partitions: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
         let inner = &self.inner;
         let Deferred { replicas, recovering, .. } = &inner.deferred;
@@ -107,7 +111,8 @@ impl LogDir {
             let replica = log.id.replica();
             let log = log.into_log(&inner.files, &inner.commit);
             inner.logs.write().insert(replica, log.clone());
-            // A request from before the log could be found may have been dropped.
+            // Request the repair again: a request from before the log was listed in the directory may have
+            // been dropped.
             log.integrity.request_repair();
             if needs_checkpoint {
                 unrecorded.push(replica);
@@ -121,7 +126,8 @@ impl LogDir {
         if !unrecorded.is_empty()
             && let Err(error) = inner.checkpoint()
         {
-            // On a full disk the checkpoint can wait, unless it has to keep a suspicion.
+            // On a full disk a log can be served before its checkpoint, unless the checkpoint has to record
+            // that the log is suspect.
             let is_servable = |replica: &Replica| {
                 let Some(log) = inner.logs.read().get(replica).cloned() else { return false };
                 !log.integrity.is_suspect() && inner.postpone_checkpoint(&[log]).is_ok()

@@ -1,8 +1,8 @@
-//! Future logs: the copies by which replicas move here from another log directory (decision 0078).
+//! Future logs: the copies through which replicas move here from another log directory (decision 0078).
 //!
-//! A copy has its source's segments, batch for batch, and at the end takes over its checkpoint record and its
-//! producer state. So it also keeps what no batch shows: the progress of compaction, and the producers and
-//! transactions whose records only the tier has.
+//! A future log copies its source's segments batch for batch, and at the end takes over the source's
+//! checkpoint record and producer state. So the copy also keeps what no batch shows: the progress of
+//! compaction, and the producers and transactions whose records are only in tiered storage.
 //!
 //! | Step | A start after a crash finds |
 //! |---|---|
@@ -11,8 +11,9 @@
 //! | Write a checkpoint with the new log | Two logs that both have every flushed record |
 //! | Delete the source, and only then append to the new log | The new log |
 //!
-//! `future/<name>/` is the move's *marker*. It outlasts the rename, and shows that a `<name>/` which no log
-//! owns is only a copy. A copy whose source is gone or corrupt goes to `stray/` instead.
+//! `future/<name>/` is the move's *marker*. The marker outlasts the rename, and shows that a `<name>/` which
+//! no log owns is only a copy. A copy whose source is gone or corrupt is moved to `stray/` instead of being
+//! removed.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -31,21 +32,23 @@ use crate::segment_list::corrupt;
 use crate::{Log, LogError, LogId, recovery};
 
 const FUTURE: &str = "future";
-/// A copy is synced after so many bytes, so that no long sync delays the journal or the frozen source.
+/// A copy is synced after this many bytes, so that no long sync delays the journal or the frozen source.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 
-/// A partial copy of a log. Every method waits for the disks. After an error it can only be discarded.
+/// A partial copy of a log from another log directory. Every method waits for the disks. After an error, the
+/// copy can only be discarded.
 pub struct FutureLog {
     target: Arc<Inner>,
     source: Arc<Log>,
     id: LogId,
     dir: PathBuf,
     segments: BTreeMap<Offset, SegmentCopy>,
-    /// The source's last truncation before these segments were read.
+    /// The source's truncation counter from before `segments` were read.
     truncated_at: u64,
     /// The offset after the batch that was copied last.
     end: Offset,
-    /// A redirected move has two future logs for a while. Only the one that froze the source may thaw it.
+    /// Whether this future log froze the source. A redirected move has two future logs for a while, and only
+    /// the future log that froze the source may unfreeze it.
     has_frozen_source: bool,
 }
 
@@ -53,7 +56,7 @@ pub struct FutureLog {
 #[derive(Clone)]
 pub struct CompleteCopy {
     pub log: Arc<Log>,
-    /// For the deletion of the source.
+    /// The reason with which the caller may delete the source.
     pub evidence: Evidence,
 }
 
@@ -69,7 +72,8 @@ impl LogDir {
         let inner = &self.inner;
         inner.commit.check_space()?;
 
-        // The higher incarnation tells the copy from a source that a restored snapshot brings back.
+        // The higher incarnation distinguishes the copy from a source that a restored disk snapshot brings
+        // back.
         let incarnation = {
             let mut newest = inner.structure.lock();
             let now = (inner.clock)().raw().unsigned_abs();
@@ -96,8 +100,9 @@ impl LogDir {
         })
     }
 
-    /// Removes the future logs of an earlier process, and returns the partitions that it was still copying. A
-    /// copy goes to `stray/` unless another log directory `has_intact_source` of it. Waits for the disk.
+    /// Removes the future logs that an earlier process has left, and returns the partitions that were still
+    /// being copied. A copy is moved to `stray/` instead, unless `has_intact_source` finds its source in
+    /// another log directory. Waits for the disk.
     pub fn discard_futures(
         &self,
         has_intact_source: impl Fn(TopicId, PartitionId) -> bool,
@@ -130,8 +135,9 @@ impl Inner {
         replica_dir::path_of(&self.path.join(FUTURE), id.topic.as_str(), id.partition)
     }
 
-    /// Removes a future log, also one that was renamed but has become no log of this directory. An intact
-    /// source has all its records, because a source is deleted after the checkpoint that has its copy.
+    /// Removes a future log, even if it was already renamed but hasn't become a log of this directory. That
+    /// is safe because an intact source has all the records: a source is deleted only after the checkpoint
+    /// that lists its copy.
     fn remove_future(&self, marker: &Path, is_source_intact: bool) -> io::Result<()> {
         let disk = self.disk.as_ref();
         if !disk.exists(marker)? {
@@ -185,7 +191,8 @@ impl FutureLog {
         (self.source.log_end().raw() - self.end.raw()).max(0)
     }
 
-    /// Copies about `max_bytes`, and returns how many it did. Fewer mean that the copy has caught up.
+    /// Copies about `max_bytes`, and returns the number of bytes copied. A smaller result means that the copy
+    /// has caught up.
     pub fn copy(&mut self, max_bytes: usize) -> Result<usize, LogError> {
         self.target.commit.check_space()?;
         let originals = self.remove_outdated()?;
@@ -195,7 +202,7 @@ impl FutureLog {
             let is_closed = at + 1 < originals.len();
             match self.copy_segment(original, is_closed, max_bytes - copied) {
                 Ok(bytes) => copied += bytes,
-                // Retention or a truncation came between, which the next call finds.
+                // Retention or a truncation has changed the source meanwhile. The next call handles that.
                 Err(_) if self.is_truncated() || !self.source.segments.contains(original) => {
                     return Ok(max_bytes);
                 }
@@ -218,7 +225,7 @@ impl FutureLog {
     /// Removes the copies of segments that were deleted, replaced or truncated. Returns the source's
     /// segments.
     fn remove_outdated(&mut self) -> Result<Vec<Arc<Segment>>, LogError> {
-        // The lock keeps out a truncation that is counted already, and has yet to change the files.
+        // The writer's lock waits out a truncation that is already counted, but has yet to change the files.
         let writer = self.source.writer.lock();
         let is_truncated = self.is_truncated();
         self.truncated_at = self.source.compaction.truncated_at();
@@ -280,8 +287,8 @@ impl FutureLog {
         Ok(copied)
     }
 
-    /// Freezes the source, and makes the copy a durable log of its directory. The caller deletes the source
-    /// before it appends to the result, or else calls [`FutureLog::discard`].
+    /// Freezes the source, and makes the copy a durable log of the target directory. The caller must delete
+    /// the source before appending to the new log, or else call [`FutureLog::discard`].
     pub fn complete(&mut self) -> Result<CompleteCopy, LogError> {
         self.source.core.set_frozen(true);
         self.has_frozen_source = true;
@@ -307,13 +314,13 @@ impl FutureLog {
 
         let log = self.adopt(record)?;
         self.target.checkpoint()?;
-        // The next start removes a marker that stays, and spares the log.
+        // If this removal fails, the next start removes the marker, and keeps the log.
         let _ = removal::remove_replica(disk, &self.target.marker_of(&self.id), Evidence::Empty);
         Ok(CompleteCopy { log, evidence: Evidence::HeldLocally })
     }
 
-    /// Copies the producer state and returns the copy's record, unless a change that began before the freeze
-    /// has yet to be copied.
+    /// Copies the producer state, and returns the copy's checkpoint record. Returns `None` if a change that
+    /// began before the freeze has yet to be copied.
     fn record_if_equal(&self) -> Result<Option<LogRecord>, LogError> {
         let source = &self.source;
         let writer = source.writer.lock();
@@ -340,14 +347,15 @@ impl FutureLog {
         }))
     }
 
-    /// Gives the copy its final name, and opens it as a start would.
+    /// Renames the copy to its final path, and opens it as recovery would.
     fn adopt(&self, record: LogRecord) -> Result<Arc<Log>, LogError> {
         let target = &self.target;
         let path = replica_dir::path_of(&target.path, self.id.topic.as_str(), self.id.partition);
         let _structure = target.structure.lock();
         target.clear(&self.id, &target.closed_paths())?;
 
-        // Both parents are synced, so that removing the marker can't reach the renamed directory.
+        // Both parent directories are synced, so that removing the marker can't affect the renamed directory
+        // after a crash.
         let rename = || {
             target.disk.rename(&self.dir, &path)?;
             target.disk.sync_dir(&target.path)?;
@@ -366,11 +374,11 @@ impl FutureLog {
         Ok(log)
     }
 
-    /// Gives the move up, and lets the source take appends again.
+    /// Abandons the move, and lets the source take appends again.
     ///
     /// # Errors
-    /// If the copy may have become durable, and can't be deleted. The source then stays frozen, because a
-    /// start would prefer the copy. The call can be repeated.
+    /// Fails if the copy may have become durable, and can't be deleted. The source then stays frozen, because
+    /// recovery would prefer the copy. The call can be repeated.
     pub fn discard(&mut self) -> Result<(), LogError> {
         let adopted = self.target.logs.read().get(&self.id.replica()).cloned();
         self.target.delete(adopted.as_slice(), Evidence::UnfinishedCopy)?;

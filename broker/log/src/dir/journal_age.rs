@@ -1,9 +1,10 @@
-//! Tells whether a log directory and its journal on another volume are from the same moment. Either can be
-//! restored without the other.
+//! Detects whether a log directory and its journal on another volume are from the same moment, since either
+//! can be restored from a backup without the other.
 //!
-//! Each has an empty file that is named after its *age*, which rises at every start and clean stop:
-//! `<age>.open`, or `<age>.closed` in a log directory whose last checkpoint has everything. The journal's
-//! file is renamed first, so after a crash it may be one ahead. Directories of earlier versions have no age.
+//! Both have an empty file that is named after their *age*, a number that rises at every start and clean
+//! stop. The file is `<age>.open`, or `<age>.closed` in a log directory whose last checkpoint covers
+//! everything. The journal's file is renamed first, so after a crash the journal's age may be higher by one.
+//! Directories of earlier versions have no age.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -13,18 +14,19 @@ use loggos_storage::disk::{Disk, OpenMode};
 const OPEN: &str = ".open";
 const CLOSED: &str = ".closed";
 
+/// The count of starts and clean stops that a log directory, or its separate journal, has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Age {
     number: u64,
     is_closed: bool,
 }
 
-/// What a journal is to its log directory.
+/// How a journal's age relates to the age of its log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// They belong together, or one has no age.
+    /// The journal and the log directory belong together, or one of them has no age.
     Same,
-    /// The journal is from a later moment, and the directory needs none.
+    /// The journal is from a later moment, but the directory was closed cleanly and needs no journal.
     Needless,
     /// The journal may lack entries that the directory needs.
     Older,
@@ -32,7 +34,8 @@ pub(super) enum Relation {
     Younger,
 }
 
-/// A journal that is older than its log directory, or younger than one that needs it.
+/// A journal that doesn't match its log directory: it is older, or is newer while the directory needs its
+/// journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OddJournal {
     pub path: PathBuf,
@@ -43,7 +46,8 @@ impl Age {
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let entries = disk.list_measuring(dir, |_| false)?;
         let ages = entries.iter().filter(|entry| !entry.is_dir).filter_map(|entry| Self::parse(&entry.name));
-        // A copy over an earlier one leaves two files, and may lack what the later one stands for.
+        // Restoring a backup over an earlier copy leaves two age files. Use the lower age, because the data
+        // of the higher age may be incomplete.
         Ok(ages.min_by_key(|age| (age.number, age.is_closed)))
     }
 
@@ -57,7 +61,7 @@ impl Age {
         format!("{}{}", self.number, if self.is_closed { CLOSED } else { OPEN })
     }
 
-    /// Renames each file of an age in `dir`, so that one remains.
+    /// Sets the age of `dir` by renaming every age file to the new name, so that exactly one file remains.
     fn write(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let path = dir.join(self.name());
         let mut earlier = disk.list_measuring(dir, |_| false)?;
@@ -73,7 +77,8 @@ impl Age {
     }
 }
 
-/// `is_fence_ahead` says that the journal has seen a later checkpoint than the directory's.
+/// Compares the two ages. `is_fence_ahead` says that the journal has seen a later checkpoint than the
+/// directory's.
 pub(super) const fn relation(dir: Option<Age>, journal: Option<Age>, is_fence_ahead: bool) -> Relation {
     let (Some(dir), Some(journal)) = (dir, journal) else { return Relation::Same };
     if dir.is_closed && dir.number < journal.number {
@@ -87,13 +92,15 @@ pub(super) const fn relation(dir: Option<Age>, journal: Option<Age>, is_fence_ah
     }
 }
 
-/// Gives both the next age. A start does so before it writes anything else.
+/// Gives the log directory and its journal their next age. A starting broker does so before it writes
+/// anything else.
 pub(super) fn advance(disk: &dyn Disk, log_dir: &Path, journal: &Path, is_closed: bool) -> io::Result<()> {
     let own = Age::read(disk, log_dir)?;
     let ages = [own, Age::read(disk, journal)?];
     let highest = ages.into_iter().flatten().map(|age| age.number).max().unwrap_or(0);
 
-    // No crash may leave a closed directory, or one that is two behind, beside the journal's next age.
+    // Bring the directory's age level with the journal's first. Otherwise a crash could leave a directory
+    // that is marked closed, or is two ages behind, beside the journal's next age.
     let caught_up = Age { number: highest, is_closed: false };
     if own.is_some_and(|own| own != caught_up) {
         caught_up.write(disk, log_dir)?;

@@ -1,10 +1,13 @@
-//! Finds a log directory's journal, and moves it where `--journal-dir` wants it (decision 0079).
+//! Finds a log directory's journal, and moves the journal to the place that `--journal-dir` configures
+//! (decision 0079).
 //!
-//! `<dir>/journal` is either the journal's directory, or a [`Link`] to one on another volume. A move builds
-//! `journal.moving-in`, renames `journal` to `journal.moving-out`, gives its name to the copy, and discards
-//! the original. So `journal.moving-in` is complete if `journal` is absent, and was never used otherwise.
+//! `<dir>/journal` is either the journal's directory, or a [`Link`] to a directory on another volume. A move
+//! builds `journal.moving-in`, renames `journal` to `journal.moving-out`, renames the copy to `journal`, and
+//! discards the original. So `journal.moving-in` is complete if `journal` is absent, and was never used
+//! otherwise.
 //!
-//! A start deletes what has these names, so they must be unlike those of an operator's backups.
+//! Startup deletes files with these names, so the names must differ from those that an operator would give a
+//! backup.
 
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
@@ -38,18 +41,18 @@ pub(super) struct JournalLocation {
     pub path: PathBuf,
     /// The reserve on the journal's volume.
     pub reserve: Reserve,
-    /// Whether the journal is on another file system than the segments, and takes none of their bandwidth.
+    /// Whether the journal is on another file system than the segments, and so takes none of their bandwidth.
     pub has_own_volume: bool,
-    /// What the journal that was found is to the log directory. Unless it is the same or older, this is a new
-    /// one.
+    /// How the age of the journal that was found relates to the log directory's. If that journal was newer,
+    /// `path` is a new, empty journal.
     pub relation: Relation,
-    /// Only a journal outside its log directory needs a lock of its own.
+    /// The journal's own lock, which only a journal outside its log directory needs.
     lock: Option<Lock>,
 }
 
 impl JournalLocation {
-    /// Finds the journal of `log_dir`, which the caller has locked. Moves it below `journal_dir`, or into the
-    /// log directory for `None`, unless it is there.
+    /// Finds the journal of `log_dir`, which the caller has locked. If necessary, moves the journal below
+    /// `journal_dir`, or into the log directory if `journal_dir` is `None`.
     pub(super) fn open(
         disk: &Arc<dyn Disk>,
         log_dir: &Path,
@@ -99,7 +102,7 @@ impl JournalLocation {
         Ok(location)
     }
 
-    /// The journal of `log_dir`, if it is odd. Changes nothing.
+    /// The journal of `log_dir`, if its age doesn't match the directory's. Changes nothing on disk.
     pub(super) fn survey(
         disk: &dyn Disk,
         log_dir: &Path,
@@ -130,7 +133,7 @@ impl JournalLocation {
         }
 
         match journal_age::advance(disk, log_dir, &self.path, is_closed) {
-            // Each step leaves ages that belong together, as a crash would.
+            // A full disk can be ignored: each step leaves ages that belong together, as it must for a crash.
             Err(error) if is_full(&error) => Ok(()),
             advanced => advanced.map_err(failed("record the age of", &self.path)),
         }
@@ -141,13 +144,14 @@ impl JournalLocation {
         self.lock.is_some()
     }
 
-    /// Makes way for a new journal, and keeps the files of this one.
+    /// Renames this journal's files, so that a new journal can begin and the old files are kept.
     pub(super) fn set_aside(&self, disk: &dyn Disk) -> io::Result<()> {
         if !self.is_separate() {
             return replica_dir::move_aside(disk, &self.path).map(drop);
         }
 
-        // The directory stays: it has the lock, and without it the volume would count as missing.
+        // The directory itself stays: it holds the lock, and without the directory the volume would count as
+        // missing.
         for entry in disk.list(&self.path)?.into_iter().filter(is_journal_file) {
             replica_dir::move_aside(disk, &self.path.join(entry.name))?;
         }
@@ -155,14 +159,16 @@ impl JournalLocation {
     }
 }
 
-/// A file that names a journal outside the log directory. Earlier versions fail to list it, and so don't
-/// start with an empty journal.
+/// The content of a file that points to a journal outside the log directory. Earlier versions fail to list
+/// that file as a directory, and so refuse to start instead of using an empty journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Link {
     journal_dir: PathBuf,
-    /// Random, and new at each move, so that no other journal on any volume passes for this one.
+    /// A random id that changes at each move, so that no other journal on any volume is mistaken for this
+    /// journal.
     id: u64,
-    /// The journal's owner. In a copy of a log directory, this is the original.
+    /// The log directory that owns the journal. In a copy of a log directory, this is still the original's
+    /// path.
     log_dir: PathBuf,
 }
 
@@ -172,7 +178,7 @@ impl Link {
     }
 }
 
-/// What one of the journal's names in a log directory stands for.
+/// What is found at one of the journal's paths in a log directory.
 enum Entry {
     Absent,
     Directory,
@@ -198,7 +204,7 @@ impl Entry {
     }
 }
 
-/// One start's search for the journal. Its paths are absolute.
+/// Finds and moves the journal during one startup. All paths are absolute.
 struct Locator<'a> {
     disk: &'a dyn Disk,
     log_dir: PathBuf,
@@ -216,7 +222,8 @@ impl<'a> Locator<'a> {
             && link.is_none_or(|link| link.log_dir == self.log_dir)
     }
 
-    /// Completes or undoes a move, and locks the journal. `None` if it is inside the log directory.
+    /// Completes or undoes an interrupted move, and locks a linked journal. `None` if the journal is inside
+    /// the log directory.
     fn find(&self) -> Result<Option<(Link, Lock)>, LogError> {
         let path = self.log_dir.join(JOURNAL);
         let exists = |name| self.disk.exists(&self.log_dir.join(name)).map_err(failed("look for", &path));
@@ -230,7 +237,7 @@ impl<'a> Locator<'a> {
             Entry::CorruptLink => return Err(LogError::Corrupt { path, position: 0 }),
         };
 
-        // Only now, so that a refused start removes nothing.
+        // Discard the leftovers only after the journal is found, so that a start that fails removes nothing.
         self.discard(NEW_JOURNAL)?;
         self.discard(OLD_JOURNAL)?;
         Ok(found)
@@ -252,7 +259,8 @@ impl<'a> Locator<'a> {
         Ok((link, lock))
     }
 
-    /// The link as it leads to its journal, whose volume may be mounted at `--journal-dir` now.
+    /// Returns a link that leads to the existing journal. The stored link is adjusted if the journal's volume
+    /// is now mounted at `--journal-dir`.
     fn resolve(&self, stored: &Link) -> Result<Link, LogError> {
         if self.has_files(&stored.target())? {
             return Ok(stored.clone());
@@ -277,13 +285,15 @@ impl<'a> Locator<'a> {
         Ok(journal_age::relation(own, journals, is_fence_ahead))
     }
 
-    /// Links to a new journal. The one of `old` stays as it is, for the log directory of its own moment.
+    /// Links the log directory to a new, empty journal. The journal of `old` is left unchanged, for the newer
+    /// copy of the log directory to which it belongs.
     fn begin_new_journal(&self, old: &Link, relation: Relation) -> Result<(), LogError> {
         let link = self.new_link(old.journal_dir.clone());
         let target = link.target();
         let create = || {
             if relation == Relation::Younger {
-                // After a crash, nothing else would show that the directory has lost its journal.
+                // Write the suspect marker first: after a crash, nothing else would show that the directory
+                // has lost its journal.
                 self.create(&self.log_dir.join(SUSPECT_FILE))?;
                 self.disk.sync_dir(&self.log_dir)?;
             }
@@ -309,7 +319,7 @@ impl<'a> Locator<'a> {
         self.disk.create_dir_durably(path)?;
         self.disk.prefer_in_place(path);
         if is_linked {
-            // A link's target without any file counts as missing.
+            // Create the lock file now, because a link's target without any file counts as missing.
             self.create(&path.join(LOCK_FILE))?;
         }
         Ok(())
@@ -337,16 +347,18 @@ impl<'a> Locator<'a> {
         }
     }
 
-    /// Copies the journal and commits to the copy. The next [`Locator::find`] completes the move.
+    /// Copies the journal, and commits to using the copy. The next [`Locator::find`] completes the move.
     fn move_from(&self, from: &Path) -> Result<(), LogError> {
-        // A new log directory moves an empty journal: without one, a partial copy would count as complete.
+        // A new log directory gets an empty journal to move. Without a `journal` entry, a partial copy would
+        // count as complete after a crash.
         if !self.disk.exists(from).map_err(failed("look for", from))? {
             self.disk.create_dir_durably(from).map_err(failed("make", from))?;
         }
 
         let to = match self.journal_dir.clone() {
             Some(journal_dir) => {
-                // The link comes first, so that the start after a crash finds the partial copy.
+                // The link is written before the copy, so that the start after a crash finds the partial
+                // copy.
                 let link = self.new_link(journal_dir);
                 self.write_link(NEW_JOURNAL, &link)?;
                 link.target()
@@ -356,14 +368,16 @@ impl<'a> Locator<'a> {
 
         tracing::info!(from = %from.display(), to = %to.display(), "moving the journal");
         if let Err(error) = self.copy_journal(from, &to) {
-            // Others may need the space. If this fails too, the next start repeats it.
+            // Remove the partial copy, because other files may need the space. If that fails too, the next
+            // start retries.
             let _ = self.discard(NEW_JOURNAL);
             return Err(LogError::io("copy the journal to", &to, error));
         }
         self.rename(JOURNAL, OLD_JOURNAL)
     }
 
-    /// The copy is exact, so its replay finds the entries and the corruption that the original's would.
+    /// Copies the journal byte for byte, so that a replay of the copy finds the same entries and the same
+    /// corruption.
     fn copy_journal(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.create_journal_directory(to, self.journal_dir.is_some())?;
         for entry in self.disk.list(from)?.into_iter().filter(is_journal_file) {
@@ -385,7 +399,8 @@ impl<'a> Locator<'a> {
         }
 
         if !is_intact {
-            // The copy has zeros there, which a replay could take for the journal's end.
+            // The copy has zeros for the unreadable bytes, which a replay could mistake for the journal's
+            // end. So mark the logs as suspect.
             tracing::error!(path = %from.display(), "a part of the journal is unreadable; treating it as corrupt");
             self.create(&self.log_dir.join(SUSPECT_FILE))?;
             self.disk.sync_dir(&self.log_dir)?;
@@ -393,7 +408,8 @@ impl<'a> Locator<'a> {
         copy.sync_data()
     }
 
-    /// Removes an unfinished copy, or the original of a finished one. `journal` has all their entries.
+    /// Removes an unfinished copy of the journal, or the original of a finished copy. That is safe, because
+    /// `journal` has all their entries.
     fn discard(&self, name: &str) -> Result<(), LogError> {
         let path = self.log_dir.join(name);
         let remove = || {
@@ -402,7 +418,7 @@ impl<'a> Locator<'a> {
                 return Ok(());
             }
 
-            // A killed process may have left its renames in the page cache.
+            // Sync first, because a killed process may have left its renames only in the page cache.
             self.disk.sync_dir(&self.log_dir)?;
             match entry {
                 Entry::Directory => self.remove_journal(&path)?,
@@ -417,17 +433,19 @@ impl<'a> Locator<'a> {
         remove().map_err(failed("remove", &path))
     }
 
-    /// Removes the files that a move has copied, and with them their directory.
+    /// Removes the journal files that a move has copied, together with their directory.
     fn remove_journal(&self, dir: &Path) -> io::Result<()> {
         removal::remove_own_directory(self.disk, dir, |_| true, Evidence::HeldLocally)?;
         if self.disk.exists(dir)? && dir.starts_with(&self.log_dir) {
-            // Its subdirectories are not ours, and the next move needs its name.
+            // The directory still has subdirectories that don't belong to Loggos. Rename it, because the next
+            // move needs its name.
             replica_dir::move_aside(self.disk, dir)?;
         }
         Ok(())
     }
 
-    /// A volume that is no longer used must not prevent a start, so an error is only logged.
+    /// Removes the journal that `link` points to. An error is only logged, because a volume that is no longer
+    /// used must not prevent a start.
     fn remove_target(&self, link: &Link) {
         let target = link.target();
         let removed = self.remove_journal(&target).and_then(|()| self.disk.sync_dir(&link.journal_dir));

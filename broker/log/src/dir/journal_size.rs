@@ -1,8 +1,9 @@
-//! Adapts the journal's size to the replicas, their producer states and the free space (write-path.md).
+//! Adapts the journal's size to the number of replicas, their producer states and the free disk space
+//! (write-path.md).
 //!
-//! A checkpoint is due when the journal is half full. It takes several operations for each log that has
-//! changed, and rewrites that log's producer states. So a journal that grows with both keeps the cost of
-//! checkpoints per byte constant.
+//! A checkpoint is due when the journal is half full. A checkpoint takes several I/O operations for each log
+//! that has changed, and rewrites that log's producer states. So a journal that grows with both logs and
+//! states keeps the cost of checkpoints per byte constant.
 
 use std::path::Path;
 
@@ -12,11 +13,13 @@ use loggos_sync::Instant;
 use super::journal_location::JOURNAL;
 use super::{Inner, LogDir};
 
-/// All journals together take at most one part in so many of the free space.
+/// All journals together take at most the free space divided by this number.
 const FREE_SPACE_PARTS: u64 = 10;
-/// So many producer states count as one replica. Their snapshots then add a twentieth to the writes.
+/// This many producer states count as one replica. With that ratio, their snapshots add a twentieth to the
+/// writes.
 const STATES_PER_REPLICA: usize = 128;
-/// With its producer states, a log counts as at most so many replicas. Few partitions thus grow no journal.
+/// Including its producer states, a log counts as at most this many replicas. So a broker with few partitions
+/// never grows its journal.
 const REPLICAS_PER_LOG_MAX: usize = 16;
 
 /// How a journal grows beyond [`journal_bytes`](super::LogDirOptions::journal_bytes).
@@ -25,11 +28,11 @@ pub struct JournalGrowth {
     pub bytes_per_replica: u64,
     /// The largest size, which bounds the time of a replay.
     pub bytes_max: u64,
-    /// How many journals the broker has. They may all be on one file system.
+    /// How many journals the broker has. All of them may share one file system.
     pub journals: usize,
 }
 
-/// A journal at one moment, in bytes.
+/// The sizes of the journal's ring of files at one moment, in bytes.
 #[derive(Clone, Copy, Debug)]
 struct Ring {
     file_bytes: u64,
@@ -39,12 +42,12 @@ struct Ring {
 }
 
 impl JournalGrowth {
-    /// The growth of each of a broker's journals.
+    /// The default growth for each journal of a broker that has this many `journals`.
     pub const fn among(journals: usize) -> Self {
         Self { bytes_per_replica: 1 << 20, bytes_max: 1 << 30, journals }
     }
 
-    /// The bytes that a log with so many producer states adds to the journal.
+    /// The bytes that a log with this many producer `states` adds to the journal's size.
     fn bytes_for_log(self, states: usize) -> u64 {
         let as_states = (STATES_PER_REPLICA + states).min(REPLICAS_PER_LOG_MAX * STATES_PER_REPLICA);
         self.bytes_per_replica * as_states as u64 / STATES_PER_REPLICA as u64
@@ -53,7 +56,8 @@ impl JournalGrowth {
     /// The size of a `ring` whose logs ask for `wanted_bytes`, on a disk with `available_bytes`.
     fn target(self, ring: Ring, wanted_bytes: u64, available_bytes: u64) -> u64 {
         let share = available_bytes / FREE_SPACE_PARTS / self.journals.max(1) as u64;
-        // Removing a file raises the share. Without a margin for growth, that file would come and go.
+        // Removing a journal file raises the free space, and so the share. Without a margin for growth, that
+        // file would be created and removed over and over.
         let with_margin = share.saturating_sub(ring.file_bytes);
         let allowed = ring.capacity_bytes.clamp(with_margin, share);
 
@@ -66,10 +70,11 @@ impl Ring {
         (bytes - bytes % self.file_bytes).max(self.least_bytes)
     }
 
-    /// The least size that the ring can take before its next checkpoint.
+    /// The smallest size to which the ring can shrink before its next checkpoint.
     ///
-    /// A ring that is much more than half full slows producers. Without space they are about to be refused,
-    /// so then only the files stay that have unreleased entries. The first and last of those are partly used.
+    /// Normally the ring stays at most half full, because a fuller ring slows producers. On a full disk
+    /// producers are about to be refused anyway, so only the files with unreleased entries stay. The first
+    /// and last of those files are partly used.
     fn floor(self, lacks_space: bool) -> u64 {
         let needed =
             if lacks_space { self.unreleased_bytes + 2 * self.file_bytes } else { 2 * self.unreleased_bytes };
@@ -83,13 +88,14 @@ pub(super) fn bytes_on_disk(disk: &dyn Disk, path: &Path) -> u64 {
 }
 
 impl Inner {
-    /// `None` if the size is fixed. The volume of a separate journal was provisioned for that size.
+    /// How the journal may grow, or `None` if its size is fixed. A separate journal is fixed, because its
+    /// volume was provisioned for the configured size.
     fn journal_growth(&self) -> Option<JournalGrowth> {
         if self.journal_location.is_separate() { None } else { self.options.journal_growth }
     }
 
-    /// At a start: lets the journal keep the files that the last process has left, and grow. It is not shrunk
-    /// here, because that takes a write.
+    /// Sets the journal's size at startup: the journal keeps the files that the last process has left, and
+    /// may grow. The journal is not shrunk here, because shrinking takes a write.
     pub(super) fn restore_journal_size(&self) {
         let Some(growth) = self.journal_growth() else { return };
 
@@ -106,7 +112,8 @@ impl Inner {
         let target = if lacks_space { ring.least_bytes } else { self.target_bytes(growth, ring) };
         let bytes = target.max(ring.floor(lacks_space));
         if bytes > target {
-            // The call after that checkpoint shrinks it further.
+            // The ring can't shrink to its target yet. The call after this checkpoint shrinks the ring
+            // further.
             self.commit.want_checkpoint();
         }
 
@@ -116,8 +123,8 @@ impl Inner {
         }
     }
 
-    /// After the last checkpoint: gives the space back, so that a start can move the journal to a volume of
-    /// the configured size.
+    /// Shrinks the journal to its configured size after the final checkpoint, so that the next start can move
+    /// the journal to a volume of that size.
     pub(super) fn shrink_closed_journal(&self) {
         let journal = self.commit.journal();
         if journal.capacity_bytes() > journal.least_bytes()
@@ -137,8 +144,8 @@ impl Inner {
         }
     }
 
-    /// Whether a new file has found no space within the last checkpoint interval. A quota can refuse it
-    /// although the file system reports free space.
+    /// Whether creating a journal file has failed for lack of space within the last checkpoint interval. A
+    /// quota can refuse the file although the file system reports free space.
     fn has_growth_failed(&self) -> bool {
         let mut lacked_space_at = self.journal_lacked_space_at.lock();
         if self.commit.journal().take_lack_of_space() {

@@ -10,13 +10,15 @@ use loggos_sync::thread::{self, JoinHandle};
 use super::Inner;
 use crate::LogError;
 
-/// The thread's interval while a flush or writeback is pending, while logs are written, and otherwise.
+/// The maintenance thread's sleep: `TICK` while a flush or writeback is pending, `TICK_ACTIVE` while logs are
+/// written, and `TICK_IDLE` otherwise.
 const TICK: Duration = Duration::from_millis(10);
 const TICK_ACTIVE: Duration = Duration::from_millis(100);
 const TICK_IDLE: Duration = Duration::from_secs(2);
 /// The backoff after a failed checkpoint.
 const RETRY: Duration = Duration::from_secs(1);
-/// Checkpoints that logs request take at most one part in this many of the time, except for urgent ones.
+/// After a checkpoint, a checkpoint that a log requests waits this many times as long as the last checkpoint
+/// took. Urgent requests don't wait.
 const REST_FACTOR: u32 = 10;
 /// How often the journal's size is adapted, besides after each checkpoint.
 const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
@@ -24,7 +26,7 @@ const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
 /// When the next checkpoint is due.
 struct Schedule {
     last: Instant,
-    /// How long a requested checkpoint waits after the last one.
+    /// How long after the last checkpoint a requested checkpoint may begin.
     rest: Duration,
     is_requested: bool,
     has_failed: bool,
@@ -39,7 +41,8 @@ impl Inner {
             .map_err(|error| LogError::io("start the maintenance thread of", &inner.path, error))
     }
 
-    /// This thread must never wait for room in the journal, because its own checkpoints make that room.
+    /// The maintenance thread's loop. The thread must never wait for journal space, because its own
+    /// checkpoints free that space.
     fn maintain(&self) {
         let mut schedule =
             Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
@@ -90,7 +93,7 @@ impl Inner {
         }
     }
 
-    /// False when the directory is closed.
+    /// Sleeps for `pause`. Returns false when the log directory is closed.
     fn sleep(&self, pause: Duration) -> bool {
         let mut stop = self.stop.lock();
         self.wake.wait_while_for(&mut stop, |stop| !*stop, pause);

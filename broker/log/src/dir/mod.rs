@@ -1,5 +1,5 @@
-//! A log directory: every replica that this broker keeps, one journal for all of them, and the checkpoints
-//! that release the journal (rule 5 of write-path.md).
+//! A log directory: the replicas that a broker keeps on one disk, one journal for all of them, and the
+//! checkpoints that release the journal (rule 5 of write-path.md).
 //!
 //! ```text
 //! <dir>/lock          held by the process
@@ -13,10 +13,10 @@
 //! <dir>/<topic>-<partition>/replica.json, <base offset>.log, <base offset>.index
 //! ```
 //!
-//! The replay fence is a file that each checkpoint leaves beside the journal, named after its position. The
-//! segments have the effect of all earlier entries, so no replay applies those, even without a checkpoint. If
-//! the journal may have lost entries, `lose_entries` marks all logs as suspect: they may lack acknowledged
-//! records.
+//! The replay fence is a file that each checkpoint leaves beside the journal, named after the checkpoint's
+//! position. The segments reflect all earlier entries, so no replay applies those entries, even without a
+//! checkpoint. If the journal may have lost entries, `lose_entries` marks all logs as suspect, which means
+//! that they may lack acknowledged records.
 
 mod adoption;
 mod checkpointing;
@@ -72,21 +72,24 @@ pub struct LogDirOptions {
     pub journal: JournalMode,
     /// `loggos.journal.bytes`: the journal's size.
     pub journal_bytes: u64,
-    /// Lets a journal inside its log directory grow beyond that.
+    /// Lets a journal inside its log directory grow beyond `journal_bytes`.
     pub journal_growth: Option<JournalGrowth>,
     /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the default.
     pub bypass_bytes: Option<usize>,
-    /// With `bypass_bytes` the disk isn't measured. It then counts as fast, unless this is set.
+    /// With `bypass_bytes` set, the disk isn't measured. The disk then counts as fast, unless this flag says
+    /// that its bandwidth is scarce.
     pub is_bandwidth_scarce: bool,
     /// The interval between checkpoints, if anything has changed.
     pub checkpoint_interval: Duration,
     /// The most segment files that are open at once, except for those in use.
     pub open_files: usize,
-    /// This directory's part of the largest window. The queues of the journal and the syncs shrink with it.
+    /// This directory's share of the most bytes that may be in flight to disks. The queues of the journal and
+    /// the syncs shrink with this value.
     pub window_bytes_max: usize,
-    /// With so many logs, those without journal entries are left to [`LogDir::recover`].
+    /// From this many logs on, logs without journal entries are not recovered at startup, but later by
+    /// [`LogDir::recover`].
     pub defer_from: usize,
-    /// Everything in the caller's thread: for simulations.
+    /// Runs everything on the caller's thread, without background threads. For simulations.
     pub inline: bool,
 }
 
@@ -120,18 +123,18 @@ struct Inner {
     options: LogDirOptions,
     commit: Arc<Commit>,
     logs: RwLock<BTreeMap<Replica, Arc<Log>>>,
-    /// Held while replicas are created or deleted, and while a checkpoint captures them. It has the newest
-    /// incarnation of any replica.
+    /// Held while replicas are created or deleted, and while a checkpoint captures the logs. The value is the
+    /// newest incarnation of any replica.
     structure: CheckpointLock<u64>,
     /// Each log's state at the last checkpoint.
     recorded: Mutex<BTreeMap<Replica, Recorded>>,
     deferred: deferred::Deferred,
-    /// The logs whose directories recovery has left as the last checkpoint synced them.
+    /// The logs whose directories recovery has not changed since the last checkpoint synced them.
     untouched: BTreeSet<Replica>,
     /// Held while a checkpoint is written.
     checkpointing: CheckpointLock<()>,
-    /// Whether the last checkpoint has logs that were taken out without a journal entry, or an outdated
-    /// version.
+    /// Whether the checkpoint must be rewritten even if no log has changed: it lists logs that were removed
+    /// without a journal entry, or has an outdated version.
     is_checkpoint_outdated: AtomicBool,
     strays: strays::Strays,
     remover: Arc<remover::Remover>,
@@ -154,13 +157,14 @@ impl LogDir {
         self.inner.files.limit()
     }
 
-    /// Changes the limit of open segment files. Waits for the disk if it closes a file that isn't synced.
+    /// Changes the limit on open segment files. Waits for the disk if a file that isn't synced has to be
+    /// closed.
     pub fn limit_open_files(&self, limit: usize) {
         self.inner.files.set_limit(limit);
     }
 
-    /// Sets how appends and reads wait for the disk where they have to: to sync a file that they close, to
-    /// roll a segment, or for a direct write in flight.
+    /// Sets how appends and reads run work that waits for the disk: syncing a file before closing it, rolling
+    /// a segment, or waiting for a direct write in flight.
     pub fn run_blocking_with(&self, run: RunBlocking) {
         self.inner.files.run_blocking_with(run);
     }
@@ -179,7 +183,7 @@ impl LogDir {
         self.inner.journal_used()
     }
 
-    /// Counts the producer states that appends add to its logs.
+    /// The counter of the producer states that appends add to this directory's logs.
     pub fn producer_growth(&self) -> Arc<crate::ProducerGrowth> {
         Arc::clone(&self.inner.commit.producer_growth)
     }
@@ -189,12 +193,13 @@ impl LogDir {
         Backpressure(Arc::clone(&self.inner.commit))
     }
 
-    /// Why nothing can be written any more, if so.
+    /// The error that has taken the log directory offline, if any.
     pub fn failure(&self) -> Option<LogError> {
         self.inner.commit.failure()
     }
 
-    /// Syncs what has changed, and releases the journal before it. Waits for the disk.
+    /// Syncs the logs that have changed, writes a checkpoint, and releases the journal before the checkpoint.
+    /// Waits for the disk.
     ///
     /// # Errors
     /// An error that takes the directory offline.
@@ -218,14 +223,14 @@ impl LogDir {
         Ok(())
     }
 
-    /// For an inline directory, which has no threads for it: does half of the next sync that bypasses the
-    /// journal. False when there is none.
+    /// For an inline directory, which has no sync threads: runs half of the next sync that bypasses the
+    /// journal. Returns false if no sync is queued.
     pub fn step_sync(&self) -> bool {
         self.inner.commit.syncs().step()
     }
 
-    /// For an inline directory: writes what the journal has queued, and from now on queues until the next
-    /// call.
+    /// For an inline directory: writes the entries that the journal has queued. From now on, the journal
+    /// queues entries until the next call.
     pub fn step_journal(&self) {
         self.inner.commit.journal().defer_writes();
         self.inner.commit.journal().write_queued(true);
@@ -239,7 +244,7 @@ impl LogDir {
         }
 
         self.inner.wake.notify_all();
-        // An idle maintenance thread waits for activity instead of `wake`.
+        // Also signal activity, because an idle maintenance thread waits on `activity` instead of `wake`.
         self.inner.commit.activity.note();
         if let Some(thread) = self.maintenance.lock().take() {
             let _ = thread.join();

@@ -24,13 +24,14 @@ use crate::room::CheckpointLock;
 use crate::segment::is_corruption;
 use crate::{LogError, replay_fence};
 
-/// A new journal is written in so many files at least, so that a small ring has small ones.
+/// A new journal is split into at least this many files, so that a small journal has small files.
 const RING_FILES: u64 = 8;
 const FILE_BYTES_MIN: u64 = 1 << 20;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The journal's largest write, and so the size of its buffer.
 const GROUP_BYTES_MAX: usize = 2 << 20;
-/// The journal's queue holds so many windows of a slow disk.
+/// The journal's queue holds this many of a slow disk's windows (the bytes in flight that keep the disk
+/// busy).
 const QUEUED_WINDOWS: usize = 4;
 
 impl LogDir {
@@ -47,8 +48,8 @@ impl LogDir {
         Self::open_with_journal(disk, path, None, options, clock)
     }
 
-    /// As [`LogDir::open`], with the journal in a subdirectory of `journal_dir`. A journal that is elsewhere
-    /// is moved there first, or into the log directory for `None`.
+    /// Like [`LogDir::open`], with the journal in a subdirectory of `journal_dir`. A journal that is
+    /// elsewhere is first moved there, or into the log directory if `journal_dir` is `None`.
     ///
     /// # Errors
     /// Also `JournalMissing`, before anything is changed.
@@ -59,7 +60,8 @@ impl LogDir {
         options: LogDirOptions,
         clock: fn() -> Timestamp,
     ) -> Result<Self, LogError> {
-        // An attempt that finds the disk full leaves no more than a crash at that step would.
+        // Retrying with the reserve is safe: an attempt that finds the disk full leaves the same state as a
+        // crash at that step.
         let reserve = Reserve::new(Arc::clone(&disk), path);
         let dir = reserve
             .spend_on(|| Self::try_open(Arc::clone(&disk), path, journal_dir, &reserve, options, clock))
@@ -98,7 +100,8 @@ impl LogDir {
         let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
         match journal_location.relation {
             Relation::Needless if is_checkpoint_intact => recovery.begin_new_journal(),
-            // Without its checkpoint, the log directory may be an old snapshot that lacks earlier entries.
+            // A separate journal is trusted only with a checkpoint. Without a checkpoint, the log directory
+            // may be an old snapshot that lacks earlier entries.
             Relation::Same if from.is_some() || !journal_location.is_separate() => {}
             _ => recovery.lose_entries()?,
         }
@@ -116,7 +119,7 @@ impl LogDir {
         let commit =
             Arc::new(Commit::new(path, journal, is_journal_shared, reserve.clone(), fence, &options)?);
         if commit.journal().durable_end() > Lsn::default() {
-            // The last process may have ended before an erasure.
+            // The last process may have ended before it erased deleted records from the journal.
             commit.erasure.request();
         }
 
@@ -154,7 +157,7 @@ impl LogDir {
         inner.find_replica_strays(unowned).into_iter().for_each(|stray| inner.strays.insert(stray));
 
         // Tails are the batches that segments had after their last journal entry. If recovery has repaired
-        // and truncated nothing, journalling them can take the place of a checkpoint.
+        // and truncated nothing, journalling those batches can replace the checkpoint.
         let is_durable = match tails {
             Some(tails) if changed => inner.resume(&tails)?,
             _ => !changed,
@@ -162,7 +165,8 @@ impl LogDir {
         if !is_durable {
             // Replayed and kept data is made durable before any client is served.
             match inner.checkpoint() {
-                // What a full disk has dropped can't be read before a checkpoint has rewritten it.
+                // A full disk may postpone the checkpoint, unless the disk has dropped bytes, which can't be
+                // read until a checkpoint has rewritten them.
                 Err(error @ LogError::Full { .. }) if !needs_checkpoint && !inner.has_lost() => {
                     inner.postpone_checkpoint(&unrecorded)?;
                     tracing::warn!(%error, "disk full at start: no checkpoint written; serving reads and retrying");
@@ -175,19 +179,20 @@ impl LogDir {
         Ok(Self { inner, maintenance: Mutex::new(maintenance) })
     }
 
-    /// Whether a log directory at `path` has neither a journal nor a checkpoint: it is new, or was emptied by
-    /// hand.
+    /// Whether the log directory at `path` has neither a journal nor a checkpoint, because the directory is
+    /// new or was emptied by hand.
     pub fn is_blank(disk: &dyn Disk, path: &Path) -> bool {
         [JOURNAL, NEW_JOURNAL, checkpoint::FILE]
             .iter()
             .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
     }
 
-    /// The journal of the log directory at `path`, if it is on another volume and from another moment. A
-    /// directory that was closed cleanly needs no later one. Changes nothing.
+    /// The journal of the log directory at `path`, if the journal is on another volume and from another
+    /// moment than the directory. A newer journal is not reported for a directory that was closed cleanly.
+    /// Changes nothing on disk.
     ///
     /// # Errors
-    /// `JournalMissing`, and the disk's.
+    /// `JournalMissing`, and disk errors.
     pub fn odd_journal(
         disk: &dyn Disk,
         path: &Path,
@@ -197,7 +202,7 @@ impl LogDir {
     }
 }
 
-/// A checkpoint from before the replay `fence` counts as corrupt.
+/// Reads the checkpoint. A checkpoint that is older than the replay `fence` counts as corrupt.
 fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<Found, LogError> {
     Ok(match Checkpoint::read(disk, path) {
         Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Intact(checkpoint),
@@ -217,8 +222,9 @@ fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<F
     })
 }
 
-/// Whether the journal may be a snapshot from before the checkpoint at `from`, unnoticed by the replay. That
-/// looks for the checkpoint's last group, except at the end of a file, which may have been reused.
+/// Whether the journal may be a snapshot from before the checkpoint at `from`, without the replay having
+/// noticed. The replay checks that the checkpoint's last group exists, except at the end of a file, because
+/// that file may have been reused.
 fn may_be_stale(journal: &Journal, from: Option<Lsn>, fence: Lsn) -> bool {
     let end = journal.durable_end();
     from == Some(end) && fence < end && end.position().is_multiple_of(journal.file_bytes())

@@ -1,5 +1,5 @@
-//! The health of a log directory's disk and its space: the probe that tests a disk which nothing else writes
-//! to, and the size of the reserve.
+//! The health and free space of a log directory's disk: the write probe that tests an otherwise idle disk,
+//! and the size of the reserve file that is released when the disk is full.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use super::{Inner, LogDir};
 use crate::file_system_sync::FileSystemSync;
 use crate::{LogError, checkpoint};
 
-/// The part of the reserve that is for a start, and for the indexes that a checkpoint or retention writes.
+/// The part of the reserve that is for startup, and for the indexes that a checkpoint or retention writes.
 const RESERVE_BASE_BYTES: u64 = 4 << 20;
 /// Each log may need a block for its index or its producer state.
 const RESERVE_BYTES_PER_LOG: u64 = 4 << 10;
@@ -22,31 +22,33 @@ const RESERVE_BYTES_PER_LOG: u64 = 4 << 10;
 /// The state of a log directory's writes at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct DiskStatus {
-    /// Why the directory is offline.
+    /// The error that has taken the directory offline, if any.
     pub failure: Option<LogError>,
     /// Whether a write found the disk full, and no probe has found space since.
     pub is_full: bool,
     /// Whether the journal waits for space, in its ring or on the disk.
     pub waits_for_space: bool,
-    /// The end of what is durable in the journal.
+    /// The journal position up to which entries are durable.
     pub journal_end: Lsn,
     /// For the journal, the segment syncs and the probe: a number that identifies the oldest operation in
-    /// flight.
+    /// flight. A number that doesn't change shows a stalled disk.
     pub waits: [Option<u64>; 3],
 }
 
 #[derive(Default)]
 pub(super) struct Probing {
-    /// Kept open, so that a probe needs neither a descriptor nor an inode.
+    /// The probe file. It is kept open, so that a probe needs neither a new descriptor nor a new inode.
     file: Mutex<Option<WriteProbe>>,
-    /// Its counterpart on the volume of a separate journal.
+    /// The probe file on the volume of a separate journal.
     journal_file: Mutex<Option<WriteProbe>>,
-    /// Rises at the beginning and at the end of each probe.
+    /// Incremented at the beginning and at the end of each probe, so an odd value means that a probe is
+    /// running.
     steps: AtomicU64,
 }
 
 impl Inner {
-    /// Refills the reserve, and adapts it to the logs. The disk counts as full if it has no space for that.
+    /// Refills the reserve, and adapts its size to the logs. The disk counts as full if it has no space for
+    /// the reserve.
     pub(super) fn keep_reserve(&self) {
         self.keep_journal_reserve();
         match self.resize_reserve() {
@@ -58,7 +60,8 @@ impl Inner {
         }
     }
 
-    /// A separate journal's reserve has space for one more file. The ring works without it.
+    /// Refills a separate journal's reserve, which has space for one more journal file. The journal also
+    /// works without the reserve.
     fn keep_journal_reserve(&self) {
         if !self.journal_location.is_separate() {
             return;
@@ -74,8 +77,8 @@ impl Inner {
         }
     }
 
-    /// Probes the volume of a separate journal. A ring reuses its files, so a lack of space counts only while
-    /// the journal waits.
+    /// Probes the volume of a separate journal. The journal reuses its files, so a full volume is an error
+    /// only while the journal waits for space.
     fn probe_journal(&self) -> Result<(), LogError> {
         if !self.journal_location.is_separate() {
             return Ok(());
@@ -99,7 +102,7 @@ impl Inner {
         }
     }
 
-    /// The reserve has space for a journal file and for a checkpoint, even one of twice the last one's size.
+    /// Sizes the reserve for one journal file and for a checkpoint of up to twice the last checkpoint's size.
     fn resize_reserve(&self) -> io::Result<()> {
         if self.options.inline {
             return self.commit.reserve.keep(reserve::SIMULATED_BYTES);
@@ -115,13 +118,14 @@ impl Inner {
             + self.commit.journal().file_bytes()
             + 2 * checkpoint_bytes
             + RESERVE_BYTES_PER_LOG * logs;
-        // In whole MiB, so that it seldom changes.
+        // Round down to whole MiB, so that the reserve's size seldom changes.
         self.commit.reserve.keep(bytes >> 20 << 20)
     }
 }
 
 impl LogDir {
-    /// Takes no lock that is held during I/O, so it returns even if the disk hangs.
+    /// The state of the directory's writes. Takes no lock that is held during I/O, and so returns even if the
+    /// disk hangs.
     pub fn disk_status(&self) -> DiskStatus {
         let commit = &self.inner.commit;
         let journal = self.inner.commit.journal();
@@ -129,7 +133,8 @@ impl LogDir {
         let is_probing = probe_steps % 2 == 1;
         let probe = is_probing.then_some(probe_steps);
 
-        // A journal that waits for a release waits for the checkpoint's current operation.
+        // A journal that waits for space really waits for the checkpoint, so the checkpoint's steps count as
+        // the journal's progress.
         let waits_for_space = journal.waits_for_space();
         let checkpoint_steps = if waits_for_space { self.inner.progress.steps() } else { 0 };
         let journal_wait = journal.waits_at().map(|end| end.position() + checkpoint_steps);
@@ -143,8 +148,8 @@ impl LogDir {
         }
     }
 
-    /// Writes a page durably, and looks for space if some was lacking. The outcome shows in
-    /// [`LogDir::disk_status`]. Waits for the disk.
+    /// Tests the disk with a durable write of one page, and checks for free space if the disk was full. The
+    /// outcome shows in [`LogDir::disk_status`]. Waits for the disk.
     pub fn probe(&self) {
         let inner = &self.inner;
         let disk_status = self.disk_status();
@@ -162,14 +167,16 @@ impl LogDir {
             file.write()
         });
 
-        // A sync of the file system shows no progress of its own, but ends if the disk takes writes.
+        // A running sync of the file system reports no progress of its own. It will end if the disk takes
+        // writes, so a successful probe counts as progress.
         if probed.is_ok() && inner.files.file_system.as_ref().is_some_and(FileSystemSync::is_running) {
             inner.progress.step();
         }
 
         let probed = probed.map_err(|error| LogError::io("write a probe in", &inner.path, error));
         match probed.and_then(|()| inner.probe_journal()) {
-            // A probe that did not look for space must not clear a lack that a write has noted meanwhile.
+            // Only a probe that checked for space may clear the full flag, which a concurrent write may have
+            // just set.
             Ok(()) if needs_space => inner.commit.note_space(),
             Ok(()) => {}
             Err(error) => inner.commit.note(&error),

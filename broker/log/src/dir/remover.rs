@@ -1,5 +1,5 @@
-//! Removes the renamed directories of deleted replicas on a thread of its own, because that can take minutes.
-//! The next start removes those that a stop leaves.
+//! Removes the renamed directories of deleted replicas on a separate thread, because a removal can take
+//! minutes. The next start removes the directories that are left when the broker stops.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,11 +12,12 @@ use crate::removal::{self, Evidence};
 
 pub(super) struct Remover {
     disk: Arc<dyn Disk>,
-    /// `None` while no thread runs.
+    /// The directories that wait for removal. `None` while no thread runs.
     queue: Mutex<Option<Vec<PathBuf>>>,
     /// Directories whose removal failed, and is retried after each checkpoint.
     pub(super) failed: Mutex<Vec<PathBuf>>,
-    /// Those that still have their replica's path, because their renaming failed.
+    /// The directories of deleted replicas that are still at the replica's path, because renaming them
+    /// failed.
     pub(super) unrenamed: Mutex<Vec<(PathBuf, Replica)>>,
 }
 
@@ -30,10 +31,11 @@ impl Remover {
         })
     }
 
-    /// Waits for the disk only if it `is_inline`, or no thread can be started.
+    /// Queues `paths` for removal. Waits for the disk only if `is_inline` is set, or no thread can be
+    /// started.
     ///
-    /// The journal has these deletions already. The paths end in `.deleted`, which no replica's does, so a
-    /// new topic of the same name is out of reach.
+    /// The removal is safe because the journal already has these deletions. The paths end in `.deleted`,
+    /// which no replica's path does, so a new topic of the same name is never affected.
     pub(super) fn remove(self: &Arc<Self>, paths: Vec<PathBuf>, is_inline: bool) {
         match &mut *self.queue.lock() {
             Some(queue) => {
@@ -62,7 +64,7 @@ impl Remover {
         let mut queue = self.queue.lock();
         let path = queue.as_mut()?.pop();
         if path.is_none() {
-            // The thread ends, so the next removal starts another.
+            // This thread is about to end, so the next removal must start a new thread.
             *queue = None;
         }
         path

@@ -1,4 +1,5 @@
-//! Creates and deletes the logs of a log directory: in the journal first, then their directories.
+//! Creates and deletes the logs of a log directory. Each change is journalled first, and only then applied to
+//! the replicas' directories.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -15,36 +16,38 @@ use crate::replica_dir::ReplicaFile;
 use crate::room::Room;
 use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 
-/// The most logs that one journal write deletes: their entries fit the reserve of the smallest file.
+/// The most logs that one journal write deletes, so that their entries fit into the reserved space of the
+/// smallest journal file.
 const DELETED_AT_ONCE: usize = 2000;
 
 impl LogDir {
-    /// All logs but the [deferred](Self::deferred) ones.
+    /// All logs of the directory, except for [deferred](Self::deferred) logs.
     pub fn logs(&self) -> Vec<Arc<Log>> {
         let mut logs: Vec<_> = self.inner.logs.read().values().cloned().collect();
         logs.retain(|log| !self.inner.deferred.contains(&log.id().replica()));
         logs
     }
 
-    /// Whether it has no log, deferred or not.
+    /// Whether the directory has no logs, counting deferred logs too.
     pub fn is_empty(&self) -> bool {
         self.inner.deferred.replicas.read().is_empty() && self.inner.logs.read().is_empty()
     }
 
-    /// The topic partitions of all its logs, deferred or not.
+    /// The topic partitions of all logs in the directory, including deferred logs.
     pub fn partitions(&self) -> BTreeSet<(TopicId, PartitionId)> {
         let mut all = BTreeSet::from_iter(self.deferred());
         all.extend(self.inner.logs.read().keys().map(|replica| (replica.topic_id, replica.partition)));
         all
     }
 
-    /// Whether it has a log of this topic partition, be it deferred, or closed and yet to be deleted.
+    /// Whether the directory has a log of this topic partition, even a log that is deferred, or closed and
+    /// not yet deleted.
     pub fn holds(&self, topic_id: TopicId, partition: PartitionId) -> bool {
         self.is_deferred(topic_id, partition)
             || self.inner.logs.read().range(Replica::all_of(topic_id, partition)).next().is_some()
     }
 
-    /// Whether `log` is or was one of its logs.
+    /// Whether `log` belongs, or belonged, to this directory.
     #[inline]
     pub fn owns(&self, log: &Log) -> bool {
         Arc::ptr_eq(&self.inner.files, &log.core.files)
@@ -62,8 +65,8 @@ impl LogDir {
             .cloned()
     }
 
-    /// Creates empty logs, all with one write. If one's directory can't be created, the others still are, and
-    /// its error is returned. Waits for the disk.
+    /// Creates empty logs, all with one journal write. If one log's directory can't be created, the other
+    /// logs are still created, and that error is returned. Waits for the disk.
     ///
     /// # Errors
     /// `Full`, `Io` for a replica's directory, and errors that take the log directory offline.
@@ -85,8 +88,8 @@ impl LogDir {
         inner.commit.check_space()?;
 
         let mut incarnation = inner.structure.lock();
-        // A start knows only the incarnations of the logs that still exist. The clock keeps new ones above
-        // those of deleted logs, whose entries the journal may still hold.
+        // After a restart, only the incarnations of existing logs are known. The clock keeps new incarnations
+        // above those of deleted logs, whose entries the journal may still hold.
         *incarnation = (*incarnation).max((inner.clock)().raw().unsigned_abs());
         let mut made = Vec::with_capacity(requested.len());
         let mut entries = Vec::with_capacity(requested.len());
@@ -101,7 +104,8 @@ impl LogDir {
                 partition: *partition,
                 incarnation: *incarnation,
             };
-            // Before the journal has it, or replay would hit the same obstacle.
+            // Free the path before the creation is journalled. Otherwise a replay would hit the same
+            // obstacle.
             if let Err(error) = inner.clear(&id, &closed) {
                 failure.get_or_insert(error);
                 continue;
@@ -111,7 +115,7 @@ impl LogDir {
         }
 
         if !entries.is_empty() {
-            // No entry in the queue concerns these logs.
+            // The creations may overtake the journal's queue, because no queued entry concerns these logs.
             room.write(entries, Order::First)?;
         }
 
@@ -141,12 +145,12 @@ impl LogDir {
         failure.map_or(Ok(logs), Err)
     }
 
-    /// Deletes logs: durably in the journal first, with one write. Their paths are free when it returns, and
-    /// their files are removed in the background. Waits for the disk.
+    /// Deletes logs. The deletions are first made durable with one journal write. The logs' paths are free
+    /// when this call returns, and their files are removed in the background. Waits for the disk.
     ///
     /// # Errors
     /// `Full`, after which the call can be repeated, and errors that take the directory offline. The logs are
-    /// closed then.
+    /// closed even after an error.
     pub fn delete(&self, logs: &[Arc<Log>], evidence: Evidence) -> Result<(), LogError> {
         self.inner.delete(logs, evidence)
     }
@@ -172,13 +176,14 @@ impl Inner {
 
     fn try_delete(&self, room: &Room<'_>, logs: &[Arc<Log>]) -> Result<(), LogError> {
         let _structure = self.structure.lock();
-        // The path of a log that an earlier call has deleted may belong to a new topic by now.
+        // Skip logs that an earlier call has deleted, because their paths may belong to a new topic by now.
         let logs: Vec<_> = logs.iter().filter(|log| self.has_log(log)).collect();
         if logs.is_empty() {
             return Ok(());
         }
 
-        // A swap in progress must not continue in the directory of a new topic of this name.
+        // Wait for any swap in progress, which must not continue in the directory of a new topic with this
+        // name.
         for log in &logs {
             drop(log.segments.lock_files()?);
         }
@@ -212,7 +217,8 @@ impl Inner {
         Ok(())
     }
 
-    /// False once `log` is deleted, which is before its directory is renamed.
+    /// Whether `log` is still one of the directory's logs. A deletion makes this false before it renames the
+    /// log's directory.
     pub(super) fn has_log(&self, log: &Log) -> bool {
         self.logs.read().contains_key(&log.id().replica())
     }
@@ -221,8 +227,8 @@ impl Inner {
         self.deferred.contains(replica) || self.logs.read().contains_key(replica)
     }
 
-    /// Frees a new log's path. The paths of `closed` logs are yet to be moved or removed, with whatever lies
-    /// there. The caller holds `structure`.
+    /// Frees the path for a new log. Fails for the paths of `closed` logs, because those paths are yet to be
+    /// moved or removed with all their content. The caller holds `structure`.
     pub(super) fn clear(&self, id: &LogId, closed: &BTreeSet<PathBuf>) -> Result<(), LogError> {
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         if self.is_reserved(id) || closed.contains(&path) {
@@ -244,14 +250,14 @@ impl Inner {
         tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't create a replica's directory; retrying");
 
         let error = LogError::io("make", &dir, error);
-        // Other errors may concern this name alone.
+        // Only a full disk affects the whole directory. Other errors may concern just this name.
         if matches!(error, LogError::Full { .. }) {
             self.commit.note(&error);
         }
         error
     }
 
-    /// Tries again to remove what could not be removed.
+    /// Retries the removal of deleted replicas' directories that failed earlier.
     pub(super) fn remove_leftovers(&self) {
         let _structure = self.structure.lock();
         let disk = self.disk.as_ref();
@@ -264,7 +270,7 @@ impl Inner {
             Ok(Some(identity)) if identity.replica() == Some(*deleted) => {
                 removal::remove_replica(disk, path, Evidence::Decided).is_err()
             }
-            // A new topic of the name may lie there by now.
+            // Give up, because a new topic with the same name may have the path by now.
             Ok(_) => false,
             Err(_) => true,
         });

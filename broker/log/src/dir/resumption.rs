@@ -1,5 +1,6 @@
-//! Lets a start that has replayed many logs serve without a checkpoint (write-path.md). The journal
-//! gets the batches that only the segments had, and then covers the logs as before the process ended.
+//! Lets a broker that has replayed many logs start serving without first writing a checkpoint
+//! (write-path.md). The batches that only the segments had are copied into the journal, which then covers the
+//! logs as it did before the process ended.
 
 use std::io;
 use std::sync::Arc;
@@ -14,15 +15,17 @@ use crate::removal::remove_metadata;
 use crate::segment::Segment;
 use crate::{LogError, checkpoint};
 
-/// The most bytes of tails that are copied into the journal.
+/// The most bytes of unjournalled batches that are copied into the journal.
 const TAIL_BYTES_MAX: u64 = 16 << 20;
 
 impl Inner {
-    /// Makes `tails` durable in the journal. False if the start has to write a checkpoint instead.
+    /// Makes the unjournalled batches in `tails` durable in the journal. Returns false if startup has to
+    /// write a checkpoint instead.
     pub(super) fn resume(&self, tails: &[Tail]) -> Result<bool, LogError> {
         let bytes: u64 = tails.iter().map(Tail::bytes).sum();
         let replayed = self.logs.read().len().saturating_sub(self.untouched.len());
-        // No checkpoint would free space for an append that waits.
+        // The batches must fit easily, because no checkpoint runs yet that would free journal space for a
+        // waiting append.
         let fits = bytes <= TAIL_BYTES_MAX.min(self.commit.journal().capacity_bytes() / 16)
             && self.journal_used() < 0.6;
         if !fits || !self.are_many(replayed) || self.sync_journal().is_err() {
@@ -40,14 +43,16 @@ impl Inner {
             self.commit.journal_batches(&log.core, batches);
         }
 
-        // A recovered log counts its tail as flushed already, so the start must wait for these writes.
+        // A recovered log already counts these batches as flushed, so startup must wait until the journal has
+        // written them.
         if !tails.is_empty() {
             self.commit.drain_journal()?;
         }
         Ok(tails.iter().all(|tail| tail.log.failure().is_none()))
     }
 
-    /// On a full disk the journal would refuse the tails, while a checkpoint has the reserve.
+    /// Checks that the disk isn't full. On a full disk the journal would refuse the batches, while a
+    /// checkpoint can use the reserve.
     fn check_space(&self) -> io::Result<()> {
         let path = self.path.join(checkpoint::TEMPORARY_FILE);
         let file = self.disk.open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
@@ -55,7 +60,8 @@ impl Inner {
         remove_metadata(self.disk.as_ref(), &path).and(reserved)
     }
 
-    /// A killed process may have left the last group, or the checkpoint's name, in the page cache.
+    /// Syncs the journal and the log directory. A killed process may have left the journal's last group, or
+    /// the checkpoint's rename, only in the page cache.
     fn sync_journal(&self) -> io::Result<()> {
         let journal = &self.journal_location.path;
         for file in self.disk.list(journal)?.into_iter().filter(|entry| entry.len > 0) {
@@ -67,7 +73,7 @@ impl Inner {
 }
 
 impl Tail {
-    /// Each of its segments, with the position at which it begins there.
+    /// Each segment with unjournalled batches, and the position at which those batches begin in the segment.
     fn parts(&self) -> Vec<(Arc<Segment>, u64)> {
         let (base, position) = self.from;
         let segments = self.log.segments.read();

@@ -1,6 +1,6 @@
-//! Rewrites segment data that a full disk has lost. Some file systems allocate space only at writeback; the
-//! kernel then reports the error once and marks the pages clean. The journal still has what was acknowledged,
-//! because it isn't released before a checkpoint has synced that.
+//! Rewrites segment data that a full disk has dropped. Some file systems allocate space only at writeback,
+//! and the kernel then reports the error once and marks the pages clean. The journal still has all
+//! acknowledged batches, because it isn't released before a checkpoint has synced them.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::entry::{self, Change, Replica};
 use crate::segment::{Segment, Unchecked};
 use crate::{Log, LogError};
 
-/// A segment that has lost bytes, and the ranges restored from the journal.
+/// A segment that has lost bytes, and the byte ranges that were restored from the journal.
 struct Lost {
     log: Arc<Log>,
     segment: Arc<Segment>,
@@ -21,7 +21,7 @@ struct Lost {
 }
 
 impl Inner {
-    /// Writes what the segments of `logs` have lost again. Waits for the disk.
+    /// Rewrites the bytes that the segments of `logs` have lost. Waits for the disk.
     ///
     /// # Errors
     /// `Full` while there is no space yet, and errors that take the directory offline.
@@ -35,7 +35,8 @@ impl Inner {
             "disk full: segment writes were lost; rewriting them from the journal"
         );
 
-        // Nothing is appended or truncated meanwhile, so the journal is complete.
+        // Hold the writers' locks, so that nothing is appended or truncated meanwhile and the journal is
+        // complete.
         let mut writers: Vec<_> = logs.iter().map(|log| log.writer.lock()).collect();
         for (log, writer) in logs.iter().zip(&mut writers) {
             writer.unflushed.journal_held(log);
@@ -56,7 +57,7 @@ impl Inner {
         for Lost { log, segment, restored } in lost.into_values() {
             match segment.refill(&restored) {
                 Ok(None) => {}
-                // Neither the journal nor the page cache has it.
+                // Neither the journal nor the page cache has the batch at this position.
                 Ok(Some(position)) => {
                     let path = segment.path().to_owned();
                     log.integrity.report(&LogError::Corrupt { path, position });
@@ -67,8 +68,8 @@ impl Inner {
         Ok(())
     }
 
-    /// Replays the journal's appends that were not truncated since. The others would overwrite their
-    /// replacements, which the journal lacks if they have bypassed it or are never flushed.
+    /// Rewrites the journal's appends that were not truncated later. A truncated append would overwrite the
+    /// batches that replaced it, which the journal lacks if they have bypassed it or are never flushed.
     fn restore_from_journal(&self, lost: &mut BTreeMap<(Replica, Offset), Lost>) -> Result<(), LogError> {
         let mut truncations = BTreeMap::<Replica, VecDeque<_>>::new();
         self.for_each_change(|replica, change| {
@@ -77,7 +78,7 @@ impl Inner {
             }
         })?;
 
-        // In the second pass, `truncations` keeps only those that come after the current entry.
+        // In the second pass, `truncations` keeps only the truncations that come after the current entry.
         let mut failed = Ok(());
         self.for_each_change(|replica, change| match change {
             Change::Truncate { .. } => drop(truncations.entry(replica).or_default().pop_front()),
@@ -90,7 +91,8 @@ impl Inner {
 
                 let later = truncations.get(&replica).into_iter().flatten().copied();
                 let limit = later.fold((segment, found.segment.len()), Ord::min);
-                // A fragment can span batches, of which only the last are truncated.
+                // A fragment can span several batches, of which only the last ones may be truncated. So
+                // restore the part before the truncation.
                 let (base, end) = limit.min((segment, position + batch.len() as u64));
                 if base < segment || end <= position {
                     return;

@@ -1,8 +1,9 @@
-//! Compares a stray replica with its partition's leader, batch by batch, and drops it if the replicas in sync
-//! hold its records.
+//! Compares a stray replica with its partition's leader, batch by batch, and deletes the stray if the in-sync
+//! replicas hold its records.
 //!
-//! A log that has a batch has the same history before it. So the stray's last batches are enough, unless the
-//! leader is the only replica in sync: its earlier records may be corrupt.
+//! Two logs that have the same batch have the same history before that batch. So comparing the stray's last
+//! batches is enough, unless the leader is the only in-sync replica: the leader's earlier records may then be
+//! corrupt, without another copy.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,48 +20,51 @@ use crate::segment::{Scanner, Segment};
 use crate::stray::{Note, Stray};
 use crate::{LogError, aside, swap};
 
-/// How much of a stray's end is compared, and the most that may go to `aside/` as a truncation.
+/// How many bytes at a stray's end are compared, and the most bytes that may be kept in `aside/` as a
+/// truncated copy.
 const END_BYTES: u64 = 16 << 20;
 
-/// What the leader has from an offset on.
+/// The leader's response to a read from some offset on.
 #[derive(Clone, Debug)]
 pub struct LeaderRead {
-    /// Neither the leader nor the tier has the offsets before it.
+    /// The log start offset. Neither the leader nor tiered storage has earlier offsets.
     pub log_start: Offset,
-    /// The replicas in sync have the offsets before it.
+    /// The high watermark. The in-sync replicas have all earlier offsets.
     pub high_watermark: Offset,
-    /// Empty if the offset is out of the leader's range.
+    /// The leader's batches. Empty if the offset is out of the leader's range.
     pub records: Bytes,
 }
 
+/// What is needed to compare a stray replica with its partition's leader.
 pub struct Comparison<'a> {
     pub is_leader_alone: bool,
     /// Whether the cleaner rewrites the topic's batches, and so changes their checksums.
     pub is_compacted: bool,
-    /// The leader epoch that the partition's last unclean election has begun.
+    /// The leader epoch that began with the partition's last unclean election.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// Reads from the leader; `None` if that fails.
+    /// Reads from the leader at an offset. Returns `None` if the read fails.
     pub read: &'a mut dyn FnMut(Offset) -> Option<LeaderRead>,
 }
 
-/// What the leader shows of one batch.
+/// The result of looking for one of the stray's batches on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Found {
     Same,
-    /// Retention or compaction has taken it.
+    /// Retention or compaction has removed or rewritten the batch.
     Removed,
     Missing,
 }
 
-/// A segment, by its index, and a position in it.
+/// A segment's index in the list of segments, and a byte position in that segment.
 type Position = (usize, u64);
 
 impl LogDir {
-    /// Drops a stray replica whose records the leader has, and returns whether it did. An end that the leader
-    /// lacks is kept as a truncation, as it would be in a follower. Waits for the disk and for the leader.
+    /// Deletes a stray replica if the leader has its records, and returns whether the stray was deleted. Last
+    /// records that the leader lacks are kept as a truncated copy, as a follower would keep them. Waits for
+    /// the disk and for the leader.
     ///
     /// # Errors
-    /// The disk's.
+    /// Any error of the disk.
     pub fn drop_if_held(&self, stray: &Stray, comparison: Comparison<'_>) -> Result<bool, LogError> {
         let Some(id) = &stray.id else { return Ok(false) };
         let disk = self.inner.disk.as_ref();
@@ -68,7 +72,8 @@ impl LogDir {
 
         let entries = disk.list(&stray.path).map_err(failed)?;
         if entries.iter().any(|entry| swap::offsets_of(&entry.name).is_some()) {
-            // Its segments are incomplete without the swap, which only an adoption finishes.
+            // The stray has an unfinished swap, without which its segments are incomplete. Only an adoption
+            // finishes the swap.
             return Ok(false);
         }
         let segments = segments_among(&self.inner.files, &stray.path, &entries);
@@ -76,8 +81,8 @@ impl LogDir {
         let record = Note::read(disk, &stray.path).and_then(|note| note.record);
         let own_start = record.as_ref().map(|record| record.start);
         let mut leader = Leader {
-            // On an older registry the leader may have another history, whose retention says nothing here.
-            // Only a note rules that out.
+            // After a run with an outdated registry, the leader may have another history, whose retention
+            // says nothing about this stray. Only the stray's `stray.json` can rule that out.
             trusts_removals: own_start.is_some() && !stray.origin.is_registry_behind,
             has_common_batch: false,
             own_start: own_start.unwrap_or(Offset::ZERO),
@@ -119,19 +124,19 @@ fn bytes_after(segments: &[Arc<Segment>], (first, position): Position) -> u64 {
 struct Leader<'a> {
     comparison: Comparison<'a>,
     trusts_removals: bool,
-    /// Whether it was shown to have, or to have had, one of the stray's batches.
+    /// Whether the leader was shown to have, or to have had, one of the stray's batches.
     has_common_batch: bool,
-    /// The stray's records before it were deleted while it was a log.
+    /// The stray's own log start offset. Earlier records were deleted while the stray was still a log.
     own_start: Offset,
     log_start: Offset,
     high_watermark: Offset,
-    /// The rest of the last response.
+    /// The headers from the leader's last response that are not compared yet.
     headers: VecDeque<BatchHeader>,
 }
 
 impl Leader<'_> {
-    /// The position and the offset before which the leader has the stray's records; `None` if that is shown
-    /// of none, or the leader doesn't respond.
+    /// The position and the offset up to which the leader has the stray's records. `None` if the leader
+    /// wasn't shown to have any, or doesn't respond.
     fn holds_until(&mut self, segments: &[Arc<Segment>]) -> io::Result<Option<(Position, Offset)>> {
         let compared_bytes = if self.comparison.is_leader_alone { u64::MAX } else { END_BYTES };
         let mut remaining = bytes_after(segments, (0, 0));
@@ -175,7 +180,8 @@ impl Leader<'_> {
         Ok(held)
     }
 
-    /// `None` if the leader doesn't respond.
+    /// Looks for the stray's batch `own` on the leader. `None` if the leader doesn't respond, or hasn't
+    /// committed the batch yet.
     fn find(&mut self, own: &BatchHeader) -> Option<Found> {
         let offset = own.last_offset();
         while self.headers.pop_front_if(|theirs| theirs.last_offset() < offset).is_some() {}
@@ -197,14 +203,15 @@ impl Leader<'_> {
             return Some(Found::Missing);
         }
         if offset >= self.high_watermark {
-            // The other replicas in sync may have it soon.
+            // The batch isn't committed yet, but the other in-sync replicas may have it soon.
             return None;
         }
 
         let is_same = theirs.base_offset == own.base_offset && theirs.crc == own.crc;
         Some(match (is_same, self.comparison.is_compacted) {
             (true, _) => Found::Same,
-            // One leader writes each offset of an epoch once, so the cleaner has made one of the other.
+            // A leader writes each offset of an epoch only once, so the batches differ only because one was
+            // compacted.
             (false, true) => Found::Removed,
             (false, false) => Found::Missing,
         })

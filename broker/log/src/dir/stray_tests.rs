@@ -163,7 +163,8 @@ fn a_truncation_is_reported_only_across_a_change_of_the_registry_and_an_interrup
     }
 }
 
-/// Compares a stray of six batches with a leader that has these, and returns what is still kept.
+/// Compares a stray of six batches with a leader that has `batches`, and returns the strays that are still
+/// kept.
 fn compared_with(batches: &[&str], log_start: i64, is_registry_behind: bool) -> Vec<(StrayKind, u64)> {
     let (_disk, dir, log) = filled();
     dir.set_origin(Origin { incarnation: "run".to_owned(), is_registry_behind });
@@ -197,15 +198,15 @@ fn a_stray_goes_only_as_far_as_the_leader_has_its_very_batches() {
 
     assert_eq!(compared_with(&["value"; 7], 0, false), []);
     assert_eq!(compared_with(&["value"; 7], 0, true), []);
-    // The same offsets and epochs, with other records.
+    // The leader has the same offsets and epochs, but other records.
     assert!(is_kept(compared_with(&["other"; 7], 0, false)));
     assert!(is_kept(compared_with(&[], 0, false)));
 
-    // An end that the leader lacks is a truncation, unless it may be another history.
+    // Last records that the leader lacks become a truncated copy, unless the leader may have another history.
     assert_eq!(compared_with(&["value"; 4], 0, false), [(StrayKind::Truncation, 2)]);
     assert!(is_kept(compared_with(&["value"; 4], 0, true)));
 
-    // Retention is evidence only for the history in which it ran.
+    // The leader's retention justifies a deletion only if the stray has the same history.
     assert_eq!(compared_with(&["value"; 9], 80, false), []);
     assert!(is_kept(compared_with(&["value"; 9], 80, true)));
 }

@@ -20,18 +20,18 @@ type PartitionKey = (TopicId, PartitionId);
 
 #[derive(Default)]
 pub(super) struct Strays {
-    /// Never locked during I/O.
+    /// The known strays. Never locked during I/O.
     known: Mutex<Index>,
-    /// Held while strays are made, listed, adopted or dropped. Taken before all other locks.
+    /// Held while strays are created, listed, adopted or deleted. Taken before all other locks.
     pub changing: Mutex<()>,
-    /// Whether a closed log may still have to be moved.
+    /// Whether a closed log may still have to be moved to `stray/`.
     has_unmoved: AtomicBool,
 }
 
 #[derive(Default)]
 struct Index {
     by_path: BTreeMap<PathBuf, Stray>,
-    /// The paths of each topic partition's strays. Some may be another's by now.
+    /// The paths of each topic partition's strays. Some paths may belong to another partition's stray by now.
     paths: BTreeMap<PartitionKey, BTreeSet<PathBuf>>,
 }
 
@@ -76,8 +76,8 @@ impl Strays {
 }
 
 impl LogDir {
-    /// The strays as they were last listed. Truncations are among them from the first
-    /// [listing](Self::list_strays) on. Never waits for the disk.
+    /// The strays as they were last listed. Truncated copies are included only after the first
+    /// [listing](Self::list_strays). Never waits for the disk.
     pub fn strays(&self) -> Vec<Stray> {
         self.inner.strays.all()
     }
@@ -92,18 +92,18 @@ impl LogDir {
         self.inner.strays.known.lock().by_path.get(path).cloned()
     }
 
-    /// Notes that the registry's first view is applied. What a later one doesn't assign is no longer due to
-    /// its age.
+    /// Records that the broker has applied its first view of the registry. If a later view doesn't assign a
+    /// replica, the cause is no longer an outdated registry.
     pub fn settle_origin(&self) {
         self.inner.commit.keeping.origin.lock().is_registry_behind = false;
     }
 
-    /// Names the broker's run in the strays from now on.
+    /// Sets the origin that is recorded in all strays from now on.
     pub fn set_origin(&self, origin: Origin) {
         *self.inner.commit.keeping.origin.lock() = origin;
     }
 
-    /// Has `listener` called after records have become strays. It must not block.
+    /// Registers `listener`, which is called after records have become strays. The listener must not block.
     pub fn listen_for_strays(&self, listener: impl Fn() + Send + Sync + 'static) {
         let _ = self.inner.commit.keeping.listener.set(Box::new(listener));
     }
@@ -111,7 +111,8 @@ impl LogDir {
     /// Lists the strays anew, since an operator may have removed or added some. Waits for the disk.
     pub fn list_strays(&self) -> Vec<Stray> {
         let inner = &self.inner;
-        // There can be many truncations, and no change of a role may wait for their listing.
+        // List the truncated copies before taking the lock: there can be many, and no leadership change may
+        // wait for their listing.
         let truncations = aside::list(inner.disk.as_ref(), &inner.path);
         let _changing = inner.strays.changing.lock();
         let before = inner.strays.all();
@@ -130,7 +131,8 @@ impl LogDir {
         all
     }
 
-    /// Like [`LogDir::list_strays`], but reads only the truncations that have changed since the last call.
+    /// Like [`LogDir::list_strays`], but reads only the truncated copies that have changed since the last
+    /// call.
     pub fn refresh_strays(&self) -> Vec<Stray> {
         let inner = &self.inner;
         let changed = std::mem::take(&mut *inner.commit.keeping.changed_truncations.lock());
@@ -143,10 +145,11 @@ impl LogDir {
         inner.strays.all()
     }
 
-    /// Closes logs, and moves their files to `stray/`. Those that can't be moved now stay where they
-    /// are, closed, and each call tries them again. Returns whether all are moved. Waits for the disk.
+    /// Closes logs, and moves their files to `stray/`. A log that can't be moved now stays closed in its
+    /// place, and each later call retries the move. Returns whether all logs are moved. Waits for the disk.
     ///
-    /// The journal gets no deletion, whose replay could reach the files after an operator has put them back.
+    /// No deletion is journalled, because its replay could delete the files after an operator has moved them
+    /// back.
     pub fn move_to_stray(&self, logs: &[Arc<Log>]) -> bool {
         let inner = &self.inner;
         if logs.is_empty() && !inner.strays.has_unmoved.load(Ordering::Acquire) {
@@ -177,10 +180,10 @@ impl LogDir {
         moved.is_ok()
     }
 
-    /// Deletes a stray, unless it was adopted or dropped since it was listed. Waits for the disk.
+    /// Deletes a stray, unless the stray was adopted or deleted since it was listed. Waits for the disk.
     ///
     /// # Errors
-    /// `Io`, and those of [`LogDir::delete`]. The stray stays listed then.
+    /// `Io`, and the errors of [`LogDir::delete`]. The stray then stays listed.
     pub fn drop_stray(&self, stray: &Stray, evidence: Evidence) -> Result<(), LogError> {
         let inner = &self.inner;
         let _changing = inner.strays.changing.lock();
@@ -204,7 +207,8 @@ impl LogDir {
 }
 
 impl Inner {
-    /// The replicas in `stray/`, and those among the `unowned` directories, each with the time of its find.
+    /// Finds the stray replicas in `stray/`, and among the `unowned` directories. Each unowned directory
+    /// comes with the time at which it was found.
     pub(super) fn find_replica_strays(&self, unowned: Vec<(PathBuf, Timestamp)>) -> Vec<Stray> {
         let disk = self.disk.as_ref();
         let mut found = Vec::new();
@@ -223,14 +227,15 @@ impl Inner {
         for (path, since) in unowned {
             let Some(mut stray) = Stray::read(disk, path, StrayKind::Replica, since) else { continue };
             let Some(id) = &stray.id else {
-                // Only its name says that this is a replica.
+                // The directory has no identity file, so only its name can show that it is a replica.
                 if replica_dir::is_named_like_replica(&stray.path) {
                     found.push(stray);
                 }
                 continue;
             };
 
-            // A copy under a name of the operator's is not ours, and a log may have taken the path since.
+            // A copy that an operator has given another name is not a stray. Nor is a directory that a log
+            // has started to use meanwhile.
             stray.is_in_place =
                 stray.path == replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
             let is_ours = stray.is_in_place || replica_dir::is_marked_deleted_by_name(&stray.path);
@@ -258,9 +263,10 @@ impl Inner {
         });
     }
 
-    /// Moves closed logs to `stray/`. A start after a crash finds each either as a log or as a stray.
+    /// Moves closed logs to `stray/`. After a crash, recovery finds each replica either as a log or as a
+    /// stray.
     fn move_strays(&self, unmoved: &[Stray]) -> Result<(), LogError> {
-        // Afterwards the segments hold everything, and no replay looks for them.
+        // After this checkpoint the segments hold all records, and no replay looks for the segments.
         self.checkpoint()?;
 
         let disk = self.disk.as_ref();
@@ -276,7 +282,7 @@ impl Inner {
                 Err(error) => failure = Some(error),
             }
         }
-        // The moves are durable before a checkpoint forgets the logs.
+        // The moves must be durable before a checkpoint omits the logs.
         replica_dir::sync_shelf(disk, &shelf).map_err(failed)?;
 
         for (stray, log, path) in moved {
@@ -294,28 +300,30 @@ impl Inner {
         failure.map_or(Ok(()), |error| Err(failed(error)))
     }
 
-    /// Returns the new path; `None` if an earlier attempt or an operator has moved the log.
+    /// Moves one closed log into `shelf`, and returns the new path. `None` if an earlier attempt or an
+    /// operator has already moved the log.
     fn move_stray(&self, stray: &Stray, log: &Log, shelf: &Path) -> io::Result<Option<PathBuf>> {
         let disk = self.disk.as_ref();
         if !disk.exists(&stray.path)? {
             return Ok(None);
         }
 
-        // A swap in progress must not continue in the directory of a new topic of this name.
+        // Wait for any swap in progress, which must not continue in the directory of a new topic with this
+        // name.
         drop(log.segments.lock_files().map_err(io::Error::other)?);
 
         let record = self.recorded.lock().get(&log.id().replica()).map(|known| known.record.clone());
         let note = Note { origin: stray.origin.clone(), is_acknowledged: false, record };
         let target = shelf.join(stray.path.file_name().unwrap_or_default());
         self.commit.reserve.spend_on(|| note.write(disk, &stray.path))?;
-        // No power cut may leave the move without the note.
+        // Sync `stray.json` first, so that no power cut leaves the directory moved but without that file.
         disk.sync_dir(&stray.path)?;
 
         self.commit.reserve.spend_on(|| disk.rename(&stray.path, &target))?;
         Ok(Some(target))
     }
 
-    /// Takes a closed log out of the directory, and out of the next checkpoint.
+    /// Removes a closed log from the directory's logs, and so from the next checkpoint. The log's files stay.
     pub(super) fn forget_log(&self, log: &Log) {
         assert!(log.is_closed(), "a forgotten log takes no appends");
         let _structure = self.structure.lock();
@@ -327,7 +335,8 @@ impl Inner {
     fn remove_stray(&self, stray: &Stray, evidence: Evidence) -> io::Result<()> {
         let disk = self.disk.as_ref();
         let Some(parent) = stray.path.parent().filter(|parent| *parent != self.path) else {
-            // No log may take the path meanwhile, or have taken it since the stray was listed.
+            // The stray is at a replica's usual path. Make sure that no log takes that path meanwhile, or has
+            // taken it since the stray was listed.
             let _structure = self.structure.lock();
             let owner = ReplicaFile::read(disk, &stray.path)?.and_then(|identity| identity.log_id());
             if !self.strays.contains(stray) || owner != stray.id {
@@ -338,7 +347,8 @@ impl Inner {
 
         removal::remove_replica(disk, &stray.path, evidence)?;
         if stray.kind == StrayKind::Replica {
-            // Only under this lock can a new log's creation put something on a shelf.
+            // The lock keeps a new log's creation from moving a stray into `parent` while that directory is
+            // removed.
             let _structure = self.structure.lock();
             disk.remove_dir_if_empty(parent);
         }

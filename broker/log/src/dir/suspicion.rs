@@ -1,5 +1,5 @@
-//! The two small files with which a log directory remembers corruption, and the search for it, across
-//! restarts.
+//! Two small files that a log directory keeps across restarts: the marker that the directory is suspect, and
+//! the scrubber's position.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -13,21 +13,22 @@ use crate::recovery::SUSPECT_FILE;
 use crate::removal::remove_metadata;
 use crate::{Log, LogError};
 
-/// Where the scrubber continues: topic id, partition and offset, as text. It is a hint, and is never synced.
+/// The file with the position at which the scrubber continues: topic id, partition and offset, as text. The
+/// file is only a hint, and is never synced.
 const SCRUB_FILE: &str = "scrub";
 
-/// Where the scrubber is in its pass, which visits the logs in this order.
+/// The scrubber's position in its pass. The pass visits the logs in the order of this tuple.
 pub type ScrubPosition = (TopicId, PartitionId, Offset);
 
 impl LogDir {
-    /// Whether its journal or checkpoint was found corrupt. Then it may lack records of any partition, also
-    /// of one of which it has no log.
+    /// Whether the directory's journal or checkpoint was found corrupt. The directory may then lack records
+    /// of any partition, even of a partition for which it has no log.
     pub fn is_suspect(&self) -> bool {
         self.inner.disk.exists(&self.path().join(SUSPECT_FILE)).unwrap_or(true)
     }
 
-    /// Notes that the broker has left every ISR that it could leave. Each log stays suspect until it is
-    /// compared.
+    /// Removes the directory's suspect marker, once the broker has left every ISR that it could leave. Each
+    /// log stays suspect until it is compared with its leader.
     pub fn clear_suspicion(&self) -> Result<(), LogError> {
         let disk = &self.inner.disk;
         let path = self.path().join(SUSPECT_FILE);
@@ -39,19 +40,20 @@ impl LogDir {
         removed.map_err(|error| LogError::io("remove", &path, error))
     }
 
-    /// The logs that [need a repair](crate::LogIntegrity::needs_repair). It doesn't visit the others.
+    /// The logs that [need a repair](crate::LogIntegrity::needs_repair). The call doesn't visit the other
+    /// logs.
     pub fn logs_to_repair(&self) -> Vec<Arc<Log>> {
         let requested = std::mem::take(&mut *self.inner.commit.to_repair.lock());
         let logs = requested.iter().filter_map(|replica| self.inner.logs.read().get(replica).cloned());
         let logs: Vec<_> = logs.filter(|log| log.integrity.needs_repair()).collect();
-        // A log stays listed until a later call finds it sound.
+        // Queue the logs again, so that each stays listed until a later call finds it intact.
         for log in &logs {
             log.integrity.request_repair();
         }
         logs
     }
 
-    /// Where the scrubber stopped, if that was within a pass.
+    /// Where the scrubber stopped, if it stopped in the middle of a pass.
     pub fn scrub_position(&self) -> Option<ScrubPosition> {
         let mode = OpenMode { read_only: true, ..OpenMode::default() };
         let file = self.inner.disk.open(&self.path().join(SCRUB_FILE), mode).ok()?;
@@ -65,7 +67,7 @@ impl LogDir {
         Some((topic, partition, offset))
     }
 
-    /// Stores where the scrubber is, or that its pass is complete. Waits for the disk.
+    /// Stores the scrubber's position, or `None` when its pass is complete. Waits for the disk.
     pub fn set_scrub_position(&self, position: Option<ScrubPosition>) {
         let write = |path: &Path| {
             let Some((topic, partition, offset)) = position else {

@@ -63,7 +63,7 @@ fn foreign_files_at_a_replicas_path_are_moved_aside() {
     }
     let mine = |name: &str| std::fs::read_to_string(root.path().join(name)).is_ok_and(|text| text == "mine");
     assert!(mine("lost+found/#12") && mine("a-0.aside/notes.txt") && mine("b-0.aside"));
-    // A copy of a replica is no replica, even when all directories are scanned.
+    // A renamed copy of a replica isn't loaded as a replica, even when all directories are scanned.
     dir.close();
     drop(dir);
     std::fs::create_dir(root.path().join("a-0.copy")).expect("a directory");
@@ -93,7 +93,7 @@ fn logs_outlive_the_removal_of_checkpoint_and_journal() {
 fn a_replica_in_use_is_never_taken_for_what_an_older_topic_left() {
     let (disk, dir, log) = with_a_log();
     log.append_as_leader(records(3), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
-    // As on a file system that finds `t-0` under `T-0`, too.
+    // This simulates a case-insensitive file system, which finds `t-0` under the name `T-0` too.
     let other = LogId { topic: TopicName::new("T"), ..log.id().clone() };
     replica_dir::create(&disk, Path::new("/data"), &other).expect("created");
     let error = create(&dir, 2, "T").expect_err("it isn't free").to_string();
@@ -143,7 +143,7 @@ fn a_log_deleted_while_a_checkpoint_begins_stays_deleted() {
     let seen = dir.inner.capture();
     dir.delete(&[log], Evidence::TopicDeleted).expect("deleted");
     dir.inner.write_checkpoint(lsn, seen).expect("a checkpoint");
-    // The next one releases the journal past the deletion.
+    // The next checkpoint releases the journal past the deletion.
     dir.checkpoint().expect("another");
     let disk = disk.after_crash(1, Faults::default());
     assert!(open(&disk).logs().is_empty());

@@ -1,8 +1,9 @@
-//! A start on a disk that has no block for it (write-path.md).
+//! Startup on a disk that has no free block left (write-path.md).
 //!
-//! Its checkpoint is postponed. Each log that needs that checkpoint is made durable in the blocks that it
-//! has, and takes no appends or truncations until then. So every later start recovers the same records, from
-//! the last checkpoint, the journal and the segments. Reads, deletions and moves to another directory go on.
+//! The checkpoint that normally ends recovery is postponed. Each log that needs that checkpoint is synced
+//! within the blocks that it already has, and takes no appends or truncations until the checkpoint. So every
+//! later start recovers the same records, from the last checkpoint, the journal and the segments. Reads,
+//! deletions and moves to another directory still work.
 
 use std::io;
 use std::path::Path;
@@ -20,11 +21,12 @@ use crate::{Log, LogError, replica_dir};
 impl Inner {
     /// Lets recovered logs be served although their checkpoint has found the disk full.
     ///
-    /// They may count as flushed: the journal has their postponed writes, and their tails are synced here,
-    /// where every later start scans for them. Nothing is journalled after a tail, so no replay discards one.
+    /// The logs may count as flushed: the journal has their postponed writes, and their unjournalled last
+    /// batches are synced here, in the segments where every later start scans for them. Nothing is journalled
+    /// after those batches, so no replay discards them.
     ///
     /// # Errors
-    /// `Full` if the file system needs space even for an overwrite, and the disk's.
+    /// `Full` if the file system needs space even for an overwrite, and disk errors.
     pub(super) fn postpone_checkpoint(&self, unrecorded: &[Arc<Log>]) -> Result<(), LogError> {
         for log in unrecorded {
             let synced = self.commit.reserve.spend_on(|| self.sync_in_place(log));
@@ -32,11 +34,12 @@ impl Inner {
 
             let mut writer = log.writer.lock();
             writer.awaits_checkpoint = true;
-            // Only a checkpoint that finds the log changed ends the wait.
+            // Mark the log as changed, because only a checkpoint that records the log ends its wait.
             writer.changes += 1;
         }
 
-        // This covers the names of new logs, and that of the last checkpoint after a kill.
+        // This sync makes the directories of new logs durable, and the last checkpoint's rename if the
+        // process was killed.
         self.disk.sync_dir(&self.path).map_err(|error| LogError::io("sync", &self.path, error))?;
         self.commit.want_checkpoint();
         Ok(())
@@ -54,7 +57,8 @@ impl Inner {
         self.disk.sync_dir(&log.core.dir)
     }
 
-    /// Before a checkpoint: creates and writes what the recovery of `log` had no space for.
+    /// Before a checkpoint: creates the directory and performs the writes for which the recovery of `log` had
+    /// no space.
     pub(super) fn write_postponed(&self, log: &Log) -> Result<(), LogError> {
         if !log.core.lacks_directory() && !log.segments.read().iter().any(|segment| segment.has_postponed()) {
             return Ok(());
@@ -89,8 +93,9 @@ impl Inner {
 }
 
 impl LogDir {
-    /// Marks the directory as one of several, for good. Versions that would take it for all of its broker's
-    /// data then refuse it; on a full disk, they do so from its next checkpoint on. Waits for the disk.
+    /// Permanently marks the directory as one of several log directories. Older versions, which would mistake
+    /// it for all of the broker's data, then refuse the directory. On a full disk, that takes effect with the
+    /// next checkpoint. Waits for the disk.
     pub fn mark_shared(&self) -> Result<(), LogError> {
         let Inner { disk, path, commit, checkpointing, is_checkpoint_outdated, .. } = &*self.inner;
         let failed = |error| LogError::io("write a checkpoint in", path, error);
@@ -109,8 +114,8 @@ impl LogDir {
     }
 }
 
-/// Adds to the error of a start that lacks space how much it needs at most: for the journal's batches, a new
-/// checkpoint, and the headroom after which the disk takes records again.
+/// If startup has failed for lack of space, adds to the error how much space is needed at most: for the
+/// journal's batches, a new checkpoint, and the headroom above which the disk takes records again.
 pub(super) fn with_remedy(error: LogError, disk: &dyn Disk, dir: &Path, options: LogDirOptions) -> LogError {
     if !error.lacks_space() {
         return error;

@@ -1,6 +1,7 @@
-//! How many writebacks and syncs of a checkpoint are in flight, and whether they advance.
+//! Decides how many writebacks and checkpoint syncs run concurrently, and tracks whether they make progress.
 //!
-//! One at a time delays the journal's writes least. More begin only as the work falls behind.
+//! One operation at a time delays the journal's writes least. More run concurrently only as the work falls
+//! behind.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,19 +13,22 @@ use super::checkpointing::JOURNAL_USED_MAX;
 use crate::{LogError, parallel};
 
 const DEPTH_MAX: usize = 32;
-/// The depth rises to its bound while this share of the journal fills beyond [`JOURNAL_USED_MAX`]. That is
-/// before the journal slows producers.
+/// The concurrency rises to its maximum while this further share of the journal fills, beyond
+/// [`JOURNAL_USED_MAX`]. The maximum is thus reached before the journal slows producers.
 const RAMP: f64 = 0.06;
-/// One more early writeback is in flight for so many logs that wait for one.
+/// One more early writeback runs concurrently per this many logs that wait for a writeback.
 const WAITING_LOGS_PER_WRITEBACK: usize = 16;
-/// Each operation may open a file or two, so it needs this many of the directory's descriptors behind it.
+/// Each operation may open a file or two, so one concurrent operation is allowed per this many of the
+/// directory's file descriptors.
 const OPEN_FILES_PER_OPERATION: usize = 16;
 
-/// Counts the operations that bring a release of the journal nearer.
+/// Counts the finished writebacks and syncs that bring the next checkpoint nearer, so that a slow checkpoint
+/// isn't mistaken for a stalled disk.
 #[derive(Default)]
 pub(super) struct Progress {
     steps: AtomicU64,
-    /// Checkpoints that fail again and again release nothing, so their steps don't count.
+    /// Whether the last checkpoint has failed. Checkpoints that keep failing release no journal space, so
+    /// their steps don't count as progress.
     has_failed: AtomicBool,
 }
 
@@ -45,7 +49,8 @@ impl Progress {
 }
 
 impl Inner {
-    /// Performs the requested writebacks for about `time`, so that a checkpoint finds little to do.
+    /// Performs the requested writebacks for about `time`, so that the next checkpoint has little left to
+    /// write.
     pub(super) fn write_back(&self, time: Duration) {
         let began = Instant::now();
         let depth = || self.depth(1 + self.commit.waiting_writebacks() / WAITING_LOGS_PER_WRITEBACK);
@@ -58,9 +63,11 @@ impl Inner {
         });
     }
 
-    /// Calls `work`, which waits for the disk, on each item. `Ok` means that every call has succeeded.
+    /// Calls `work`, which waits for the disk, on each item, with several calls in flight. `Ok` means that
+    /// every call has succeeded.
     ///
-    /// The journal learns how long the rest will take, with `later_passes` like this one.
+    /// The journal is told how long the remaining work will take, assuming `later_passes` more passes like
+    /// this pass.
     pub(super) fn for_each_overlapped<T: Sync>(
         &self,
         items: &[T],
@@ -86,7 +93,8 @@ impl Inner {
         };
         parallel::overlap(|| self.depth(1), step);
 
-        // The kernel reports a failed write once, so no lesser error may hide it.
+        // Return the most severe error: the kernel reports a failed write only once, so no lesser error may
+        // hide that failure.
         let worst = errors.lock().drain(..).max_by_key(LogError::takes_offline);
         worst.map_or(Ok(()), Err)
     }
