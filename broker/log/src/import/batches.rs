@@ -1,5 +1,5 @@
-//! Reads Kafka's segments. After a crash, the last one may end in a torn batch. Anything else that is no
-//! intact batch is an error, except for the zeros of a preallocated file.
+//! Reads the batches in Kafka's segments. After a crash, the last segment may end in a torn batch. Any other
+//! bytes that aren't an intact batch are an error, except for the zeros of a preallocated file.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -16,11 +16,12 @@ use super::formats::OFFSET_MAX;
 use super::source::{self, SegmentFile};
 use crate::segment::LOG_SUFFIX;
 
-/// The bytes that are read at once start small, for probes, and double up to the end of this range.
+/// The size of one read. Reads start small, for probes, and double up to the end of this range.
 const READ_BYTES: Range<usize> = 8 << 10..512 << 10;
-/// Smaller batches are read faster than they are skipped.
+/// Below this batch size, reading through the batches is faster than seeking from header to header.
 const SKIPPED_BYTES_MIN: usize = 128 << 10;
-/// Offset, length, checksum or leader epoch, and magic: all message formats begin so.
+/// The length of the prefix that all of Kafka's message formats share: offset, length, checksum or leader
+/// epoch, and magic.
 const PREFIX_LEN: usize = 17;
 
 /// A partition's segments, as Kafka's next start would leave them.
@@ -28,7 +29,8 @@ pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentFile>, 
     let entries = source::entries(disk, dir)?;
     let mut segments = source::files(disk, dir, &entries, LOG_SUFFIX)?;
 
-    // The cleaner renames from the last file to the first, so one that isn't renamed voids those after it.
+    // Kafka's cleaner renames from the last file to the first, so a `.cleaned` file that is left invalidates
+    // the `.swap` files after it.
     let unfinished = entries.iter().find_map(|entry| source::offset_of(entry, ".log.cleaned"));
     let swaps = source::files(disk, dir, &entries, ".log.swap")?;
     for swap in swaps.into_iter().filter(|swap| unfinished.is_none_or(|from| swap.base < from)) {
@@ -47,15 +49,16 @@ pub(super) fn may_be_torn(segments: &[SegmentFile], at: usize, is_clean: bool) -
     !is_clean && segments[at + 1..].iter().all(|later| later.len == 0)
 }
 
-/// The batches of one segment.
+/// Reads the batches of one of Kafka's segments in order.
 #[derive(Debug)]
 pub(super) struct Reader {
     segment: SegmentFile,
     file: Arc<dyn DiskFile>,
-    /// Where the next batch begins, and the least offset that it can have.
+    /// The file position at which the next batch begins. `offset` is the lowest offset that this batch can
+    /// have.
     pub position: u64,
     pub offset: Offset,
-    /// No batch reaches beyond it.
+    /// The offset that no batch of this segment may reach beyond.
     limit: Offset,
     may_be_torn: bool,
     /// The length of the torn tail, once it is found.
@@ -66,7 +69,7 @@ pub(super) struct Reader {
 }
 
 impl Reader {
-    /// `next` is the base offset of the following segment.
+    /// Opens `segment` for reading. `next` is the base offset of the following segment.
     pub(super) fn open(
         disk: &dyn Disk,
         segment: &SegmentFile,
@@ -90,7 +93,7 @@ impl Reader {
         })
     }
 
-    /// Continues at another batch.
+    /// Continues reading at the batch that begins at `position`.
     pub(super) const fn seek(&mut self, position: u64) {
         self.position = position;
         self.offset = self.segment.base;
@@ -117,7 +120,7 @@ impl Reader {
         Ok(self.buffer.slice(at..at + count))
     }
 
-    /// The header at `position`, if it is that of a batch within the file and its offsets.
+    /// The batch header at `position`, if the batch lies within the file and within the segment's offsets.
     fn header_at(&mut self, position: u64) -> Result<Option<BatchHeader>, ImportError> {
         Ok(BatchHeader::decode(&self.bytes(position, HEADER_LEN)?).ok().filter(|header| {
             position + header.total_len() as u64 <= self.segment.len
@@ -133,16 +136,18 @@ impl Reader {
         Ok(Some(Batch { header, payload }).filter(|batch| batch.check_crc().is_ok()))
     }
 
-    /// Passes a batch without reading its records; `None` at the end and at anything invalid.
+    /// Skips a batch without reading its records, and returns its header. `None` at the end of the file, and
+    /// at invalid bytes.
     pub(super) fn skip(&mut self) -> Result<Option<BatchHeader>, ImportError> {
         let Some(header) = self.header_at(self.position)? else { return Ok(None) };
         self.pass(&header);
         Ok(Some(header))
     }
 
-    /// Whether offsets are missing between two of its batches. Corruption is left to the first fetch.
+    /// Whether offsets are missing between two batches of the segment. Corruption isn't detected here, but at
+    /// the first fetch.
     pub(super) fn has_gaps(mut self) -> Result<bool, ImportError> {
-        // Kafka's cleaner drops records without a key, so it has not written a segment that has one.
+        // Kafka's cleaner drops records without a key, so a segment with such a record was never compacted.
         let first = self.batch_at(0)?.and_then(|batch| records(&batch).ok()?.next()?.ok());
         if first.is_some_and(|record| record.key.is_none()) {
             return Ok(false);
@@ -179,7 +184,8 @@ impl Reader {
         }
     }
 
-    /// Fails unless the rest of the file, which begins with no intact batch, can be left out.
+    /// Checks the rest of the file, which doesn't begin with an intact batch. Fails unless those bytes can
+    /// safely be left out.
     fn check_rest(&mut self) -> Result<(), ImportError> {
         let path = self.segment.path.clone();
         let position = self.position;
@@ -205,7 +211,7 @@ impl Reader {
             }
         }
 
-        // An intact batch after the broken one shows that this is corruption, and not the end of a write.
+        // An intact batch after the broken batch shows that this is corruption, and not a torn write.
         if self.may_be_torn && !is_followed {
             self.torn_bytes = if head.iter().all(|byte| *byte == 0) { 0 } else { left };
             return Ok(());
@@ -221,12 +227,12 @@ impl Reader {
     }
 }
 
-/// The batches of Kafka's files in order, control batches included, with their checksums verified. It ends at
-/// a torn tail, and after the first error.
+/// Iterates over the batches in Kafka's files in order, including control batches, and verifies their
+/// checksums. The iteration ends at a torn tail, and after the first error.
 #[derive(Debug)]
 pub struct Batches<'a> {
     disk: &'a dyn Disk,
-    /// Each segment with the next one's base offset, and whether it may be torn.
+    /// The unread segments, each with the next segment's base offset, and whether it may end in a torn batch.
     rest: VecDeque<(SegmentFile, Option<Offset>, bool)>,
     reader: Option<Reader>,
     from: Offset,
@@ -236,7 +242,7 @@ impl<'a> Batches<'a> {
     /// The batches of a partition directory that end after offset `from`.
     ///
     /// # Errors
-    /// The disk's.
+    /// Any error of the disk.
     pub fn of_dir(disk: &'a dyn Disk, dir: &Path, from: Offset) -> Result<Self, ImportError> {
         let segments = segments(disk, dir)?;
         let is_clean = source::is_clean(disk, dir)?;
@@ -254,7 +260,7 @@ impl<'a> Batches<'a> {
     /// The batches of one file that must be complete, such as a KRaft snapshot.
     ///
     /// # Errors
-    /// The disk's.
+    /// Any error of the disk.
     pub fn of_file(disk: &'a dyn Disk, path: &Path) -> Result<Self, ImportError> {
         let len = disk
             .open(path, source::read_only())

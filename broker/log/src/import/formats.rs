@@ -1,4 +1,4 @@
-//! The small files in Kafka's log directories. Numbers in binary ones are big-endian. Pure.
+//! Parses the small files in Kafka's log directories. Numbers in the binary files are big-endian. Pure.
 //!
 //! | File | Content |
 //! |---|---|
@@ -19,25 +19,29 @@ use crate::producers::{
     AbortedTransaction, BatchMetadata, LastMarker, NO_SEQUENCE, OpenTransaction, ProducerState,
 };
 
-/// No offset is near the end of `i64`, so sums of offsets don't overflow.
+/// The highest offset that an import accepts. It is far from the end of `i64`, so that sums of offsets don't
+/// overflow.
 pub(super) const OFFSET_MAX: Offset = Offset::new(i64::MAX / 2);
 const PRODUCER_LEN: usize = 46;
 const ABORTED_LEN: usize = 34;
 
+/// Why one of Kafka's small files can't be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Malformed {
     Version(i64),
     Corrupt,
 }
 
+/// The entries of one of Kafka's offset checkpoint files.
 pub(super) type Offsets = BTreeMap<(TopicName, PartitionId), Offset>;
+/// The producer states in one of Kafka's producer snapshots.
 pub(super) type States = BTreeMap<ProducerId, ProducerState>;
 
-/// What a directory in a log directory is, by its name.
+/// The kind of a subdirectory in Kafka's log directory, as its name shows.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum DirName {
     Replica(TopicName, PartitionId),
-    /// A deleted or stray replica, or the unfinished copy of one that moves between log directories.
+    /// A deleted or stray replica, or the unfinished copy of a replica that moves between log directories.
     Leftover,
     Other,
 }
@@ -71,7 +75,8 @@ const fn check_version(version: i64, known: i64) -> Result<(), Malformed> {
     if version == known { Ok(()) } else { Err(Malformed::Version(version)) }
 }
 
-/// The fields of a checkpoint file's entries. Kafka creates these files empty.
+/// Splits the entries of a checkpoint file into their fields. An empty file is valid, because Kafka creates
+/// these files empty.
 fn entries<const FIELDS: usize>(bytes: &[u8]) -> Result<Vec<[&str; FIELDS]>, Malformed> {
     let mut lines = str::from_utf8(bytes).map_err(|_| Malformed::Corrupt)?.lines();
     let Some(version) = lines.next() else { return Ok(Vec::new()) };
@@ -98,7 +103,7 @@ pub(super) fn epochs(bytes: &[u8]) -> Result<Vec<(LeaderEpoch, Offset)>, Malform
     if rises { Ok(epochs) } else { Err(Malformed::Corrupt) }
 }
 
-/// The id in `partition.metadata`, which is empty if Kafka crashed while it created the partition.
+/// The topic id in `partition.metadata`. The file is empty if Kafka crashed while it created the partition.
 pub(super) fn topic_id(bytes: &[u8]) -> Result<Option<TopicId>, Malformed> {
     if bytes.is_empty() {
         return Ok(None);
@@ -111,9 +116,9 @@ pub(super) fn topic_id(bytes: &[u8]) -> Result<Option<TopicId>, Malformed> {
     TopicId::parse(value("topic_id:")?.trim()).map(Some).ok_or(Malformed::Corrupt)
 }
 
-/// The producers of the snapshot at offset `end`, all last seen `now`.
+/// Parses the producer snapshot for offset `end`. All producers count as last seen `now`.
 pub(super) fn producers(mut bytes: &[u8], end: Offset, now: Timestamp) -> Result<States, Malformed> {
-    // A crash can leave zeros.
+    // A crash can leave a snapshot file filled with zeros.
     if bytes.len() < 10 || bytes.starts_with(&[0, 0]) {
         return Err(Malformed::Corrupt);
     }
@@ -156,7 +161,8 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
     let transaction = (first_offset >= 0)
         .then_some(OpenTransaction { first_offset: Offset::new(first_offset), since: now });
 
-    // Kafka doesn't store the marker's offset. It precedes an open transaction, or follows the last batch.
+    // Kafka doesn't store the marker's offset, so estimate it: just before an open transaction, or else just
+    // after the last batch.
     let offset = Offset::new(if first_offset >= 0 { first_offset - 1 } else { last_offset.max(-1) + 1 });
     let last_marker = (coordinator_epoch >= 0).then_some(LastMarker {
         offset,
@@ -169,7 +175,7 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
     Some((id, ProducerState { epoch, next_sequence, batches, seen: now, transaction, last_marker }))
 }
 
-/// The aborted transactions of a segment with these offsets.
+/// Parses the `.txnindex` of a segment with these offsets.
 pub(super) fn aborted(
     bytes: &[u8],
     offsets: std::ops::Range<Offset>,

@@ -1,4 +1,5 @@
-//! What Kafka's indexes say of a segment that it has closed, confirmed by a few reads of the segment.
+//! Outlines a closed Kafka segment from Kafka's indexes, and confirms the result with a few reads of the
+//! segment.
 //!
 //! ```text
 //! .index      last offset of an append, minus the base u32 | position of the append u32
@@ -8,11 +9,11 @@
 //! more when it closes the segment, but only if the greatest time has risen. So the last time entry up to an
 //! indexed offset has the greatest time up to there, and the very last one that of the segment.
 //!
-//! Neither file has a checksum, so no offset or position is copied from them. They only say where to read
-//! batch headers: our index entries and the segment's end offset come from those headers. Times are taken on
-//! trust if they ascend, and no header that was read exceeds the greatest. At any disagreement there is no
-//! outline, and `survey` reads the whole partition instead. It also looks for missing offsets between the
-//! batches that are read here.
+//! Neither file has a checksum, so no offset or position is copied from them. The files only say where to
+//! read batch headers: our index entries and the segment's end offset come from those headers. Timestamps are
+//! trusted if they ascend, and no header that was read exceeds the maximum. After any disagreement there is
+//! no outline, and `survey` reads the whole partition instead. `survey` also looks for missing offsets
+//! between the batches that are read here.
 
 use std::io;
 use std::sync::Arc;
@@ -26,11 +27,12 @@ use super::batches::Reader;
 use super::source::{self, SegmentFile};
 use crate::index::IndexEntry;
 
-/// The least distance from the segment's end at which an index entry is looked up, apart from the last entry.
-/// It doubles from each entry to the one before, because consumers continue near the end.
+/// The smallest distance from the segment's end at which an index entry is sampled, apart from the last
+/// entry. The distance doubles with each earlier entry, because consumers mostly continue near the end.
 const LAST_STEP: u64 = 16 << 10;
 
-/// What a log knows of a segment's content.
+/// A segment's offsets, length, timestamps and index entries, which is all that a log needs to serve the
+/// segment.
 #[derive(Clone, Debug)]
 pub(super) struct Outline {
     pub base: Offset,
@@ -102,8 +104,9 @@ impl<const N: usize> Table<N> {
     }
 }
 
-/// Outlines a segment, and returns the headers that it has read. `None` if an index is missing or doesn't
-/// fit, if offsets are missing, or if a read fails: a scan then finds out why.
+/// Outlines a segment from Kafka's indexes, and also returns the batch headers that were read. `None` if an
+/// index is missing or doesn't match, if offsets are missing, or if a read fails. A full scan then finds out
+/// why.
 pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline, Vec<BatchHeader>)> {
     let base = segment.base;
     let len = segment.len;
@@ -125,7 +128,8 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
     outline.entries.push(IndexEntry { relative: 0, position: 0, max_before: i64::MIN });
     let mut headers = vec![first];
 
-    // Samples Kafka's entries from front to back, halving the distance to the end. Zero finds its last entry.
+    // Sample Kafka's entries from front to back, halving the distance to the end each time. The distance 0
+    // finds Kafka's last entry.
     let distances = (0..u32::BITS).rev().map(|doublings| LAST_STEP << doublings);
     for distance in distances.filter(|distance| *distance < len).chain([0]) {
         let Some(kafka_entry) = positions.last_upto(len - distance).ok()? else { continue };
@@ -136,9 +140,10 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
             continue;
         }
 
-        // Our entry needs the greatest time before its batch, but Kafka's time includes the append. So our
-        // entry is for the batch after the append, which is found by passing the append's batches. The
-        // offset of the first of those is unknown; each later one must continue its predecessor.
+        // Our entry needs the maximum timestamp before its batch, but Kafka's timestamp includes the indexed
+        // append. So our entry is for the batch after the append, which is found by skipping the append's
+        // batches. The first of those batches has an unknown offset, and each later batch must continue its
+        // predecessor.
         reader.seek(append_position);
         let append_end = base.plus(i64::from(append_last_relative) + 1);
         let mut expected_offset = None;
@@ -158,7 +163,7 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
             return None;
         }
 
-        // No batch follows the segment's last append.
+        // If this append is the segment's last, no batch follows that an entry could point at.
         if reader.position < len {
             outline.entries.push(IndexEntry { relative, position, max_before });
         }
@@ -171,7 +176,7 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
     }
     outline.end = reader.offset;
 
-    // A sparse batch has been compacted, so whole batches may be missing too. A time above the greatest one
+    // A sparse batch has been compacted, so whole batches may be missing too. A timestamp above the maximum
     // means that the time index is incomplete.
     let fits = |header: &BatchHeader| !header.is_sparse() && header.max_timestamp <= outline.max_timestamp;
     if !headers.iter().all(fits) {
@@ -180,15 +185,15 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
     Some((outline, headers))
 }
 
-/// The greatest time that the time index has up to the offset `relative`, or -1 if it has none. `None` if a
-/// read fails.
+/// The maximum timestamp that Kafka's time index has up to the offset `relative`, or -1 if the index has
+/// none. `None` if a read fails.
 fn greatest_time_upto(times: &Table<12>, relative: u64) -> Option<i64> {
     let entry = times.last_upto(relative).ok()?;
     Some(entry.map_or(-1, |entry| (&entry[..]).get_i64()))
 }
 
-/// Passes the reader's next batch, and returns its header. `None` if that is unreadable or invalid, or if
-/// the batch begins at another offset than an `expected` one.
+/// Skips the reader's next batch, and returns its header. `None` if the header is unreadable or invalid, or
+/// if the batch doesn't begin at the `expected` offset.
 fn next_header(reader: &mut Reader, expected: Option<Offset>) -> Option<BatchHeader> {
     let header = reader.skip().ok()??;
     if expected.is_some_and(|expected| header.base_offset != expected) {

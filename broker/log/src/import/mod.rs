@@ -39,33 +39,34 @@ pub use error::ImportError;
 pub use partition::{Imported, ImportedTransaction, estimate};
 pub use source::{KafkaLogDir, KafkaPartition, list};
 
-/// The broker's identity, in the form that names no incarnation.
+/// The file with the broker's identity. An import writes the form without an incarnation.
 const IDENTITY_FILE: &str = "broker.json";
-/// Partitions that are imported at once. Concurrent syncs share the file system's commits.
+/// How many partitions are imported at once. Concurrent syncs share the file system's commits.
 const THREADS: usize = 8;
 
-/// The broker whose directory is written.
+/// The input of an import: the broker whose directory is written, and its replicas.
 #[derive(Clone, Debug)]
 pub struct Import {
     pub broker_id: BrokerId,
     pub cluster_id: String,
-    /// Set for one of several log directories, so that no start takes it for all of the broker's data.
+    /// Set if the target is one of several log directories, so that no start mistakes it for all of the
+    /// broker's data.
     pub directory_id: Option<String>,
-    /// Its replicas, each with the topic id that the cluster's metadata gives it.
+    /// The broker's replicas, each with its topic id from the cluster's metadata.
     pub partitions: Vec<(TopicId, KafkaPartition)>,
     /// Whether closed segments are copied even where they could be hard-linked.
     pub copies: bool,
     pub now: Timestamp,
 }
 
-/// Writes the broker directory `target`, with its identity, and returns the partitions in the order given.
-/// `target` must be absent or empty. It appears complete and synced, or not at all, and may be renamed.
-/// `progress` gets the number of partitions that are done.
+/// Writes the broker directory `target`, with the broker's identity, and returns the partitions in the order
+/// given. `target` must be absent or empty. The directory appears complete and synced, or not at all, and may
+/// be renamed afterwards. `progress` gets the number of partitions that are done.
 ///
-/// The registry must have no incarnation of this broker yet, and may list it in ISRs.
+/// The registry must have no incarnation of this broker yet, but may list the broker in ISRs.
 ///
 /// # Errors
-/// The disk's, and input that is corrupt, tiered, or of an unknown or old format.
+/// Disk errors, and input that is corrupt, tiered, or of an unknown or old format.
 pub fn import(
     disk: &dyn Disk,
     target: &Path,
@@ -81,7 +82,7 @@ pub fn import(
     name.push(".importing");
     let staging = target.with_file_name(name);
     if disk.exists(&staging).map_err(&failed)? {
-        // An interrupted import has left it.
+        // An interrupted import has left this staging directory.
         remove_unfinished_import(disk, &staging).map_err(&failed)?;
     }
 
@@ -109,7 +110,7 @@ fn write(
     import: &Import,
     progress: &(dyn Fn(usize) + Sync),
 ) -> Result<Vec<Imported>, ImportError> {
-    // A simulation stays deterministic.
+    // A simulated disk gets one thread, so that the simulation stays deterministic.
     let threads = if disk.real_path(dir).is_some() { THREADS } else { 1 };
     let done = AtomicUsize::new(0);
     let written = in_parallel(threads, &import.partitions, |(topic_id, source)| {
@@ -127,7 +128,7 @@ fn write(
         Ok((path, written))
     })?;
 
-    // After all writes, so that the first sync commits the names and lengths of all files.
+    // Sync only after all writes, so that the first sync commits the names and lengths of all files.
     in_parallel(threads, &written, |(path, _)| sync(disk, path).map_err(ImportError::io("sync", path)))?;
 
     let (records, imported): (Vec<_>, _) = written.into_iter().map(|(_, written)| written).unzip();
@@ -146,7 +147,8 @@ fn write(
     Ok(imported)
 }
 
-/// Syncs a replica's directory. That includes the links, because Kafka may have left them in the page cache.
+/// Syncs a replica's directory. The hard-linked segments are synced too, because Kafka may have left their
+/// bytes in the page cache.
 ///
 /// Indexes are left out: they are checked before use, and rebuilt from their segments.
 fn sync(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
@@ -156,7 +158,7 @@ fn sync(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     disk.sync_dir(dir)
 }
 
-/// Maps `items` in order, and stops at an error.
+/// Calls `work` on `items` on several threads, and returns the results in order. Stops at the first error.
 fn in_parallel<T: Sync, R: Send>(
     threads: usize,
     items: &[T],
@@ -178,7 +180,7 @@ fn in_parallel<T: Sync, R: Send>(
 
     thread::scope(|scope| {
         for _ in 1..threads.min(items.len()) {
-            // Fewer threads do the same work.
+            // If a thread can't start, the other threads do its share.
             let _ = thread::Builder::new().name("import".to_owned()).spawn_scoped(scope, run);
         }
         run();

@@ -1,5 +1,5 @@
-//! Writes one replica's directory. It links what Kafka will never change, and copies the rest, with a
-//! placeholder for each run of missing offsets. Appends never go to a link.
+//! Writes one imported replica's directory. Segments that Kafka will never change are hard-linked. The rest
+//! is copied, with a placeholder batch for each run of missing offsets. Appends never go to a linked file.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -24,12 +24,13 @@ use crate::integrity::Integrity;
 use crate::segment::{INDEX_SUFFIX, Indexed, LOG_SUFFIX, file_name};
 use crate::{LogId, TopicConfig, producer_store};
 
-/// Kafka's active segment is copied up to this size. Of a larger one, the committed part is linked.
+/// Kafka's active segment is copied if it has at most this size. For a larger active segment, the committed
+/// part is linked.
 const ACTIVE_COPIED_MAX: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
-/// Bytes that are written at once.
+/// How many bytes are written at once.
 const WRITE_BYTES: usize = 512 << 10;
 
-/// A transaction with records in a partition, and no marker there.
+/// A transaction that has records in an imported partition, but no marker there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ImportedTransaction {
     pub producer_id: ProducerId,
@@ -37,19 +38,20 @@ pub struct ImportedTransaction {
     pub first_offset: Offset,
 }
 
-/// A partition as it was imported.
+/// The result of importing one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Imported {
     pub start: Offset,
     pub end: Offset,
-    /// The partition's next leader epoch must be above it.
+    /// The last leader epoch in Kafka's log. The partition's next leader epoch must be higher.
     pub last_epoch: Option<LeaderEpoch>,
     pub open_transactions: Vec<ImportedTransaction>,
     /// The highest producer id with state in the partition.
     pub highest_producer_id: Option<ProducerId>,
     pub linked_bytes: u64,
     pub copied_bytes: u64,
-    /// The torn tail of an unclean shutdown, which Kafka would truncate too.
+    /// The size of the torn tail that an unclean shutdown has left. The import drops those bytes, as Kafka
+    /// would.
     pub torn_bytes: u64,
 }
 
@@ -65,7 +67,7 @@ pub(super) fn write(
     let failed = ImportError::io("write in", dir);
     let survey = survey::survey(disk, source, now)?;
     let start = survey.segments.first().map_or(survey.end, |first| first.outline.base).max(source.log_start);
-    // A crash can lose records that were deleted already.
+    // After a crash, the log can end before its start offset, if the lost records were already deleted.
     let end = survey.end.max(start);
     let compaction = progress(&survey, source);
 
@@ -159,10 +161,11 @@ fn write_segments<'a>(
     Ok(writer)
 }
 
-/// The bytes of a partition that an import can link, and those that it must copy. Writes nothing.
+/// Estimates an import of a partition: the bytes that can be linked, and the bytes that must be copied.
+/// Writes nothing.
 ///
 /// # Errors
-/// Those that its import would have in reading.
+/// The errors that the import itself would meet while reading.
 pub fn estimate(disk: &dyn Disk, source: &KafkaPartition, now: Timestamp) -> Result<(u64, u64), ImportError> {
     let segments = survey::survey(disk, source, now)?.segments;
     let mut linked = 0;
@@ -172,7 +175,8 @@ pub fn estimate(disk: &dyn Disk, source: &KafkaPartition, now: Timestamp) -> Res
     Ok((linked, segments.iter().map(|segment| segment.outline.len).sum::<u64>() - linked))
 }
 
-/// Continues where Kafka's cleaner has stopped, or starts over if that is in the active segment.
+/// The compaction progress of the imported log. Compaction continues where Kafka's cleaner has stopped, or
+/// starts over if that offset is in the active segment.
 fn progress(survey: &Survey, source: &KafkaPartition) -> Progress {
     if !source.is_compacted {
         return Progress::default();
@@ -192,22 +196,23 @@ fn progress(survey: &Survey, source: &KafkaPartition) -> Progress {
     }
 }
 
-/// The start of a segment that can be linked. If Kafka starts again, it appends to the active one, and may
-/// truncate down to the high watermark.
+/// The prefix of a segment that can be hard-linked. If Kafka starts again, it appends to its active segment,
+/// and may truncate down to the high watermark, so later bytes are not safe to link.
 fn linked_part(segment: &Surveyed, is_active: bool, source: &KafkaPartition) -> Option<Outline> {
     let mut outline = segment.outline.clone();
     let high_watermark = source.high_watermark;
-    // A link is closed, so the cleaner would take an active segment before its time.
+    // A linked segment counts as closed, so linking a compacted topic's active segment would let the cleaner
+    // compact it too early.
     if segment.has_gaps || (is_active && (source.is_compacted || outline.len <= ACTIVE_COPIED_MAX)) {
         return None;
     }
 
-    // A high watermark of 0 is one that Kafka has not stored yet.
+    // A high watermark of 0 means that Kafka has not stored the high watermark yet.
     if outline.end <= high_watermark || (high_watermark == Offset::ZERO && !is_active) {
         return Some(outline);
     }
 
-    // The link ends at the last index entry up to the high watermark.
+    // The linked part ends at the last index entry that is not above the high watermark.
     let base = outline.base;
     outline.entries.retain(|entry| base.plus(entry.relative.into()) <= high_watermark);
     let last = outline.entries.pop().filter(|last| last.position > 0)?;
@@ -250,8 +255,9 @@ impl Writer<'_> {
         let mut offset = base;
         let mut position = 0;
 
-        // The link has the whole file, and whatever Kafka appends to it. The checkpoint stores the linked
-        // part's length, and the log ignores the bytes beyond it. The rest is copied into the next segment.
+        // The link shares the whole file, including whatever Kafka appends later. The checkpoint stores the
+        // linked part's length, and the log ignores the bytes beyond that length. The rest is copied into the
+        // next segment.
         if let Some(linked) = linked
             && self.disk.hard_link(&segment.file.path, &path).is_ok()
         {
@@ -284,7 +290,7 @@ impl Writer<'_> {
         Ok(())
     }
 
-    /// Writes a segment of `offsets` with the batches from `position` on.
+    /// Writes a new segment for `offsets`, with the batches of `file` from `position` on.
     fn copy(
         &self,
         file: &SegmentFile,
@@ -326,7 +332,7 @@ struct Output {
 }
 
 impl Output {
-    /// Adds placeholders up to `offset`, one for each leader epoch.
+    /// Adds placeholder batches up to `offset`, one for each leader epoch.
     fn fill_to(&mut self, offset: Offset, epochs: &Epochs) -> io::Result<()> {
         while self.offsets.end < offset {
             let from = self.offsets.end;

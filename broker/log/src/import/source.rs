@@ -13,10 +13,11 @@ use crate::swap;
 
 pub(super) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";
-/// None of the small files is near this size.
+/// The size limit for Kafka's small files. No real file comes near this size.
 const FILE_BYTES_MAX: u64 = 1 << 30;
 
-/// A partition directory of Kafka's, with its entries in the checkpoint files; 0 where it has none.
+/// One of Kafka's partition directories, with its offsets from Kafka's checkpoint files. An offset without an
+/// entry is 0.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KafkaPartition {
     pub topic: TopicName,
@@ -26,25 +27,26 @@ pub struct KafkaPartition {
     pub dir: PathBuf,
     pub log_start: Offset,
     pub high_watermark: Offset,
-    /// Kafka has synced the offsets before it.
+    /// Kafka has synced all offsets below this offset.
     pub recovery_point: Offset,
-    /// Kafka's cleaner has compacted the offsets before it.
+    /// Kafka's cleaner has compacted all offsets below this offset.
     pub first_dirty: Offset,
-    /// Whether offsets may be missing anywhere, so that all of it is read. [`list`] sets it if the cleaner
-    /// has run here; the caller adds the topics whose `cleanup.policy` has `compact`.
+    /// Whether offsets may be missing anywhere, so that the whole partition has to be read. [`list`] sets the
+    /// flag if Kafka's cleaner has run on the partition. The caller also sets it for topics whose
+    /// `cleanup.policy` includes `compact`.
     pub is_compacted: bool,
 }
 
 /// What one of Kafka's `log.dirs` holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KafkaLogDir {
-    /// With the internal topics, and with `__cluster_metadata-0` if it is here.
+    /// All partitions, including internal topics, and `__cluster_metadata-0` if that is in this directory.
     pub partitions: Vec<KafkaPartition>,
-    /// The `-delete`, `-future` and `-stray` directories, which are no replicas.
+    /// The `-delete`, `-future` and `-stray` directories, which are not imported.
     pub skipped: Vec<PathBuf>,
 }
 
-/// A file with a segment's batches.
+/// One of Kafka's segment files.
 #[derive(Clone, Debug)]
 pub(super) struct SegmentFile {
     pub base: Offset,
@@ -83,7 +85,7 @@ pub(super) fn parse<T>(
 /// Lists one of Kafka's log directories.
 ///
 /// # Errors
-/// The disk's, a checkpoint file that is corrupt or of an unknown version, and a tiered partition.
+/// Disk errors, a checkpoint file that is corrupt or of an unknown version, and a tiered partition.
 pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError> {
     let checkpoint =
         |name: &str| parse(disk, &log_dir.join(name), formats::offsets).map(Option::unwrap_or_default);
@@ -130,8 +132,8 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
     Ok(found)
 }
 
-/// Fails if a log starts before its first segment, as only a tiered one does. After a crash, the stored log
-/// start may be outdated, so the first leader epoch has to confirm it.
+/// Fails if a log starts before its first segment, which only a tiered log does. After a crash, the stored
+/// log start offset may be outdated, so the first leader epoch has to confirm that offset.
 fn check_local(disk: &dyn Disk, dir: &Path, start: Offset) -> Result<(), ImportError> {
     let first = entries(disk, dir)?.iter().find_map(|entry| offset_of(entry, LOG_SUFFIX));
     let Some(local_start) = first.filter(|first| start < *first) else { return Ok(()) };
@@ -143,7 +145,7 @@ fn check_local(disk: &dyn Disk, dir: &Path, start: Offset) -> Result<(), ImportE
     Ok(())
 }
 
-/// Whether the Kafka of this partition directory has shut down cleanly.
+/// Whether the Kafka broker that owns this partition directory has shut down cleanly.
 pub(super) fn is_clean(disk: &dyn Disk, dir: &Path) -> Result<bool, ImportError> {
     let path = dir.with_file_name(CLEAN_SHUTDOWN_FILE);
     disk.exists(&path).map_err(ImportError::io("look for", &path))
@@ -168,7 +170,7 @@ pub(super) fn files(
     let found = entries.iter().filter(|entry| entry.name.ends_with(suffix)).map(|entry| {
         let path = dir.join(&entry.name);
         let base = offset_of(entry, suffix).ok_or_else(|| ImportError::CorruptFile { path: path.clone() })?;
-        // The listing has the length of a symbolic link itself.
+        // Open the file for its length, because the listing gives the length of a symbolic link itself.
         let len = disk
             .open(&path, read_only())
             .and_then(|file| file.len())

@@ -1,5 +1,6 @@
-//! Finds a partition's segments, epochs and producers. What Kafka has synced is taken from its indexes and
-//! snapshots, and the rest is read. All is read if those don't fit, or if offsets may be missing.
+//! Finds the segments, leader epochs and producer state of a Kafka partition. For segments that Kafka has
+//! synced, these come from Kafka's indexes and snapshots, and the other segments are read. All segments are
+//! read if those files don't match, or if offsets may be missing.
 
 use std::path::PathBuf;
 
@@ -17,20 +18,24 @@ use crate::producers::Producers;
 use crate::segment::{BatchPosition, Indexed, file_name};
 
 const SNAPSHOT_SUFFIX: &str = ".snapshot";
-/// The distance between the index entries of a segment that is read. Those of a partition are all in memory.
+/// The index interval for a segment that is read. The interval is large, because all of a partition's entries
+/// are held in memory.
 const INDEX_INTERVAL: u64 = 64 << 10;
-/// A scan drops the producers whose last segment is this old. Kafka keeps them for a day.
+/// A scan drops the producers whose last segment is this old. Kafka keeps idle producers for a day.
 const PRODUCER_AGE_MAX_MS: i64 = 7 * 24 * 3_600_000;
-/// Segments that lie further apart have a corrupt name, and would need a flood of placeholders.
+/// If two segments' base offsets are further apart than this, a file name is corrupt. Filling such a gap
+/// would take a flood of placeholders.
 const GAP_MAX: i64 = 1 << 44;
 
+/// One of Kafka's segment files, with the outline of its content.
 pub(super) struct Surveyed {
     pub file: SegmentFile,
     pub outline: Outline,
-    /// Whether offsets are missing in it.
+    /// Whether offsets are missing in the segment.
     pub has_gaps: bool,
 }
 
+/// The segments, leader epochs and producer state that were found in a Kafka partition.
 #[derive(Default)]
 pub(super) struct Survey {
     pub segments: Vec<Surveyed>,
@@ -39,7 +44,7 @@ pub(super) struct Survey {
     /// Kafka's latest epoch, which may have no batch yet.
     pub last_epoch: Option<LeaderEpoch>,
     pub producers: Producers,
-    /// The end of the last offsets that are missing.
+    /// The end of the last gap in the offsets, or 0 if there is no gap.
     pub gaps_before: Offset,
     /// The earliest time at which Kafka's cleaner would have removed a tombstone or marker.
     pub next_horizon: Option<Timestamp>,
@@ -78,7 +83,8 @@ pub(super) fn survey(
         }
     }
 
-    // The cleaner removes a producer's last batch once it has expired, so the batches show an older sequence.
+    // Prefer Kafka's snapshot for a compacted log: the cleaner removes an expired producer's last batch, so
+    // the remaining batches would show an older sequence.
     if survey.gaps_before > Offset::ZERO
         && let Some(states) = surveyor.snapshot(survey.end)?
         && is_clean
@@ -89,7 +95,7 @@ pub(super) fn survey(
     Ok(survey)
 }
 
-/// Takes a corrupt file for a missing one, where the batches have the same facts.
+/// Treats a corrupt file as missing. For files whose content can also be derived from the batches.
 fn unless_corrupt<T>(parsed: Result<Option<T>, ImportError>) -> Result<Option<T>, ImportError> {
     match parsed {
         Err(ImportError::CorruptFile { .. }) => Ok(None),
@@ -107,7 +113,8 @@ impl Surveyor<'_> {
         unless_corrupt(source::parse(self.disk, &self.path(offset, SNAPSHOT_SUFFIX), parser))
     }
 
-    /// The survey of the first segments, up to the last snapshot that Kafka has synced.
+    /// Takes the first segments from Kafka's indexes without reading them, up to the last producer snapshot
+    /// that Kafka has synced. `None` if the indexes can't be trusted.
     fn trusted(&self) -> Result<Option<Survey>, ImportError> {
         if self.source.is_compacted {
             return Ok(None);
@@ -162,7 +169,7 @@ impl Surveyor<'_> {
         Ok(Some(survey))
     }
 
-    /// Reads a segment, and adds it to the survey.
+    /// Reads the segment at index `at`, and adds its batches to `survey`.
     fn scan(&self, at: usize, survey: &mut Survey) -> Result<(), ImportError> {
         let file = &self.files[at];
         let next = self.files.get(at + 1).map(|next| next.base);
@@ -203,8 +210,8 @@ impl Surveyor<'_> {
         Ok(())
     }
 
-    /// Notes that the offsets up to `offset` are missing, where a batch of epoch `next` follows. Only Kafka's
-    /// checkpoint knows the epochs that began among them.
+    /// Records a gap in the offsets up to `offset`, where a batch of epoch `next` follows. Only Kafka's epoch
+    /// checkpoint knows the leader epochs that began within the gap.
     fn skip_to(&self, offset: Offset, next: Option<LeaderEpoch>, survey: &mut Survey) {
         if offset <= survey.end {
             return;

@@ -52,7 +52,8 @@ impl Kafka {
         kafka
     }
 
-    /// The same without a trace of the cleaner, which has removed those at some positions in a segment.
+    /// Like `new`, but without a cleaner checkpoint. `is_removed` chooses the batches that compaction has
+    /// removed, by their position in a segment.
     pub fn without(seed: u64, is_removed: &dyn Fn(usize) -> bool) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let disk = SimDisk::new(seed, Faults::default());
@@ -174,7 +175,7 @@ impl Kafka {
         self.put(format!("{name}-checkpoint"), format!("0\n1\nt 0 {offset}\n").as_bytes());
     }
 
-    /// Makes the shutdown an unclean one.
+    /// Makes the files look as they do after an unclean shutdown of Kafka.
     pub fn kill(&self) {
         self.disk.remove_file(&Path::new(KAFKA).join(".kafka_cleanshutdown")).unwrap();
         self.disk.remove_file(&path(self.end, ".snapshot")).unwrap();

@@ -48,7 +48,7 @@ fn fetch(log: &Log, offset: Offset) -> Result<(Vec<Batch>, Offset), LogError> {
     Ok((batch::split(slice.read().unwrap()).map(Result::unwrap).collect(), next))
 }
 
-/// All batches.
+/// Reads all batches of the log.
 fn read(log: &Log) -> Result<Vec<Batch>, LogError> {
     let mut found = Vec::new();
     let mut offset = log.log_start();
@@ -65,7 +65,7 @@ fn records(log: &Log) -> Vec<Batch> {
     read(log).unwrap().into_iter().filter(|batch| batch.header.record_count > 0).collect()
 }
 
-/// Imports, and compares all that a log tells with Kafka's batches.
+/// Imports the partition, and compares everything that the log reports with Kafka's batches.
 fn check(kafka: &Kafka, start: Offset) -> Imported {
     let imported = run(&kafka.disk).unwrap();
     let (dir, log) = open(&kafka.disk.after_crash(1, Faults::default()));
@@ -270,7 +270,7 @@ fn a_crash_or_a_full_disk_leaves_all_or_nothing() {
     }
 }
 
-/// Each way in which a log changes its files.
+/// Applies one of the ways in which a log changes its files, chosen by `kind`.
 fn change(kind: usize, kafka: &Kafka, (dir, log): &(LogDir, Arc<Log>)) -> Result<(), LogError> {
     let mut rng = SmallRng::seed_from_u64(0);
     let inside = kafka.batches[80].header.base_offset;
@@ -341,7 +341,7 @@ mod system_tests {
                     ..Faults::default()
                 });
                 let is_done = change(kind, &kafka, &opened).is_ok();
-                // It rewrites what a full disk has lost.
+                // The checkpoint rewrites the bytes that a full disk has dropped.
                 let _ = opened.0.checkpoint();
                 let has_crashed = disk.has_crashed();
                 let end = opened.1.log_end();
@@ -390,7 +390,7 @@ fn kafka_may_start_again_on_its_files() {
         later.header.base_offset = kafka.end;
         later.header.leader_epoch = LeaderEpoch::new(98);
         if is_behind {
-            // As a follower, it truncates its last batch.
+            // Kafka restarts as a follower, and truncates its last batch.
             later.header.base_offset = kafka.batches[179].header.base_offset;
             kafka.checkpoint("replication-offset", later.header.base_offset);
             bytes.truncate(bytes.len() - kafka.batches[179].len());
@@ -457,7 +457,8 @@ fn a_divergent_replica_converges() {
 }
 
 /// Reads the log that was imported from the mutated files on `disk`. A segment whose bytes are unchanged must
-/// serve all its batches. A changed one may be refused as corrupt, but serves only batches of Kafka.
+/// serve all its batches. A changed segment may be refused as corrupt, but must serve only batches that Kafka
+/// wrote.
 fn check_served_batches(kafka: &Kafka, disk: &SimDisk, log: &Log, seed: u64) {
     let [originals, mutated] = [&kafka.disk, disk].map(|disk| contents(disk, KAFKA));
     let segment_of = |offset: Offset| kafka.bases.iter().rfind(|base| **base <= offset).copied().unwrap();
@@ -504,7 +505,7 @@ fn mutated_files_give_an_error_or_a_log_that_opens() {
             let disk = kafka.disk.copy();
             for _ in 0..rng.random_range(1..4) {
                 let (path, mut bytes) = files[rng.random_range(0..files.len())].clone();
-                // Half of them hit a header.
+                // Half of the mutations hit the first batch header.
                 let within = if rng.random() { bytes.len() } else { bytes.len().min(61) };
                 let at = rng.random_range(0..within);
                 match rng.random_range(0..4) {
