@@ -1,12 +1,12 @@
-//! The index of a log's aborted transactions, in the order of their markers. The recent ones are in memory.
-//! Older ones are in immutable files, of which only the offset ranges are in memory. Pure.
+//! The index of a log's aborted transactions, in the order of their markers. Recent entries are in memory.
+//! Older entries are in immutable files, of which only the offset ranges are in memory. Pure.
 
 use std::ops::Range;
 
 use loggos_protocol::ids::{Offset, ProducerId};
 use serde::{Deserialize, Serialize};
 
-/// Entries per file. Unit tests reach several files with few transactions.
+/// The entries per index file. Unit tests use a small value, to reach several files with few transactions.
 const FILE_ENTRIES: usize = if cfg!(test) { 4 } else { 2048 };
 
 /// The part of an aborted transaction that lies in one partition.
@@ -18,13 +18,14 @@ pub struct AbortedTransaction {
 }
 
 impl AbortedTransaction {
-    /// Whether any offset from its first record to its marker is in `range`.
+    /// Whether any offset from the transaction's first record to its marker is in `range`.
     pub fn overlaps(&self, range: &Range<Offset>) -> bool {
         self.first_offset < range.end && self.last_offset >= range.start
     }
 }
 
-/// Identifies an immutable file in a log's directory, and its content.
+/// Identifies an immutable file of producer state in a log's directory, by its number and the checksum of its
+/// content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileId {
     pub number: u64,
@@ -43,7 +44,7 @@ pub struct AbortedFile {
 pub struct AbortedIndex {
     pub files: Vec<AbortedFile>,
     pub recent: Vec<AbortedTransaction>,
-    /// Entries with a marker before this offset are void, even if a file still has them.
+    /// Entries whose marker is before this offset are ignored, even if a file still has them.
     pub start: Offset,
 }
 
@@ -63,14 +64,14 @@ impl AbortedIndex {
         self.files[first..].iter().filter(|file| file.span.start < range.end).map(|file| file.id)
     }
 
-    /// Drops the entries with a marker from `end` on. Files stay: they hold only replicated markers, and a
-    /// truncation of one of those has the whole producer state rebuilt.
+    /// Drops the in-memory entries whose marker is at or after `end`. The files stay: they hold only
+    /// replicated markers, and truncating such a marker triggers a rebuild of the whole producer state.
     pub(super) fn truncate(&mut self, end: Offset) {
         self.recent.truncate(self.count_before(end));
         self.start = self.start.min(end);
     }
 
-    /// Moves the start; whether that may have dropped entries.
+    /// Advances the index's start to `offset`. Returns whether that may have dropped entries.
     pub(super) fn remove_before(&mut self, offset: Offset) -> bool {
         let changes = offset > self.start && !self.is_empty();
         self.start = self.start.max(offset);
@@ -83,7 +84,7 @@ impl AbortedIndex {
         self.recent[..self.count_before(before)].get(..FILE_ENTRIES)
     }
 
-    /// Replaces the entries of [`Self::to_spill`] by their file.
+    /// Replaces the in-memory entries of [`Self::to_spill`] by the file that now holds them.
     pub(super) fn spilled(&mut self, id: FileId) {
         debug_assert!(self.files.last().is_none_or(|last| last.id.number < id.number), "files are in order");
         let end = self.recent[FILE_ENTRIES - 1].last_offset.next();

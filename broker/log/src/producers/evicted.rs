@@ -1,5 +1,6 @@
-//! The state that evicted batches have left. Each part of the tier has a copy, for the replicas that never
-//! had those batches. They are committed, so it can be merged at any time and any number of times. Pure.
+//! The producer state of batches that were evicted to tiered storage. Each tiered part has a copy of that
+//! state, for the replicas that never had those batches. The batches are committed, so the state can be
+//! merged at any time and any number of times. Pure.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -9,11 +10,12 @@ use loggos_protocol::ids::{Offset, ProducerId};
 use super::state::BATCHES_KEPT;
 use super::{ProducerState, Producers};
 
-/// The producers in a copy, which are those that wrote last. It has 1 MiB at most.
+/// The most producers in a copy, which keeps those that wrote last. A copy then has at most 1 MiB.
 const COPIED_MAX: usize = 4096;
 
 impl ProducerState {
-    /// What the batches and the marker before `end` have left of this state, if anything.
+    /// This producer's state as far as it comes from batches and markers before `end`. `None` if nothing
+    /// does.
     fn before(&self, end: Offset) -> Option<Self> {
         let last_marker = self.last_marker.filter(|marker| marker.offset < end);
         let mut state = Self { transaction: None, last_marker, ..self.clone() };
@@ -42,7 +44,7 @@ impl ProducerState {
 }
 
 impl Producers {
-    /// A snapshot of what the batches before `end` have left; `None` if nothing.
+    /// A snapshot of the producer state from the batches before `end`. `None` if there is no such state.
     pub(crate) fn copy_before(&self, end: Offset) -> Option<Vec<u8>> {
         let mut states: Vec<_> = self.states_before(end).into_iter().collect();
         states.sort_unstable_by_key(|(id, state)| (Reverse(state.seen), *id));
@@ -54,7 +56,8 @@ impl Producers {
         if copy.states.is_empty() { None } else { copy.take_snapshot() }
     }
 
-    /// Adds what another log knows of the batches before `start`, where this state began.
+    /// Merges in `other`'s state of the batches before `start`, which is the offset at which this state
+    /// began.
     pub(crate) fn inherit(&mut self, other: &Self, start: Offset) {
         let earlier = other.states_before(start);
         for marker in &mut self.unreplicated {
@@ -135,7 +138,8 @@ mod tests {
             }
             for (id, state) in all.states() {
                 let found = late.state(*id).expect("a state");
-                // Where the copy knows only a later marker, an epoch without batches may begin anywhere.
+                // If the copy knows only a later marker, a producer epoch without batches may begin at any
+                // sequence.
                 let is_open = !found.has_sequence() && state.next_sequence == Sequence::new(0);
                 assert!(is_open || found.next_sequence == state.next_sequence, "seed {seed}");
                 let facts = |state: &ProducerState| {

@@ -1,4 +1,4 @@
-//! What a log knows of its producers: sequence numbers, epochs and transactions (KIP-98). Pure.
+//! A log's producer state: each producer's sequence numbers, epoch and transactions (KIP-98). Pure.
 //!
 //! | file | job |
 //! |---|---|
@@ -8,7 +8,7 @@
 //! | `evicted` | what a tiered log's evicted batches have left |
 //! | `snapshot` | the stored forms |
 //!
-//! All of it follows from the log's batches, so leaders, followers and recovery feed it through
+//! The whole state follows from the log's batches, so leaders, followers and recovery all build it through
 //! [`Producers::appended`].
 
 mod aborted;
@@ -34,8 +34,8 @@ pub use state::{
     Verdict,
 };
 
-/// The most markers that can be undone. Older ones count as replicated, which exposes only decided
-/// transactions.
+/// The most markers that a truncation can undo. Older markers count as replicated, which is safe because it
+/// exposes only transactions that are decided.
 const UNREPLICATED_MAX: usize = 16_384;
 
 /// A marker that the high watermark has not passed, so that a truncation may still remove it.
@@ -53,10 +53,10 @@ impl UnreplicatedMarker {
     }
 }
 
-/// All producers of one partition.
+/// The state of all producers of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Producers {
-    /// Boxed, because ascending ids leave half the slots of the tree's nodes empty.
+    /// The states are boxed, because ascending ids leave half the slots in the B-tree's nodes empty.
     states: BTreeMap<ProducerId, Box<ProducerState>>,
     unreplicated: VecDeque<UnreplicatedMarker>,
     /// Every marker from this offset on is in `unreplicated`.
@@ -87,14 +87,15 @@ impl Producers {
         self.states.get(&id).map(Box::as_ref)
     }
 
-    /// Whether the log has the record of this sequence, of the producer and epoch of `header`.
+    /// Whether the log has the record with this `sequence` from the producer and producer epoch of `header`.
     #[inline]
     pub fn has(&self, header: &BatchHeader, sequence: Sequence) -> bool {
         let state = self.state(header.producer_id);
         state.is_some_and(|state| precedes(sequence, state.expected(header.producer_epoch)))
     }
 
-    /// Replaces the states by those that another log had at offset `end`.
+    /// Replaces all states by the states that another log, such as an imported Kafka log, had at offset
+    /// `end`.
     pub(super) fn adopt(&mut self, states: BTreeMap<ProducerId, ProducerState>, end: Offset) {
         self.unstable = states.values().filter_map(ProducerState::first_offset).collect();
         self.unreplicated.clear();
@@ -103,7 +104,7 @@ impl Producers {
         self.is_saved = false;
     }
 
-    /// Adds an aborted transaction of another log's index, whose marker is after all known ones.
+    /// Adds an aborted transaction from another log's index. Its marker must come after all known markers.
     pub(super) fn adopt_aborted(&mut self, aborted: AbortedTransaction) {
         self.aborted.recent.push(aborted);
     }
@@ -125,14 +126,14 @@ impl Producers {
                 Ok(Verdict::Append) => {
                     self.state(header.producer_id).is_none_or(|state| state.transaction.is_none())
                 }
-                // EndTxn returns before the markers are written. The coordinator's verification waits for
-                // them.
+                // EndTxn returns before the markers are written, so the previous transaction may still look
+                // open here. The coordinator's verification waits for those markers.
                 Err(SequenceError::TransactionOpen { .. }) => true,
                 _ => false,
             }
     }
 
-    /// Checks a marker.
+    /// Checks whether a transaction marker is to be appended, or is a duplicate.
     ///
     /// # Errors
     /// `Fenced` and `CoordinatorFenced`: the marker belongs to a transaction that has already ended here.
@@ -145,7 +146,8 @@ impl Producers {
             .map_or(Ok(MarkerVerdict::Append), |state| state.check_marker(marker, source))
     }
 
-    /// Applies an appended batch, whose offsets are set. Only a control batch needs its payload.
+    /// Updates the state for an appended batch, whose offsets must be set. The payload is needed only for a
+    /// control batch.
     pub fn appended(&mut self, batch: &Batch, now: Timestamp) {
         let header = &batch.header;
         if !header.has_producer() {
@@ -180,7 +182,7 @@ impl Producers {
         }
     }
 
-    /// Notes that the markers before `high_watermark` are on all replicas in sync.
+    /// Records that the markers before `high_watermark` are on all in-sync replicas.
     pub fn replicated(&mut self, high_watermark: Offset) {
         while let Some(marker) = self.unreplicated.front()
             && marker.offset < high_watermark
@@ -193,13 +195,14 @@ impl Producers {
         }
     }
 
-    /// The offset before which every transaction has a replicated marker; at most `high_watermark`.
+    /// The last stable offset: every transaction before it has a replicated marker. At most `high_watermark`.
     pub fn last_stable_offset(&mut self, high_watermark: Offset) -> Offset {
         self.replicated(high_watermark);
         self.unstable.first().map_or(high_watermark, |first| high_watermark.min(*first))
     }
 
-    /// The aborted transactions that overlap `range`, without those that a log has moved to files.
+    /// The aborted transactions in memory that overlap `range`. Entries that were moved to files are not
+    /// included.
     pub fn aborted(&self, range: Range<Offset>) -> Vec<AbortedTransaction> {
         self.aborted.recent_in(&range).collect()
     }
@@ -230,8 +233,8 @@ impl Producers {
         );
     }
 
-    /// Removes the producers that were last seen before `before` and have no open transaction; whether there
-    /// were any.
+    /// Removes the producers that were last active before `before` and have no open transaction. Returns
+    /// whether any producer was removed.
     pub fn expire(&mut self, before: Timestamp) -> bool {
         self.remove_where(|state| state.last_active() < before) > 0
     }
@@ -254,7 +257,7 @@ impl Producers {
         self.needs_rebuild
     }
 
-    /// Notes that a file of the state is lost.
+    /// Marks the state as needing a rebuild, because one of its files is lost.
     pub(super) const fn invalidate(&mut self) {
         self.needs_rebuild = true;
         self.is_saved = false;
@@ -272,12 +275,14 @@ impl Producers {
         }
     }
 
-    /// A file's worth of aborted transactions with replicated markers, if there are so many in memory.
+    /// Enough aborted transactions with replicated markers to fill one index file, if that many are in
+    /// memory.
     pub(super) fn aborted_to_spill(&self) -> Option<&[AbortedTransaction]> {
         self.aborted.to_spill(self.undoable_from)
     }
 
-    /// Notes that `file` holds `entries`. Does nothing if the index has changed since they were taken.
+    /// Records that `file` now holds `entries`. Does nothing if the index has changed since the entries were
+    /// taken.
     pub(super) fn spilled(&mut self, entries: &[AbortedTransaction], file: FileId) {
         if self.aborted_to_spill() == Some(entries) {
             debug_assert!(

@@ -1,6 +1,6 @@
-//! The stored forms of producer state (docs/internals/formats.md). A few idempotent producers are stored
-//! inline in the directory's checkpoint, which saves a sync per log. Anything else is a binary snapshot in
-//! the log's directory. Pure.
+//! The stored forms of producer state (docs/internals/formats.md). A log with few idempotent producers stores
+//! them inline in the directory's checkpoint, which saves a sync per log. Any other state is a binary
+//! snapshot in the log's directory. Pure.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -15,10 +15,10 @@ use super::{Producers, UnreplicatedMarker};
 
 const SNAPSHOT_MAGIC: &[u8] = b"LGP1";
 const ABORTED_MAGIC: &[u8] = b"LGA1";
-/// The most producers of one log that are written into the checkpoint. Any number is read.
+/// The most producers of one log that are written inline into the checkpoint. Reading accepts any number.
 const INLINE_MAX: usize = 16;
 
-/// An idempotent producer in the checkpoint.
+/// An idempotent producer's state as the checkpoint stores it inline.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct InlineProducer {
     epoch: ProducerEpoch,
@@ -36,9 +36,10 @@ impl Producers {
         Self { states: states.collect(), ..Self::default() }
     }
 
-    /// The inline form, if it can hold the state.
+    /// The inline form of the state, unless the state has transactions or too many producers.
     pub(crate) fn to_inline(&self) -> Option<Vec<(ProducerId, InlineProducer)>> {
-        // Every marker is in `unreplicated` or has raised `undoable_from`, so this covers aborted ones too.
+        // Every marker is in `unreplicated` or has raised `undoable_from`, so this check covers aborted
+        // transactions too.
         let has_transactions =
             !self.unstable.is_empty() || !self.unreplicated.is_empty() || self.undoable_from > Offset::ZERO;
         if has_transactions || self.needs_rebuild || self.states.len() > INLINE_MAX {
@@ -54,7 +55,7 @@ impl Producers {
         Some(self.states.iter().map(|(id, state)| (*id, inline(state))).collect())
     }
 
-    /// A snapshot, unless the last one still holds.
+    /// Encodes a snapshot of the state. `None` if nothing has changed since the last snapshot.
     ///
     /// The state counts as saved from here on, so the caller must keep the bytes until they are durable.
     pub(crate) fn take_snapshot(&mut self) -> Option<Vec<u8>> {

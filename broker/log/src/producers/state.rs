@@ -1,5 +1,6 @@
-//! One producer in one partition (KIP-98). A duplicate batch gets its original offset, and one that skips a
-//! sequence number is rejected. A marker ends only the transaction that it was decided for. Pure.
+//! One producer's state in one partition (KIP-98). A duplicate batch gets its original offset, and a batch
+//! that skips a sequence number is rejected. A marker ends only the transaction that it was decided for.
+//! Pure.
 
 use std::collections::VecDeque;
 
@@ -10,7 +11,8 @@ use serde::{Deserialize, Serialize};
 /// Batches remembered per producer: as many as a producer may have in flight.
 pub(super) const BATCHES_KEPT: usize = 5;
 
-/// The next sequence of a producer of which the log has only markers: its batches may have been deleted.
+/// The next sequence of a producer for which the log has only markers. The sequence is unknown, because the
+/// producer's batches may have been deleted.
 pub(crate) const NO_SEQUENCE: Sequence = Sequence::new(-1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,7 +21,7 @@ pub struct BatchMetadata {
     pub last: Sequence,
     pub base_offset: Offset,
     pub last_offset: Offset,
-    /// The greatest time of the batch's records.
+    /// The maximum timestamp of the batch's records.
     pub timestamp: Timestamp,
 }
 
@@ -35,15 +37,15 @@ pub struct OpenTransaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastMarker {
     pub offset: Offset,
-    /// The number of the coordinator's decision.
+    /// The marker's coordinator epoch, which numbers the transaction coordinator's decision.
     pub coordinator_epoch: i32,
-    /// Whether it ended a transaction of a lower producer epoch than its own.
+    /// Whether the marker ended a transaction whose producer epoch is lower than the marker's.
     pub ended_earlier_epoch: bool,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProducerState {
-    /// The epoch of its latest batch or marker.
+    /// The producer epoch of the latest batch or marker.
     pub epoch: ProducerEpoch,
     /// The sequence that comes next in this epoch.
     pub next_sequence: Sequence,
@@ -55,7 +57,7 @@ pub struct ProducerState {
     pub last_marker: Option<LastMarker>,
 }
 
-/// Who sends a marker.
+/// The sender of a transaction marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerSource {
     /// A tool that ends a hanging transaction. It repeats the epochs that DescribeProducers shows.
@@ -66,6 +68,7 @@ pub enum MarkerSource {
     CoordinatorV2,
 }
 
+/// The result of checking a transaction marker against its producer's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerVerdict {
     Append,
@@ -73,9 +76,10 @@ pub enum MarkerVerdict {
     Duplicate,
 }
 
+/// The result of checking a batch's sequence numbers against its producer's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The batch comes next.
+    /// The batch has the next sequence number, and is to be appended.
     Append,
     /// The log has the batch already.
     Duplicate(BatchMetadata),
@@ -83,7 +87,7 @@ pub enum Verdict {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SequenceError {
-    /// A batch before it is missing: the producer is to send that first.
+    /// An earlier batch is missing, and the producer must send that batch first.
     #[error("sequence {found} of producer {producer} doesn't follow {expected}")]
     OutOfOrder { producer: ProducerId, expected: Sequence, found: Sequence },
     /// The producer has appended with a newer epoch.
@@ -92,7 +96,7 @@ pub enum SequenceError {
     /// The batch is not transactional, or is of a later epoch than the open transaction.
     #[error("producer {producer} has an open transaction that the batch is not part of")]
     TransactionOpen { producer: ProducerId },
-    /// The log has the marker of a later decision.
+    /// The log already has the marker of a later coordinator decision.
     #[error("coordinator epoch {found} is older than {current}")]
     CoordinatorFenced {
         /// The coordinator epoch of the producer's latest marker.
@@ -110,7 +114,8 @@ pub fn precedes(first: Sequence, later: Sequence) -> bool {
 }
 
 impl ProducerState {
-    /// The time that expiry goes by. Its last batch counts too, as this broker's clock may have been behind.
+    /// The time that producer expiration uses. The last batch's timestamp counts too, because this broker's
+    /// clock may have been behind.
     pub(super) fn last_active(&self) -> Timestamp {
         self.batches.back().map_or(self.seen, |batch| batch.timestamp.max(self.seen))
     }
@@ -119,12 +124,12 @@ impl ProducerState {
         self.transaction.map(|open| open.first_offset)
     }
 
-    /// Whether the log has shown which sequence comes next.
+    /// Whether the producer's next sequence is known.
     pub fn has_sequence(&self) -> bool {
         self.next_sequence != NO_SEQUENCE
     }
 
-    /// The sequence that comes next in `epoch`; 0 if that is unknown.
+    /// The sequence that comes next in `epoch`, or 0 if that is unknown.
     pub(super) fn expected(&self, epoch: ProducerEpoch) -> Sequence {
         if epoch == self.epoch && self.has_sequence() { self.next_sequence } else { Sequence::new(0) }
     }
@@ -139,8 +144,8 @@ impl ProducerState {
 
         let known =
             self.batches.iter().find(|batch| batch.first == found && batch.last == header.last_sequence());
-        // No client retries a batch of a transaction that has ended. After a restore, a new producer may have
-        // been given this epoch.
+        // A batch of a transaction that has ended is never treated as a duplicate. No client retries such a
+        // batch, and after a restore a new producer may have been given the same epoch.
         let has_ended =
             |known: &BatchMetadata| self.last_marker.is_some_and(|marker| marker.offset > known.last_offset);
         if let Some(known) = known
@@ -168,7 +173,8 @@ impl ProducerState {
         let producer = marker.producer_id;
         let epoch = marker.producer_epoch;
         let found = marker.coordinator_epoch;
-        // A version 2 marker carries the epoch of the transaction after its own.
+        // In transaction version 2, a marker carries the producer epoch of the next transaction. A
+        // transaction that is open in that epoch is therefore a later one.
         let is_bumped_already = source == MarkerSource::CoordinatorV2 && epoch == self.epoch;
         if epoch < self.epoch || (is_bumped_already && self.transaction.is_some()) {
             return Err(SequenceError::Fenced { producer, current: self.epoch, found: epoch });
@@ -201,7 +207,8 @@ impl ProducerState {
         if self.batches.len() == BATCHES_KEPT {
             self.batches.pop_front();
         }
-        // Many producers write only once, and none needs more than `BATCHES_KEPT`.
+        // Allocate exactly: many producers write only once, and no producer needs more than `BATCHES_KEPT`
+        // entries.
         let additional =
             if self.batches.is_empty() { 1 } else { BATCHES_KEPT.saturating_sub(self.batches.len()) };
         self.batches.reserve_exact(additional);
@@ -215,7 +222,7 @@ impl ProducerState {
         debug_assert!(self.batches.len() <= BATCHES_KEPT, "a producer's state is bounded");
 
         self.next_sequence = header.last_sequence().plus(1);
-        // A batch that the cleaner has emptied belongs to a transaction that ended long ago.
+        // An empty batch opens no transaction: the cleaner has emptied it, so its transaction ended long ago.
         if header.is_transactional() && header.record_count > 0 {
             self.transaction.get_or_insert(OpenTransaction { first_offset: header.base_offset, since: now });
         }
@@ -240,10 +247,10 @@ impl ProducerState {
         self.seen = now;
     }
 
-    /// Undoes the data batches from `end` on; whether anything is left.
+    /// Undoes the data batches from offset `end` on. Returns whether the state is still worth keeping.
     pub(super) fn truncate(&mut self, end: Offset) -> bool {
-        // A producer that loses all of its batches in flight sends them again, and none may overtake the
-        // first.
+        // Keep the state of a producer that loses all its in-flight batches. The producer sends them again,
+        // and no batch may overtake the first.
         let has_full_window = self.batches.len() == BATCHES_KEPT;
         if let Some(first_removed) = self.batches.iter().position(|batch| batch.last_offset >= end) {
             self.next_sequence = self.batches[first_removed].first;

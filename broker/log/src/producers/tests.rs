@@ -33,7 +33,7 @@ fn a_duplicate_batch_gets_its_original_offset() {
     }
     let Ok(Verdict::Duplicate(known)) = producers.check(&header(0, 40, 10, 0)) else { panic!("known") };
     assert_eq!(known.base_offset, Offset::new(40));
-    // The oldest two are evicted: no producer has more than five in flight.
+    // The two oldest batches are forgotten, because no producer has more than five batches in flight.
     assert!(matches!(producers.check(&header(0, 0, 10, 0)), Err(SequenceError::OutOfOrder { .. })));
     assert!(matches!(producers.check(&header(0, 80, 10, 0)), Err(SequenceError::OutOfOrder { .. })));
     assert_eq!(producers.check(&header(1, 0, 10, 0)), Ok(Verdict::Append));
@@ -99,7 +99,7 @@ fn marker(epoch: i16, coordinator_epoch: i32) -> Marker {
     }
 }
 
-/// A record of epoch 0, then `marker`.
+/// The state after one transactional record of epoch 0, followed by `marker`.
 fn ended_by(marker: Marker) -> Producers {
     let mut producers = Producers::default();
     let mut batch = marker.to_batch(NOW);
