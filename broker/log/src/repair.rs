@@ -1,5 +1,5 @@
-//! Fills a log's holes (decision 0028). A segment is rewritten with its intact batches and those that
-//! another replica supplies, and is swapped in as a cleaned one is.
+//! Repairs a log by filling its holes (decision 0028). A corrupt segment is rewritten from its intact batches
+//! and the batches that another replica supplies, and is then swapped in as a compacted segment is.
 
 mod reread;
 
@@ -15,26 +15,27 @@ use crate::segment::{Hole, Scanner, Segment};
 use crate::{Log, LogDir, LogError, aside};
 use reread::Reread;
 
-/// A larger hole is not taken for a single batch.
+/// A hole larger than this is not tried as a single batch with a corrupt header.
 const RESTAMPED_BYTES_MAX: u64 = 128 << 20;
-/// Where a batch's header has its magic.
+/// The position of the magic byte in a batch's header.
 const MAGIC_POSITION: usize = 16;
 
-/// Returns batches from the start of a range on, as [`Repairer::matching_prefix`] or
-/// [`Repairer::placeholders`] give them; none if there are none to be had.
+/// A source of batches for a hole. Returns batches from the start of the given offset range on, as
+/// [`Repairer::matching_prefix`] or [`Repairer::placeholders`] produce them, or no batches if none are
+/// available.
 pub type Supply<'a> = dyn FnMut(Range<Offset>) -> Vec<Batch> + 'a;
 
-/// Finds a log's corruption and repairs it.
+/// Finds the corruption in one log, and repairs it.
 pub struct Repairer<'a> {
     pub(super) log: &'a Log,
 }
 
 impl Repairer<'_> {
-    /// Reads the holes again if that is due, and fills them as far as `supply` can; returns whether a segment
+    /// Rereads the holes if a reread is due, and fills them as far as `supply` can. Returns whether a segment
     /// was rewritten. Appends and reads continue meanwhile. Waits for the disk.
     ///
     /// # Errors
-    /// The disk's, and `Closed` after a truncation. The log stays usable.
+    /// Disk errors, and `Closed` after a truncation. The log stays usable.
     pub fn repair(&self, dir: &LogDir, now: Timestamp, supply: &mut Supply<'_>) -> Result<bool, LogError> {
         self.log.core.check()?;
 
@@ -42,15 +43,16 @@ impl Repairer<'_> {
         for segment in self.log.integrity.segments_with_holes() {
             let reread = self.reread_if_due(&segment, now)?;
             match reread {
-                // The next survey changes its holes.
+                // The reread has found intact batches, so the next scan will update the segment's holes.
                 Some(Reread::Intact) => continue,
-                // A rewrite may have to be abandoned, so it is tried only as often as the rereads.
+                // The disk may still return these bytes, which would abort a rewrite. So a rewrite is tried
+                // only as often as the rereads.
                 None if self.awaits_disk(&segment) => continue,
                 _ => {}
             }
 
-            // A segment is rewritten only if that gains something. Restamping reads the hole, so it shares
-            // the back-off of the rereads.
+            // A segment is rewritten only if that fills some hole. Rebuilding a batch's header reads the
+            // hole, and so shares the back-off of the rereads.
             for hole in segment.holes() {
                 let missing = self.missing(&hole);
                 if missing.is_empty()
@@ -74,8 +76,8 @@ impl Repairer<'_> {
 
     /// The longest prefix of another replica's `batches` that is certainly what this log had at `missing`.
     pub fn matching_prefix(&self, missing: Range<Offset>, mut batches: Vec<Batch>) -> Vec<Batch> {
-        // Where either replica has cleaned, the other's batches can lack a tombstone or bring back what one
-        // has deleted.
+        // If either replica has compacted these offsets, the other replica's batches could lack a tombstone,
+        // or bring back a record that a tombstone has deleted.
         if self.log.compaction.is_compacted() {
             if self.log.compaction.has_cleaned_from(missing.start)
                 || self.log.compaction.has_removed_from(missing.start)
@@ -103,12 +105,14 @@ impl Repairer<'_> {
         batches.into_iter().take_while(fits).collect()
     }
 
-    /// Batches without records for the start of `missing`, which discard its records for good.
+    /// Batches without records for the start of `missing`. Filling a hole with them gives up its records for
+    /// good.
     pub fn placeholders(&self, missing: Range<Offset>, now: Timestamp) -> Vec<Batch> {
         let epochs = self.log.epochs();
         let epoch = epochs.of(missing.start).unwrap_or(LeaderEpoch::NONE);
 
-        // Without its marker, an aborted transaction would hide or join its producer's next one.
+        // An abort marker in the hole is recreated. Without its marker, an aborted transaction would hide its
+        // producer's next transaction, or become part of it.
         let Ok(aborted) = self.log.producers.aborted_transactions(missing.clone()) else { return Vec::new() };
         let abort = aborted.iter().find(|aborted| missing.contains(&aborted.last_offset));
         if let Some(abort) = abort
@@ -132,7 +136,8 @@ impl Repairer<'_> {
         vec![Batch::placeholder(missing.start, last_offset_delta, epoch)]
     }
 
-    /// The batch in a hole, if only fields outside its checksum are corrupt: they all follow from the hole.
+    /// Rebuilds the batch in a hole, if only header fields outside the checksum are corrupt. The hole's
+    /// offsets and size determine all those fields.
     fn restamped(&self, segment: &Segment, hole: &Hole) -> Option<Batch> {
         let len = hole.bytes.end - hole.bytes.start;
         if !(HEADER_LEN as u64..=RESTAMPED_BYTES_MAX).contains(&len) {
@@ -156,10 +161,12 @@ impl Repairer<'_> {
         batch.check_crc().is_ok().then_some(batch)
     }
 
-    /// Replaces `segment` by a copy whose holes are filled as far as possible; returns whether it did.
+    /// Replaces `segment` by a copy whose holes are filled as far as possible. Returns whether the segment
+    /// was replaced.
     ///
-    /// Every intact batch is copied. If a hole stays in the copy, or is filled by placeholders, it is read
-    /// again first, and its corrupt bytes are put aside. If that doesn't confirm it, the segment stays.
+    /// Every intact batch is copied. If a hole stays in the copy, or is filled by placeholders, the hole is
+    /// first read again, and its corrupt bytes are copied to `aside/`. If the reread doesn't confirm the
+    /// hole, the segment is not replaced.
     fn rewrite(
         &self,
         dir: &LogDir,
@@ -168,14 +175,14 @@ impl Repairer<'_> {
         supply: &mut Supply<'_>,
     ) -> Result<bool, LogError> {
         let log = self.log;
-        // A cleaning pass holds `rewriting`, and ends early once it is cancelled.
+        // A compaction pass holds `rewriting`, and ends early once it is cancelled.
         log.compaction.cancel_cleaning(&mut log.writer.lock())?;
         let _rewriting = log.compaction.rewriting.lock();
         if log.segments.base_after(segment).is_none() {
             log.close_active(Offset::new(i64::MAX))?;
         }
-        // A replay writes at the old positions, so only a segment that a checkpoint has as sealed is
-        // replaced.
+        // A journal replay writes at the old file positions, so a segment is replaced only after a checkpoint
+        // has recorded it as sealed.
         dir.checkpoint()?;
         let mut end = log.segments.base_after(segment).ok_or(LogError::Closed)?;
         let truncated_at = log.compaction.allow_swap_before(end)?;
@@ -207,12 +214,14 @@ impl Repairer<'_> {
             while !missing.is_empty() {
                 if missing.end == end && missing.start > segment.base && output.len() >= config.segment_bytes
                 {
-                    // The new segment hides what this one has of these offsets.
+                    // The segment that is inserted below hides this segment's bytes for these offsets, so
+                    // confirm first that they are lost.
                     if !self.confirm_hole(segment, &hole)? {
                         return Ok(false);
                     }
 
-                    // The following segments are lost too, and don't fit into this one.
+                    // The hole covers later segments that are lost too, and their records don't fit into this
+                    // segment.
                     self.insert_segment(missing.clone(), truncated_at)?;
                     end = missing.start;
                     missing.end = missing.start;
@@ -258,7 +267,8 @@ impl Repairer<'_> {
         self.log.segments.insert_hole(missing.clone(), |previous| {
             let mut integrity = self.log.integrity.lock();
             integrity.with_holes.insert(missing.start);
-            // Its predecessor's hole ends earlier now, should the swap fail.
+            // The previous segment's hole now ends earlier. Have that segment scanned again, in case the swap
+            // fails.
             integrity.reported.insert(previous);
         })
     }

@@ -1,5 +1,5 @@
-//! Scrubbing: a log's flushed bytes are read again and checked, a piece at a time. They are read by direct
-//! I/O, because the page cache would hide what the disk holds, and has better uses.
+//! Scrubbing: a log's flushed bytes are read again and their checksums verified, one piece at a time. The
+//! reads use direct I/O, because the page cache would hide what the disk holds, and is needed for other data.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -13,29 +13,32 @@ use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode, is_unreadable};
 
 use crate::{LogError, LogSlice, Repairer};
 
-/// A larger batch is checked through the page cache, in steps, because its length may be corrupt.
+/// A batch larger than this is verified through the page cache, in steps, because its length field may be
+/// corrupt.
 const BATCH_BYTES_MAX: u64 = 8 << 20;
 
+/// The result of scrubbing one piece of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scrubbed {
-    /// So many bytes are intact; the next piece begins at this offset.
+    /// The piece is intact, and the next piece begins at offset `next`.
     Intact {
         next: Offset,
-        /// How much was read.
+        /// How many bytes were read.
         bytes: usize,
     },
-    /// There is nothing more that is flushed.
+    /// The scrub has reached the log's flushed end.
     End,
-    /// The batch that contains this offset is corrupt or missing. After [`Repairer::survey`] it is skipped.
+    /// The batch that contains this offset is corrupt or missing. After [`Repairer::survey`], the scrub skips
+    /// that batch.
     Corrupt(Offset),
 }
 
 impl Repairer<'_> {
-    /// Reads up to `max_bytes` of flushed batches from `from` on, one at least, and checks them. Waits for
-    /// the disk.
+    /// Reads and verifies up to `max_bytes` of flushed batches from offset `from` on, but at least one batch.
+    /// Waits for the disk.
     ///
     /// # Errors
-    /// The disk's, and `OutOfRange`.
+    /// Disk errors, and `OutOfRange`.
     pub fn scrub(&self, from: Offset, max_bytes: usize) -> Result<Scrubbed, LogError> {
         let from = from.max(self.log.log_start());
         let checked = self
@@ -64,7 +67,8 @@ impl Repairer<'_> {
             corrupt_from = Some(slice.position + bytes as u64);
         }
 
-        // This reports the corruption and ends the slice there, unless the page cache has an intact copy.
+        // Verify again through the page cache. That reports the corruption and ends the slice there, unless
+        // the cache has an intact copy.
         let next = slice.verify()?;
         let bytes = slice.len();
         if let Some(from) = corrupt_from
@@ -75,7 +79,8 @@ impl Repairer<'_> {
         Ok(Scrubbed::Intact { next, bytes })
     }
 
-    /// The offset after the intact batches with which the `stored` bytes of a slice begin, and their length.
+    /// Finds the intact batches at the start of a slice's `stored` bytes. Returns the offset after those
+    /// batches, and their length.
     fn intact_prefix(&self, slice: &LogSlice, stored: &[u8]) -> (Offset, usize) {
         let epochs = self.log.epochs();
         let mut next = slice.base;
@@ -91,7 +96,8 @@ impl Repairer<'_> {
         (next, bytes)
     }
 
-    /// Writes a slice's cached bytes from `position` on over themselves, which needs no other replica.
+    /// Repairs corruption on the disk by writing the slice's cached bytes back, from `position` on. This
+    /// needs no other replica.
     fn rewrite_from_cache(&self, slice: &LogSlice, position: u64) -> Result<(), LogError> {
         let segment = &slice.segment;
         let path = slice.path();
@@ -101,7 +107,8 @@ impl Repairer<'_> {
         let writer = self.log.writer.lock();
         let files = self.log.segments.lock_files()?;
         self.log.core.check()?;
-        // A direct write may be in flight to the last page, and a replaced segment's path names another file.
+        // Stay out of the last page, to which a direct write may be in flight. Also skip a replaced segment,
+        // whose path now names another file.
         let synced = segment.synced_len();
         let limit = if segment.is_dirty() { synced - synced % slice.file.page_bytes() } else { synced };
         let len = limit.min(slice.position + slice.len as u64).saturating_sub(position) as usize;
@@ -126,8 +133,8 @@ impl Repairer<'_> {
     }
 }
 
-/// Ends a slice with its synced bytes, and reads them from the disk up to the first unreadable page. `None`
-/// if its first batch is not synced yet, or without direct I/O.
+/// Shortens a slice to its synced bytes, and reads those by direct I/O, up to the first unreadable page.
+/// `None` if the first batch is not synced yet or too large, or if direct I/O is unavailable.
 fn read_directly(slice: &mut LogSlice) -> Option<(Buffer, Range<usize>)> {
     let segment = &slice.segment;
     let position = slice.position;
@@ -172,7 +179,7 @@ mod tests {
 
         #[test]
         fn corruption_behind_the_cache_is_rewritten_and_any_other_is_reported() {
-            // Beside the test binary, because a temporary file system may lack direct I/O.
+            // The directory is beside the test binary, because a temporary file system may lack direct I/O.
             let binary = std::env::current_exe().expect("a path");
             let root = tempfile::tempdir_in(binary.parent().expect("a directory")).expect("a directory");
             let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
@@ -200,7 +207,8 @@ mod tests {
             let intact = fs::read(&path).expect("a segment");
             let mut corrupt = intact.clone();
             corrupt[intact.len() / 2] ^= 1;
-            // The file that the log has open stands for the cache, and the one at its path for the disk.
+            // The file that the log has open plays the page cache, and the new file at the log's path plays
+            // the disk.
             fs::rename(&path, &cache).expect("renamed");
             fs::write(&path, &corrupt).expect("written");
             assert_eq!(pass(), Scrubbed::End);

@@ -1,8 +1,8 @@
-//! Finds the holes of reported segments, and the part of a suspect log that is uncertain.
+//! Scans corrupt segments for their holes, and finds the records of a suspect log that can't be trusted.
 //!
 //! A segment is *reported* when a read finds corruption in it, and its *holes* are the offsets without an
-//! intact batch. A log is *suspect* if recovery may have missed some of its journal entries. It may then lack
-//! its end, or still have records that were truncated.
+//! intact batch. A log is *suspect* if recovery may have missed some of its journal entries. A suspect log
+//! may lack its last records, or still have records that were truncated.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -14,21 +14,22 @@ use crate::integrity::log_holes;
 use crate::segment::{Scanner, Segment};
 use crate::{LogError, Repairer};
 
-/// What a suspect log must discard before it can be compared with its leader's by their last epochs.
+/// The records that a suspect log must discard before the usual comparison of leader epochs can find where it
+/// diverges from its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Uncertain {
     Nothing,
-    /// The records from this offset on: a truncation among them may have been lost.
+    /// The records from this offset on, because the journal may have lost a truncation among them.
     From(Offset),
-    /// Everything, because the leader has records before its first segment.
+    /// All records, because the leader has records before this log's first segment.
     Start,
 }
 
 impl Repairer<'_> {
-    /// Reads the reported segments and records their holes. Waits for the disk.
+    /// Scans the segments that were reported as corrupt, and records their holes. Waits for the disk.
     ///
     /// # Errors
-    /// The disk's; `Full` while a full disk has lost bytes that the journal will restore.
+    /// Disk errors, and `Full` while a full disk has dropped bytes that the journal will restore.
     pub fn survey(&self) -> Result<(), LogError> {
         let _surveying = self.log.integrity.surveying.lock();
         loop {
@@ -39,7 +40,8 @@ impl Repairer<'_> {
         }
     }
 
-    /// False if the segment was truncated or replaced meanwhile.
+    /// Scans the segment that contains `offset`. Returns false if the segment was truncated or replaced
+    /// meanwhile.
     fn survey_segment(&self, offset: Offset) -> Result<bool, LogError> {
         let log = self.log;
         let writer = log.writer.lock();
@@ -61,11 +63,12 @@ impl Repairer<'_> {
         drop(files);
         drop(writer);
 
-        // The scan runs without the locks. Appends only add after `len`, and its result is dropped below if
-        // the segment was truncated or replaced.
+        // The scan runs without the locks. That is safe, because appends only add bytes after `len`, and the
+        // scan's result is dropped below if the segment was truncated or replaced.
         segment.allow_gaps_before(log.log_start());
 
-        // The broker keeps its leaderships until all surveys have ended, so none waits for a retry.
+        // The broker keeps its leaderships until all scans have ended, so a scan doesn't wait to retry a
+        // failed read.
         let holes = Scanner::without_retries(&segment, len).find_holes(end, |header| epochs.admits(header));
         if segment.lost_from().is_some() {
             return Err(LogError::Full { path: segment.path().to_owned() });
@@ -86,7 +89,7 @@ impl Repairer<'_> {
             log_holes(&log.core.id, &segment, &holes);
             log.integrity.lock().with_holes.insert(segment.base);
             *segment.holes.lock() = holes;
-            // A lookup that the tail answers would not notice the holes.
+            // Clear the cached batch positions, because a lookup from that cache would not notice the holes.
             log.segments.tail.lock().clear();
             writer.changes += 1;
             log.commit.want_checkpoint();
@@ -100,8 +103,9 @@ impl Repairer<'_> {
         Ok(true)
     }
 
-    /// Rebuilds an index, which may be what was corrupt, point into a hole, or lack the batches of a former
-    /// one. A read error is returned, so that the segment stays reported until the index is complete.
+    /// Rebuilds a segment's index after a scan. The index may itself be the corruption, may point into a
+    /// hole, or may lack the batches of a former hole. A read error is returned, so that the segment stays
+    /// reported until the index is complete.
     fn reindex(&self, segment: &Segment) -> io::Result<()> {
         let before = segment.facts();
         match segment.rebuild(self.log.core.index_interval(), true) {
@@ -113,14 +117,16 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// What of a suspect log can't be compared with a leader's log that starts at `leader_start`.
+    /// The records of a suspect log that can't be compared with a leader's log whose start offset is
+    /// `leader_start`.
     pub fn uncertain(&self, leader_start: Offset) -> Uncertain {
         let log = self.log;
         let integrity = log.integrity.lock().clone();
         let start = log.log_start();
 
-        // Without a checkpoint, recovery takes the first segment's base for the log start, although earlier
-        // segments may be lost. A start inside that segment was set by a deletion, and so is real.
+        // Without a checkpoint, recovery uses the first segment's base offset as the log start, although
+        // earlier segments may be lost. A start offset inside that segment was set by a deletion, and so is
+        // real.
         let starts_with_segment = log.segments.read().first().is_none_or(|first| first.base >= start);
         if integrity.is_start_unknown && leader_start < start && starts_with_segment {
             return Uncertain::Start;
@@ -129,14 +135,16 @@ impl Repairer<'_> {
             return Uncertain::From(start);
         }
 
-        // One leader writes each offset once, so only records of two epochs can be mixed up.
+        // A leader writes each offset only once, so a lost truncation can only mix up records of different
+        // leader epochs.
         match integrity.certain_end.map(|end| end.max(start)).filter(|end| *end < log.log_end()) {
             Some(end) if !log.writer.lock().epochs.is_one_epoch_from(end) => Uncertain::From(end),
             _ => Uncertain::Nothing,
         }
     }
 
-    /// Ends the suspicion: the log was compared with its leader's, or is the best that there is.
+    /// Marks the log as no longer suspect, because it was compared with the leader's log, or is the best
+    /// replica available.
     pub fn trust(&self) {
         let mut writer = self.log.writer.lock();
         let mut integrity = self.log.integrity.lock();
@@ -147,7 +155,8 @@ impl Repairer<'_> {
         }
     }
 
-    /// Removes the holes that are gone, and completes the producer state once all are. Waits for the disk.
+    /// Forgets the holes that are gone, and rebuilds incomplete producer state once no hole remains. Waits
+    /// for the disk.
     pub(super) fn refresh_integrity(&self, now: Timestamp) -> Result<(), LogError> {
         let log = self.log;
         let mut writer = log.writer.lock();

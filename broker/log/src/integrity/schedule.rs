@@ -1,4 +1,5 @@
-//! When the holes of a segment are read again, and for how long a read error may still pass. Pure.
+//! Schedules the rereads of a segment's holes, and decides how long a read error may still be transient.
+//! Pure.
 
 use loggos_limits::Backoff;
 use loggos_protocol::ids::Timestamp;
@@ -6,7 +7,7 @@ use loggos_protocol::ids::Timestamp;
 use crate::segment::Hole;
 
 const PAUSE: Backoff = Backoff::from_millis(1_000, 600_000);
-/// So many rereads take a minute. Bytes that the disk can't read count as lost only after them.
+/// This many rereads take a minute. Bytes that the disk can't read count as lost only after these rereads.
 const REREADS_BEFORE_LOSS: u32 = 7;
 
 /// The rereads of a segment since its holes last changed.
@@ -20,14 +21,14 @@ pub(crate) struct RereadSchedule {
 }
 
 impl RereadSchedule {
-    /// Starts anew unless the segment still has the same `holes`.
+    /// Restarts the schedule if the segment's `holes` have changed.
     pub(super) fn update(&mut self, holes: Vec<Hole>) {
         if holes != self.holes {
             *self = Self { holes, ..Self::default() };
         }
     }
 
-    /// Counts a reread if one is due, and returns whether it is.
+    /// Returns whether a reread is due, and if so, counts that reread.
     pub(crate) fn begin_if_due(&mut self, now: Timestamp) -> bool {
         if let Some(last_at) = self.last_at {
             let pause_ms = PAUSE.delay(self.count).as_millis() as i64;
@@ -47,12 +48,12 @@ impl RereadSchedule {
         self.has_failed = has_failed;
     }
 
-    /// Whether the holes are so new that a read error in them may still pass.
+    /// Whether the holes are so new that a read error in them may still be transient.
     pub(crate) const fn is_recent(&self) -> bool {
         self.count < REREADS_BEFORE_LOSS
     }
 
-    /// Whether the last reread met a read error that may still pass.
+    /// Whether the last reread met a read error that may still be transient.
     pub(crate) const fn awaits_disk(&self) -> bool {
         self.has_failed && self.is_recent()
     }

@@ -1,9 +1,11 @@
-//! Recovery at start, from the checkpoint, the journal after it, and segments that may hold more or less than
-//! both (rules 6 and 7 of write-path.md). Nothing older than the checkpoint is scanned.
+//! Recovers a log directory at startup: from the checkpoint, the journal after the checkpoint, and the
+//! segments, which may hold more or less than both (rules 6 and 7 of write-path.md). Nothing older than the
+//! checkpoint is scanned.
 //!
-//! A *deferred* log is one of very many: its directory is visited after the start, unless the replay needs
-//! it. An *adopted* log is one that no checkpoint describes, so its state comes from a scan of its segments.
-//! A *suspect* log may have lost its end, and must not be elected while there is another candidate.
+//! If there are very many logs, they are *deferred*: a log's directory is visited only after startup, unless
+//! the replay needs it. An *adopted* log is a log that no checkpoint describes, so its state comes from a
+//! scan of its segments. A *suspect* log may have lost its last records, and must not be elected while there
+//! is another candidate.
 
 mod one_log;
 
@@ -28,13 +30,13 @@ use crate::{Log, LogDirOptions, LogError, LogId, parallel};
 use one_log::{Listed, Loaded};
 pub(super) use one_log::{recover, scan};
 
-/// An empty file that says that the directory's journal or checkpoint was corrupt. It is durable before
-/// recovery changes anything that shows this, and stays until the broker has left the ISRs.
+/// An empty file which says that the directory's journal or checkpoint was corrupt. The file is durable
+/// before recovery changes anything that shows the corruption, and stays until the broker has left the ISRs.
 pub(super) const SUSPECT_FILE: &str = "suspect";
-/// So many bytes of journal entries are sorted by log, and then replayed together.
+/// Journal entries are collected per log until they have this many bytes, and are then replayed together.
 const PENDING_BYTES_MAX: usize = 8 << 20;
 
-/// What a start has found of the checkpoint.
+/// The state in which startup has found the checkpoint.
 pub(super) enum Found {
     /// There has never been a checkpoint.
     Nothing,
@@ -46,7 +48,7 @@ pub(super) enum Found {
 pub(super) struct Recovery {
     files: Arc<OpenFiles>,
     path: PathBuf,
-    /// Whether everything happens in the caller's thread.
+    /// Whether all work runs on the caller's thread.
     inline: bool,
     /// Whether the checkpoint has so many logs that their recovery is deferred.
     is_many: bool,
@@ -57,54 +59,59 @@ pub(super) struct Recovery {
     awaiting_load: BTreeMap<Replica, Vec<Change>>,
     /// The bytes of the journal that were read since the pending entries were last replayed.
     pending_bytes: usize,
-    /// Whether the logs were all found as the checkpoint and the journal describe them, or longer.
+    /// Whether every log was found as the checkpoint and the journal describe it, or longer.
     is_plain: bool,
-    /// The last replica to own each directory. A path would be hashed by its components, which is slow.
+    /// The last replica to own each directory. The key is not a `PathBuf`, because hashing a path by its
+    /// components is slow.
     owners: HashMap<OsString, Replica>,
     /// The logs that are as the checkpoint describes them.
     untouched: BTreeSet<Replica>,
     changed: bool,
-    /// Whether something was found that only a new checkpoint keeps: corruption, or a new journal.
+    /// Whether recovery has found something that only a new checkpoint can record: corruption, or a new
+    /// journal.
     needs_checkpoint: bool,
     is_suspect: bool,
-    /// Whether journal entries may be lost. A missing checkpoint alone loses none.
+    /// Whether journal entries may be lost. A missing checkpoint alone loses no entries.
     has_lost_entries: bool,
-    /// What went wrong during the replay, other than with one log.
+    /// An error during the replay that doesn't belong to a single log.
     failure: Option<LogError>,
-    /// Whether the replay has stopped at an entry of a later version.
+    /// Whether the replay has stopped at an entry that a later version of Loggos wrote.
     is_newer: bool,
     has_checkpoint: bool,
-    /// The directories that the checkpoint doesn't describe. The journal does, unless something is corrupt.
+    /// The directories that the checkpoint doesn't describe. Unless something is corrupt, the journal has
+    /// their creation.
     undescribed: Vec<PathBuf>,
-    /// The undescribed directories that are listed ahead of the journal entry that creates them.
+    /// The listings of the undescribed directories, made in parallel before the replay reaches the entries
+    /// that create them.
     listed: HashMap<OsString, Listed>,
     /// The replicas whose deletion the replay has met.
     deleted: BTreeSet<Replica>,
-    /// The directories that lay at the path of another replica, and are strays unless the replay creates
-    /// them.
+    /// The directories that were moved away from another replica's path. They stay strays unless the replay
+    /// creates their replicas.
     displaced: BTreeMap<Replica, PathBuf>,
-    /// Whether the checkpoint has everything, and the journal is a new one.
+    /// Whether the checkpoint covers everything, and the journal was replaced by a new, empty journal.
     has_new_journal: bool,
-    /// The segments have the effect of all journal entries before it.
+    /// The replay fence: the segments reflect all journal entries before this position.
     fence: Lsn,
     now: Timestamp,
 }
 
+/// The logs that recovery has found in a log directory, and what must be made durable before they are served.
 pub(super) struct Recovered {
     pub(super) logs: BTreeMap<Replica, Arc<Log>>,
-    /// The logs that are not recovered yet, for which the journal has nothing.
+    /// The logs that are not recovered yet. The journal has no entries for these logs.
     pub(super) deferred: BTreeMap<Replica, LogRecord>,
     /// The logs whose directories need no sync.
     pub(super) untouched: BTreeSet<Replica>,
-    /// The directories that no log owns. Some may be strays.
+    /// The directories that no log owns. Some of them may be strays.
     pub(super) unowned: Vec<PathBuf>,
-    /// Whether anything is to be made durable.
+    /// Whether recovery has found or changed anything that still has to be made durable.
     pub(super) changed: bool,
     /// Whether nothing may be served before a new checkpoint, even on a full disk.
     pub(super) needs_checkpoint: bool,
-    /// The logs whose files have more, or less, than the last checkpoint and the journal say.
+    /// The logs whose files hold more, or less, than the last checkpoint and the journal say.
     pub(super) unrecorded: Vec<Arc<Log>>,
-    /// All batches that neither the checkpoint nor the journal covers; `None` if recovery has also repaired
+    /// All batches that neither the checkpoint nor the journal covers. `None` if recovery has also repaired
     /// or truncated something.
     pub(super) tails: Option<Vec<Tail>>,
 }
@@ -117,8 +124,8 @@ pub(super) struct Tail {
 }
 
 impl Recovery {
-    /// Loads the checkpoint's logs. If it is corrupt, the directories are scanned; if there is none yet, the
-    /// journal has everything.
+    /// Begins recovery by loading the checkpoint's logs. If the checkpoint is corrupt, the directories are
+    /// scanned instead. If there is no checkpoint yet, the journal has everything.
     pub(super) fn begin(
         files: Arc<OpenFiles>,
         path: &Path,
@@ -166,8 +173,8 @@ impl Recovery {
             let records = checkpoint.logs.into_iter().filter_map(|record| {
                 let replica = record.id()?.replica();
                 if strays.contains(&replica) {
-                    // A crash may have come between its move and the next checkpoint. Its files are
-                    // not lost, so the log is neither corrupt nor needed.
+                    // The replica was moved to `stray/`, and a crash came before the next checkpoint. Its
+                    // files are not lost, so skip the log instead of reporting corruption.
                     return None;
                 }
 
@@ -196,15 +203,15 @@ impl Recovery {
             }
         }
 
-        // The file doesn't say what an earlier start found, and that start may have replaced lost journal
-        // files.
+        // The suspect file doesn't say what an earlier start found, and that start may have replaced lost
+        // journal files. So assume that entries are lost.
         if was_suspect {
             recovery.lose_entries()?;
         } else if is_corrupt {
             recovery.suspect()?;
         }
 
-        // An error is met again by the replay, if the directory is needed.
+        // Errors are ignored here, because the replay meets the same error if it needs the directory.
         let listed = parallel::map(&recovery.undescribed, inline, |dir| {
             let is_here = |identity: &ReplicaFile| {
                 replica_dir::path_of(path, &identity.topic, identity.partition) == *dir
@@ -215,7 +222,7 @@ impl Recovery {
         Ok(Self { listed, ..recovery })
     }
 
-    /// Visits the directories of these logs, unless that is done.
+    /// Loads these logs from their directories, unless they are loaded already.
     fn load(&mut self, replicas: Vec<Replica>) -> Result<(), LogError> {
         let records: Vec<_> = replicas.iter().filter_map(|replica| self.deferred.remove(replica)).collect();
         let is_many = self.is_many;
@@ -235,14 +242,14 @@ impl Recovery {
         Ok(())
     }
 
-    /// Like `load`, during the replay, whose end reports an error.
+    /// Like `load`, but during the replay. An error is kept, and reported when the replay ends.
     fn load_for_replay(&mut self, replicas: Vec<Replica>) {
         let earlier_failure = self.failure.take();
         let loaded = self.load(replicas);
         self.failure = earlier_failure.or(loaded.err());
     }
 
-    /// Like `lose_entries`, during the replay, whose end reports an error.
+    /// Like `lose_entries`, but during the replay. An error is kept, and reported when the replay ends.
     fn lose_entries_in_replay(&mut self) {
         let earlier_failure = self.failure.take();
         let noted = self.lose_entries();
@@ -277,14 +284,14 @@ impl Recovery {
         made.and_then(|_| disk.sync_dir(&self.path)).map_err(|error| LogError::io("create", &path, error))
     }
 
-    /// Notes that the directory was closed cleanly, and has a new journal in place of one from another
-    /// moment. That journal lacks the checkpoint's position, but no entry that is needed.
+    /// Records that the directory was closed cleanly, and that a new journal has replaced a journal from
+    /// another moment. The new journal lacks the checkpoint's position, but no entry that is needed.
     pub(super) fn begin_new_journal(&mut self) {
         self.has_new_journal = true;
         self.needs_checkpoint = true;
     }
 
-    /// Notes that the journal may lack entries here, of any log.
+    /// Records that the journal may lack entries of any log at this point, which makes all logs suspect.
     pub(super) fn lose_entries(&mut self) -> Result<(), LogError> {
         self.load(self.deferred.keys().copied().collect())?;
         self.redo_pending();
@@ -296,12 +303,13 @@ impl Recovery {
         Ok(())
     }
 
-    /// Scans a directory that only its `replica.json` describes, as all are when the checkpoint is corrupt.
+    /// Recovers a log by scanning a directory that only its `replica.json` describes. With a corrupt
+    /// checkpoint, that applies to all directories.
     fn adopt(&mut self, log_path: &Path) -> Result<(), LogError> {
         let failed = |error| LogError::io("read", log_path, error);
         self.listed.remove(log_path.as_os_str());
         let identity = match ReplicaFile::read(self.files.disk().as_ref(), log_path) {
-            // It isn't ours, like the `lost+found` of a file system.
+            // An unreadable directory doesn't belong to Loggos, like a file system's `lost+found`.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
             identity => identity.map_err(failed)?,
         };
@@ -356,8 +364,8 @@ impl Recovery {
         }
     }
 
-    /// Fails if the replay has. The journal must not resume then: that replaces its lost files, and would
-    /// hide a loss that could not be recorded.
+    /// Fails if the replay has failed. The journal must then not be reopened for writing, because that
+    /// replaces its lost files, and would hide a loss that could not be recorded.
     pub(super) fn check_replay(&self, journal: &Path) -> Result<(), LogError> {
         if self.is_newer {
             return Err(LogError::NewerFormat { path: journal.to_owned() });
@@ -365,19 +373,22 @@ impl Recovery {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Whether the files and the known state have the effect of an entry in the group that ends at `lsn`.
+    /// Whether a journal entry can be skipped, because the files and the known state already reflect it.
+    /// `lsn` is the end of the entry's group.
     ///
     /// An adopted log skips the entries before the fence, because its scan has found their effect. Repeating
-    /// one could do harm: an old truncation would remove batches that have bypassed the journal since.
+    /// such an entry could do harm: an old truncation would remove batches that have bypassed the journal
+    /// since.
     fn is_applied(&self, replica: Replica, change: &Change, lsn: Lsn) -> bool {
         let is_fenced = lsn <= self.fence;
         match (self.logs.get(&replica), change) {
             (Some(log), _) if log.since >= lsn => true,
             (None, _) if let Some(record) = self.deferred.get(&replica) => record.since >= lsn,
-            // A scan of the directories can't show these.
+            // A scan of the directories can't show a moved log start or a deletion, so always replay those
+            // entries.
             (_, Change::LogStart(_) | Change::Delete) => false,
             (Some(log), _) => is_fenced && log.is_adopted,
-            // The directory belongs to a later topic of this name.
+            // Skip an old creation if the directory now belongs to a later topic of this name.
             (None, Change::Create(topic)) if is_fenced => {
                 let dir = replica_dir::path_of(&self.path, topic, replica.partition);
                 self.owners
@@ -409,7 +420,8 @@ impl Recovery {
             return;
         }
 
-        // An unknown log was deleted later, or its directory was lost with its creation.
+        // An entry of an unknown log is skipped: the log was deleted later, or its directory was lost
+        // together with its creation.
         if let Some(log) = self.logs.get_mut(&replica) {
             if log.pending.is_empty() {
                 log.pending.reserve_exact(1);
@@ -430,7 +442,8 @@ impl Recovery {
         }
     }
 
-    /// Removes the directories that a crash has left of deleted replicas, and returns the other unowned ones.
+    /// Removes the directories of deleted replicas that a crash has left, and returns the other directories
+    /// that no log owns.
     fn unowned(&mut self) -> Vec<PathBuf> {
         let disk = self.files.disk().as_ref();
         let is_owned =
@@ -438,7 +451,7 @@ impl Recovery {
         let mut unowned = std::mem::take(&mut self.undescribed);
         unowned.retain(|dir| !is_owned(dir));
 
-        // An operator's copy under another name has the same identity.
+        // Check the name too, because an operator's copy under another name has the same identity.
         let is_deleted = |dir: &Path| {
             let Ok(Some(identity)) = ReplicaFile::read(disk, dir) else { return false };
             let is_ours = replica_dir::path_of(&self.path, &identity.topic, identity.partition) == dir
@@ -464,7 +477,7 @@ impl Recovery {
     }
 
     fn create(&mut self, replica: Replica, topic: &str) {
-        // After a failed load, a known log would pass for a new one.
+        // After a failed load nothing is created, because a known log would be mistaken for a new log.
         if self.logs.contains_key(&replica) || self.failure.is_some() {
             return;
         }
@@ -477,7 +490,8 @@ impl Recovery {
         };
         let dir = replica_dir::path_of(&self.path, topic, replica.partition);
 
-        // An older incarnation of the same name was deleted, in the journal or before it.
+        // An older incarnation at the same path was deleted, either in the journal or before the journal's
+        // start.
         if let Some(older) = self.owners.get(dir.as_os_str()) {
             self.logs.remove(older);
             self.deferred.remove(older);
@@ -493,7 +507,8 @@ impl Recovery {
                 return Ok(listed);
             }
 
-            // The directory may be that of a later topic of this name, whose creation follows.
+            // The directory at this path may belong to a later topic of this name, whose creation follows in
+            // the journal. So remember where the directory is moved.
             let occupant = ReplicaFile::read(disk, &dir)?.and_then(|identity| identity.replica());
             let in_use = |other: &Replica| self.logs.contains_key(other) || self.deferred.contains_key(other);
             let moved_to = replica_dir::clear(disk, &dir, self.now, in_use)?;
@@ -512,7 +527,8 @@ impl Recovery {
             one_log::list(&self.files, &dir, |_| true)
         });
 
-        // The journal has all of a log whose creation it has, unless it is corrupt.
+        // On a full disk the log can do without its directory for now: if the journal has a log's creation,
+        // it has all the log's records, unless the journal is corrupt.
         let lacks_directory = !self.is_suspect && made.as_ref().is_err_and(is_full);
         let (listed, failure) = match made {
             Ok(listed) => (listed, None),
@@ -532,10 +548,10 @@ impl Recovery {
         self.logs.insert(log.id.replica(), log);
     }
 
-    /// Examines what follows the flushed ends, and returns the logs.
+    /// Ends recovery: examines the bytes after each log's flushed end, and returns the logs.
     ///
     /// # Errors
-    /// The disk's, including `Full` if it has dropped what was written.
+    /// Disk errors, including `Full` if the disk has dropped bytes that recovery wrote.
     pub(super) fn finish(mut self, commit: &Arc<Commit>) -> Result<Recovered, LogError> {
         self.redo_pending();
         if let Some(failure) = self.failure.take() {
@@ -543,7 +559,8 @@ impl Recovery {
         }
 
         if !self.has_checkpoint {
-            // A creation is in the journal before its directory is created, so the journal has lost these.
+            // A creation is journalled before the directory is created. So if a directory is still
+            // undescribed, the journal has lost entries.
             let known = self.logs.len();
             self.adopt_undescribed()?;
             if self.logs.len() > known {
@@ -558,7 +575,8 @@ impl Recovery {
                 Some(error @ (LogError::Full { .. } | LogError::Io { .. })) if log.is_incomplete => {
                     return Err(error);
                 }
-                // Its directory can't be created, and it had no records: it is created again on demand.
+                // The log's directory can't be created, but the log had no records. The log is created again
+                // on demand.
                 Some(LogError::Full { .. } | LogError::Io { .. }) => {
                     self.is_plain = false;
                     continue;
@@ -610,7 +628,8 @@ impl Recovery {
 
         assert!(self.is_suspect || !self.has_lost_entries, "a loss is marked before the journal continues");
         if self.has_lost_entries || self.has_new_journal {
-            // The next checkpoint must name a position that the journal has.
+            // Write to the journal first, because the next checkpoint must name a position that the journal
+            // has.
             commit.drain_journal()?;
         }
 

@@ -1,8 +1,8 @@
-//! The steps of recovery that concern one log alone, so that threads can take them for many logs at once.
+//! The steps of recovery that concern only one log, so that threads can run them for many logs at once.
 //!
-//! `load` takes a log's flushed state from the checkpoint, `redo` replays the journal entries after it, and
-//! `Recovering::finish` scans the tail. The log end comes from the checkpoint and not from the files, so a
-//! short or absent segment is found as corruption, and never passes for a shorter log.
+//! `load` takes a log's flushed state from the checkpoint, `redo` replays the later journal entries, and
+//! `Recovering::finish` scans the bytes after those. The log end comes from the checkpoint and not from the
+//! files, so a short or absent segment shows as corruption, and is never mistaken for a shorter log.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,22 +22,23 @@ use crate::restore::{Missing, Recovering, open_segments, segments_among};
 use crate::segment::Segment;
 use crate::{LogError, LogId, producer_store, replay_fence, swap};
 
-/// The directory of a replica that no checkpoint describes.
+/// The segments in the directory of a replica that no checkpoint describes.
 pub(super) struct Listed {
     pub replica: Replica,
     pub segments: Vec<Arc<Segment>>,
-    /// The replica's replay fence: earlier journal entries are skipped, because compaction has moved their
-    /// batches. It has one only where the checkpoint was removed by hand.
+    /// The replica's own replay fence: earlier journal entries are skipped, because compaction has moved
+    /// their batches. Such a directory has a fence only if the checkpoint was removed by hand.
     pub since: Lsn,
 }
 
-/// Lists `dir` if its `replica.json` is `wanted`.
+/// Lists the segments in `dir`, if the directory's `replica.json` satisfies `wanted`.
 pub(super) fn list(
     files: &Arc<OpenFiles>,
     dir: &Path,
     wanted: impl Fn(&ReplicaFile) -> bool,
 ) -> io::Result<Option<Listed>> {
-    // An I/O error must not pass for another replica's directory, which the replay of a creation moves away.
+    // An I/O error is returned. Otherwise the directory would be mistaken for another replica's, which the
+    // replay of a creation moves away.
     let identity = ReplicaFile::read(files.disk().as_ref(), dir)?.filter(wanted);
     let Some(replica) = identity.and_then(|identity| identity.replica()) else { return Ok(None) };
 
@@ -46,11 +47,12 @@ pub(super) fn list(
     Ok(Some(Listed { replica, segments: segments_among(files, dir, &entries), since }))
 }
 
+/// A log as it was loaded from its checkpoint record and its directory, before the journal's replay.
 pub(super) struct Loaded {
     pub log: Box<Recovering>,
-    /// Whether its directory was there.
+    /// Whether the log's directory existed.
     pub was_there: bool,
-    /// The replica that lay at its path instead, and where that is now.
+    /// Another replica that occupied the log's path, and the path to which that replica was moved.
     pub displaced: Option<(Replica, PathBuf)>,
 }
 
@@ -61,7 +63,7 @@ fn displace_other(
     id: &LogId,
     now: Timestamp,
 ) -> io::Result<Option<(Replica, PathBuf)>> {
-    // Corruption changes one field at most, and must not cost the log its directory.
+    // Both fields must differ: corruption changes one field at most, and must not cost the log its directory.
     let is_other = |other: &Replica| other.topic_id != id.topic_id && other.incarnation != id.incarnation;
     let other = ReplicaFile::read(disk, dir)?.and_then(|identity| identity.replica()).filter(is_other);
     let Some(other) = other else { return Ok(None) };
@@ -70,8 +72,8 @@ fn displace_other(
     Ok(Some((other, stray)))
 }
 
-/// Loads a log of the checkpoint of the log directory at `path`. If it `is_one_of_many`, a directory that has
-/// the recorded length passes for its own.
+/// Loads one log from its checkpoint `record`, in the log directory at `path`. If the log `is_one_of_many`, a
+/// directory with the recorded length is accepted without reading its identity.
 pub(super) fn load(
     files: &Arc<OpenFiles>,
     path: &Path,
@@ -103,8 +105,8 @@ pub(super) fn load(
     let (segments, was_there) = match opened {
         _ if lacks_directory => (Vec::new(), false),
         Ok(segments) => (segments, true),
-        // Its deletion was in progress. If not, the journal has its content, or it is reported missing in the
-        // end.
+        // The directory is missing, perhaps because the log's deletion was in progress. Otherwise the journal
+        // restores the content, or the content is reported as missing when recovery ends.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             match replica_dir::create(files.disk().as_ref(), path, &id) {
                 Ok(_) => {}
@@ -122,23 +124,24 @@ pub(super) fn load(
         segment.set_times(first, max, is_timed);
     }
 
-    // Bytes that the checkpoint promises and the active segment lacks are only noted here. The journal may
-    // yet show that they were removed on purpose.
+    // Bytes that the checkpoint lists and the active segment lacks are only noted here. The journal may yet
+    // show that those bytes were removed on purpose.
     let len = segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
     let missing = Missing { segment: record.active, from: len, upto: record.end };
     let producers = match record.producer_snapshot {
         Some(snapshot) => producer_store::load(files.disk().as_ref(), &dir, snapshot)?,
         None => Producers::from_inline(record.producers),
     };
-    // `finish` compares the closed segments with these. An earlier version's checkpoint has no lengths.
+    // `finish` compares the closed segments with these lengths. An earlier version's checkpoint has no
+    // lengths.
     let lengths = record.lengths.iter().copied().map(Some).chain(std::iter::repeat(None));
     let closed =
         record.times.iter().map(|(base, ..)| *base).zip(lengths).filter(|(base, _)| *base < record.active);
 
     let mut compaction = record.compaction;
     if record.exact_epochs_from.is_none() {
-        // An earlier version wrote the checkpoint, and kept neither offset. Assume that records and
-        // tombstones were removed as far as the log is cleaned.
+        // An earlier version wrote the checkpoint, and stored neither `cleaned_before` nor `removed_before`.
+        // Assume that records and tombstones were removed as far as the log is cleaned.
         compaction.cleaned_before = compaction.first_dirty;
         compaction.removed_before = compaction.first_dirty;
     }
@@ -165,7 +168,7 @@ pub(super) fn load(
     Ok(Loaded { log: Box::new(log), was_there, displaced })
 }
 
-/// Scans the contiguous batches of a log that no checkpoint describes. It is suspect.
+/// Scans the contiguous batches of a log that no checkpoint describes. The resulting log is suspect.
 pub(super) fn adopt(
     files: &Arc<OpenFiles>,
     dir: &Path,
@@ -174,7 +177,7 @@ pub(super) fn adopt(
 ) -> Result<Box<Recovering>, LogError> {
     let failed = |error| LogError::io("read", dir, error);
     let segments = open_segments(files, dir).map_err(failed)?;
-    // The version that wrote the indexes is unknown.
+    // The timestamps count as unknown, because the version that wrote the indexes is unknown.
     for segment in &segments {
         segment.set_times(None, Timestamp::NONE, false);
     }
@@ -186,7 +189,7 @@ pub(super) fn adopt(
     Ok(Box::new(log))
 }
 
-/// Recovers a log from its segments alone. It needs a checkpoint before it is served.
+/// Recovers a log from its segments alone. The log needs a checkpoint before it is served.
 pub(crate) fn scan(
     files: &Arc<OpenFiles>,
     dir: &Path,
@@ -200,8 +203,8 @@ pub(crate) fn scan(
     Ok(log)
 }
 
-/// Recovers a log for which the journal has nothing. Also returns whether it needs a checkpoint before it is
-/// served, because it is not as the last one describes it.
+/// Recovers a log that has no journal entries. Also returns whether the log needs a checkpoint before it is
+/// served, because it differs from the last checkpoint's description.
 pub(crate) fn recover(
     files: &Arc<OpenFiles>,
     path: &Path,
@@ -214,7 +217,8 @@ pub(crate) fn recover(
     let has_changed = log.finish(files, now)?;
     check_complete(&log)?;
 
-    // Before the log takes appends, no power cut may drop a new segment or bring back a removed one.
+    // Sync the directories before the log takes appends, so that no power cut drops a new segment or brings
+    // back a removed segment.
     if has_new_names || has_changed {
         for dir in [&log.dir, path] {
             files.disk().sync_dir(dir).map_err(|error| LogError::io("sync", dir, error))?;
@@ -225,13 +229,13 @@ pub(crate) fn recover(
     Ok((log, needs_checkpoint))
 }
 
-/// Whether the name of a later segment, or its removal, may be yet to be synced.
+/// Whether the log's directory may need a sync, because a later segment was created or removed.
 pub(super) fn needs_directory_sync(log: &Recovering) -> bool {
     log.segments.last().is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location)
 }
 
-/// Fails unless the files have all that recovery has written. Without a replay, only the replacement of lost
-/// files is ever postponed, and no journal stands in for that.
+/// Fails unless the files hold everything that recovery has written. Without a replay, the only postponed
+/// writes replace lost files, and the journal has no copy of those writes.
 fn check_complete(log: &Recovering) -> Result<(), LogError> {
     if log.has_postponed() {
         return Err(LogError::Full { path: log.dir.clone() });
@@ -247,15 +251,16 @@ pub(super) fn check_written(log: &Recovering) -> Result<(), LogError> {
 
 /// Replays a log's pending journal entries.
 ///
-/// No entry is skipped unnoticed. After a failure, `is_incomplete` makes the whole recovery fail. A log that
-/// has diverged from the journal is marked as suspect, and `finish` scans its segments for intact batches.
+/// No entry is skipped unnoticed. After a failure, `is_incomplete` makes the whole recovery fail. A log whose
+/// segments don't match the journal is marked as suspect, and `finish` scans its segments for intact batches.
 pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp) {
     for change in std::mem::take(&mut log.pending) {
         if log.failure.is_some() {
             log.is_incomplete = true;
             return;
         }
-        // The positions in these entries no longer fit the segments. A log start names only an offset.
+        // After a mismatch, the file positions in later entries no longer fit the segments. Only a moved log
+        // start is still replayed, because it names just an offset.
         if log.has_diverged && !matches!(change, Change::LogStart(_)) {
             continue;
         }
@@ -293,7 +298,7 @@ mod tests {
         let files = OpenFiles::new(Arc::new(FsDisk), dir.path(), 8);
         assert!(matches!(list(&files, dir.path(), |_| true), Ok(None)));
 
-        // A link to itself can't be opened.
+        // A symbolic link to itself can't be opened.
         std::os::unix::fs::symlink("replica.json", dir.path().join("replica.json")).unwrap();
         assert!(list(&files, dir.path(), |_| true).is_err());
     }

@@ -1,8 +1,8 @@
-//! Reads holes again from their own disk, because a read error may pass (decision 0028): with a back-off, and
-//! right before their bytes are discarded.
+//! Reads holes again from the local disk, because a read error may be transient (decision 0028). Holes are
+//! reread with a back-off, and once more right before their bytes are discarded.
 //!
-//! A reread covers only the hole. If it finds an intact batch there, it reports the segment, and the next
-//! survey updates the holes and the index.
+//! A reread covers only the hole. If the reread finds an intact batch, it reports the segment, and the next
+//! full scan updates the holes and the index.
 
 use std::io;
 
@@ -12,22 +12,23 @@ use super::Repairer;
 use crate::LogError;
 use crate::segment::{Hole, Scanner, Segment};
 
-/// What a reread has found. Of several holes, the greatest counts.
+/// The result of rereading a hole. For a segment with several holes, the variant that comes last in this
+/// order counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Reread {
-    /// The disk returns the bytes, and they have no intact batch.
+    /// The disk returns the bytes, but they contain no intact batch.
     Corrupt,
     /// The disk fails to read some of the bytes.
     Unreadable,
-    /// A batch is intact after all, and the segment is reported.
+    /// A batch in the hole is intact after all, so the segment is reported for a new scan.
     Intact,
 }
 
 impl Repairer<'_> {
-    /// Reads the holes again whose pause is over, as [`Repairer::repair`] does too. Waits for the disk.
+    /// Rereads the holes whose back-off is over, as [`Repairer::repair`] also does. Waits for the disk.
     ///
     /// # Errors
-    /// The disk's.
+    /// Any error of the disk.
     pub fn reread_holes(&self, now: Timestamp) -> Result<(), LogError> {
         for segment in self.log.integrity.segments_with_holes() {
             self.reread_if_due(&segment, now)?;
@@ -35,14 +36,14 @@ impl Repairer<'_> {
         Ok(())
     }
 
-    /// Reads all holes again, and returns whether their bytes may be discarded now: none has an intact batch,
-    /// or a read error that may still pass. Waits for the disk.
+    /// Rereads all holes, and returns whether their bytes may be discarded now. That is safe if no hole has
+    /// an intact batch, or a read error that may still be transient. Waits for the disk.
     ///
     /// # Errors
-    /// The disk's.
+    /// Any error of the disk.
     pub fn confirm_holes(&self) -> Result<bool, LogError> {
         let segments = self.log.integrity.segments_with_holes();
-        // Callers ask in every round, so nothing is read while the answer is known.
+        // Callers ask repeatedly, so nothing is read while the answer is known to be no.
         if segments.iter().any(|segment| self.awaits_disk(segment)) {
             return Ok(false);
         }
@@ -66,12 +67,12 @@ impl Repairer<'_> {
         })
     }
 
-    /// Whether the last reread of a segment's holes met a read error that may still pass.
+    /// Whether the last reread of a segment's holes met a read error that may still be transient.
     pub(super) fn awaits_disk(&self, segment: &Segment) -> bool {
         self.log.integrity.with_schedule(segment, |schedule| schedule.awaits_disk())
     }
 
-    /// Reads a segment's holes again; `None` during the pause after the last time.
+    /// Rereads a segment's holes. Returns `None` without reading during the back-off after the last reread.
     pub(super) fn reread_if_due(
         &self,
         segment: &Segment,
@@ -105,7 +106,8 @@ impl Repairer<'_> {
         Ok(found)
     }
 
-    /// Searches with the bounds of a survey, so that it finds a batch exactly if a survey would.
+    /// Searches a hole for an intact batch. The bounds are those of a full scan, so that this search finds a
+    /// batch exactly if a full scan would.
     fn scan_hole(&self, segment: &Segment, hole: &Hole) -> io::Result<Reread> {
         let epochs = self.log.epochs();
         let end = self.log.segments.base_after(segment).unwrap_or_else(|| self.log.log_end());

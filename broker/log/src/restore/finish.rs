@@ -1,4 +1,5 @@
-//! The end of a log's recovery, after the replay: its tail, its lost files, its holes and its producers.
+//! The last steps of a log's recovery, after the journal's replay: the bytes after the flushed end, lost
+//! files, holes, and the producer state.
 
 use std::io;
 use std::sync::Arc;
@@ -14,11 +15,12 @@ use crate::segment::{Hole, Scanner, is_corruption};
 use crate::{Log, LogError, aside, producer_store};
 
 impl Recovering {
-    /// Ends the replay: keeps what is intact after the flushed end, truncates the rest, and finds the holes.
-    /// Returns whether a file or the producer state has changed.
+    /// Ends the log's recovery: keeps the intact batches after the flushed end, truncates the rest, and finds
+    /// the holes. Returns whether a file or the producer state has changed.
     ///
-    /// The truncation loses no flushed record: the checkpoint and the replay have brought the end past all of
-    /// those. Only in a suspect log may some lie further on, and its remaining bytes are put aside first.
+    /// The truncation loses no flushed record, because the checkpoint and the replay have moved the log end
+    /// past all flushed records. Only a suspect log may have flushed records further on, and its remaining
+    /// bytes are copied to `aside/` first.
     pub(crate) fn finish(&mut self, files: &Arc<OpenFiles>, now: Timestamp) -> Result<bool, LogError> {
         assert!(self.pending.is_empty(), "the journal is replayed before the tail is scanned");
         assert!(self.failure.is_none(), "a log whose replay failed is not served");
@@ -80,29 +82,33 @@ impl Recovering {
         }
 
         if start < self.end && self.end < self.compaction.cleaned_before {
-            // The crash came between a truncation and the emptying that it needs.
+            // A truncation has cut into compacted records, and the crash came before the log was emptied as
+            // that requires.
             self.integrity.suspect_from(start);
         }
         assert!(start <= self.end, "{}: the log start is after the recovered end", self.id);
         Ok(has_changed)
     }
 
-    /// Whether records follow a part that the checkpoint promises and the files lack. No crash leaves that;
-    /// the directory may be from a later moment than the checkpoint, and its end is no torn write.
+    /// Whether the files lack records that the checkpoint lists, but have later records. No crash leaves that
+    /// state. The directory may be from a later moment than the checkpoint, so its last records must not be
+    /// discarded as a torn write.
     fn is_newer_than_checkpoint(&self) -> bool {
         let has_later_records =
             self.segments.last().is_some_and(|last| last.base > self.end && last.len() > 0);
         has_later_records && self.missing.iter().any(|missing| missing.upto > self.start)
     }
 
-    /// Replaces the segments of a log without records by an empty one; whether it did. A crash can lose the
-    /// roll before retention's last deletion, and the replay then recreates only a part of that segment.
+    /// Replaces the segments of a log without records by one empty segment, and returns whether it did. A
+    /// crash can lose the roll before retention's last deletion, and the replay then recreates only a part of
+    /// the old segment.
     fn roll_if_emptied(&mut self, files: &Arc<OpenFiles>) -> io::Result<bool> {
         if self.start < self.end || self.segments.last().is_none_or(|last| last.base >= self.start) {
             return Ok(false);
         }
 
-        // Its name records the end offset once more, but the log can do without that.
+        // The empty segment's name records the end offset once more, but on a full disk the log can do
+        // without that file.
         let made = self.create_segment(files, self.start)?;
         let empty = if made.lacks_file() { Vec::new() } else { vec![Arc::new(made)] };
 
@@ -114,8 +120,8 @@ impl Recovering {
         Ok(true)
     }
 
-    /// Keeps the offsets of the corrupt batches at the end, as far as their headers show them, and puts the
-    /// rest aside.
+    /// Handles corrupt batches at the end of a suspect log. Their offsets stay assigned, as far as their
+    /// headers show them, and the remaining bytes are copied to `aside/`.
     fn keep_corrupt_tail(&mut self, now: Timestamp) -> Result<(), LogError> {
         assert!(self.is_suspect(), "the torn tail of a sound log is truncated");
         if let Some(segment) = self.segment(self.location.0).cloned() {
@@ -139,7 +145,8 @@ impl Recovering {
         Ok(())
     }
 
-    /// Recreates a lost first segment, and a lost active one at its promised length; whether it did.
+    /// Recreates a lost first segment, and a lost active segment with its recorded length. Returns whether
+    /// any file changed.
     fn replace_lost_files(&mut self, files: &Arc<OpenFiles>) -> Result<bool, LogError> {
         let start = self.start;
         let (active, len) = self.location;
@@ -150,7 +157,7 @@ impl Recovering {
         match self.segment(active).map(|segment| segment.len()) {
             Some(file_len) if file_len >= len => {}
             None if start == self.end => {}
-            // Zeros keep the positions of later batches what the journal says.
+            // Fill the file with zeros, so that later batches keep the positions that the journal gives them.
             _ if len > 0 => self.restore(files, (active, len - 1), &[0])?,
             _ => self.restore(files, (active, 0), &[])?,
         }
@@ -167,8 +174,8 @@ impl Recovering {
         Ok(has_changed)
     }
 
-    /// Reports the closed segments that are shorter than in the checkpoint, or lack their successor.
-    /// Compaction changes both.
+    /// Reports the closed segments that are shorter than in the checkpoint, or whose successor is missing.
+    /// Compaction causes both too, so a segment that ends at the right offset is accepted.
     fn compare_with_checkpoint(&mut self) -> io::Result<()> {
         for pair in self.segments.windows(2) {
             let segment = &pair[0];
@@ -184,14 +191,16 @@ impl Recovering {
                     continue;
                 }
 
-                // Kafka appends to an imported segment when it starts again.
+                // The file is longer than recorded. That happens if Kafka starts again and appends to an
+                // imported segment.
                 segment.end_at(recorded_len);
                 if segment.ends_at(end, interval).unwrap_or(false) {
                     continue;
                 }
 
                 segment.end_at(file_len);
-                // The lookup may have indexed the shorter file. The next one reports what fails here.
+                // The lookup above may have indexed only the shorter file. If this rebuild fails, the next
+                // lookup reports the error.
                 let _ = segment.rebuild(interval, true);
             }
 
@@ -206,7 +215,7 @@ impl Recovering {
         Ok(())
     }
 
-    /// Finds the holes of the reported segments, and of those that had some before.
+    /// Finds the holes of the segments that were reported as corrupt, or had holes before.
     fn survey(&mut self, interval: u64) -> io::Result<()> {
         let reported = std::mem::take(&mut self.integrity.reported);
         for (at, segment) in self.segments.iter().enumerate() {

@@ -1,10 +1,10 @@
-//! The recovery of one log: its state from the checkpoint, the replay of its batches and changes, and the
-//! intact part of the tail after them (rules 6 and 7 of write-path.md). Corruption becomes holes, and
-//! never shortens the log (decision 0028).
+//! Loads one log during recovery: its state from the checkpoint, the replay of its journal entries, and the
+//! intact batches after those (rules 6 and 7 of write-path.md). Corruption becomes holes, and never shortens
+//! the log (decision 0028).
 //!
-//! A *hole* is a range of offsets whose batches are corrupt or missing; a repair fetches them from another
-//! replica. The journal has either a batch's bytes, or a *reference* to a batch that was synced in its
-//! segment.
+//! A *hole* is a range of offsets whose batches are corrupt or missing. A repair fetches those batches from
+//! another replica. The journal has either a batch's bytes, or a *reference* to a batch that was synced in
+//! its segment.
 
 mod finish;
 
@@ -30,15 +30,16 @@ use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, Scanner, Segment, file_name};
 use crate::{LogError, LogId, TopicConfig, swap};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
-/// What all logs have until the metadata is read.
+/// The topic configs that all logs have until the broker has read the cluster's metadata.
 static CONFIG: LazyLock<Arc<TopicConfig>> = LazyLock::new(Arc::default);
 
+/// The state of one log while recovery loads it and replays its journal entries.
 pub(super) struct Recovering {
     pub(super) id: LogId,
     pub(super) dir: PathBuf,
     pub(super) segments: Vec<Arc<Segment>>,
     pub(super) start: Offset,
-    /// The end of what is known to be flushed.
+    /// The end offset of the records that are known to be flushed.
     pub(super) end: Offset,
     /// Journal entries before this position are applied already.
     pub(super) since: Lsn,
@@ -49,37 +50,39 @@ pub(super) struct Recovering {
     pub(super) acks_one_epoch: Option<LeaderEpoch>,
     pub(super) acks_one_end: Option<Offset>,
     pub(super) producers: Producers,
-    /// The producer state lacks the batches before it.
+    /// The producer state lacks the batches before this offset.
     pub(super) producers_from: Offset,
     pub(super) producer_snapshot: Option<FileId>,
-    /// Bytes that the checkpoint or a reference promises and the segments lack: lost, unless the journal
-    /// shows their removal.
+    /// Bytes that the checkpoint or a journal reference lists, but that the segments lack. The bytes are
+    /// lost, unless the journal shows their removal.
     pub(super) missing: Vec<Missing>,
     /// The base offset of each closed segment in the checkpoint, with its length if that is recorded.
     pub(super) closed: BTreeMap<Offset, Option<u64>>,
     pub(super) integrity: Integrity,
-    /// Whether a journal entry didn't fit the log, so that the later ones are of no use.
+    /// Whether a journal entry didn't match the log, so that the later entries can't be used.
     pub(super) has_diverged: bool,
-    /// Whether all of its files are scanned, as no checkpoint describes it.
+    /// Whether all of the log's files are scanned, because no checkpoint describes the log.
     pub(super) is_adopted: bool,
     pub(super) failure: Option<LogError>,
-    /// Whether a failure kept some of its journal entries from being replayed.
+    /// Whether a failure kept some of the log's journal entries from being replayed.
     pub(super) is_incomplete: bool,
-    /// Whether a full disk has kept its directory from being created. Its segments have no files then.
+    /// Whether a full disk has kept the log's directory from being created. The log's segments then have no
+    /// files.
     pub(super) lacks_directory: bool,
-    /// What the checkpoint has of `integrity.certain_end`.
+    /// The value of `integrity.certain_end` in the checkpoint.
     pub(super) recorded_certain_end: Option<Offset>,
-    /// Whether it has taken batches from its segments that the journal lacks.
+    /// Whether a scan of the segments has added batches that the journal lacks.
     pub(super) has_scanned: bool,
     /// The log's journal entries that are read and not replayed yet.
     pub(super) pending: Vec<Change>,
 }
 
+/// The end of a segment that the checkpoint or the journal lists, but that the segment's file lacks.
 pub(super) struct Missing {
     pub(super) segment: Offset,
-    /// The first missing byte.
+    /// The position of the first missing byte.
     pub(super) from: u64,
-    /// The offset that the promise reaches to.
+    /// The offset up to which the missing bytes should reach.
     pub(super) upto: Offset,
 }
 
@@ -102,7 +105,7 @@ pub(super) fn segments_among(files: &Arc<OpenFiles>, dir: &Path, entries: &[DirE
 }
 
 impl Recovering {
-    /// A log of which only the segments are known, and nothing in them yet.
+    /// A log whose segment files are known, but whose batches have not been read yet.
     pub(super) fn new(
         id: LogId,
         dir: PathBuf,
@@ -144,31 +147,32 @@ impl Recovering {
         self.integrity.certain_end.is_some()
     }
 
-    /// Whether a full disk has postponed the creation of its directory, or writes to its segments.
+    /// Whether a full disk has postponed the creation of the log's directory, or writes to its segments.
     pub(super) fn has_postponed(&self) -> bool {
         self.lacks_directory || self.segments.iter().any(|segment| segment.has_postponed())
     }
 
-    /// Whether its recovery has met corruption that only a checkpoint can keep, or that a repair needs the
-    /// files for.
+    /// Whether recovery has met corruption that needs a checkpoint before the log is served: only a
+    /// checkpoint can record the corruption, or a repair needs files whose writes are postponed.
     pub(super) fn has_unrecorded_corruption(&self) -> bool {
         self.has_diverged
             || self.integrity.certain_end != self.recorded_certain_end
             || (!self.integrity.is_sound() && self.has_postponed())
     }
 
-    /// Notes that journal entries of this log may be lost here.
+    /// Marks the log as suspect, because its journal entries may be lost from this point on.
     pub(super) fn suspect(&mut self) {
         self.integrity.suspect_from(if self.is_adopted { self.start } else { self.end });
     }
 
-    /// Recovers the contiguous batches of a log that no checkpoint describes. Later scans continue after
-    /// corruption.
+    /// Recovers the contiguous batches of a log that no checkpoint describes. Later scans of this log
+    /// continue past corruption.
     pub(super) fn adopt(&mut self, now: Timestamp) -> Result<(), LogError> {
         self.is_adopted = true;
         self.scan(None, now)?;
         self.integrity.is_start_unknown = true;
-        // Only after the scan, which would otherwise skip gaps that the journal may still fill.
+        // Mark the log as suspect only after the scan, which would otherwise skip gaps that the journal may
+        // still fill.
         self.integrity.suspect_from(UNLIMITED);
         Ok(())
     }
@@ -178,7 +182,7 @@ impl Recovering {
         move |error| LogError::io(what, &dir, error)
     }
 
-    /// Rewrites a batch at its position. A batch that the log has already is skipped.
+    /// Replays an append by rewriting the batch at its position. A batch that the log already has is skipped.
     pub(super) fn append(
         &mut self,
         files: &Arc<OpenFiles>,
@@ -207,7 +211,8 @@ impl Recovering {
         if location < self.location { Ok(()) } else { self.restore(files, location, bytes) }
     }
 
-    /// Recovers a batch that its segment has. Like checkpointed data, it is checked at its first read.
+    /// Replays a reference to a batch that is already in its segment. Like checkpointed data, the batch is
+    /// verified at its first read.
     pub(super) fn reference(
         &mut self,
         location: (Offset, u64),
@@ -231,7 +236,8 @@ impl Recovering {
         Ok(())
     }
 
-    /// Whether a journalled batch continues the log; false if the log has it already.
+    /// Whether a journalled batch continues the log. Returns false if the log already has the batch, or the
+    /// batch doesn't match the segments.
     fn is_next(
         &mut self,
         header: &BatchHeader,
@@ -242,7 +248,8 @@ impl Recovering {
             return Ok(false);
         }
 
-        // A corrupt journal has gaps, as has one of format 1. Their batches are looked for in the segments.
+        // A corrupt journal has gaps, as does a journal of format 1. Look for the batches of a gap in the
+        // segments.
         self.scan(Some(header.base_offset), now)?;
         if header.base_offset != self.end {
             self.suspect();
@@ -261,14 +268,15 @@ impl Recovering {
         Ok(true)
     }
 
-    /// Ends the replay of this log's batches and truncations. The journal no longer fits the segments, so it
-    /// could overwrite intact batches. `finish` scans for those instead, and the log stays suspect.
+    /// Ends the replay of this log's batches and truncations. The journal no longer matches the segments, so
+    /// the replay could overwrite intact batches. `finish` scans for those batches instead, and the log stays
+    /// suspect.
     fn diverge(&mut self) {
         self.suspect();
         self.has_diverged = true;
     }
 
-    /// Leaves a hole from the end up to `offset`.
+    /// Advances the log end to `offset`, and leaves the skipped offsets as a hole.
     fn skip_to(&mut self, offset: Offset) {
         self.integrity.reported.extend([self.location.0, self.end]);
         self.integrity.is_producer_state_partial = true;
@@ -279,7 +287,7 @@ impl Recovering {
         self.segments.binary_search_by_key(&base, |segment| segment.base).ok().map(|at| &self.segments[at])
     }
 
-    /// Rewrites journalled bytes. What a full disk refuses is postponed.
+    /// Rewrites journalled bytes in their segment. A write that a full disk refuses is postponed.
     fn restore(
         &mut self,
         files: &Arc<OpenFiles>,
@@ -304,7 +312,7 @@ impl Recovering {
             Err(error) if is_full(&error) => return Ok(Segment::without_file(files, &self.dir, base)),
             made => made?,
         };
-        // The index of a truncated segment with this base offset can outlive it.
+        // Remove any old index, which a truncated segment with this base offset may have left behind.
         made.remove_index()?;
         Ok(made)
     }
@@ -312,7 +320,7 @@ impl Recovering {
     /// Records a batch at `location`, whose maximum timestamp is `time`.
     fn note(&mut self, batch: &Batch, location: (Offset, u64), time: Timestamp, now: Timestamp) {
         let header = &batch.header;
-        // The checkpoint lacks this time if it doesn't know the segment, or the segment has grown since.
+        // The checkpoint lacks this timestamp if the segment was created, or has grown, since the checkpoint.
         if let Some(segment) = self.segment(location.0) {
             segment.index.lock().note_time(time);
         }
@@ -321,7 +329,8 @@ impl Recovering {
             self.skip_to(header.base_offset);
         }
 
-        // Which epoch the offsets in a hole had is known only if it is the same on both sides.
+        // The leader epoch of the offsets in a hole is known only if the epoch is the same on both sides of
+        // the hole.
         if self.integrity.is_producer_state_partial && self.epochs.latest() != Some(header.leader_epoch) {
             self.epochs.inexact_before(header.base_offset);
         }
@@ -335,7 +344,8 @@ impl Recovering {
         self.location = (location.0, location.1 + header.total_len() as u64);
     }
 
-    /// Repeats a journalled truncation, after which the log ended at `end`, in this segment and position.
+    /// Replays a truncation, after which the log ended at offset `end`, at the segment and position in
+    /// `location`.
     pub(super) fn truncate(
         &mut self,
         end: Offset,
@@ -344,23 +354,24 @@ impl Recovering {
     ) -> Result<(), LogError> {
         let failed = self.failed("truncate");
         if let Some(active) = self.remove_after(location.0, Evidence::Truncated).map_err(&failed)? {
-            // Even if it is short enough: a killed process leaves its truncation in the page cache, so the
-            // next checkpoint has to sync it again.
+            // Truncate even if the file is already short enough: a killed process leaves its truncation only
+            // in the page cache, so the next checkpoint has to sync it again.
             active.truncate(active.len().min(location.1)).map_err(&failed)?;
-            // A crash can undo the removal of the old index. Its positions may fit the batches that follow,
-            // but its times would mislead a lookup.
+            // A crash can undo the removal of the old index. That index's positions may fit the batches that
+            // follow, but its timestamps would mislead a lookup.
             active.remove_index().map_err(&failed)?;
         }
 
-        // A log that never flushes has no entries for the batches before the truncation, and may have lost
-        // them.
+        // A log that never flushes has no journal entries for the batches before the truncation, so scan for
+        // them. Those batches may also be lost.
         self.scan(Some(end), now)?;
         if self.end < end {
             return Ok(());
         }
 
         self.compaction.truncate(end, self.start);
-        // The missing bytes were truncated since: that may have reached the disk before the crash.
+        // Missing bytes beyond the truncation point aren't lost: the truncation may have reached the disk
+        // before the crash.
         self.missing.retain(|missing| (missing.segment, missing.from) < location);
         for missing in &mut self.missing {
             missing.upto = missing.upto.min(end);
@@ -375,7 +386,7 @@ impl Recovering {
         Ok(())
     }
 
-    /// Repeats a journalled move of the log start, and removes the segments that it has deleted.
+    /// Replays a move of the log start offset, and removes the segments before the new start.
     pub(super) fn start_at(&mut self, offset: Offset, now: Timestamp) -> Result<(), LogError> {
         let failed = self.failed("remove a segment of");
         self.start = self.start.max(offset);
@@ -384,7 +395,8 @@ impl Recovering {
             segment.remove(Evidence::BeforeLogStart).map_err(&failed)?;
         }
 
-        // A log that never flushes has no entries for the batches around its new start.
+        // A log that never flushes has no journal entries for the batches around its new start offset, so
+        // scan for them.
         let first = self.segments.first().map(|first| first.base);
         if let Some(base) = first
             && self.end < base
@@ -398,8 +410,9 @@ impl Recovering {
         if offset > self.end && self.is_suspect() && has_unread {
             self.skip_to(offset);
         } else if offset > self.end {
-            // Later segments stay. A later entry may move the start into them, and its deletion is then why
-            // `offset` is missing. Otherwise they don't continue the log, and `finish` removes them.
+            // Keep the later segments. A later entry may move the log start into them, and that deletion then
+            // explains why `offset` is missing. Otherwise those segments don't continue the log, and `finish`
+            // removes them.
             let unusable = self.segments.partition_point(|segment| segment.base <= offset);
             for segment in self.segments.drain(..unusable) {
                 segment.remove(Evidence::BeforeLogStart).map_err(&failed)?;
@@ -420,8 +433,8 @@ impl Recovering {
         self.producers = Producers::default();
     }
 
-    /// Recovers the intact batches after the known end, until `upto`. Anything else ends the scan as a torn
-    /// tail, unless the log is suspect.
+    /// Recovers the intact batches after the known log end, up to `upto`. The first other bytes count as a
+    /// torn write and end the scan, unless the log is suspect.
     fn scan(&mut self, upto: Option<Offset>, now: Timestamp) -> Result<(), LogError> {
         let failed = self.failed("scan");
         let upto = upto.unwrap_or(UNLIMITED);
@@ -460,7 +473,8 @@ impl Recovering {
                     }
                     self.has_scanned = true;
                     if !self.is_adopted {
-                        // The batch may be in the page cache alone, and no sync would write it.
+                        // Write the batch again: it may be only in the page cache, on pages that no sync
+                        // would write.
                         segment.restore_scanned(position, &batch.to_bytes()).map_err(&failed)?;
                     }
                     let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
@@ -483,7 +497,7 @@ impl Recovering {
         Ok(())
     }
 
-    /// Removes the segments after the one with this base offset, and returns that one.
+    /// Removes the segments after the segment with this base offset, and returns that segment.
     fn remove_after(&mut self, base: Offset, evidence: Evidence) -> io::Result<Option<&Arc<Segment>>> {
         while let Some(removed) = self.segments.pop_if(|segment| segment.base > base) {
             removed.remove(evidence)?;
