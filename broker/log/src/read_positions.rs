@@ -1,6 +1,8 @@
-//! Where a log's readers will continue, so that their next reads need no index. Pure.
+//! Remembers the file positions at which a log's readers will continue, so that their next reads need no
+//! index lookup. Pure.
 //!
-//! The positions belong to the open log, so none outlives the files that it describes.
+//! The positions are kept only in memory with the open log, so no position outlives the file that it
+//! describes.
 
 use std::collections::VecDeque;
 
@@ -9,10 +11,12 @@ use loggos_protocol::ids::Offset;
 
 use crate::segment::BatchPosition;
 
-/// The most positions per log. A reader has one; the oldest is dropped, and its reader uses the index.
+/// The most positions per log. Each reader has one position. Beyond the limit the oldest position is dropped,
+/// and its reader uses the index.
 const POSITIONS_MAX: usize = 64;
 
-/// Counts the changes that move or remove batches. A reader takes it before its lookup.
+/// Counts the changes that move or remove batches. A reader notes the version before its lookup, so that an
+/// outdated position is never remembered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct LayoutVersion(u64);
 
@@ -35,7 +39,7 @@ impl BatchLocation {
     }
 }
 
-/// Where in a segment the bytes before `upto` end.
+/// The file position in a segment at which the records below offset `upto` end.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ReadableEnd {
     pub segment: Offset,
@@ -46,7 +50,7 @@ pub(super) struct ReadableEnd {
 #[derive(Debug, Default)]
 pub(super) struct ReadPositions {
     version: LayoutVersion,
-    /// Oldest first.
+    /// The batches that readers will want next, oldest entry first.
     next_batches: VecDeque<BatchLocation>,
     end: Option<ReadableEnd>,
 }
@@ -56,7 +60,7 @@ impl ReadPositions {
         self.version
     }
 
-    /// Forgets all positions, and refuses those of the reads in progress.
+    /// Forgets all positions. Positions that reads in progress report later are refused too.
     pub(super) fn invalidate(&mut self) {
         *self = Self { version: LayoutVersion(self.version.0 + 1), ..Self::default() };
     }
@@ -72,7 +76,8 @@ impl ReadPositions {
         self.next_batches.push_back(batch);
     }
 
-    /// The batch that begins at `offset`. A position is used once, so a retry reads the header again.
+    /// Takes the remembered position of the batch that begins at `offset`. A position is used only once, so a
+    /// retried fetch reads the header again.
     pub(super) fn take(&mut self, offset: Offset) -> Option<BatchLocation> {
         let at = self.next_batches.iter().rposition(|batch| batch.base == offset)?;
         self.next_batches.remove(at)
@@ -84,14 +89,15 @@ impl ReadPositions {
         }
     }
 
-    /// Where in `segment` the bytes before `upto` end, if that is remembered.
+    /// The remembered file position in `segment` at which the records below `upto` end.
     pub(super) fn end(&self, segment: Offset, upto: Offset) -> Option<u64> {
         self.end.filter(|end| end.segment == segment && end.upto == upto).map(|end| end.position)
     }
 }
 
-/// The first batch that a slice of `len` bytes lacks in whole or in part. `bytes` are the slice and one
-/// header more, from `position` on. `None` unless that batch continues the offsets of a whole one.
+/// The first batch that a slice of `len` bytes doesn't contain completely. `bytes` are the slice and one more
+/// header, read from `position`. `None` unless that batch continues the offsets of a complete batch in the
+/// slice.
 pub(super) fn batch_after(bytes: &[u8], len: usize, position: u64) -> Option<BatchPosition> {
     let mut at = 0;
     let mut expected = None;
@@ -143,7 +149,8 @@ mod tests {
             let mut reader = positions.version();
             for (step, base) in steps {
                 let offset = Offset::new(base);
-                // In this model, every batch lies at the number of the layout's version.
+                // In this model, each batch's position equals the layout version, so that an outdated
+                // position shows.
                 match step {
                     0 => positions.invalidate(),
                     1 => reader = positions.version(),

@@ -1,5 +1,5 @@
-//! The one door through which a broker deletes files. Records go only with [`Evidence`], which is logged;
-//! `tidy` keeps other removals out of the broker.
+//! The only module through which a broker deletes files. Deleting records requires an [`Evidence`], which is
+//! logged. `tidy` forbids other removals in the broker.
 
 use std::io;
 use std::path::Path;
@@ -9,20 +9,21 @@ use loggos_storage::disk::{DirEntry, Disk};
 pub(crate) use crate::evidence::Evidence;
 use crate::file_names::{self, LOG_SUFFIX, is_description};
 
-/// Removes a file that may have records. One that is absent is no error.
+/// Removes a file that may have records. A missing file is not an error.
 pub(crate) fn remove_records(disk: &dyn Disk, path: &Path, evidence: Evidence) -> io::Result<()> {
     tracing::debug!(path = %path.display(), ?evidence, "removing a file of records");
     unless_absent(disk.remove_file(path))
 }
 
-/// Removes a file without records, such as an index or a mark. One that is absent is no error.
+/// Removes a file without records, such as an index or a marker file. A missing file is not an error.
 pub fn remove_metadata(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     assert!(!name.ends_with(LOG_SUFFIX), "{} is removed without evidence", path.display());
     unless_absent(disk.remove_file(path))
 }
 
-/// Removes the directory of a replica, or of a copy of one. Files that aren't ours stay, and it with them.
+/// Removes the directory of a replica, or of a copy of a replica. Files that Loggos didn't create stay, and
+/// the directory then stays too.
 pub(crate) fn remove_replica(disk: &dyn Disk, dir: &Path, evidence: Evidence) -> io::Result<()> {
     tracing::debug!(dir = %dir.display(), ?evidence, "removing a directory of records");
     let entries = match disk.list_measuring(dir, |_| false) {
@@ -31,7 +32,8 @@ pub(crate) fn remove_replica(disk: &dyn Disk, dir: &Path, evidence: Evidence) ->
     };
     let (mut ours, foreign): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_replica_file);
 
-    // The files that say what the directory is go last, so that a crash leaves no nameless records.
+    // The files that identify the directory are removed last, so that a crash leaves no records without an
+    // identity.
     ours.sort_by_key(|entry| is_description(&entry.name));
     for entry in ours {
         unless_absent(disk.remove_file(&dir.join(entry.name)))?;
@@ -44,7 +46,7 @@ pub(crate) fn remove_replica(disk: &dyn Disk, dir: &Path, evidence: Evidence) ->
     Ok(())
 }
 
-/// Removes the files whose names `is_ours`, and their directory unless it has others.
+/// Removes the files in `dir` whose names satisfy `is_ours`, and `dir` itself unless it has other files.
 pub(crate) fn remove_own_directory(
     disk: &dyn Disk,
     dir: &Path,
@@ -65,13 +67,14 @@ pub(crate) fn remove_own_directory(
     own_files.try_for_each(|entry| remove_records(disk, &dir.join(&entry.name), evidence))
 }
 
-/// Removes an import's staging directory. It has only copies of Kafka's files, and links to them.
+/// Removes an import's staging directory. That is safe, because the directory has only copies of Kafka's
+/// files, and hard links to them.
 pub(crate) fn remove_unfinished_import(disk: &dyn Disk, staging: &Path) -> io::Result<()> {
     tracing::debug!(dir = %staging.display(), evidence = ?Evidence::UnfinishedCopy, "removing an import");
     disk.remove_dir_all(staging)
 }
 
-/// Whether Loggos makes such files in a replica's directory.
+/// Whether Loggos creates files like `entry` in a replica's directory.
 pub(crate) fn is_replica_file(entry: &DirEntry) -> bool {
     !entry.is_dir && file_names::is_replica_file(&entry.name)
 }

@@ -1,9 +1,10 @@
-//! A replay fence: an empty file named `<journal position>.fence`.
+//! The replay fence: an empty file named `<journal position>.fence`. Journal entries before that position are
+//! never applied to the segments.
 //!
-//! A start that finds the checkpoint corrupt replays the whole journal. Old entries must not touch the
-//! segments then: compaction moves batches, and an old truncation would discard those that bypassed the
-//! journal since. So each checkpoint leaves a fence in the journal's directory, and the cleaner one in its
-//! log's.
+//! If recovery finds the checkpoint corrupt, it replays the whole journal. Old entries must not touch the
+//! segments then: compaction moves batches, and an old truncation would discard the batches that have
+//! bypassed the journal since. So each checkpoint leaves a fence in the journal's directory, and the log
+//! cleaner leaves a fence in the log's directory.
 
 use std::io;
 use std::path::Path;
@@ -22,7 +23,7 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Lsn>> {
     Ok(find(&disk.list(dir)?))
 }
 
-/// The fence among the entries of a directory.
+/// The position of the fence file among the entries of a directory, if there is a fence.
 pub(super) fn find(entries: &[DirEntry]) -> Option<Lsn> {
     let parse = |name: &str| u128::from_str_radix(name.strip_suffix(FENCE_SUFFIX)?, 16).ok();
     entries.iter().find_map(|entry| parse(&entry.name)).map(|number| Lsn::from_bytes(number.to_be_bytes()))

@@ -1,4 +1,5 @@
-//! The directories of replicas: their names, creation and removal, and foreign files at their paths.
+//! The directories of replicas: their names, their creation and removal, and the handling of foreign files at
+//! their paths.
 
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
@@ -16,9 +17,10 @@ use crate::removal::{self, Evidence, is_replica_file};
 const DELETED_SUFFIX: &str = ".deleted";
 /// The suffix for a foreign file or directory that occupied a replica's path.
 const ASIDE_SUFFIX: &str = ".aside";
-/// Where stray replicas are kept, in the log directory.
+/// The subdirectory of the log directory in which stray replicas are kept.
 const STRAYS: &str = "stray";
-/// The longest name that file systems take, in bytes. The longest topic name leaves no space for a suffix.
+/// The longest file name that file systems accept, in bytes. The longest topic name leaves no space for a
+/// suffix.
 const NAME_MAX: usize = 255;
 
 #[derive(Serialize, Deserialize)]
@@ -30,7 +32,7 @@ pub(super) struct ReplicaFile {
 }
 
 impl ReplicaFile {
-    /// Reads a directory's file; `None` if it is missing or unreadable.
+    /// Reads the `replica.json` in `dir`. `None` if the file is missing or unreadable.
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let path = dir.join(REPLICA_FILE);
         let file = match disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() }) {
@@ -55,7 +57,7 @@ impl ReplicaFile {
     }
 
     pub(super) fn log_id(&self) -> Option<LogId> {
-        // A corrupt name must not lead out of the log directory.
+        // A corrupt topic name must not produce a path outside the log directory.
         if self.topic.contains('/') {
             return None;
         }
@@ -73,7 +75,8 @@ pub(super) fn path_of(dir: &Path, topic: &str, partition: PartitionId) -> PathBu
 pub(super) fn create(disk: &dyn Disk, dir: &Path, id: &LogId) -> io::Result<PathBuf> {
     let path = path_of(dir, id.topic.as_str(), id.partition);
     if disk.exists(&path)? {
-        // Two topics were created at once whose names this file system doesn't distinguish.
+        // This happens when two topics are created at once whose names this file system doesn't distinguish,
+        // such as `Orders` and `orders`.
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, "another replica's directory is there"));
     }
 
@@ -88,13 +91,14 @@ pub(super) fn create_identity(disk: &dyn Disk, path: &Path, id: &LogId) -> io::R
     write_identity(file.as_ref(), id)
 }
 
-/// Gives an adopted replica its new incarnation. No crash leaves it without an identity.
+/// Writes an adopted replica's new incarnation to its `replica.json`. The file is replaced atomically, so no
+/// crash leaves the replica without an identity.
 pub(super) fn rewrite_identity(disk: &dyn Disk, path: &Path, id: &LogId) -> io::Result<()> {
     disk.replace(&path.join(REPLICA_FILE), &identity_of(id)?)
 }
 
-/// Makes the `replica.json` in `path` durable. Until the log's first checkpoint the journal can restore it;
-/// afterwards it alone identifies the log if the checkpoint is corrupt.
+/// Makes the `replica.json` in `path` durable. Until the log's first checkpoint, the journal can restore the
+/// file. Afterwards only this file identifies the log if the checkpoint is corrupt.
 pub(super) fn sync_identity(
     disk: &dyn Disk,
     path: &Path,
@@ -105,12 +109,14 @@ pub(super) fn sync_identity(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
-    // Checked after the open, so that the file can't be that of a new topic of this name.
+    // Ownership is checked after the open, so that the open file can't belong to a new topic of the same
+    // name.
     if !owns_path() {
         return Ok(());
     }
 
-    // A failed writeback drops the page, and a later sync then succeeds without it.
+    // Write the content again: a failed writeback drops the dirty page, and a later sync then succeeds
+    // without the data.
     write_identity(file.as_ref(), id)?;
     file.sync_data()
 }
@@ -129,8 +135,9 @@ fn identity_of(id: &LogId) -> io::Result<Vec<u8>> {
     Ok(serde_json::to_vec(&identity)?)
 }
 
-/// Frees the path of a replica whose deletion is decided, and returns the new one if the directory existed.
-/// The mark inside it lets a later start finish the deletion; its name alone would not.
+/// Renames the directory of a deleted replica, so that its path is free. Returns the new path if the
+/// directory existed. The `deleted.json` inside lets a later start finish the deletion, which the directory's
+/// name alone would not justify.
 pub(super) fn mark_deleted(disk: &dyn Disk, path: &Path) -> io::Result<Option<PathBuf>> {
     if !disk.exists(path)? {
         return Ok(None);
@@ -138,7 +145,7 @@ pub(super) fn mark_deleted(disk: &dyn Disk, path: &Path) -> io::Result<Option<Pa
 
     let renamed = free_name(disk, path, DELETED_SUFFIX)?;
     disk.rename(path, &renamed)?;
-    // Without the mark, what a crash leaves is a stray.
+    // If this rename fails, a directory that a crash leaves behind is kept as a stray.
     let _ = disk.rename(&renamed.join(REPLICA_FILE), &renamed.join(DELETED_FILE));
     Ok(Some(renamed))
 }
@@ -147,14 +154,15 @@ pub(super) fn is_marked_deleted_by_name(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.to_string_lossy().ends_with(DELETED_SUFFIX))
 }
 
-/// Whether [`mark_deleted`] has left this directory, or it has no records anyway.
+/// Whether [`mark_deleted`] has left this directory. The name must show the deletion, and the directory must
+/// have the marker file or no records.
 pub(super) fn is_marked_deleted(disk: &dyn Disk, path: &Path) -> bool {
     let is_marked = || disk.exists(&path.join(DELETED_FILE)).unwrap_or(false);
     is_marked_deleted_by_name(path) && (is_marked() || record_bytes(disk, path).is_ok_and(|bytes| bytes == 0))
 }
 
-/// Marks a directory as deleted and removes it. What can't be removed yet, as on NFS while its files are
-/// open, is left to the next start; the old name is free anyway.
+/// Marks a directory as deleted and removes it. Files that can't be removed yet, as on NFS while they are
+/// open, are left to the next start. The replica's path is free in any case.
 pub(super) fn remove(disk: &dyn Disk, path: &Path, evidence: Evidence) -> io::Result<()> {
     if let Some(renamed) = mark_deleted(disk, path)?
         && let Err(error) = removal::remove_replica(disk, &renamed, evidence)
@@ -164,12 +172,12 @@ pub(super) fn remove(disk: &dyn Disk, path: &Path, evidence: Evidence) -> io::Re
     Ok(())
 }
 
-/// Frees the path of a new replica. Records that lie there go to the strays, and their new path is returned.
-/// Foreign files are renamed.
+/// Frees the path for a new replica. Records at that path become a stray, whose new path is returned. Foreign
+/// files are renamed.
 ///
 /// # Errors
-/// `AlreadyExists` if a replica that is `in_use` is there, as on file systems that take `Orders` for
-/// `orders`.
+/// `AlreadyExists` if a replica that is `in_use` has the path, as on file systems that don't distinguish
+/// `Orders` from `orders`.
 pub(super) fn clear(
     disk: &dyn Disk,
     path: &Path,
@@ -202,7 +210,7 @@ pub(super) fn clear(
     Ok(None)
 }
 
-/// Creates a new *shelf*: the directory `stray/<time>`, for the replicas that are moved there together.
+/// Creates a new *shelf*: a directory `stray/<time>` for the replicas that become strays together.
 pub(super) fn new_shelf(disk: &dyn Disk, log_dir: &Path, now: Timestamp) -> io::Result<PathBuf> {
     let mut time = now.raw();
     loop {
@@ -215,7 +223,7 @@ pub(super) fn new_shelf(disk: &dyn Disk, log_dir: &Path, now: Timestamp) -> io::
     }
 }
 
-/// Makes the moves onto a shelf durable: it, `stray` and the log directory are synced in this order.
+/// Makes the moves onto a shelf durable, by syncing the shelf, `stray/` and the log directory, in this order.
 pub(super) fn sync_shelf(disk: &dyn Disk, shelf: &Path) -> io::Result<()> {
     shelf.ancestors().take(3).try_for_each(|dir| disk.sync_dir(dir))
 }
@@ -234,7 +242,7 @@ pub(super) fn move_to_strays(
     Ok(stray)
 }
 
-/// Renames a file or directory, so that its name is free; returns the new one.
+/// Renames a file or directory, so that its name is free. Returns the new path.
 pub(super) fn move_aside(disk: &dyn Disk, path: &Path) -> io::Result<PathBuf> {
     let aside = free_name(disk, path, ASIDE_SUFFIX)?;
     disk.rename(path, &aside)?;
@@ -248,7 +256,7 @@ pub(super) fn is_named_like_replica(path: &Path) -> bool {
     has_partition || is_marked_deleted_by_name(path)
 }
 
-/// The size of the segments in a directory, with that of an unfinished swap.
+/// The total size of the segment files in a directory, including the file of an unfinished swap.
 pub(super) fn record_bytes(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
     let entries = disk.list(path)?;
     let segments = entries.iter().filter(|entry| !entry.is_dir && has_records(&entry.name));
@@ -261,7 +269,8 @@ fn free_name(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> 
     for number in 0.. {
         let end = if number == 0 { suffix.to_owned() } else { format!(".{number}{suffix}") };
         let max_len = NAME_MAX - end.len();
-        // The end is kept, because only the partition number tells a wide topic's directories apart.
+        // A long name is cut at the front, because only the partition number at the end tells a topic's
+        // directories apart.
         let excess = name.len().saturating_sub(max_len);
         let start = (excess..name.len()).find(|at| name.is_char_boundary(*at)).unwrap_or(name.len());
 
@@ -282,7 +291,7 @@ pub(super) fn strays(disk: &dyn Disk, log_dir: &Path) -> Vec<PathBuf> {
     children(log_dir.join(STRAYS)).flat_map(children).collect()
 }
 
-/// The stray replicas whose former paths are vacant.
+/// The stray replicas whose former paths in the log directory are vacant.
 pub(super) fn moved_to_strays(disk: &dyn Disk, log_dir: &Path) -> BTreeSet<Replica> {
     let moved = strays(disk, log_dir).into_iter().filter_map(|stray| {
         if disk.exists(&log_dir.join(stray.file_name()?)).ok()? {

@@ -1,7 +1,8 @@
-//! Retention: the log start moves, by the topic's limits or on request, and the segments before it are
-//! deleted. The new start is in the journal before a file is touched (rule 1 of write-path.md).
+//! Retention: the log start offset advances, by the topic's limits or on request, and the segments before it
+//! are deleted. The new start offset is in the journal before any file is touched (rule 1 of write-path.md).
 //!
-//! The start of a tiered log is its *local start*: the partition knows of earlier offsets.
+//! For a tiered log, the start offset here is the *local* start. The partition knows of earlier offsets in
+//! tiered storage.
 
 use std::sync::Arc;
 
@@ -13,10 +14,11 @@ use crate::policy::LocalRetention;
 use crate::room::Room;
 use crate::{Log, LogError, TopicConfig, Writer, policy};
 
-/// Bounds the size of a journal write, and the logs that are locked during it.
+/// The most log start offsets in one journal write. This bounds the write's size, and the number of logs that
+/// are locked during the write.
 const STARTS_PER_WRITE: usize = 512;
 
-/// Removes a log's oldest records and its idle producers.
+/// Deletes a log's oldest records, and expires its idle producers.
 pub struct Retention<'a> {
     pub(super) log: &'a Log,
 }
@@ -34,7 +36,7 @@ impl Retention<'_> {
     /// Replaces the active segment if all its records are deleted. Waits for the disk.
     ///
     /// # Errors
-    /// The disk's.
+    /// Any error of the disk.
     pub fn remove_deleted_active(&self) -> Result<(), LogError> {
         let log = self.log;
         let start = log.log_start();
@@ -46,7 +48,8 @@ impl Retention<'_> {
         Ok(())
     }
 
-    /// Deletes expired segments before `upto`, the end visible to consumers; returns the bytes freed.
+    /// Deletes the expired segments below `upto`, which is the end offset that consumers can see. Returns the
+    /// bytes freed.
     ///
     /// # Errors
     /// An error that takes the directory offline.
@@ -89,13 +92,14 @@ impl Retention<'_> {
         assert!(facts.get(count).is_none_or(|next| next.base <= upto), "only exposed records expire");
         Ok(Some(match facts.get(count) {
             Some(next) => next.base,
-            // The active one expires too, if nothing was added to it: an empty one replaces it.
+            // The active segment has expired too. Unless records were appended meanwhile, an empty segment
+            // replaces it.
             None => self.log.close_active(upto)?.unwrap_or(facts[count - 1].base),
         }))
     }
 
-    /// Where the log would start after a retention check under `config`. Unlike
-    /// [`expired_before`](Self::expired_before), this closes no segment.
+    /// The log start offset that a retention check under `config` would give. Unlike
+    /// [`expired_before`](Self::expired_before), this rolls no segment.
     pub fn start_under(&self, config: &TopicConfig, now: Timestamp) -> Offset {
         let facts = self.log.segments.facts();
         let end = self.log.log_end();
@@ -103,15 +107,15 @@ impl Retention<'_> {
         first_kept.map_or(end, |segment| segment.base).max(self.log.log_start())
     }
 
-    /// The latest time that retention goes by in the segments that begin before `offset`, as far as it is
-    /// known.
+    /// The newest timestamp, as retention sees it, among the segments that begin before `offset`. Segments
+    /// whose timestamps aren't known yet are left out.
     pub fn newest_before(&self, offset: Offset) -> Option<Timestamp> {
         let facts = self.log.segments.facts();
         facts.iter().filter(|one| one.base < offset && one.len > 0).filter_map(|one| one.newest()).max()
     }
 
-    /// The timestamp that keeps the oldest closed segment, and all later ones, from expiring, if it is after
-    /// `horizon`.
+    /// The maximum timestamp of the oldest closed segment, if that is after `horizon`. Such a timestamp keeps
+    /// this segment, and all later segments, from expiring.
     pub fn retention_blocked_by(&self, horizon: Timestamp) -> Option<Timestamp> {
         let config = self.log.config();
         let segments = self.log.segments.read();
@@ -121,8 +125,8 @@ impl Retention<'_> {
         (expires_by_time && max_timestamp > horizon).then_some(max_timestamp)
     }
 
-    /// Deletes the segments before `tiered_end` that `retention` doesn't keep, and rolls the active one so
-    /// that it can follow. Waits for the disk.
+    /// Deletes the local segments below `tiered_end` that `retention` doesn't keep, and rolls the active
+    /// segment so that it can be deleted later. Waits for the disk.
     ///
     /// # Errors
     /// `Full`, and errors that take the directory offline.
@@ -141,7 +145,8 @@ impl Retention<'_> {
 
         let upto = tiered_end.min(log.flushed_end());
         match retention.evictable_before(&log.segments.facts(), upto, now) {
-            // The tier may have records whose tombstones are gone here, from when the topic was compacted.
+            // Keep the segments while tombstones after them were removed, when the topic was compacted:
+            // tiered storage may still have the records that those tombstones deleted.
             Some(offset) if offset > start && !log.compaction.has_removed_from(offset) => {
                 assert!(offset <= tiered_end, "only records that the tier has are evicted");
                 assert!(offset <= upto, "only flushed records are evicted");
@@ -153,7 +158,7 @@ impl Retention<'_> {
 }
 
 impl Writer {
-    /// Returns whether `offset` moves the log start.
+    /// Prepares a move of the log start to `offset`. Returns whether `offset` is above the current start.
     fn prepare_start(&mut self, log: &Log, offset: Offset) -> Result<bool, LogError> {
         log.core.check()?;
         let start = log.log_start();
@@ -198,13 +203,15 @@ impl Log {
         results
     }
 
-    /// Moves the starts of the first logs with one journal write. Returns for each whether its start moved.
+    /// Moves the start offsets of a prefix of `starts` with one journal write. Returns for each of those logs
+    /// whether its start moved.
     fn move_some_starts(
         room: &Room<'_>,
         starts: &[(&Self, Offset)],
     ) -> Result<Vec<Result<bool, LogError>>, LogError> {
         let (first, _) = starts[0];
-        // Waiting for a lock while holding others could deadlock, so a busy log begins the next write.
+        // Waiting for a lock while holding other locks could deadlock. So this write stops at the first busy
+        // log, which begins the next write.
         let others = starts[1..].iter().map_while(|(log, _)| log.writer.try_lock());
         let writers = std::iter::once(first.writer.lock()).chain(others).take(STARTS_PER_WRITE);
 
@@ -216,7 +223,8 @@ impl Log {
             assert!(Arc::ptr_eq(&log.commit, &first.commit), "the logs share a journal");
             let moves = writer.prepare_start(log, offset);
             if matches!(moves, Ok(true)) {
-                // A replay must have the records before the new start. The later ones may follow it.
+                // A replay must see the records below the new start offset before this entry. Later records
+                // may follow the entry.
                 if offset > log.flushed_end() && log.core.order_after_entries() == Order::Last {
                     order = Order::Last;
                 }
@@ -240,7 +248,8 @@ impl Log {
     fn remove_segments_before(&self, start: Offset) -> Result<(), LogError> {
         self.segments.drop_before(start)?;
 
-        // Otherwise an emptied active segment stays until the next retention check, which also retries this.
+        // On a full disk, free an emptied active segment at once. Otherwise that segment stays until the next
+        // retention check, which also retries after a failure here.
         if self.commit.is_full()
             && let Err(error) = self.retention().remove_deleted_active()
         {

@@ -1,40 +1,43 @@
-//! Finds out whether a disk lacks bandwidth or operations (write-path.md). Pure.
+//! Detects whether a disk's bottleneck is bandwidth or I/O operations (write-path.md). Pure.
 //!
-//! The journal saves operations, and a bypass saves bytes. A short probe can't choose, because a cloud volume
-//! lets any burst through. So when the journal holds producers back, the directory tries writing once, and
-//! keeps to that while it gets more done.
+//! The journal saves operations but writes each byte twice, while a bypass writes each byte once. A short
+//! probe can't choose between them, because a cloud volume lets any burst through. So when the journal holds
+//! producers back, the directory starts a *trial* of the bypass, and stays with the bypass while its rate is
+//! higher.
 
 use std::time::Duration;
 
-/// The multiple of the journal's rate below which a trial ends, and the one that it must reach after a while.
+/// Multiples of the journal's rate. A trial ends below `KEPT_FROM`, and must reach `GAIN_MIN` after
+/// `GAIN_DUE_AFTER`.
 const KEPT_FROM: f64 = 0.9;
 const GAIN_MIN: f64 = 1.1;
-/// At first, the same producers may still wait for another directory or for a follower, whose own trial can
-/// only gain if this one lasts.
+/// How long a trial may run without a gain. At first, the producers may still wait for another directory or
+/// for a follower, whose own trial can only gain while this trial lasts.
 const GAIN_DUE_AFTER: Duration = Duration::from_secs(4);
-/// A trial that has lasted so long has not failed, whatever ends it.
+/// A trial that has lasted this long counts as a success, whatever ends it.
 const PROVEN_AFTER: Duration = Duration::from_secs(8);
-/// So many samples in a row must fall short. One may have met a checkpoint.
+/// A trial ends after this many slow samples in a row. A single slow sample may be due to a checkpoint.
 const MISSES_MAX: u32 = 3;
-/// Only a write ends a sample. So one of this length shows that the producers have paused.
+/// Only a journal write ends a sample, so a sample of this length shows that the producers have paused.
 const IDLE_FROM: Duration = Duration::from_millis(1500);
-/// After so long, the journal's rate is measured again.
+/// A trial ends after this time, so that the journal's rate is measured again.
 const VALID_FOR: Duration = Duration::from_secs(60);
-/// The pause after a failed trial doubles between these.
+/// The pause after a failed trial doubles with each failure, within these bounds.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(120);
 
-/// What a log directory has written in a period, in bytes.
+/// The bytes that a log directory has written in one period, by route.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sample {
     pub period: Duration,
     pub journalled: u64,
-    /// The part of `journalled` whose logs had backlogs that were worth a sync.
+    /// The part of `journalled` that came from logs whose backlog was worth a sync of its own.
     pub backlogged: u64,
-    /// The second copies of journalled bytes.
+    /// The bytes written back to segments, which are the second copies of journalled bytes.
     pub written_back: u64,
     pub bypassed: u64,
-    /// The time in journal writes that held producers back: slow writes, and full ones.
+    /// The time spent in journal writes that held producers back, because the writes were slow or had the
+    /// maximum size.
     pub congested: Duration,
 }
 
@@ -46,24 +49,26 @@ impl Sample {
         bytes as f64 / self.period.as_secs_f64()
     }
 
-    /// Whether the disk holds producers back, and enough of their bytes could be written once instead.
+    /// Whether the disk holds producers back, and enough of their bytes could bypass the journal.
     fn is_worth_a_trial(&self) -> bool {
         self.congested >= self.period / 3 && self.backlogged > (self.journalled + self.bypassed) / 16
     }
 }
 
+/// Decides from throughput samples whether a disk's bandwidth is the bottleneck, so that logs should bypass
+/// the journal.
 #[derive(Debug, Default)]
 pub(super) struct Scarcity {
-    /// `None` while operations count as scarce.
+    /// The running trial of the bypass. `None` while I/O operations count as the bottleneck.
     trial: Option<Trial>,
-    /// The last pause between trials, and what is left of it.
+    /// The length of the last pause between trials. `pause` is the time that remains of that pause.
     backoff: Duration,
     pause: Duration,
 }
 
 #[derive(Debug, Default)]
 struct Trial {
-    /// The rate before the trial, and the highest during it.
+    /// The rate through the journal before the trial. `best_rate` is the highest rate during the trial.
     journal_rate: f64,
     best_rate: f64,
     misses: u32,
@@ -71,7 +76,8 @@ struct Trial {
 }
 
 impl Trial {
-    /// The journal gets half of this. Its own rate may have been lower, while it was preparing new files.
+    /// An estimate of the disk's bandwidth, of which the journal route gets half. The journal's measured rate
+    /// may have been lower, while the journal was preparing new files.
     fn bandwidth(&self) -> f64 {
         self.best_rate.max(2.0 * self.journal_rate)
     }
@@ -85,7 +91,8 @@ impl Scarcity {
     pub(super) fn observe(&mut self, sample: &Sample) {
         self.pause = self.pause.saturating_sub(sample.period);
 
-        // The sample describes a burst that is over. It begins no trial, and ends one without a failure.
+        // An idle sample describes a burst that is over. Such a sample begins no trial, and ends a running
+        // trial without counting a failure.
         if sample.period >= IDLE_FROM {
             let ended = self.trial.take();
             if ended.is_some_and(|trial| trial.age >= PROVEN_AFTER) {
@@ -133,14 +140,15 @@ mod tests {
     const PERIOD: Duration = Duration::from_millis(500);
     const MB: u64 = 1_000_000;
 
-    /// The MB per period that are offered, and that a disk takes by each route.
+    /// The MB per period that producers offer, and that the disk can take by each route.
     struct Load {
         offered: u64,
         by_journal: u64,
         by_syncs: u64,
     }
 
-    /// Runs the load for an hour. Returns the MB per period, and the share of periods that wrote once.
+    /// Runs the load for an hour. Returns the MB per period, and the share of periods that bypassed the
+    /// journal.
     fn run(scarcity: &mut Scarcity, load: &Load) -> (f64, f64) {
         const PERIODS: u32 = 7200;
         let mut bytes = 0;

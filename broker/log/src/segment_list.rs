@@ -17,25 +17,27 @@ use crate::segment::{Hole, Segment, is_corruption};
 use crate::tail::Tail;
 use crate::{Core, LogError, TopicConfig, policy, swap};
 
-/// Lock order: the log's writer, `swap`, `list`, `tail`.
+/// A log's segments, in order of their base offsets. Lock order: the log's writer, `swap`, `list`, `tail`.
 pub struct Segments {
     pub(super) core: Arc<Core>,
     commit: Arc<Commit>,
-    /// The last one is the active segment.
+    /// The last segment is the active segment.
     list: RwLock<Vec<Arc<Segment>>>,
     pub(super) tail: Mutex<Tail>,
-    /// Locked while segment files are replaced. Holds a swap that is committed but failed to complete.
+    /// Locked while segment files are replaced. The value is a swap that was committed, but failed to
+    /// complete.
     swap: Mutex<Option<Swap>>,
 }
 
-/// Consecutive segments and their replacement.
+/// Consecutive segments, and the compacted or repaired segment that replaces them.
 pub(super) struct Swap {
     pub old: Vec<Arc<Segment>>,
     pub new: Arc<Segment>,
     pub offsets: Range<Offset>,
 }
 
-/// The log end, the last segment and its length after a truncation.
+/// Where a truncation cuts a log: the new log end offset, the last segment's base offset, and that segment's
+/// new length.
 #[derive(Clone, Copy)]
 pub(super) struct TruncationPoint {
     pub end: Offset,
@@ -80,7 +82,8 @@ impl Segments {
         made.map(Arc::new).map_err(|error| LogError::io("make a segment in", &self.core.dir, error))
     }
 
-    /// Begins a segment at the log end, unless the active one is empty. The caller holds the writer's lock.
+    /// Begins a new segment at the log end, unless the active segment is empty. The caller holds the writer's
+    /// lock.
     pub(super) fn roll(&self) -> Result<(), LogError> {
         if let Some(active) = self.active().filter(|active| active.len() > 0) {
             debug_assert!(active.base <= self.core.end(), "a new segment follows the active one");
@@ -91,7 +94,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Adds an empty segment for `offsets`. `note` gets its predecessor's base before a checkpoint sees it.
+    /// Inserts an empty segment for the missing `offsets`. `note` is called with the previous segment's base
+    /// offset before any checkpoint can see the new segment.
     pub(super) fn insert_hole(
         &self,
         offsets: Range<Offset>,
@@ -116,7 +120,7 @@ impl Segments {
         self.read().last().cloned()
     }
 
-    /// The offset before which all segments are closed.
+    /// The active segment's base offset. All segments before that offset are closed.
     pub fn active_base(&self) -> Offset {
         self.read().last().map_or_else(|| self.core.end(), |active| active.base)
     }
@@ -126,7 +130,7 @@ impl Segments {
         self.read().iter().filter(|segment| segment.is_dirty()).cloned().collect()
     }
 
-    /// Whether a full disk has lost bytes of a segment, and the log has not failed.
+    /// Whether a full disk has dropped written bytes of a segment, in a log that has not failed.
     pub(super) fn has_lost(&self) -> bool {
         self.core.failure().is_none() && self.read().iter().any(|segment| segment.lost_from().is_some())
     }
@@ -145,7 +149,7 @@ impl Segments {
         (first.erased_before.load(Ordering::Relaxed) < start.raw()).then_some(first.base)
     }
 
-    /// The segment that a batch goes to: the active one, or a new one.
+    /// The segment to which a batch is appended: the active segment, or a new segment if a roll is due.
     pub(super) fn segment_for(
         &self,
         batch: BatchFacts,
@@ -169,7 +173,8 @@ impl Segments {
 
         let segment = self.core.files.blocking(|| self.create(base))?;
         let mut segments = self.list.write();
-        // An empty segment has no record to lose. A truncation or restart has left it under another offset.
+        // Removing an empty segment loses no record. A truncation or restart has left this segment with
+        // another base offset.
         if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
             let _ = empty.remove(Evidence::Empty);
         }
@@ -179,13 +184,15 @@ impl Segments {
         Ok(segment)
     }
 
-    /// Removes the segments that lie before `offset` as a whole.
+    /// Removes the segments that lie entirely before `offset`.
     ///
-    /// Callers pass a log start that is durable, so neither a reader nor a recovery needs these records. A
-    /// segment goes only if its successor begins at or before `offset`, so the active one always stays.
+    /// Callers pass a log start offset that is durable, so neither a reader nor recovery needs these records.
+    /// A segment is removed only if its successor begins at or before `offset`, so the active segment always
+    /// stays.
     pub(super) fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
         let _files = self.lock_files()?;
-        // A deletion closes the log and then takes this lock. Afterwards the paths may be a new topic's.
+        // A deletion closes the log and then takes this lock. After that, the segments' paths may belong to a
+        // new topic of the same name.
         if self.core.is_closed() {
             return Ok(());
         }
@@ -204,7 +211,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Truncates the segment files. The journal has the truncation already, so a replay completes it.
+    /// Truncates the segment files. The journal already has the truncation, so a replay completes it after a
+    /// crash.
     pub(super) fn truncate(&self, point: TruncationPoint) -> Result<(), LogError> {
         let TruncationPoint { end, segment, position } = point;
         let interval = self.core.index_interval();
@@ -226,7 +234,8 @@ impl Segments {
         Ok(())
     }
 
-    /// Waits for a swap in progress, completes one that failed, and blocks new ones while the guard lives.
+    /// Locks the segment files against swaps until the guard is dropped. Waits for a swap in progress, and
+    /// first completes a swap that failed halfway.
     pub(super) fn lock_files(&self) -> Result<MutexGuard<'_, Option<Swap>>, LogError> {
         let mut pending = self.swap.lock();
         if let Some(swap) = pending.as_ref()
@@ -238,7 +247,8 @@ impl Segments {
         Ok(pending)
     }
 
-    /// Commits a swap to the durable file `cleaned`, under the guard of [`Segments::lock_files`].
+    /// Replaces the segments of `swap` by the durable file `cleaned`. `pending` is the guard of
+    /// [`Segments::lock_files`].
     pub(super) fn replace(
         &self,
         pending: &mut Option<Swap>,
@@ -249,8 +259,8 @@ impl Segments {
         assert_eq!(swap.new.base, swap.offsets.start, "a replacement keeps the base offset");
         debug_assert!(pending.is_none(), "one swap is completed before the next");
         debug_assert_eq!(swap.new.synced_len(), swap.new.len(), "a replacement is durable before its swap");
-        // Retention removes segments from the front, so if the first is still listed, all are. The caller has
-        // ruled out a truncation.
+        // Retention removes segments from the front, so if the first old segment is still listed, all are.
+        // The caller has ruled out a truncation.
         if !self.contains(&swap.old[0]) {
             return Err(LogError::Closed);
         }
@@ -288,12 +298,13 @@ impl Segments {
         Ok(())
     }
 
-    /// The batch with the record at `offset`: from a reader's position, the tail, or else the index. `None`
-    /// at the log end.
+    /// Finds the batch that contains `offset`: from a reader's remembered position, from the positions of the
+    /// last batches, or else from the index. `None` at the log end.
     pub(super) fn locate(&self, offset: Offset) -> Result<Option<(Arc<Segment>, BatchLocation)>, LogError> {
-        // Read first: everything before it is in the segments.
+        // Read the log end first: all records below that offset are then certainly in the segments.
         let end = self.core.end();
-        // Locked first: compaction replaces a segment and its entries in the tail together.
+        // Lock the segment list before the cached positions, because compaction replaces a segment and its
+        // cached positions together.
         let segments = self.read();
         let known = {
             let mut tail = self.tail.lock();
@@ -325,13 +336,14 @@ impl Segments {
                 let batch = BatchLocation::new(&located.header, segment.base, located.position);
                 Ok(Some((segment, batch)))
             }
-            // A truncation or retention came between.
+            // A concurrent truncation or retention has removed the offset.
             _ if offset >= self.core.end() || offset < self.core.start() => Ok(None),
             _ => Err(corrupt(&segment, segment.len())),
         }
     }
 
-    /// Where in `segment`, whose successor begins at `next`, the bytes before `upto` end.
+    /// The file position in `segment` at which the records below `upto` end. `next` is the following
+    /// segment's base offset.
     pub(super) fn end_of_readable(
         &self,
         segment: &Segment,
@@ -339,7 +351,8 @@ impl Segments {
         upto: Offset,
         layout: LayoutVersion,
     ) -> Result<u64, LogError> {
-        // Read first: everything before it is within the segment's length.
+        // Read the log end first: all records below that offset are then certainly within the length that is
+        // read next.
         let log_end = self.core.end();
         let len = segment.len();
         if next.is_some_and(|next| next <= upto) {
@@ -364,7 +377,8 @@ impl Segments {
         Ok(position)
     }
 
-    /// The first offset from `from` on whose batch has a record from there on, or is missing.
+    /// The first offset from `from` on that is in a hole, or whose batch still has a record at or after that
+    /// offset.
     pub(super) fn next_with_records(&self, mut from: Offset) -> Result<Option<Offset>, LogError> {
         let interval = self.core.index_interval();
         loop {
@@ -389,7 +403,8 @@ impl Segments {
         }
     }
 
-    /// The point before the batch that contains `offset`. A hole that reaches `offset` is removed entirely.
+    /// The truncation point just before the batch that contains `offset`. A hole that reaches `offset` is
+    /// truncated entirely.
     pub(super) fn truncation_point(&self, offset: Offset) -> Result<TruncationPoint, LogError> {
         let interval = self.core.index_interval();
         let start = self.core.start();
@@ -411,7 +426,8 @@ impl Segments {
             (located.header.base_offset, located.position)
         };
 
-        // Offsets before the log start were assigned once, and are not assigned again.
+        // A truncation never goes below the log start, because those offsets were assigned once and must not
+        // be assigned again.
         let position = if end <= start { 0 } else { position };
         Ok(TruncationPoint { end: end.max(start), segment: last.base, position })
     }
@@ -426,8 +442,8 @@ pub(super) fn scan_error(segment: &Segment, error: io::Error) -> LogError {
     LogError::io("read", segment.path(), error)
 }
 
-/// The error for bytes that fail their checks. Those that a full disk has lost will come back from the
-/// journal.
+/// The error for bytes that fail their checks. If a full disk has dropped bytes of the segment, the error is
+/// `Full` instead of `Corrupt`, because the journal will restore those bytes.
 pub(super) fn corrupt(segment: &Segment, position: u64) -> LogError {
     let path = segment.path().to_owned();
     if segment.lost_from().is_some() { LogError::Full { path } } else { LogError::Corrupt { path, position } }

@@ -1,4 +1,4 @@
-//! The batches of a slice, for readers that send only some of them.
+//! Iterates over the batches of a slice, for readers that send only some of the batches.
 
 use std::io;
 use std::ops::Range;
@@ -7,12 +7,13 @@ use loggos_protocol::batch::{BatchHeader, HEADER_LEN};
 
 use crate::LogSlice;
 
-/// After a batch below this size, one read fetches several headers.
+/// After a batch below this size, more small batches are likely, so one read fetches several headers.
 const SMALL_BATCH_BYTES: usize = 2 << 10;
 const BUFFER_BYTES: usize = 16 << 10;
 
 impl LogSlice {
-    /// The header of each whole batch, and its bytes within the slice. The slice must be checked.
+    /// The header of each complete batch in the slice, with the batch's byte range within the slice. The
+    /// slice must have been verified.
     pub fn batches(&self) -> impl Iterator<Item = io::Result<(BatchHeader, Range<usize>)>> {
         let mut buffer = Vec::new();
         let mut buffered = 0..0usize;

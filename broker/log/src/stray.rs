@@ -1,4 +1,4 @@
-//! Strays: records that no log has, and for whose deletion there is no [evidence](crate::Evidence). They
+//! Strays: records that belong to no log, but that there is no [reason](crate::Evidence) to delete. Strays
 //! never expire.
 //!
 //! ```text
@@ -7,7 +7,7 @@
 //! <topic>-<partition>/                             a replica that an operator has put here
 //! ```
 //!
-//! Each has a `replica.json`, and those that this version has put there have a [`Note`] too.
+//! Each stray has a `replica.json`. Strays that this version has created also have a [`Note`].
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -23,64 +23,68 @@ use crate::keeping::Origin;
 use crate::replica_dir::{self, ReplicaFile};
 use crate::{Log, LogId};
 
-/// How far a broker raises the leader epochs of an older registry above its logs'. Brokers that are away may
-/// have later ones, and two histories with the same epochs would pass for one.
+/// How far a broker raises the leader epochs of an outdated registry above the epochs in its own logs.
+/// Brokers that are offline may have later epochs, and two histories with the same epochs would be mistaken
+/// for one history.
 pub const EPOCH_GAP: i32 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StrayKind {
     Replica,
-    /// The end of a replica, which its leader lacked.
+    /// The last records of a replica, which were truncated because its leader lacked them.
     Truncation,
 }
 
 #[derive(Clone, Debug)]
 pub struct Stray {
     pub path: PathBuf,
-    /// `None` if its `replica.json` is lost.
+    /// The stray's identity, or `None` if its `replica.json` is lost.
     pub id: Option<LogId>,
     pub kind: StrayKind,
-    /// The size of its segments.
+    /// The total size of the stray's segments, in bytes.
     pub bytes: u64,
-    /// When it became a stray, or was found.
+    /// When the records became a stray, or were found.
     pub since: Timestamp,
     pub origin: Origin,
-    /// Whether it is a truncation of records that producers may have been told of.
+    /// Whether the stray holds truncated records that may have been acknowledged to producers.
     pub is_acknowledged: bool,
-    /// A replica's last leader epoch and its log end, if its note has them.
+    /// A stray replica's last leader epoch and log end offset, if its `stray.json` has them.
     pub(crate) end: Option<(Option<LeaderEpoch>, Offset)>,
-    /// Whether it lies where its replica would, although no checkpoint describes it.
+    /// Whether the stray lies at its replica's usual path, although no checkpoint describes it.
     pub(crate) is_in_place: bool,
-    /// Its closed log, while a full disk keeps it from being moved.
+    /// The replica's closed log, while a full disk prevents the move to `stray/`.
     pub(crate) unmoved: Option<Arc<Log>>,
 }
 
 impl Stray {
-    /// Whether it may have the last copy of acknowledged records. Other truncations are routine after a
-    /// failover.
+    /// Whether the stray may be the last copy of acknowledged records. Other truncated copies are routine
+    /// after a failover.
     pub const fn needs_attention(&self) -> bool {
         let is_replica = matches!(self.kind, StrayKind::Replica);
         self.bytes > 0 && (is_replica || self.is_acknowledged || self.origin.is_registry_behind)
     }
 
-    /// Whether an operator, or a crash, has left it where its replica would be.
+    /// Whether an operator, or a crash, has left the stray at its replica's usual path.
     pub const fn is_in_place(&self) -> bool {
         self.is_in_place
     }
 
-    /// Orders the strays of one partition by how much of it they have, as far as their notes say.
+    /// A sort key that orders the strays of one partition by how far their logs reach, as far as their
+    /// `stray.json` files say.
     pub fn extent(&self) -> impl Ord + use<> {
         (self.bytes > 0, self.end, self.bytes)
     }
 
-    /// Whether it can become a log again.
+    /// Whether the stray can be adopted, and so become a served log again.
     pub const fn is_adoptable(&self) -> bool {
         matches!(self.kind, StrayKind::Replica) && self.id.is_some() && self.unmoved.is_none()
     }
 
-    /// Reads the directory at `path`; `None` if it has neither an identity nor records.
+    /// Reads the stray in the directory at `path`. `None` if the directory has neither an identity nor
+    /// records.
     pub(crate) fn read(disk: &dyn Disk, path: PathBuf, kind: StrayKind, since: Timestamp) -> Option<Self> {
-        // An unreadable stray must not stop its log directory. It counts as one without an identity.
+        // An unreadable stray must not take its log directory offline, so it counts as a stray without an
+        // identity.
         let id = ReplicaFile::read(disk, &path).ok().flatten().and_then(|file| file.log_id());
         let bytes = replica_dir::record_bytes(disk, &path).unwrap_or(0);
         if id.is_none() && bytes == 0 {
@@ -104,15 +108,16 @@ impl Stray {
     }
 }
 
-/// `stray.json`: a line of JSON, and a line with its checksum. Only by its origin does a start know that a
-/// returning registry counts on the stray.
+/// The content of `stray.json`: a line of JSON, and a line with the checksum. The origin is the only way for
+/// a starting broker to know that a registry which has returned still counts on the stray.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Note {
     pub origin: Origin,
-    /// As in [`Stray`].
+    /// Whether the records may have been acknowledged to producers, as in [`Stray`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_acknowledged: bool,
-    /// A replica's last entry in the checkpoint, with what no batch shows, such as its log start.
+    /// A stray replica's last state in the checkpoint. The state includes what the batches don't show, such
+    /// as the log start offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<LogRecord>,
 }
@@ -129,7 +134,7 @@ impl Note {
         file.sync_data()
     }
 
-    /// `None` unless the note is there and intact.
+    /// Reads the `stray.json` in `dir`. `None` unless the file exists and is intact.
     pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> Option<Self> {
         let mode = OpenMode { read_only: true, ..OpenMode::default() };
         let file = disk.open(&dir.join(STRAY_FILE), mode).ok()?;

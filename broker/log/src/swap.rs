@@ -1,8 +1,8 @@
-//! Replaces consecutive segment files by a cleaned one, so that a crash leaves either the old ones or the new
-//! one.
+//! Replaces consecutive segment files by one compacted file, so that a crash leaves either the old files or
+//! the new file.
 //!
-//! 1. The cleaner writes and syncs `<base>.cleaned`. A start removes such a file.
-//! 2. Renaming it to `<base>-<end>.swap` commits the swap. A start completes it from there.
+//! 1. The cleaner writes and syncs `<base>.cleaned`. Recovery removes such a file.
+//! 2. Renaming the file to `<base>-<end>.swap` commits the swap. Recovery completes the swap from here.
 //! 3. The segments and indexes of `base..end` are removed, and the file is renamed to `<base>.log`.
 
 use std::io;
@@ -17,7 +17,7 @@ use crate::file_names::{COPY_EXTENSION, SWAP_SUFFIX};
 use crate::removal::{self, Evidence};
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, file_name};
 
-/// The name that commits a swap of these offsets.
+/// The path of the `.swap` file for these offsets. Renaming a file to this path commits the swap.
 pub(super) fn path(dir: &Path, offsets: &Range<Offset>) -> PathBuf {
     debug_assert!(offsets.start <= offsets.end, "a swap names the segments that it removes");
     dir.join(file_name(offsets.start, "-") + &file_name(offsets.end, SWAP_SUFFIX))
@@ -33,10 +33,11 @@ pub(super) fn base_of(name: &str, suffix: &str) -> Option<Offset> {
     (file_name(base, suffix) == name).then_some(base)
 }
 
-/// Completes a committed swap. It can be repeated after any failure.
+/// Completes a committed swap. The call can be repeated after any failure.
 ///
-/// The first sync makes the name of the swap file durable before an old segment is removed. The second makes
-/// the removals durable before that name is given up, so that no old segment returns beside the new one.
+/// The first directory sync makes the swap file's name durable before an old segment is removed. The second
+/// makes the removals durable before the swap file is renamed, so that no old segment reappears beside the
+/// new segment.
 pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> io::Result<()> {
     let swap = path(dir, offsets);
     if disk.exists(&swap)? {
@@ -54,8 +55,8 @@ pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> 
     disk.sync_dir(dir)
 }
 
-/// Lists a replica's directory, after completing or discarding an interrupted swap.
-/// Only segments are measured.
+/// Lists a replica's directory, after completing or discarding an interrupted swap. Only the segment files'
+/// lengths are looked up.
 pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> {
     let entries = disk.list_measuring(dir, |name| name.ends_with(LOG_SUFFIX))?;
     let mut has_swapped = false;

@@ -1,10 +1,10 @@
-//! The threads that sync the segments of logs which bypass the journal, and the bound on the bytes that wait
-//! for them.
+//! The thread pool that syncs the segments of logs which bypass the journal, and the limit on the bytes that
+//! wait for those syncs.
 //!
 //! A *bypass* has two halves. `sync_held` makes a log's waiting batches durable in their segments.
-//! `finish_sync` then journals references to them, which acknowledge them, or handles the sync's error. So
-//! the pool only has to run both, in that order, for each queued log. A *window* is the number of bytes in
-//! flight that keeps the disk busy.
+//! `finish_sync` then journals references to the batches, which acknowledges them, or handles the sync's
+//! error. So the pool only has to run both halves, in that order, for each queued log. A *window* is the
+//! number of bytes in flight that keeps the disk busy.
 //!
 //! A sync normally begins at once. While the disk's bandwidth is scarce, the logs are synced in *rounds*
 //! instead. Small batches add up between two rounds, and the syncs of a round share the file system's commit
@@ -31,18 +31,19 @@ loggos_metrics::declare! {
         "The duration of one write and sync that bypasses the journal";
 }
 
-/// The bounds of the syncs in flight. A round always has the upper one.
+/// The least and the most syncs in flight at once. A round always uses the maximum.
 const DEPTH_MIN: usize = 3;
 const DEPTH_MAX: usize = 16;
-/// One sync is in flight for so much of the window. Each takes 2 MiB for its direct writes.
+/// One sync may be in flight per this many bytes of the window. Each sync takes 2 MiB of memory for its
+/// direct writes.
 const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;
-/// Producers wait while more than so many windows wait for a sync.
+/// Producers wait while the bytes that await a sync exceed this many windows.
 const BACKLOG_WINDOWS_MAX: usize = 2;
 
-/// A log between the two halves of its bypass.
+/// A log whose segment sync has returned, with the result, but whose references are not journalled yet.
 type Synced = (Arc<Log>, Result<(), LogError>);
 
-/// A queue of logs, each in it at most once.
+/// Syncs the segments of queued logs on its own threads. Each log is in the queue at most once.
 pub(super) struct SyncPool {
     throughput: Arc<Throughput>,
     is_inline: bool,
@@ -57,16 +58,17 @@ struct SyncQueue {
     queue: VecDeque<Arc<Log>>,
     round: Option<Round>,
     pacing: RoundPacing,
-    /// Whether a thread waits for the next round.
+    /// Whether a thread is waiting for the time at which the next round may begin.
     has_timer: bool,
-    /// They start as they are needed.
+    /// The pool's threads, which are started as they are needed.
     threads: Vec<JoinHandle<()>>,
-    /// How many operations the threads have begun, and the numbers of those that have not returned.
+    /// How many operations the threads have begun. `running` has the numbers of the operations that have not
+    /// returned.
     begun: u64,
     running: BTreeSet<u64>,
-    /// Without threads: the sync whose second half is the next step.
+    /// In an inline pool: the sync whose second half the next step runs.
     unfinished: Option<Synced>,
-    /// Woken by being dropped.
+    /// The producers that wait for capacity. Dropping a sender wakes its producer.
     capacity_waiters: Vec<oneshot::Sender<()>>,
     is_closed: bool,
 }
@@ -74,10 +76,11 @@ struct SyncQueue {
 #[derive(Default)]
 struct Round {
     size: usize,
-    /// While the device's budget applies: the logs that have yet to be written out, and those that are.
+    /// While the device throttles bulk writes: the logs that have yet to be written out. `written` has the
+    /// logs that are done.
     unwritten: Vec<Arc<Log>>,
     written: Vec<Arc<Log>>,
-    /// The logs whose sync may begin, and those whose sync has returned.
+    /// The logs whose sync may begin. `synced` has the logs whose sync has returned.
     ready: Vec<Arc<Log>>,
     synced: Vec<Synced>,
 }
@@ -111,12 +114,12 @@ impl SyncPool {
     /// How many syncs may be in flight outside a round.
     fn depth(&self) -> usize {
         let window_bytes = self.throughput.window_bytes();
-        // Directories that share little memory can't each afford the buffers of the least depth.
+        // Log directories that share little memory can't each afford the buffers for `DEPTH_MIN` syncs.
         let least = (DEPTH_MIN * window_bytes / WINDOW_BYTES_MIN).clamp(1, DEPTH_MIN);
         (window_bytes / WINDOW_BYTES_PER_SYNC).clamp(least, DEPTH_MAX)
     }
 
-    /// Queues a sync; false when the pool is closed.
+    /// Queues a sync of the log's segments. Returns false if the pool is closed or the log is gone.
     pub(super) fn request(self: &Arc<Self>, log: &Weak<Log>) -> bool {
         let mut state = self.state.lock();
         if state.is_closed {
@@ -126,7 +129,8 @@ impl SyncPool {
 
         debug_assert!(!state.queue.iter().any(|other| Arc::ptr_eq(other, &log)), "a log is queued once");
         state.queue.push_back(log);
-        // The thread with the timer, or the one that ends the round, looks at the queue next.
+        // No thread needs waking: the thread that waits for the next round, or ends the current round, looks
+        // at the queue next.
         if state.has_timer || state.round.is_some() {
             return true;
         }
@@ -150,7 +154,8 @@ impl SyncPool {
                 self.sync_in_round(state, log);
                 continue;
             }
-            // The thread that begins a round sees it through, and `close` takes what is still queued.
+            // Exiting is safe: the thread that begins a round also finishes it, and `close` syncs the logs
+            // that are still queued.
             if state.is_closed {
                 return;
             }
@@ -168,14 +173,14 @@ impl SyncPool {
 
     fn sync_alone(&self, state: &mut Locked<'_>) {
         let Some(log) = state.queue.pop_front() else { return };
-        // Logs that were queued during a round have woken no thread.
+        // Wake another thread, because logs that were queued during a round have woken none.
         if !state.queue.is_empty() {
             self.requested.notify_one();
         }
         watched(state, move || log.finish_sync(self.timed_sync(&log)));
     }
 
-    /// Waits for the next round's time, and begins it with all logs that are queued by then.
+    /// Waits until the next round may begin, and begins the round with all logs that are queued by then.
     fn begin_round(self: &Arc<Self>, state: &mut Locked<'_>) {
         let backlog = self.backlog.load(Ordering::Acquire);
         if let Some(due) = state.pacing.delayed_until(state.queue.len(), backlog, Instant::now()) {
@@ -189,7 +194,8 @@ impl SyncPool {
         let size = logs.len();
         state.round = Some(Round { size, ..Round::default() });
 
-        // With all data under way, the first sync's commit also has the other files' new lengths.
+        // Start all logs' writes before the first sync. That sync's file system commit then also covers the
+        // other files' new lengths.
         let round = if logs.first().is_some_and(|log| log.device().limits(Bulk::Write)) {
             Round { size, unwritten: logs, ..Round::default() }
         } else {
@@ -208,7 +214,7 @@ impl SyncPool {
         self.requested.notify_all();
     }
 
-    /// Writes out one log of the round. The thread of the last one lets the syncs of all begin.
+    /// Writes out one log of the round. The thread that finishes the last log lets all syncs begin.
     fn write_out_in_round(&self, state: &mut Locked<'_>, log: Arc<Log>) {
         watched(state, || {
             let began = Instant::now();
@@ -224,7 +230,7 @@ impl SyncPool {
         }
     }
 
-    /// Syncs one log of the round. The thread of the last one journals the references of all.
+    /// Syncs one log of the round. The thread that finishes the last log journals the references of all logs.
     fn sync_in_round(&self, state: &mut Locked<'_>, log: Arc<Log>) {
         let result = watched(state, || self.timed_sync(&log));
         let round = state.round.as_mut().expect("a round lasts until all its syncs have returned");
@@ -255,13 +261,14 @@ impl SyncPool {
         result
     }
 
-    /// The number of the oldest sync that is running. It stays the same for as long as the disk stalls.
+    /// The number of the oldest running sync. The number stays the same while the disk stalls, which is how a
+    /// stall is detected.
     pub(super) fn waits_at(&self) -> Option<u64> {
         self.state.lock().running.first().copied()
     }
 
-    /// Does half of a sync, so that a simulation can put anything in between; false when there is nothing to
-    /// do.
+    /// Runs half of a bypass, so that a simulation can put any event between the halves. Returns false if
+    /// there is nothing to do.
     pub(super) fn step(&self) -> bool {
         let mut state = self.state.lock();
         if let Some((log, synced)) = state.unfinished.take() {
@@ -277,7 +284,7 @@ impl SyncPool {
         true
     }
 
-    /// Notes that one log's waiting bytes have changed.
+    /// Updates the pool's backlog, because one log's waiting bytes have changed from `before` to `after`.
     pub(super) fn change_backlog(&self, before: usize, after: usize) {
         debug_assert!(self.backlog.load(Ordering::Acquire) >= before, "the backlog has each log's share");
         if after > before {
@@ -294,7 +301,7 @@ impl SyncPool {
         self.backlog.load(Ordering::Acquire) <= BACKLOG_WINDOWS_MAX * self.throughput.window_bytes()
     }
 
-    /// Returns when the backlog has been below its bound.
+    /// Waits until the backlog has dropped below its limit.
     pub(super) async fn wait_for_capacity(&self) {
         if self.has_capacity() {
             return;
@@ -324,7 +331,7 @@ impl SyncPool {
     }
 }
 
-/// Runs `operation` without the lock, and lists it for [`SyncPool::waits_at`] meanwhile.
+/// Runs `operation` without the pool's lock, and lists the operation for [`SyncPool::waits_at`] meanwhile.
 fn watched<T>(state: &mut Locked<'_>, operation: impl FnOnce() -> T) -> T {
     state.begun += 1;
     let number = state.begun;

@@ -1,7 +1,7 @@
-//! Measures what a log directory's disk sustains under its real load, and publishes what follows from that:
-//! the window, whether to write around the page cache, and whether bandwidth is scarce (write-path.md).
+//! Measures the throughput of a log directory's disk under its real load. The measurement decides the window
+//! (the bytes in flight), whether to use direct I/O, and whether bandwidth is the bottleneck (write-path.md).
 //!
-//! Every flush ends with a write of the journal, so those writes take the samples, and no timer is needed.
+//! Every flush ends with a journal write, so those writes take the samples, and no timer is needed.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
@@ -12,34 +12,37 @@ use loggos_sync::{Instant, Mutex};
 
 use crate::scarcity::{Sample, Scarcity};
 
-/// A sample outlasts the burst that a throttled volume lets through: by its time, or else by its bytes.
+/// A sample lasts this long, or has this many bytes, so that it outlasts the burst that a throttled volume
+/// lets through.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
 const SAMPLE_BYTES: u64 = 128 << 20;
 /// A journal write that takes this long has waited for the disk's bandwidth.
 const CONGESTED_FROM: Duration = Duration::from_millis(3);
-/// For how long the highest rate counts. A volume's burst credits run out.
+/// How long the highest measured rate counts as the disk's bandwidth. The rate expires because a volume's
+/// burst credits run out.
 const BANDWIDTH_VALID_FOR: Duration = Duration::from_secs(600);
 /// From this rate on, copying into the page cache costs more than reading from the disk again.
 const FAST_BYTES_PER_SECOND: u64 = 300_000_000;
-/// A window holds the bytes of this time. Flushes are shorter, so a window that limits the rate grows.
+/// A window holds the bytes that the disk writes in this time. Flushes take less time, so a window that
+/// limits the rate grows.
 const WINDOW_MILLIS: u64 = 64;
 
 #[derive(Default)]
 pub(super) struct Throughput {
-    /// Whether the journal takes its bandwidth from the segments' disk.
+    /// Whether the journal is on the same disk as the segments, and so shares their bandwidth.
     is_journal_shared: bool,
     window_bytes_max: usize,
     pub counts: Counts,
-    /// The time of the syncs in the current sample, in microseconds.
+    /// The time spent in segment syncs during the current sample, in microseconds.
     sync_micros: AtomicU64,
     history: Mutex<History>,
-    /// The highest recent rate, in bytes per second. The disk's bandwidth is at least that.
+    /// The highest recent rate, in bytes per second. The disk's bandwidth is at least this high.
     bandwidth: AtomicU64,
-    /// The verdict of [`Scarcity`], for readers that take no lock.
+    /// A copy of the result of [`Scarcity`], for readers that take no lock.
     is_bandwidth_scarce: AtomicBool,
 }
 
-/// The bytes of the next [`Sample`].
+/// The bytes written by each route since the last [`Sample`].
 #[derive(Default)]
 pub(super) struct Counts {
     pub journalled: ByteCount,
@@ -75,7 +78,8 @@ impl Throughput {
         Self { is_journal_shared, window_bytes_max, ..Self::default() }
     }
 
-    /// For simulations: a fast disk, or one whose bandwidth is scarce. It must not be given journal writes.
+    /// For simulations: a fixed result for a fast disk, or for a disk whose bandwidth is scarce. The caller
+    /// must not report journal writes to the result.
     pub(super) fn assumed(is_bandwidth_scarce: bool) -> Self {
         let assumed = Self::new(false, usize::MAX);
         if is_bandwidth_scarce {
@@ -86,14 +90,15 @@ impl Throughput {
         assumed
     }
 
-    /// The bytes that must be in flight to keep the disk busy, as far as the machine can afford them.
+    /// The bytes that must be in flight to keep the disk busy, limited by the memory that the machine can
+    /// afford.
     #[inline]
     pub(super) fn window_bytes(&self) -> usize {
         let needed = self.bandwidth.load(Ordering::Relaxed) * WINDOW_MILLIS / 1000;
         (needed as usize).clamp(WINDOW_BYTES_MIN, largest_window_bytes()).min(self.window_bytes_max)
     }
 
-    /// Whether the disk has bandwidth to spare for reading fresh records again.
+    /// Whether the disk has spare bandwidth to read fresh records back, so that appends can use direct I/O.
     #[inline]
     pub(super) fn is_fast(&self) -> bool {
         self.bandwidth.load(Ordering::Relaxed) >= FAST_BYTES_PER_SECOND && !self.is_bandwidth_scarce()
@@ -111,8 +116,8 @@ impl Throughput {
     pub(super) fn note_journal_write(&self, write: WriteReport, now: Instant) {
         let mut history = self.history.lock();
 
-        // A fast drive ends even the largest write quickly, so there only a full write shows that producers
-        // wait.
+        // A fast drive finishes even the largest write quickly. On such a drive, only a write of the maximum
+        // size shows that producers wait.
         if write.took >= CONGESTED_FROM || write.is_full {
             history.congested += write.took;
         }
@@ -128,7 +133,8 @@ impl Throughput {
         let mut rate = (flushed as f64 / sample.period.as_secs_f64()) as u64;
         let sync_micros = self.sync_micros.swap(0, Ordering::Relaxed);
         if sample.bypassed >= SAMPLE_BYTES / 2 {
-            // The page cache itself may be what limits the rate, while the disk is mostly idle.
+            // Also count the rate during the syncs alone: the page cache itself may limit the overall rate,
+            // while the disk is mostly idle.
             rate = rate.max(sample.bypassed * 1_000_000 / sync_micros.max(1));
         }
 

@@ -1,4 +1,5 @@
-//! Lookups by timestamp: the first record at or after a time, and the one with the maximum.
+//! Lookups by timestamp, for ListOffsets: the first record at or after a timestamp, and the record with the
+//! maximum timestamp.
 //!
 //! Timestamps rise and fall within a log, and a batch may be deleted in part, so a search continues until a
 //! record matches.
@@ -22,10 +23,10 @@ pub struct TimedOffset {
 }
 
 impl Segments {
-    /// The first record at or after `time` that lies before `upto`. Waits for the disk.
+    /// The first record below offset `upto` whose timestamp is at or after `time`. Waits for the disk.
     ///
     /// # Errors
-    /// `Corrupt`, and the disk's.
+    /// `Corrupt`, and disk errors.
     pub fn offset_at(&self, time: Timestamp, upto: Offset) -> Result<Option<TimedOffset>, LogError> {
         let interval = self.core.index_interval();
         let start = self.core.start();
@@ -53,10 +54,10 @@ impl Segments {
         Ok(None)
     }
 
-    /// The first of the records with the greatest time before `upto`. Waits for the disk.
+    /// The first record with the maximum timestamp among the records below offset `upto`. Waits for the disk.
     ///
     /// # Errors
-    /// `Corrupt`, and the disk's.
+    /// `Corrupt`, and disk errors.
     pub fn latest_by_time(&self, upto: Offset) -> Result<Option<TimedOffset>, LogError> {
         let interval = self.core.index_interval();
         let start = self.core.start();
@@ -71,13 +72,13 @@ impl Segments {
         if greatest.raw() < 0 { Ok(None) } else { self.offset_at(greatest, upto) }
     }
 
-    /// Learns the times of segments that an older version wrote, and that retention has to know. Waits for
-    /// the disk.
+    /// Scans the segments that an older version wrote for their record timestamps, which retention needs.
+    /// Waits for the disk.
     pub fn learn_times(&self) {
         self.timed_segments(self.core.index_interval());
     }
 
-    /// The segments, their times known.
+    /// The log's segments, after any unknown record timestamps have been scanned.
     fn timed_segments(&self, interval: u64) -> Vec<Arc<Segment>> {
         let segments: Vec<Arc<Segment>> = self.read().clone();
         for segment in &segments {
@@ -87,10 +88,11 @@ impl Segments {
     }
 }
 
-/// The first record of a batch at or after `time` and `start`.
+/// The first record of a batch whose timestamp is at or after `time`, and whose offset is at or after
+/// `start`.
 ///
-/// The batch comes from `find_time`, so it reaches both. With log append time, all its records have the
-/// header's time, and none needs to be read.
+/// The batch comes from `find_time`, so it reaches both bounds. With `LogAppendTime`, all records have the
+/// header's timestamp, and none needs to be read.
 pub(super) fn record_at(
     segment: &Segment,
     located: &BatchPosition,

@@ -141,7 +141,7 @@ fn abort(log: &Log, count: usize) {
 #[test]
 fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
     let seeds = Seeds::first(6);
-    // In these two, a crash brings back an index from before a truncation.
+    // With these two seeds, a crash brings back an index from before a truncation.
     let kept = [22, 89].into_iter().filter(|_| !seeds.is_replay());
     seeds.run(seeds.all().chain(kept), |seed| {
         let mut random = StdRng::seed_from_u64(seed);

@@ -10,8 +10,8 @@ use crate::producers::{AbortedTransaction, MarkerSource, MarkerVerdict, Producer
 use crate::{Appended, Log, LogError, LogSlice};
 
 impl Log {
-    /// Appends a marker as the leader of `epoch`. For a duplicate, [`Appended::end`] is the offset after the
-    /// original.
+    /// Appends a transaction marker as the leader of `epoch`. For a duplicate marker, [`Appended::end`] is
+    /// the offset after the original marker.
     ///
     /// # Errors
     /// As [`Log::append_as_leader`].
@@ -28,7 +28,8 @@ impl Log {
 
         let producers = self.producers.lock();
         let state = producers.state(marker.producer_id);
-        // Where producers give the offsets, a needless marker would take the offset of their next record.
+        // In a topic whose producers bring their own offsets, a needless marker would take the offset of
+        // their next record.
         let is_needless = config.offsets_given() && state.is_none_or(|state| state.transaction.is_none());
         if producers.check_marker(marker, source)? == MarkerVerdict::Duplicate || is_needless {
             let base_offset =
@@ -40,7 +41,7 @@ impl Log {
         writer.append_at_end(self, marker.to_batch(now), epoch, &config, now)
     }
 
-    /// The producer state. Appends and reads wait while it is held.
+    /// Locks the producer state. Appends and reads wait while the returned guard is held.
     #[inline]
     pub fn producers(&self) -> impl Deref<Target = Producers> + '_ {
         self.producers.lock()
@@ -63,8 +64,8 @@ impl Log {
                 (producers.aborted_index().start, producers.aborted_index().is_empty())
             };
             let slice = self.read_records(from, upto, limit)?;
-            // Every transaction before `upto` had its marker before this call, so no later entry concerns the
-            // slice.
+            // Every transaction below `upto` had its marker before this call. So if the aborted index was
+            // empty then, no entry that is added later concerns the slice.
             if is_empty {
                 return Ok((slice, Vec::new()));
             }
@@ -73,11 +74,11 @@ impl Log {
             let end = read.end_offset(self.core.index_interval()).map_or(upto, |end| end.min(upto));
             let aborted = self.producers.aborted_transactions(from..end);
 
-            // If the index's start has moved, the read is repeated: the slice may be of a segment that was
-            // removed meanwhile, along with its index entries.
+            // Repeat the read if the aborted index's start has moved: the slice may come from a segment that
+            // was removed meanwhile, along with its index entries.
             if self.producers.lock().aborted_index().start == start {
                 let mut aborted = aborted?;
-                // kafkajs relies on this order, and shows aborted records without it.
+                // kafkajs relies on this order, and otherwise delivers aborted records.
                 aborted.sort_unstable_by_key(|entry| entry.first_offset);
                 return Ok((slice, aborted));
             }
@@ -92,8 +93,9 @@ impl Log {
         writer.changes += 1;
     }
 
-    /// Completes the producer state by the tier's `copy` from before `end`, if that reaches to where the
-    /// state began. A crash before the next checkpoint undoes it. Returns false for bytes that are no copy.
+    /// Completes the producer state from tiered storage's `copy` of the state before `end`, if `end` reaches
+    /// the offset at which this log's state began. A crash before the next checkpoint undoes the change.
+    /// Returns false if `copy` can't be decoded.
     pub fn inherit_producers(&self, copy: Option<&[u8]>, end: Offset) -> bool {
         let Some(other) = copy.map_or(Some(Producers::default()), Producers::from_snapshot) else {
             return false;

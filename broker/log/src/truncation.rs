@@ -1,5 +1,6 @@
-//! Truncation: a follower removes its log's end, or starts at a new offset. The change is in the journal
-//! before a file is touched, so that no record comes back (rule 1 of write-path.md).
+//! Truncation: a follower removes its log's last records, or empties the log and restarts it at a new offset.
+//! The change is in the journal before any file is touched, so that no removed record comes back (rule 1 of
+//! write-path.md).
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Claim;
@@ -28,7 +29,7 @@ impl Writer {
         // An imported segment may share its file with Kafka, so only a copy of it is truncated.
         let kept = log.segments.read().iter().find(|kept| kept.base == segment && position > 0).cloned();
         if let Some(kept) = kept {
-            // Before the journal has the truncation, because a copy may find the disk full.
+            // Copy before the truncation is journalled, because the copy may fail on a full disk.
             kept.unshare().map_err(|error| LogError::io("copy", kept.path(), error))?;
         }
 
@@ -52,7 +53,8 @@ impl Writer {
 }
 
 impl Log {
-    /// Removes everything from `offset` on, including all of a batch that contains it. Waits for the disk.
+    /// Removes all records from `offset` on, including the whole batch that contains `offset`. Waits for the
+    /// disk.
     ///
     /// # Errors
     /// `Full`, and errors that take the directory offline.
@@ -65,7 +67,8 @@ impl Log {
         self.core.check()?;
 
         if offset >= self.log_end() {
-            // An epoch that began here and has no record yet is one that the leader's log lacks.
+            // No record is removed. But drop an epoch that begins at the log end and has no record yet,
+            // because the leader's log lacks that epoch.
             writer.epochs.truncate(self.log_end());
             writer.changes += 1;
             return Ok(());
@@ -86,8 +89,8 @@ impl Log {
         writer.truncate_at(self, room, point)
     }
 
-    /// Empties the log and starts it at `offset`, for a follower whose leader starts elsewhere. Waits for the
-    /// disk.
+    /// Empties the log and restarts it at `offset`, for a follower whose leader has a different log start
+    /// offset. Waits for the disk.
     ///
     /// # Errors
     /// `Full`, and errors that take the directory offline.
@@ -95,13 +98,15 @@ impl Log {
         self.commit.with_room(Claim::Reserve, |room| self.try_restart_at(room, offset))
     }
 
-    /// Each of its changes leaves a valid empty log, so it can be repeated after any of them is refused.
+    /// Each journalled change here leaves a valid empty log, so the whole call can be repeated after the
+    /// journal refuses any change.
     fn try_restart_at(&self, room: &Room<'_>, offset: Offset) -> Result<(), LogError> {
         self.try_truncate_to(room, self.log_start())?;
 
         let mut writer = self.writer.lock();
         writer.check_recorded(self)?;
-        // An empty log can still hold deleted batches, which must not follow the restart in the journal.
+        // An empty log can still hold unflushed batches that were deleted. Those must not follow the restart
+        // in the journal.
         writer.unflushed.journal_held(self);
         if offset < self.log_start() {
             self.compaction.cancel_cleaning(&mut writer)?;
