@@ -18,7 +18,8 @@ impl Activity {
     #[inline]
     pub(super) fn note(&self) {
         if !self.is_noted.load(Ordering::Acquire) {
-            // Under the lock, so that the wake-up can't fall between the waiter's check and its sleep.
+            // Set the flag under the lock, so that the wake-up can't fall between the waiter's check and its
+            // sleep.
             let _waiting = self.waiting.lock();
             self.is_noted.store(true, Ordering::Release);
             self.noted.notify_one();

@@ -30,7 +30,8 @@ use crate::{AbortedTransaction, LogDir, LogError, LogSlice, TimedOffset};
 const DIRECTORY: &str = "cache";
 /// With this interval, the index of 4 GiB of batches takes 4 MiB, and a lookup takes one read.
 const INDEX_INTERVAL: u64 = 16 << 10;
-/// Writes end at multiples of this, so that the kernel takes large pages and clears none of them.
+/// Writes end at multiples of this size, so that the kernel uses large pages and needn't zero any part of
+/// them.
 const WRITE_ALIGNMENT: u64 = 128 << 10;
 const VERIFY_BYTES: u64 = 256 << 10;
 

@@ -19,6 +19,7 @@ pub(super) enum Checked {
     End,
 }
 
+/// Verifies the batches in a range of a file, one batch at a time.
 pub(super) struct Checksums<'a> {
     file: &'a dyn DiskFile,
     path: &'a Path,

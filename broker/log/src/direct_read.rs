@@ -44,6 +44,7 @@ impl Drop for Reservation {
     }
 }
 
+/// The buffer of a direct read, which keeps its memory reserved until the bytes are dropped.
 struct Filled {
     buffer: Buffer,
     _reservation: Reservation,

@@ -99,7 +99,8 @@ impl Written {
         }
 
         debug_assert_eq!(position, self.position + self.batch.len() as u64, "the fragments cover the batch");
-        // Fragments restore only bytes. The reference makes a replay count the batch, so it comes last.
+        // Fragments restore only bytes. The reference makes a replay add the batch to the log, so the
+        // reference comes last.
         entries.push(self.into_reference(id));
     }
 

@@ -92,8 +92,8 @@ impl Epochs {
     /// Whether all records from `offset` on have the same leader epoch, as does the record before them, if
     /// any.
     ///
-    /// A log that may have lost a truncation at or after `offset` keeps such records: one leader writes each
-    /// offset once, so they can't be a mix of two histories.
+    /// A log that may have lost a truncation at or after `offset` can keep such records: a leader writes each
+    /// offset only once, so the records can't be a mix of two histories.
     pub(super) fn is_one_epoch_from(&self, offset: Offset) -> bool {
         let last = self.starts.last();
         // The first epoch starts with the log, so no record precedes it.

@@ -54,6 +54,7 @@ impl IndexEntry {
 /// A search would have to wait for the disk.
 pub(super) struct NotCached;
 
+/// A segment's sparse index. The older entries are in its file, and the newest are only in memory.
 #[derive(Debug)]
 pub(super) struct Index {
     path: PathBuf,

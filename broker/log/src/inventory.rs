@@ -156,6 +156,7 @@ fn find_journal(
     }
 }
 
+/// Collects the replicas of a stopped log directory from its checkpoint, journal and segments.
 struct Reader<'a> {
     files: Arc<OpenFiles>,
     log_dir: &'a Path,
@@ -448,7 +449,8 @@ impl Tracked {
                 if base != self.found.end && !skips_corruption {
                     break;
                 }
-                // A segment's name shows that the offsets before it were assigned.
+                // A segment's file name is its base offset, which shows that all earlier offsets were
+                // assigned.
                 self.found.is_corrupt |= base != self.found.end;
                 self.found.end = self.found.end.max(base);
                 self.location = (base, 0);

@@ -16,6 +16,7 @@ struct ErasureProgress {
     step: Step,
 }
 
+/// How far the running erasure of the journal has come.
 #[derive(Clone, Copy, Default)]
 enum Step {
     #[default]

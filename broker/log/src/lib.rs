@@ -242,7 +242,8 @@ impl Log {
     ) -> Arc<Self> {
         let core = Arc::new(Core::new(id, dir, files, config));
         let segments = Arc::new(Segments::new(&core, &commit));
-        // The log's creation and all its truncations are durable by now, so none lies after this position.
+        // The log's creation and all its truncations are durable by now, so none of those journal entries
+        // lies after this position.
         let reset_at = commit.journal().durable_end();
         core.is_reset_in_journal.store(!commit.is_checkpointed(reset_at), Ordering::Release);
         let unflushed = Unflushed::new(reset_at);

@@ -95,7 +95,7 @@ impl Core {
     /// Where a change joins the journal's queue if the change must follow this log's earlier entries. The
     /// caller holds the writer's lock, so that no entry is added meanwhile.
     ///
-    /// Without a backlog all those entries are durable, so the change may overtake the queue.
+    /// If this log has no journal backlog, all its entries are durable, so the change may overtake the queue.
     pub(super) fn order_after_entries(&self) -> Order {
         if self.journal_backlog.load(Ordering::Relaxed) == 0 { Order::First } else { Order::Last }
     }

@@ -40,6 +40,7 @@ impl FlushPolicy for TopicConfig {
     }
 }
 
+/// A segment's size and timestamps, from which rolling, retention and compaction are decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentFacts {
     pub base: Offset,

@@ -127,7 +127,8 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
         }
     }
 
-    // For each of the two kinds, the lowest rank that is evicted, if the kind is over its limit.
+    // For the older states and for the recent states: the lowest rank that is evicted, if that kind is over
+    // its limit.
     let cutoffs = [(others, limit), (recent, limit.saturating_mul(RECENT_FACTOR))]
         .map(|(mut ranks, limit)| (ranks.len() > limit).then(|| *ranks.select_nth_unstable(limit).1));
     if cutoffs.iter().all(Option::is_none) {

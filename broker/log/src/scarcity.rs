@@ -66,6 +66,7 @@ pub(super) struct Scarcity {
     pause: Duration,
 }
 
+/// A period in which backlogged logs bypass the journal, to measure whether that is faster.
 #[derive(Debug, Default)]
 struct Trial {
     /// The rate through the journal before the trial. `best_rate` is the highest rate during the trial.

@@ -73,6 +73,7 @@ struct SyncQueue {
     is_closed: bool,
 }
 
+/// The logs that are synced together in one round, by the stage that each log has reached.
 #[derive(Default)]
 struct Round {
     size: usize,
@@ -85,6 +86,7 @@ struct Round {
     synced: Vec<Synced>,
 }
 
+/// The held lock on the pool's queue.
 type Locked<'a> = MutexGuard<'a, SyncQueue>;
 
 impl SyncPool {

@@ -27,6 +27,7 @@ const FAST_BYTES_PER_SECOND: u64 = 300_000_000;
 /// limits the rate grows.
 const WINDOW_MILLIS: u64 = 64;
 
+/// The measured throughput of a log directory's disk.
 #[derive(Default)]
 pub(super) struct Throughput {
     /// Whether the journal is on the same disk as the segments, and so shares their bandwidth.
@@ -65,6 +66,7 @@ impl ByteCount {
     }
 }
 
+/// The state that the measurement carries from one sample to the next.
 #[derive(Default)]
 struct History {
     sample_began: Option<Instant>,

@@ -56,7 +56,7 @@ fn end(log: &Log, producer_id: ProducerId, committed: bool) -> Result<(), LogErr
     log.append_marker(&marker, MarkerSource::CoordinatorV1, LEADER, NOW).map(drop)
 }
 
-/// The last stable offset and the aborted transactions by their definitions.
+/// Computes the expected last stable offset and aborted transactions by scanning the log's batches.
 fn scan(log: &Log, high_watermark: Offset) -> (Offset, Vec<AbortedTransaction>) {
     let mut open = BTreeMap::new();
     let mut stable = high_watermark;

@@ -174,9 +174,9 @@ impl Writer {
             incarnation: id.incarnation,
             start: log.log_start(),
             end: log.log_end(),
-            // Truncations and moves of the start are journalled and applied under the writer's lock, and a
-            // batch is appended before it is journalled. So this record includes all of the log's durable
-            // entries.
+            // Truncations and moves of the log start are journalled and applied under the writer's lock, and
+            // a batch is appended before it is journalled. So this state reflects all of the log's durable
+            // journal entries.
             since: log.commit.journal().durable_end(),
             active: active.map_or(log.log_end(), |active| active.base),
             active_len: active.map_or(0, |active| active.len),

@@ -44,7 +44,7 @@ pub struct CleanerResources<'a> {
     pub offset_map_bytes: usize,
     /// Random bytes that key the offset map's hash.
     pub hash_secret: [u8; 16],
-    /// Called with the size of each read, without any lock held. It may sleep.
+    /// A throttle that is called with the size of each read, without any lock held. The throttle may sleep.
     pub throttle: &'a mut dyn FnMut(usize),
 }
 

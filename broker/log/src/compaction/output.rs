@@ -83,7 +83,8 @@ impl Output {
     /// Adds a batch to the current run of removed batches. Callers pass every batch in order, to this method
     /// or to `keep`, so a run never covers a batch that stays.
     pub(crate) fn remove(&mut self, header: &BatchHeader) {
-        // A run ends with its leader epoch, because followers learn the epochs from the batches.
+        // A run of removed batches never spans two leader epochs, because followers learn the epochs from the
+        // batches.
         if let Some(run) = &mut self.removed
             && run.leader_epoch == header.leader_epoch
             && let Ok(count) = i32::try_from(header.next_offset().raw() - run.base_offset.raw())

@@ -34,6 +34,7 @@ struct Source {
 
 type Visitor<'a> = dyn FnMut(&Batch) -> Result<ControlFlow<()>, LogError> + 'a;
 
+/// One running compaction pass over a log.
 pub(super) struct Pass<'a, 'r> {
     pub log: &'a Log,
     /// The log's state when the pass began.

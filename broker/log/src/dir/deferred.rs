@@ -14,6 +14,7 @@ use crate::checkpoint::LogRecord;
 use crate::entry::Replica;
 use crate::{LogError, LogId, Recorded, parallel, recovery};
 
+/// The logs of a log directory whose recovery is deferred until after startup.
 pub(super) struct Deferred {
     /// The replicas that are not served yet. A replica that is recovered and only waits for its checkpoint is
     /// in the directory's `logs` too.

@@ -115,6 +115,7 @@ pub struct LogDir {
     maintenance: Mutex<Option<JoinHandle<()>>>,
 }
 
+/// The state of an open log directory, which its maintenance thread and future logs share.
 struct Inner {
     disk: Arc<dyn Disk>,
     files: Arc<OpenFiles>,

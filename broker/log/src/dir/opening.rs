@@ -108,7 +108,8 @@ impl LogDir {
         journal_location.advance_age(disk.as_ref(), path, false)?;
 
         let journal = replay_journal(&disk, &journal_location, options, from, &mut recovery)?;
-        // The fence names a position that was durable, so a journal that ends before it has lost entries.
+        // The replay fence names a position that was durable, so a journal that ends before the fence has
+        // lost entries.
         let is_short = journal.durable_end() < fence;
         let is_found = journal_location.is_separate() && journal_location.relation == Relation::Same;
         if is_short || (is_found && may_be_stale(&journal, from, fence)) {

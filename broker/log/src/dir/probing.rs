@@ -35,6 +35,7 @@ pub struct DiskStatus {
     pub waits: [Option<u64>; 3],
 }
 
+/// The files with which a log directory tests whether its disks take writes.
 #[derive(Default)]
 pub(super) struct Probing {
     /// The probe file. It is kept open, so that a probe needs neither a new descriptor nor a new inode.

@@ -10,6 +10,7 @@ use loggos_sync::{Mutex, thread};
 use crate::entry::Replica;
 use crate::removal::{self, Evidence};
 
+/// Removes the directories of deleted replicas in the background.
 pub(super) struct Remover {
     disk: Arc<dyn Disk>,
     /// The directories that wait for removal. `None` while no thread runs.

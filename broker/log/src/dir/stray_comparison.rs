@@ -121,6 +121,7 @@ fn bytes_after(segments: &[Arc<Segment>], (first, position): Position) -> u64 {
     segments[first..].iter().map(|segment| segment.len()).sum::<u64>().saturating_sub(position)
 }
 
+/// Reads the leader's batches, and compares them with a stray's batches in order.
 struct Leader<'a> {
     comparison: Comparison<'a>,
     trusts_removals: bool,

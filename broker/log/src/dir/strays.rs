@@ -18,6 +18,7 @@ use crate::{Log, LogError, aside, replica_dir};
 
 type PartitionKey = (TopicId, PartitionId);
 
+/// The strays that a log directory knows of.
 #[derive(Default)]
 pub(super) struct Strays {
     /// The known strays. Never locked during I/O.
@@ -28,6 +29,7 @@ pub(super) struct Strays {
     has_unmoved: AtomicBool,
 }
 
+/// A log directory's strays, by path and by topic partition.
 #[derive(Default)]
 struct Index {
     by_path: BTreeMap<PathBuf, Stray>,

@@ -8,6 +8,7 @@ use thiserror::Error;
 
 use super::formats::Malformed;
 
+/// Why Kafka's partition directories can't be imported into a log directory.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum ImportError {

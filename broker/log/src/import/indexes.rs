@@ -5,9 +5,10 @@
 //! .index      last offset of an append, minus the base u32 | position of the append u32
 //! .timeindex  greatest time so far i64                     | offset of that record, minus the base u32
 //! ```
-//! Kafka adds to the first after every few KiB of appends. It adds to the second at those appends, and once
-//! more when it closes the segment, but only if the greatest time has risen. So the last time entry up to an
-//! indexed offset has the greatest time up to there, and the very last one that of the segment.
+//! Kafka adds to `.index` after every few KiB of appends. Kafka adds to `.timeindex` at the same appends, and
+//! once more when it closes the segment, but only if the maximum timestamp has risen. So the last time entry
+//! up to an indexed offset has the maximum timestamp up to that offset, and the very last entry has the
+//! segment's maximum.
 //!
 //! Neither file has a checksum, so no offset or position is copied from them. The files only say where to
 //! read batch headers: our index entries and the segment's end offset come from those headers. Timestamps are

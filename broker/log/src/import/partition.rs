@@ -230,6 +230,7 @@ fn create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
     disk.open(path, OpenMode { create: true, unshared: true, ..OpenMode::default() })
 }
 
+/// Links or copies one Kafka partition's segments into a replica's directory.
 struct Writer<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
@@ -322,6 +323,7 @@ impl Writer<'_> {
     }
 }
 
+/// Writes and indexes one copied segment.
 struct Output {
     file: Arc<dyn DiskFile>,
     offsets: Range<Offset>,

@@ -51,6 +51,7 @@ pub(super) struct Survey {
     pub torn_bytes: u64,
 }
 
+/// Reads the files of one Kafka partition, to find its segments, epochs and producers.
 struct Surveyor<'a> {
     disk: &'a dyn Disk,
     source: &'a KafkaPartition,

@@ -26,7 +26,7 @@ use crate::Isolation;
 use crate::file_system_sync::FileSystemSync;
 pub(super) use durability::Unsynced;
 
-/// Runs work that waits for the disk, so that the other tasks of the calling thread don't wait with it.
+/// Runs work that waits for the disk in such a way that the calling thread's other async tasks keep running.
 pub type RunBlocking = fn(&mut dyn FnMut());
 
 pub(super) struct OpenFiles {
@@ -36,7 +36,7 @@ pub(super) struct OpenFiles {
     limit: AtomicUsize,
     /// The open files in eviction order; some may have been closed or removed meanwhile.
     queue: Mutex<VecDeque<Weak<SegmentFile>>>,
-    /// Files that have left the queue, and stay open until their sync returns.
+    /// How many files have left the queue, but stay open until their sync returns.
     closing: AtomicUsize,
     run_blocking: OnceLock<RunBlocking>,
     pub isolation: Isolation,

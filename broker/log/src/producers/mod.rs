@@ -239,7 +239,8 @@ impl Producers {
         self.remove_where(|state| state.last_active() < before) > 0
     }
 
-    /// Removes the producers that meet `condition` and have no open transaction, and returns their number.
+    /// Removes the producers that meet `condition` and have no open transaction. Returns how many were
+    /// removed.
     pub(super) fn remove_where(&mut self, mut condition: impl FnMut(&ProducerState) -> bool) -> usize {
         let count = self.states.len();
         self.states.retain(|_, state| state.transaction.is_some() || !condition(state));

@@ -45,6 +45,7 @@ pub(super) enum Found {
     Intact(Checkpoint),
 }
 
+/// The state of a log directory's recovery, from the checkpoint to the end of the journal.
 pub(super) struct Recovery {
     files: Arc<OpenFiles>,
     path: PathBuf,

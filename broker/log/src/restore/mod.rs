@@ -486,7 +486,7 @@ impl Recovering {
                 }
             }
 
-            // A segment's name shows that the offsets before it were assigned.
+            // A segment's file name is its base offset, which shows that all earlier offsets were assigned.
             match next {
                 Some(next) if next == self.end => {}
                 Some(next) if self.is_suspect() && (self.end..=upto).contains(&next) => self.skip_to(next),

@@ -204,7 +204,7 @@ impl<'a> Scanner<'a> {
                 continue;
             }
 
-            // The checksum leaves the base offset out, so the following batch has to confirm it.
+            // The checksum doesn't cover the base offset, so the following batch has to confirm that offset.
             let is_confirmed = match self.header_at(end)? {
                 Some(following) => following.base_offset == next,
                 // The batch is the segment's last. If it is right at `position`, its unexpected base offset

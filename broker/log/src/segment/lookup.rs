@@ -229,7 +229,8 @@ impl Segment {
         })?;
         let found = found?;
 
-        // Whole batches fill a segment, unless it was truncated meanwhile.
+        // A segment consists of whole batches, so stopping early means corruption, unless the segment was
+        // truncated meanwhile.
         if found.is_none() && stopped < end && end <= self.len() {
             return Err(corrupt("a batch reaches beyond its segment"));
         }

@@ -29,6 +29,7 @@ pub(super) struct Postponed {
     writes: Mutex<Option<Arc<Writes>>>,
 }
 
+/// The bytes of a segment that wait in memory for disk space.
 #[derive(Clone, Default)]
 struct Writes {
     /// Whether the file's creation is postponed too. Any file at the segment's path then doesn't belong to
