@@ -43,12 +43,12 @@ enum Subcommands {
     Console(Box<loggos_console::standalone::Options>),
     /// Ship log files, syslog, the journal and this machine's metrics to a topic
     Agent(Box<loggos_agent::Options>),
-    /// Copy topics of another cluster, record by record at the same offsets
+    /// Copy topics from one cluster to another, and keep their offsets
     Mirror(Box<loggos_mirror::Options>),
     /// Move from a running Kafka cluster to Loggos, and back
     #[command(subcommand)]
     Migrate(Box<loggos_migrate::Step>),
-    /// Drain a topic into Parquet, JSON lines or raw files, each record once
+    /// Export a topic to Parquet, JSON lines or raw files, each record once
     Load(Box<loggos_load::Options>),
     /// Turn the files of a stopped Kafka or ZooKeeper into a data directory
     #[command(subcommand)]

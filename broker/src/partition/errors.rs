@@ -5,7 +5,7 @@ use loggos_protocol::kafka::ErrorCode;
 use super::append_policy::Rejection;
 use crate::log::{LogError, SequenceError};
 
-const FENCED: &str = "the topic is a mirror's copy; it takes records once loggos.append.offsets is assigned";
+const FENCED: &str = "the topic is a mirror's copy; to allow producers, set loggos.append.offsets=assigned";
 
 #[derive(Clone, Copy, Debug)]
 pub enum AppendError {

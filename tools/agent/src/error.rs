@@ -45,9 +45,9 @@ pub enum AgentError {
     OpenPositions(PathBuf, #[source] io::Error),
     #[error("the spool in {}: {}", .0.display(), .1)]
     OpenSpool(PathBuf, #[source] io::Error),
-    #[error("positions can't be kept: {0}")]
+    #[error("can't save the files' read positions in state-dir: {0}")]
     Positions(#[source] io::Error),
-    #[error("the spool can't be kept: {0}")]
+    #[error("can't use the spool in state-dir: {0}")]
     Spool(#[source] io::Error),
     #[error("can't handle signals: {0}")]
     Signals(#[source] io::Error),
@@ -60,7 +60,7 @@ pub enum AgentError {
     /// `--once` ended with faults: the reason of each, by subject.
     #[error("the run ended with faults")]
     Faults(BTreeMap<String, String>),
-    #[error("{bootstrap} takes no records")]
+    #[error("can't deliver records to {bootstrap}")]
     Undeliverable { bootstrap: String },
     #[error("{path} was not read: {detail}{}", more_paths(*.others))]
     Unread { path: Arc<str>, detail: Box<str>, others: u64 },

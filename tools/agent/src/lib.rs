@@ -103,10 +103,10 @@ const HTTP_STOP_DEADLINE: Duration = Duration::from_millis(200);
 /// The command-line options; the file has the rest.
 #[derive(Args, Clone, Debug)]
 pub struct Options {
-    /// Files to follow, as shell patterns (quote them: the agent looks for new ones itself)
+    /// Files to follow, as shell patterns. Quote the patterns, so that the agent also finds new files
     paths: Vec<String>,
 
-    /// The TOML file with everything else: see docs/guides/agent.md
+    /// A TOML file with inputs and further settings: see docs/guides/agent.md
     #[arg(long, env = "LOGGOS_AGENT_CONFIG", value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -132,7 +132,7 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
     client_config: Option<PathBuf>,
 
-    /// The topic of every input that names none
+    /// The topic for inputs that don't name their own
     #[arg(long, value_name = "TOPIC")]
     topic: Option<String>,
 
@@ -140,7 +140,7 @@ pub struct Options {
     #[arg(long, env = "LOGGOS_AGENT_HOST", value_name = "NAME")]
     host: Option<String>,
 
-    /// Where positions and the spool are kept
+    /// The directory for the files' read positions and for unacknowledged records; use a persistent disk
     #[arg(long, value_name = "DIR")]
     state_dir: Option<PathBuf>,
 

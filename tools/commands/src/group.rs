@@ -22,19 +22,19 @@ pub enum Command {
     List(Shown<List>),
     /// Print a group's members, their partitions, the lag, and why it is stuck
     Describe(Shown<Named>),
-    /// Show new committed offsets for a group, and set them with --execute
+    /// Reset a group's committed offsets; only a preview unless you add --execute
     #[command(alias = "seek", after_help = group_reset::EXAMPLES)]
     ResetOffsets(Box<With<group_reset::Options>>),
-    /// Take the partitions from a group's members for a while, without stopping them
+    /// Pause a group: revoke its consumers' partitions, without stopping the consumers
     #[command(after_help = group_pause::EXAMPLES)]
     Pause(With<group_pause::Options>),
     /// End a group's pause
     Resume(Named),
     /// Change a group's configs, such as its back-off and its dead-letter topic, or print them
     Configure(With<group_configure::Options>),
-    /// Return the dead letters of a share group to it, except those that an earlier run has returned
+    /// Deliver a share group's dead letters again, except those that an earlier redrive has delivered
     Redrive(With<group_redrive::Options>),
-    /// Delete a group without members and its offsets, all idle groups with a prefix, or one topic of a group
+    /// Delete a group without members, all idle groups with a prefix, or a group's offsets in one topic
     Delete(With<group_delete::Options>),
 }
 

@@ -39,12 +39,12 @@ pub struct Options {
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     backoff: Option<Duration>,
 
-    /// With `key`, let a share group finish each key's records one after the other
+    /// With `key`, a share group delivers the records of each key one at a time, in order
     #[arg(long, value_name = "ORDER", value_parser = ["key", "none"])]
     order: Option<String>,
 
-    /// Copy the records that a share group rejects or gives up on to dlq.GROUP, or to TOPIC. It is created
-    /// if need be
+    /// Copy a share group's records that are rejected or out of attempts to the topic dlq.GROUP, or to TOPIC.
+    /// The topic is created if it doesn't exist
     #[arg(long, value_name = "TOPIC", require_equals = true, num_args = 0..=1, value_parser = topic_name)]
     dead_letter: Option<Option<TopicName>>,
 }

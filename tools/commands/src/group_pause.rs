@@ -41,12 +41,12 @@ pub struct Options {
 #[derive(Args)]
 #[group(skip)]
 pub struct Pausing {
-    /// How long to wait for the members of a paused group to give up their partitions
+    /// How long to wait for the group's consumers to release their partitions
     #[arg(long, value_name = "DURATION", value_parser = duration, default_value = "60s")]
     pub timeout: Duration,
 
-    /// Pause even where consumers may skip what arrives meanwhile, for lack of a commit, and commit nothing
-    /// in a topic without any commit
+    /// Pause even if a partition has no committed offset; its consumer may then skip the records that arrive
+    /// during the pause. Nothing is committed in a topic in which the group has no offsets
     #[arg(long)]
     allow_data_loss: bool,
 }

@@ -14,12 +14,12 @@ use crate::Failure;
 #[derive(Args)]
 #[group(skip)]
 pub struct Options {
-    /// Where a record no longer exists, produce its letter's copy to the source partition, where every group
-    /// sees it; skip a letter without a copy
+    /// If the original record is deleted, produce the dead letter's copy to the original partition, where
+    /// every group receives it. Dead letters without a copy are skipped
     #[arg(long)]
     republish: bool,
 
-    /// Only count the letters that would be returned
+    /// Only count the dead letters that would be delivered again
     #[arg(long)]
     dry_run: bool,
 }

@@ -35,11 +35,11 @@ use crate::{Failure, ends, group_configure, group_offsets_file, preview, table};
 pub const EXAMPLES: &str = "Examples:
   Show what a replay of the last six hours would read:
     loggos group reset-offsets billing --to-time 6h
-  Do it, while the group's consumers run:
+  Run that replay, while the group's consumers keep running:
     loggos group reset-offsets billing --to-time 6h --pause --execute
   Skip the record on which the group is stuck in partition 2:
     loggos group reset-offsets billing -t orders:2 --shift-by 1 --pause --execute
-  Let a new group begin where another one stands:
+  Start a new group at the offsets of another group:
     loggos group reset-offsets billing-v2 --to-group billing --execute";
 
 const UPTAKE_POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -100,21 +100,21 @@ struct Target {
     #[arg(long, value_name = "OFFSET", value_parser = clap::value_parser!(i64).range(0..))]
     to_offset: Option<i64>,
 
-    /// To any of these: beginning, end, an offset or a time
+    /// To a position: beginning, end, an offset or a time
     #[arg(long, value_name = "POSITION")]
     to: Option<TypedPosition>,
 
-    /// To the first record of this long ago: 90s, 15m, 1h30m, 2d
+    /// To the first record at or after this long ago: 90s, 15m, 1h30m, 2d
     #[arg(long, value_name = "DURATION", value_parser = duration)]
     by_duration: Option<Duration>,
 
-    /// This many offsets on from the committed one, or back if it is negative. A shift forward passes at
-    /// least the next record
+    /// Move the committed offset forward by N, or back if N is negative. A positive N skips at least one real
+    /// record, even across transaction markers and compaction's gaps
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     shift_by: Option<i64>,
 
-    /// To the offsets in a file, or in stdin with -: lines of [GROUP,]TOPIC,PARTITION,OFFSET, or those in
-    /// which a broker has logged the group's former offsets
+    /// To the offsets in a file, or in stdin with -. Each line is [GROUP,]TOPIC,PARTITION,OFFSET, or a
+    /// `former offsets` line from a broker's log
     #[arg(long, value_name = "FILE")]
     from_file: Option<PathBuf>,
 
@@ -245,8 +245,9 @@ pub async fn run(admin: &Admin, group: &GroupId, options: Options) -> Result<(),
     let mut released = Ok(());
     if !options.execution.execute {
         if pauses && status.until.is_none() {
-            plan.notes
-                .push(format!("Group '{group}' reads on until it is paused, so these numbers may change."));
+            plan.notes.push(format!(
+                "Group '{group}' keeps consuming until it is paused, so these numbers may change."
+            ));
         } else if is_running {
             let remedy = remedy_for_members(&status);
             plan.notes.push(format!("Group '{group}' has members, so --execute is refused; {remedy}."));
@@ -459,7 +460,7 @@ impl Reset<'_> {
             _ if topics.is_empty() => {
                 format!("group '{group}' has committed nothing; say which topics with --topic")
             }
-            _ => format!("--shift-by: group '{group}' has committed nothing there"),
+            _ => format!("--shift-by: group '{group}' has committed nothing in the chosen partitions"),
         }))
     }
 
@@ -538,9 +539,10 @@ impl Reset<'_> {
 
         if !unfetched.is_empty() {
             complain(&format!(
-                "warning: the offsets are set, but no consumer has fetched those of {} yet. Either the \
-                 application has not polled since, and will follow the reset, or it seeks to its own positions, \
-                 which overrides the reset. See `loggos group describe` before you repeat it",
+                "warning: the reset is stored, but no consumer has fetched the new offset of {} yet. \
+                 Either the application has not polled since, and will follow the reset, or it seeks to its \
+                 own positions, which overrides the reset. \
+                 See `loggos group describe` before you repeat the reset",
                 some_of(&unfetched)
             ));
         }

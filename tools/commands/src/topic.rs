@@ -54,12 +54,12 @@ pub enum Command {
     /// Create a topic that begins with a tiered topic's records, without copying them
     #[command(after_help = FORK_EXAMPLES)]
     Fork(Fork),
-    /// Show which records lie before an offset or a time, and delete them with --execute
+    /// Delete the records before an offset or a time; only a preview unless you add --execute
     #[command(alias = "trim-prefix")]
     DeleteRecords(topic_records::Options),
     /// Move a topic's replicas to other brokers or disks, or change its replication factor
     Reassign(reassign::Options),
-    /// Give partitions their preferred leaders back, or with --unclean give them any leader
+    /// Elect the preferred leaders, or with --unclean elect out-of-sync replicas for offline partitions
     #[command(after_help = topic_elect::EXAMPLES)]
     ElectLeaders(Shown<topic_elect::Options>),
 }

@@ -52,16 +52,16 @@ pub struct Options {
     #[arg(value_name = "NAME", value_parser = topic_name)]
     topics: Vec<TopicName>,
 
-    /// All topics, which an unclean election doesn't take by default
+    /// All topics; --unclean needs this flag or the topics' names
     #[arg(long, conflicts_with = "partition")]
     all_topics: bool,
 
-    /// Only these partitions of them
+    /// Only these partitions of each topic
     #[arg(long, short = 'p', alias = "partitions", value_name = "N,...", value_delimiter = ',', requires = "topics", value_parser = partition)]
     partition: Vec<PartitionId>,
 
-    /// Give partitions without a leader the live replica whose log goes furthest, which loses the records
-    /// that it lacks; only shown without --execute
+    /// In partitions without a leader, elect the most complete live replica. Records that this replica lacks
+    /// are lost. Only a preview unless you add --execute
     #[arg(long, requires = "scope")]
     unclean: bool,
 

@@ -15,13 +15,13 @@ use crate::store_types::StoreError;
 pub enum LoadError {
     #[error("'{0}' is not a topic's name")]
     InvalidTopic(String),
-    #[error("--decode needs another --format than raw, which has no room for errors")]
+    #[error("--decode needs another --format than raw, which can't store decoding errors")]
     RawDecoded,
     #[error(transparent)]
     ClientConfig(#[from] ClientConfigError),
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("taking part in the group: {0}")]
+    #[error("can't join or stay in the consumer group: {0}; see any error above, and check this user's ACLs")]
     Group(#[from] ConsumerError),
     #[error(transparent)]
     Http(#[from] HttpError),

@@ -101,8 +101,8 @@ pub struct Options {
     /// The topic
     topic: String,
 
-    /// A directory, or a URL: s3://BUCKET/PREFIX, gs://…, az://…; files are
-    /// TOPIC/partition=N/FIRST-NEXT.parquet in it
+    /// Where to write: a directory, or a URL such as s3://BUCKET/PREFIX, gs://… or az://…. The files go into
+    /// TOPIC/partition=N/
     #[arg(long, value_name = "DIR|URL")]
     to: String,
 
@@ -110,14 +110,15 @@ pub struct Options {
     #[arg(long, value_enum, default_value = "parquet")]
     format: Format,
 
-    /// Whether Parquet's keys, values and headers are text or bytes; fixed by the first run
+    /// Whether Parquet's keys, values and headers are text or bytes; can't be changed after the first run
     #[arg(long, value_enum, value_name = "TYPE", default_value = "auto")]
     column_type: ColumnType,
 
     #[command(flatten)]
     schemas: DecodeOptions,
 
-    /// Directories by the records' date in UTC, as Hive, Spark and DuckDB read them; fixed by the first run
+    /// Put the files into directories by the records' date in UTC, for Hive, Spark and DuckDB; can't be
+    /// changed after the first run
     #[arg(long, value_enum, value_name = "PERIOD")]
     partition_by: Option<Period>,
 
@@ -133,12 +134,12 @@ pub struct Options {
     #[arg(long, value_name = "S", default_value_t = 60)]
     max_seconds: u64,
 
-    /// Keep loading new records; by default it stops at the end offsets that it saw at the start
+    /// Keep loading new records; by default a run loads only the records that existed at its start
     #[arg(long)]
     follow: bool,
 
-    /// Where a partition without files begins: beginning, end, an offset, or a time: 2d, '2026-01-31 12:00'
-    /// (UTC), RFC 3339, @MILLISECONDS
+    /// Where to start in a partition that has not been loaded before: beginning, end, an offset, or a time:
+    /// 2d, '2026-01-31 12:00' (UTC), RFC 3339, @MILLISECONDS
     #[arg(long, value_name = "POSITION", default_value = "beginning")]
     since: TypedPosition,
 
@@ -146,15 +147,16 @@ pub struct Options {
     #[arg(long, value_name = "POSITION")]
     rewind: Option<TypedPosition>,
 
-    /// Divide the partitions with other runs, as a member of this consumer group
+    /// Share the partitions with the other runs that join this consumer group. Progress is stored beside the
+    /// files, so the group commits no offsets
     #[arg(long, value_name = "NAME", conflicts_with_all = ["share", "rewind"])]
     group: Option<String>,
 
-    /// Divide the partitions with other runs by a fixed rule, such as 2/3
+    /// Load a fixed share of the partitions, without a group: 2/3 is the second of three runs
     #[arg(long, value_name = "I/N", value_parser = Share::parse)]
     share: Option<Share>,
 
-    /// Partitions that are loaded in parallel (with --follow all are)
+    /// How many partitions to load at a time; --follow loads all at once
     #[arg(long, value_name = "N", default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..))]
     parallel: u32,
 

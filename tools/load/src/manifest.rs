@@ -25,7 +25,7 @@ const VERSION: u32 = 3;
 pub enum ManifestError {
     #[error(transparent)]
     Json(#[from] serde_json::Error),
-    #[error("{first} to {next} are no offsets of a file")]
+    #[error("{first} to {next} is not a valid range of offsets for a file")]
     InvalidSpan { first: i64, next: i64 },
     #[error("it has version {0}, and this program knows {known}", known = VERSION)]
     Version(u32),

@@ -18,8 +18,8 @@ use crate::output::{self, count, joined};
 use crate::{checks, groups};
 
 /// No request can list a cluster's clients, so the plan can only say where to look.
-const OLDER_CLIENTS: &str = "older clients keep working, but converting their records costs CPU; Kafka's metric \
-                             DeprecatedRequestsPerSec names them";
+const OLDER_CLIENTS: &str = "if you have older clients, they keep working, but converting their records \
+                             costs CPU; Kafka's metric DeprecatedRequestsPerSec names them";
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 const VALIDATION_TIMEOUT_MS: i32 = 10_000;

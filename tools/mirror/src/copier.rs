@@ -375,7 +375,7 @@ impl Copier {
                     reserved = tracing::field::Empty,
                     partition = %source_tp,
                     log_start = %flow.copy.position,
-                    "records were deleted before their turn; continuing at the log start"
+                    "records were deleted before they were mirrored; continuing at the log start"
                 );
                 has_gap = true;
             }

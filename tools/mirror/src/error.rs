@@ -45,7 +45,7 @@ pub enum SourceError {
     /// With `--once`, a failed login or an error that persists. Otherwise it is retried.
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("the group doesn't take this mirror: {0}")]
+    #[error("can't join or stay in the consumer group of --group: {0}")]
     Group(#[source] ConsumerError),
     #[error(transparent)]
     Recreated(Recreated),
@@ -72,7 +72,7 @@ pub enum Trouble {
     /// Another mirror was quicker, or the copy was opened. Reading its end again tells which.
     #[error("{0}: {1}")]
     Overtaken(TopicPartition, #[source] ClientError),
-    #[error("{0} takes no transaction markers: {1}")]
+    #[error("the target rejects transaction markers for {0}: {1}")]
     NoMarkers(TopicPartition, #[source] ClientError),
     #[error("topic {0} is not ready in the target")]
     NotReady(TopicName),
@@ -104,7 +104,7 @@ pub enum Trouble {
     Truncated { partition: TopicPartition, target: TopicPartition, from: Offset, to: Offset },
     #[error(
         "a record for offset {expected} of {target} was written at {found}: another producer writes there, and from \
-         {expected} on it is no mirror any more; delete the topic and let the mirror make it again"
+         {expected} on the copy differs from its source; delete the copy, and the mirror creates it again"
     )]
     OtherWriter { target: TopicPartition, expected: Offset, found: Offset },
     #[error("{0} has records that its copy lacks, and the copy has been opened for producers")]

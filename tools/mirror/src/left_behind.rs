@@ -40,7 +40,7 @@ pub async fn warn(source: &str, spec: &Spec) {
     ];
     let found = Vec::from_iter(found.into_iter().flatten());
     if !found.is_empty() {
-        tracing::warn!(source, "left behind: {}; `loggos migrate` moves access too", found.join(", "));
+        tracing::warn!(source, "left behind: {}; `loggos migrate` copies those too", found.join(", "));
     }
 
     let names = groups.unwrap_or_default();

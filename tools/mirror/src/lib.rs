@@ -93,11 +93,11 @@ pub fn copy(
 /// The two clusters and the topics, for `loggos mirror` and `loggos migrate`.
 #[derive(Args, Clone, Debug)]
 pub struct RouteOptions {
-    /// Brokers of the source; in every step of a migration, the old cluster
+    /// Brokers of the source cluster. In `loggos migrate`, always the old cluster
     #[arg(long, value_name = "HOST:PORT,...", required_unless_present = "from_config")]
     pub from: Option<String>,
 
-    /// Brokers of the target; in a migration, the new cluster, which is Loggos
+    /// Brokers of the target cluster. In `loggos migrate`, always the new Loggos cluster
     #[arg(long, env = "LOGGOS_BOOTSTRAP", value_name = "HOST:PORT,...")]
     pub to: Option<String>,
 
@@ -109,11 +109,11 @@ pub struct RouteOptions {
     #[arg(long, env = "LOGGOS_CLIENT_CONFIG", value_name = "FILE")]
     pub to_config: Option<PathBuf>,
 
-    /// Which topics: a regular expression that matches the whole name
+    /// The topics to copy, as a regular expression that matches the whole name, such as 'orders.*'
     #[arg(long, value_name = "REGEX", default_value = ".*")]
     pub topics: String,
 
-    /// Topics to exclude, by such an expression
+    /// The topics to leave out, as a regular expression that matches the whole name
     #[arg(long, value_name = "REGEX")]
     pub exclude: Option<String>,
 }
@@ -125,11 +125,11 @@ pub struct Options {
     #[command(flatten)]
     route: RouteOptions,
 
-    /// The prefix of topic names in the target
+    /// Put this prefix before each topic's name in the target
     #[arg(long, value_name = "TEXT", default_value = "")]
     prefix: String,
 
-    /// Mirror the committed offsets of these consumer groups
+    /// Also copy the committed offsets of the consumer groups whose whole name matches
     #[arg(long, value_name = "REGEX")]
     groups: Option<String>,
 
@@ -141,23 +141,24 @@ pub struct Options {
     #[arg(long)]
     once: bool,
 
-    /// The way back: the target's topics become copies of the source's, which were mirrored from them
+    /// Fail back: copy new records from the standby (--from) to the original topics (--to). Original topics
+    /// in Loggos then reject producers until you set loggos.append.offsets=assigned
     #[arg(long)]
     reverse: bool,
 
-    /// Topic configs that may differ in the target, such as 'retention.*'
+    /// Don't copy these topic configs; use 'retention.*' for an archive
     #[arg(long, value_name = "REGEX")]
     exclude_configs: Option<String>,
 
-    /// Divide the partitions with other mirrors, as a member of this group in the target
+    /// Share the partitions with the other mirrors that join this consumer group in the target
     #[arg(long, value_name = "NAME")]
     group: Option<String>,
 
-    /// Divide the partitions with other mirrors by a fixed rule, such as 2/3
+    /// Copy a fixed share of the partitions, without a group: 2/3 is the second of three mirrors
     #[arg(long, value_name = "I/N", value_parser = Share::parse, conflicts_with = "group")]
     share: Option<Share>,
 
-    /// Compress all batches anew: none, gzip, snappy, lz4 or zstd [default: each keeps its codec]
+    /// Recompress all batches: none, gzip, snappy, lz4 or zstd [default: each batch keeps its codec]
     #[arg(long, value_name = "CODEC")]
     compression: Option<String>,
 

@@ -39,7 +39,7 @@ impl RecordLimits {
             return Err(Error::conflict(if topic.as_str() == SCHEMAS_TOPIC {
                 format!("only the schema registry writes {topic}; use `loggos schema register`")
             } else {
-                format!("{topic} is a mirror's copy; it takes records once loggos.append.offsets is assigned")
+                format!("{topic} is a mirror's copy; to allow producers, set loggos.append.offsets=assigned")
             }));
         }
         if message.key.is_none()

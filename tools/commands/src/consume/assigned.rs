@@ -129,7 +129,7 @@ impl Reading {
         }
 
         if let Some(missing) = found.missing() {
-            complain(&format!("{missing}; it is read when it has one, the others are now"));
+            complain(&format!("{missing}; the other partitions are read now, and the rest once available"));
         }
         self.waiting.extend(found.unknown.into_keys().map(|id| (id, later)));
         Ok(found.known)

@@ -41,8 +41,8 @@ pub struct Member {
     #[arg(long, short = 'g', short_alias = 'G', value_name = "GROUP")]
     pub group: Option<GroupId>,
 
-    /// The group is run by its members, over this coordinator or ZooKeeper (the 2011 algorithm), and not by
-    /// the brokers
+    /// Let the group's members assign the partitions themselves, through this coordinator or ZooKeeper (the
+    /// 2011 algorithm), instead of through the brokers
     #[arg(long, value_name = "HOST:PORT,...[/ROOT]", requires = "group")]
     pub registry: Option<String>,
 

@@ -171,8 +171,7 @@ pub async fn run(options: Options) -> Result<(), Failure> {
     let Bounds { start, until } = options.bounds()?;
     let mut filter = options.filter.filter()?;
     if !filter.is_empty() && (options.share.is_some() || options.member.group.is_some()) {
-        let why =
-            "a filter doesn't go with --group or --share: the group would lose the records that don't match";
+        let why = "a filter can't be used with --group or --share: the group would lose the other records";
         return Err(Failure::usage(why));
     }
     let isolation = if options.read_committed { Isolation::ReadCommitted } else { options.isolation_level };
@@ -207,7 +206,8 @@ pub async fn run(options: Options) -> Result<(), Failure> {
                 Some(OffsetReset::Latest)
             }
             (_, None) => {
-                let why = "--from: a group begins at the beginning or at the end; rewind it to go elsewhere";
+                let why = "--from: a group begins at the beginning or at the end; for another start, \
+                           use `loggos group reset-offsets`";
                 return Err(Failure::usage(why));
             }
             _ => return Err(Failure::usage("--until: a group stops only with --stop-at-end or --max")),

@@ -61,7 +61,7 @@ pub async fn print(
 
 /// Says that retention or a deletion has overtaken the command.
 pub fn report_deleted(id: &TopicPartition, offsets: Range<Offset>) {
-    complain(&format!("records {} to before {} of {id} are gone; going on", offsets.start, offsets.end));
+    complain(&format!("records {} to before {} of {id} are deleted; skipping", offsets.start, offsets.end));
 }
 
 pub struct Scan<'a> {

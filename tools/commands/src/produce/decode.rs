@@ -100,7 +100,7 @@ impl Options {
 pub enum OptionsError {
     #[error("name a topic; only JSON lines can name their own")]
     NoTopic,
-    #[error("--key-separator and --whole-file don't go with JSON lines")]
+    #[error("--key-separator and --whole-file can't be used with JSON lines")]
     NotWithJson,
     #[error("--include-aborted, --keep-partitions and --new-timestamps go only with --json")]
     OnlyWithJson,

@@ -131,7 +131,9 @@ impl Session<'_> {
             tracing::warn!(source = source.name, "topic {name} was deleted in the source");
         }
         if self.topics.is_empty() {
-            self.warn_once("no topic matches the pattern yet; it must match whole names".to_owned());
+            self.warn_once(
+                "no topic matches the pattern yet; the regular expression must match whole names".to_owned(),
+            );
         }
     }
 
