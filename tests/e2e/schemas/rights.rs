@@ -73,6 +73,13 @@ fn a_user_has_the_subjects_of_its_topics_and_what_these_refer_to() {
     dir.produce(&format!("{orders} --encode"), r#"[{"a":7}]"#);
     dir.run(&format!("consume {orders} -e --decode"), 0, &[r#"[{"a":7}]"#]);
     dir.run(&format!("load {orders} --to lake --decode"), 0, &["1 records in 1 files\n"]);
+
+    // The user may join only the group of its own name.
+    let mut denied = dir.start(&format!("load {orders} --to shared --group loaders"));
+    assert_eq!(denied.wait(), Some(1));
+    let log = denied.log();
+    assert!(log.contains("GROUP_AUTHORIZATION_FAILED") && !log.contains("the consumer is closed"), "{log}");
+
     let closed = admin.register("salaries-value", &record("Pay", ["a", "b"]));
     dir.produce(orders, [0, 0, 0, 0, closed as u8, 2, 2]);
     for command in ["consume -e --decode", "load --to lake --decode", "produce --subject salaries-value"] {

@@ -21,7 +21,7 @@ pub enum LoadError {
     ClientConfig(#[from] ClientConfigError),
     #[error(transparent)]
     Client(#[from] ClientError),
-    #[error("can't join or stay in the consumer group: {0}; see any error above, and check this user's ACLs")]
+    #[error("can't join or stay in the consumer group of --group: {0}")]
     Group(#[from] ConsumerError),
     #[error(transparent)]
     Http(#[from] HttpError),

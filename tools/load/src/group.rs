@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_client::Membership;
+use loggos_client::{ConsumerError, Membership};
 use loggos_protocol::ids::{Offset, TopicPartition};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
@@ -44,7 +44,8 @@ pub async fn load(
     mut stopped: watch::Receiver<bool>,
 ) -> Result<Vec<Loaded>, LoadError> {
     let member = Membership::new(job.consumer.cluster().clone(), group);
-    member.subscribe(goals.keys().map(|tp| tp.topic.clone()).collect()).await?;
+    let topics = goals.keys().map(|tp| tp.topic.clone()).collect();
+    member.subscribe(topics).await.map_err(|error| cause_of(error, &member))?;
 
     let concurrency = if job.follow { Semaphore::MAX_PERMITS } else { parallel };
     let mut run = GroupRun {
@@ -74,7 +75,8 @@ pub async fn load(
         // manifest's compare-and-set stops one, so no record is loaded twice.
         run.begin(&assignment);
         // A partition that is being stopped is held until its last file is committed.
-        member.hold(assignment.iter().chain(run.stops.keys()).cloned().collect()).await?;
+        let held = assignment.iter().chain(run.stops.keys()).cloned().collect();
+        member.hold(held).await.map_err(|error| cause_of(error, &member))?;
 
         if !job.follow && run.running.is_empty() && run.is_all_loaded().await? {
             break;
@@ -96,6 +98,12 @@ pub async fn load(
     // If this fails, the group notices by the session timeout.
     let _ = timeout(LEAVE_TIMEOUT, member.leave()).await;
     outcome.map(|()| run.done)
+}
+
+/// Why a call of `member` has failed. After the member's failure, such as a missing ACL, each call only
+/// returns `Closed`.
+fn cause_of(error: ConsumerError, member: &Membership) -> ConsumerError {
+    member.failure().cloned().unwrap_or(error)
 }
 
 impl GroupRun<'_> {
