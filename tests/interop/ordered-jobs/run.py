@@ -91,7 +91,7 @@ class Trial:
         return [(client, process) for client, process in self.workers if process.should_run]
 
     def live_logs(self) -> list[WorkerLog]:
-        return [WorkerLog.parse(process.output()) for _, process in self.live_workers()]
+        return [WorkerLog.parse(client, process.output()) for client, process in self.live_workers()]
 
     def leader(self) -> Server:
         """The leader of the first partition."""
@@ -164,7 +164,7 @@ class Trial:
         return History(
             plan=self.plan,
             jobs=self.jobs,
-            workers=[WorkerLog.parse(process.output()) for _, process in self.workers],
+            workers=[WorkerLog.parse(client, process.output()) for client, process in self.workers],
             warnings=[line for line in server_lines if "WARN" in line and GROUP in line and "out of order" in line],
             dead_letters=self.loggos("consume", f"dlq.{GROUP}", "--from=beginning", "--stop-at-end").splitlines(),
         )

@@ -9,7 +9,7 @@ from plan import Event, Job, Plan
 # The default of loggos.share.order.max.fetch.records.
 FETCH_RECORDS_MAX = 10
 # Java's client at times returns two responses of one broker in a poll.
-FETCHES_PER_POLL = 2
+JAVA_FETCHES_PER_POLL = 2
 # How long a handover or a stop waits for acknowledgements.
 DRAIN_SECONDS = 5
 # franz-go sends its acknowledgements up to a second late.
@@ -28,13 +28,14 @@ class Run:
 
 @dataclass
 class WorkerLog:
+    client: str
     runs: list[Run] = field(default_factory=list)
     # When each poll returned, and with how many records.
     polls: list[tuple[float, int]] = field(default_factory=list)
 
     @classmethod
-    def parse(cls, text: str) -> "WorkerLog":
-        log = cls()
+    def parse(cls, client: str, text: str) -> "WorkerLog":
+        log = cls(client)
         for event, microseconds, number in LOG_LINE.findall(text):
             seconds = int(microseconds) / 1e6
             if event == "poll":
@@ -133,9 +134,11 @@ class History:
             faults.append(f"a warning had no cause: {self.warnings[0]}")
 
         # Otherwise the broker could cause the long holds that excuse its warnings.
-        largest_poll = max(records for worker in self.workers for _, records in worker.polls)
-        if largest_poll > FETCH_RECORDS_MAX * FETCHES_PER_POLL * self.plan.servers:
-            faults.append(f"one poll got {largest_poll} records")
+        for worker in self.workers:
+            fetches = JAVA_FETCHES_PER_POLL if worker.client == "java" else 1
+            largest_poll = max((records for _, records in worker.polls), default=0)
+            if largest_poll > FETCH_RECORDS_MAX * fetches * self.plan.servers:
+                faults.append(f"one poll of a {worker.client} worker got {largest_poll} records")
         return faults
 
     def summary(self) -> str:
