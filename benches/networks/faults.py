@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from cluster import Cluster, Host
+from testbed import Host, Testbed
 
 LARGE = "meta length > 1450"
 
@@ -33,32 +33,32 @@ def slow_down(one: Host, other: Host) -> None:
         sender.must(f"tc filter add dev eth0 parent 1: protocol ip u32 match ip dst {receiver.ip} flowid 1:1")
 
 
-def kill_without_name_servers(cluster: Cluster, silent: int) -> None:
-    victim = cluster.partition_leader()
-    for name_server in cluster.name_servers[:silent]:
+def kill_without_name_servers(testbed: Testbed, silent: int) -> None:
+    victim = testbed.partition_leader()
+    for name_server in testbed.name_servers[:silent]:
         name_server.is_silent = True
     victim.kill()
 
 
-def repair(cluster: Cluster) -> None:
-    for name_server in cluster.name_servers:
+def repair(testbed: Testbed) -> None:
+    for name_server in testbed.name_servers:
         name_server.is_silent = False
-    for host in cluster.hosts:
+    for host in testbed.hosts:
         host.must("nft flush ruleset")
         host.run("tc qdisc del dev eth0 root")
 
 
-# Each gets the cluster, the host of the coordinator's leader, and the two others.
-FAULTS: dict[str, Callable[[Cluster, Host, Host, Host], None]] = {
-    "kill": lambda cluster, leader, second, third: leader.kill(),
-    "link-of-leader": lambda cluster, leader, second, third: cut(leader, [second]),
-    "link-of-followers": lambda cluster, leader, second, third: cut(second, [third]),
-    "one-direction": lambda cluster, leader, second, third: drop(second, leader),
-    "firewall": lambda cluster, leader, second, third: firewall(second, third),
-    "large-packets": lambda cluster, leader, second, third: drop(leader, second, LARGE),
-    "wrong-mtu": lambda cluster, leader, second, third: cut(third, [leader, second], LARGE),
-    "slow-link": lambda cluster, leader, second, third: slow_down(leader, second),
-    "isolation": lambda cluster, leader, second, third: cut(leader, [second, third]),
-    "slow-lookups": lambda cluster, leader, second, third: kill_without_name_servers(cluster, 1),
-    "failed-lookups": lambda cluster, leader, second, third: kill_without_name_servers(cluster, 2),
+# Each gets the testbed, the host of the coordinator's leader, and the two others.
+FAULTS: dict[str, Callable[[Testbed, Host, Host, Host], None]] = {
+    "kill": lambda testbed, leader, second, third: leader.kill(),
+    "link-of-leader": lambda testbed, leader, second, third: cut(leader, [second]),
+    "link-of-followers": lambda testbed, leader, second, third: cut(second, [third]),
+    "one-direction": lambda testbed, leader, second, third: drop(second, leader),
+    "firewall": lambda testbed, leader, second, third: firewall(second, third),
+    "large-packets": lambda testbed, leader, second, third: drop(leader, second, LARGE),
+    "wrong-mtu": lambda testbed, leader, second, third: cut(third, [leader, second], LARGE),
+    "slow-link": lambda testbed, leader, second, third: slow_down(leader, second),
+    "isolation": lambda testbed, leader, second, third: cut(leader, [second, third]),
+    "slow-lookups": lambda testbed, leader, second, third: kill_without_name_servers(testbed, 1),
+    "failed-lookups": lambda testbed, leader, second, third: kill_without_name_servers(testbed, 2),
 }

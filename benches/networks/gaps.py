@@ -12,8 +12,8 @@ import threading
 import time
 from pathlib import Path
 
-from cluster import BOOTSTRAP, PEERS, TOPIC, Cluster, Network, isolated
 from faults import FAULTS, repair
+from testbed import BOOTSTRAP, PEERS, TOPIC, Network, Testbed, isolated
 
 HERE = Path(__file__).resolve().parent
 OPERATIONS = {"write": "Write", "commit": "Commit", "transact": "Transaction", "read": "Read"}
@@ -25,15 +25,15 @@ STALL_SECONDS = 2
 class Clients:
     """One library's process, and the times of its clients' successes."""
 
-    def __init__(self, cluster: Cluster, library: str, command: list[str], partitions: int) -> None:
-        groups = cluster.names_by_coordinator(f"{library}-group", is_transactional=False)
-        transactional_ids = cluster.names_by_coordinator(f"{library}-transactor", is_transactional=True)
+    def __init__(self, testbed: Testbed, library: str, command: list[str], partitions: int) -> None:
+        groups = testbed.names_by_coordinator(f"{library}-group", is_transactional=False)
+        transactional_ids = testbed.names_by_coordinator(f"{library}-transactor", is_transactional=True)
         arguments = [BOOTSTRAP, TOPIC, str(partitions), ",".join(groups), ",".join(transactional_ids)]
 
         self.library = library
         counts = {"write": partitions, "read": partitions, "commit": len(groups), "transact": len(transactional_ids)}
         self.successes: dict[str, list[list[float]]] = {name: [[] for _ in range(count)] for name, count in counts.items()}
-        with open(cluster.network.root / f"{library}.log", "a") as log:
+        with open(testbed.network.root / f"{library}.log", "a") as log:
             self.process = subprocess.Popen([*command, *arguments], stdout=subprocess.PIPE, stderr=log, text=True)
         threading.Thread(target=self.listen, daemon=True).start()
 
@@ -81,17 +81,17 @@ def client_commands(network: Network) -> dict[str, list[str]]:
     }
 
 
-def measure(cluster: Cluster, commands: dict[str, list[str]], fault: str, options: argparse.Namespace) -> None:
+def measure(testbed: Testbed, commands: dict[str, list[str]], fault: str, options: argparse.Namespace) -> None:
     # With a partition on each server, a failover would need no new connection, and so no lookup.
-    partitions = 1 if fault.endswith("lookups") else len(cluster.hosts)
-    cluster.start(partitions, {})
-    libraries = [Clients(cluster, library, command, partitions) for library, command in commands.items()]
+    partitions = 1 if fault.endswith("lookups") else len(testbed.hosts)
+    testbed.start(partitions, {})
+    libraries = [Clients(testbed, library, command, partitions) for library, command in commands.items()]
     has_started = await_flow(libraries, time.monotonic() + START_TIMEOUT)
     assert has_started, f"without a fault, the successes are only {[clients.counts() for clients in libraries]}"
 
-    hosts = cluster.by_rank()
+    hosts = testbed.by_rank()
     began = time.monotonic()
-    FAULTS[fault](cluster, *hosts)
+    FAULTS[fault](testbed, *hosts)
     time.sleep(options.seconds)
     await_flow(libraries, began + options.max_seconds)
     ended = time.monotonic()
@@ -101,19 +101,19 @@ def measure(cluster: Cluster, commands: dict[str, list[str]], fault: str, option
         gaps = [clients.longest_gap(operation, began, ended) for operation in OPERATIONS]
         print(f"| {fault} | {clients.library} | {' | '.join(gaps)} |")
 
-    cluster.kill()
-    repair(cluster)
+    testbed.cluster.kill()
+    repair(testbed)
 
 
 def main(network: Network, options: argparse.Namespace) -> None:
-    cluster = Cluster(network)
+    testbed = Testbed(network)
     commands = client_commands(network)
 
     print(f"| Fault | Client | {' | '.join(OPERATIONS.values())} |")
     print("|---" * (len(OPERATIONS) + 2) + "|")
     try:
         for fault in options.faults or FAULTS:
-            measure(cluster, commands, fault, options)
+            measure(testbed, commands, fault, options)
     finally:
         if options.logs:
             options.logs.mkdir(parents=True, exist_ok=True)

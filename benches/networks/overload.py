@@ -8,8 +8,8 @@ import subprocess
 import threading
 import time
 
-from cluster import BOOTSTRAP, ROOT, TOPIC, Cluster, Network, isolated, metric
 from confluent_kafka import Consumer, Producer, TopicPartition
+from testbed import BOOTSTRAP, ROOT, TOPIC, Network, Testbed, isolated, metric
 
 PARTITIONS = 12
 VALUE = bytes(50_000)
@@ -52,8 +52,8 @@ class Load:
 
 
 def main(network: Network, options: argparse.Namespace) -> None:
-    cluster = Cluster(network)
-    cluster.start(PARTITIONS, RETENTION, FLAGS)
+    testbed = Testbed(network)
+    testbed.start(PARTITIONS, RETENTION, FLAGS)
     if options.beside:
         # It ends with the namespaces.
         subprocess.Popen(["bash", "-c", f"while {options.beside}; do :; done"], cwd=ROOT)
@@ -62,8 +62,8 @@ def main(network: Network, options: argparse.Namespace) -> None:
     time.sleep(options.seconds)
     rate = load.written / options.seconds / 1e6
 
-    shrinks = sum(metric(host, "loggos_isr_changes_total", '"shrink"') for host in cluster.hosts)
-    steps = [line for host in cluster.hosts for line in host.log.read_text().splitlines() if STEPS_ASIDE in line]
+    shrinks = sum(metric(host, "loggos_isr_changes_total", '"shrink"') for host in testbed.hosts)
+    steps = [line for host in testbed.hosts for line in host.log.read_text().splitlines() if STEPS_ASIDE in line]
     print(f"{options.seconds:.0f} s at {rate:.1f} MB/s: {load.failed} failed records, {shrinks:.0f} ISR shrinks", end=", ")
     print(f"{len(steps)} steps aside", *steps, sep="\n")
     assert not steps, "a healthy broker has stepped aside"

@@ -4,10 +4,13 @@ The first servers are the coordinator's voters, and the others are only brokers.
 
 import argparse
 import re
+import sys
 import time
 from pathlib import Path
 
-from confluent_kafka.admin import AdminClient, NewTopic
+sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
+from cluster import Cluster
+from host_server import HostServer
 from hosts import Host, Network, eventually, isolated
 from steady_producer import SteadyProducer
 
@@ -18,64 +21,53 @@ SETTINGS = "loggos.journal.bytes=33554432"
 IDLE_SECONDS = 10
 
 
-class Cluster:
-    def __init__(self, network: Network) -> None:
-        network.install(given.binary)
-        self.hosts = [network.host(f"s{number}") for number in range(1, given.servers + 1)]
-        self.voters = self.hosts[: given.voters]
-        self.brokers = self.hosts[given.voters :]
-        self.config: dict[str, str | int] = {"bootstrap.servers": ",".join(host.name for host in self.voters), "log_level": 0}
+def start_servers(hosts: list[Host], flags: str) -> list[HostServer]:
+    flags += f" --session-timeout-ms {given.session_timeout_ms}" if given.session_timeout_ms else ""
+    servers = []
+    for host in hosts:
+        host.must(f"export LOGGOS_SET='{SETTINGS}'")
+        servers.append(HostServer(host, flags))
 
-        for group in self.voters, self.brokers:
-            for host in group:
-                host.must(f"export LOGGOS_SET='{SETTINGS}'")
-                self.start(host)
-            for host in group:
-                await_health(host, "--in-sync")
-
-    def start(self, host: Host) -> None:
-        if host in self.voters:
-            flags = "--servers " + ",".join(f"{voter.name}:2888" for voter in self.voters)
-            flags += f" --lease-ms {given.lease_ms}" if given.lease_ms else ""
-        else:
-            flags = "--coordinator " + ",".join(f"{voter.name}:2181" for voter in self.voters)
-        flags += f" --session-timeout-ms {given.session_timeout_ms}" if given.session_timeout_ms else ""
-        host.must(f"loggos serve {flags} &")
-
-    def restart(self, host: Host) -> None:
-        await_health(host, "--can-stop")
-        host.must("kill $! && wait $!")
-        self.start(host)
-        await_health(host, "--in-sync")
-
-    def await_full_isrs(self, admin: AdminClient) -> None:
-        """Waits until all replicas of the topic are in sync, and every server has some."""
-
-        def is_complete() -> bool:
-            topic = admin.list_topics(timeout=30).topics.get(TOPIC)
-            isrs = [partition.isrs for partition in topic.partitions.values()] if topic else []
-            brokers = {broker for isr in isrs for broker in isr}
-            return len(brokers) == len(self.hosts) and all(len(isr) == REPLICAS for isr in isrs)
-
-        eventually("every server has replicas, and all are in sync", is_complete)
-
-    def print_idle_costs(self) -> None:
-        processes = {host: Path("/proc", host.must("echo $!").strip()) for host in self.hosts}
-        before = {host: (cpu_seconds(process), sent_packets(process)) for host, process in processes.items()}
-        time.sleep(IDLE_SECONDS)
-
-        for kind, group in ("voter", self.voters), ("plain broker", self.brokers):
-            if not group:
-                continue
-            seconds = IDLE_SECONDS * len(group)
-            cpu = sum(cpu_seconds(processes[host]) - before[host][0] for host in group) / seconds
-            packets = sum(sent_packets(processes[host]) - before[host][1] for host in group) / seconds
-            memory = sum(anonymous_mib(processes[host]) for host in group) / len(group)
-            print(f"an idle {kind} takes {cpu:.1%} of a core and {memory:.0f} MiB, and sends {packets:.0f} packets a second")
+    for server in servers:
+        server.await_health("--in-sync")
+    return servers
 
 
-def await_health(host: Host, flag: str) -> None:
-    eventually(f"loggos health {flag} on {host.name}", lambda: host.succeeds(f"loggos health {flag}"))
+def start_cluster(voters: list[Host], brokers: list[Host]) -> Cluster[HostServer]:
+    voter_flags = "--servers " + ",".join(f"{voter.name}:2888" for voter in voters)
+    voter_flags += f" --lease-ms {given.lease_ms}" if given.lease_ms else ""
+    broker_flags = "--coordinator " + ",".join(f"{voter.name}:2181" for voter in voters)
+
+    cluster = Cluster(start_servers(voters, voter_flags) + start_servers(brokers, broker_flags), eventually)
+    cluster.await_in_sync()
+    return cluster
+
+
+def await_full_isrs(cluster: Cluster[HostServer]) -> None:
+    """Waits until all replicas of the topic are in sync, and every server has some."""
+
+    def is_complete() -> bool:
+        topic = cluster.topics().get(TOPIC)
+        isrs = [partition.isrs for partition in topic.partitions.values()] if topic else []
+        brokers = {broker for isr in isrs for broker in isr}
+        return len(brokers) == len(cluster.servers) and all(len(isr) == REPLICAS for isr in isrs)
+
+    eventually("every server has replicas, and all are in sync", is_complete)
+
+
+def print_idle_costs(voters: list[Host], brokers: list[Host]) -> None:
+    processes = {host: Path("/proc", host.must("echo $!").strip()) for host in voters + brokers}
+    before = {host: (cpu_seconds(process), sent_packets(process)) for host, process in processes.items()}
+    time.sleep(IDLE_SECONDS)
+
+    for kind, group in ("voter", voters), ("plain broker", brokers):
+        if not group:
+            continue
+        seconds = IDLE_SECONDS * len(group)
+        cpu = sum(cpu_seconds(processes[host]) - before[host][0] for host in group) / seconds
+        packets = sum(sent_packets(processes[host]) - before[host][1] for host in group) / seconds
+        memory = sum(anonymous_mib(processes[host]) for host in group) / len(group)
+        print(f"an idle {kind} takes {cpu:.1%} of a core and {memory:.0f} MiB, and sends {packets:.0f} packets a second")
 
 
 def cpu_seconds(process: Path) -> float:
@@ -94,23 +86,25 @@ def anonymous_mib(process: Path) -> float:
 
 
 def run(network: Network) -> None:
-    cluster = Cluster(network)
-    partitions = given.servers * given.partitions
-    admin = AdminClient(cluster.config)
-    eventually("all brokers are listed", lambda: len(admin.list_topics(timeout=30).brokers) == given.servers)
-    admin.create_topics([NewTopic(TOPIC, partitions, REPLICAS)])[TOPIC].result(60)
-    cluster.await_full_isrs(admin)
-    print(f"{given.servers} servers, of which {given.voters} vote, have {partitions} partitions with {REPLICAS} replicas")
-    cluster.print_idle_costs()
+    network.install(given.binary)
+    hosts = [network.host(f"s{number}") for number in range(1, given.servers + 1)]
+    voters, brokers = hosts[: given.voters], hosts[given.voters :]
+    cluster = start_cluster(voters, brokers)
 
-    producer = SteadyProducer(cluster.config, TOPIC, partitions)
+    partitions = given.servers * given.partitions
+    cluster.create_topic(TOPIC, partitions=partitions, replicas=REPLICAS)
+    await_full_isrs(cluster)
+    print(f"{given.servers} servers, of which {given.voters} vote, have {partitions} partitions with {REPLICAS} replicas")
+    print_idle_costs(voters, brokers)
+
+    producer = SteadyProducer(cluster.client_config, TOPIC, partitions)
     producer.await_progress()
     began = time.monotonic()
-    for host in cluster.hosts:
-        cluster.restart(host)
+    for server in cluster.servers:
+        server.restart()
     print(f"the rolling restart took {time.monotonic() - began:.0f} s")
 
-    cluster.await_full_isrs(admin)
+    await_full_isrs(cluster)
     producer.await_progress()
     producer.check()
     print(f"the longest wait for an acknowledgement was {producer.longest_wait:.1f} s")

@@ -6,7 +6,7 @@ import traceback
 from collections.abc import Callable
 from pathlib import Path
 
-from cluster import BINARY, Cluster, Server
+from cluster import BINARY, LoopbackServer, start_cluster
 from load_balancer import LoadBalancer
 from machine import DEADLINE_SECONDS, Machine, Process
 
@@ -47,9 +47,9 @@ class Deployment:
 
         self.load_balancer = LoadBalancer(machine)
         flags = ["--tier", str(self.directory / "tier")]
-        self.cluster = Cluster(machine, is_secure=True, flags=flags, listener_flags=self.load_balancer.add_broker)
+        self.cluster = start_cluster(machine, is_secure=True, flags=flags, listener_flags=self.load_balancer.add_broker)
 
-    def try_loggos(self, *words: str | Path, on: Server | None = None) -> subprocess.CompletedProcess[str]:
+    def try_loggos(self, *words: str | Path, on: LoopbackServer | None = None) -> subprocess.CompletedProcess[str]:
         """Runs a command as the administrator of a server, by default of the first."""
         server = on or self.cluster.servers[0]
         command = [BINARY, *words, "--data-dir", server.data_directory, "--bootstrap", server.kafka_address]
@@ -57,16 +57,16 @@ class Deployment:
             command, cwd=self.directory, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE_SECONDS
         )
 
-    def loggos(self, *words: str | Path, on: Server | None = None) -> str:
+    def loggos(self, *words: str | Path, on: LoopbackServer | None = None) -> str:
         """The output of an administrator's command that must succeed."""
         done = self.try_loggos(*words, on=on)
         assert done.returncode == 0, f"loggos {words} exited with {done.returncode}: {done.stdout}{done.stderr}"
         return done.stdout
 
-    def create_topic(self, name: str, *flags: str, partitions: int = 3, on: Server | None = None) -> None:
+    def create_topic(self, name: str, *flags: str, partitions: int = 3, on: LoopbackServer | None = None) -> None:
         self.loggos("topic", "create", name, "--partitions", str(partitions), *flags, on=on)
 
-    def create_user(self, name: str, *rights: str, on: Server | None = None) -> ClientConfig:
+    def create_user(self, name: str, *rights: str, on: LoopbackServer | None = None) -> ClientConfig:
         """Returns librdkafka's config. Java and Loggos' programs take the file NAME.properties."""
         self.loggos("user", "create", name, *rights, "--for", "java,librdkafka", on=on)
 
@@ -75,7 +75,7 @@ class Deployment:
         # Clients report each restart on stderr, which would bury the run's own output.
         return {**login, "log_level": 0}
 
-    def create_owner(self, topic: str, *rights: str, on: Server | None = None) -> ClientConfig:
+    def create_owner(self, topic: str, *rights: str, on: LoopbackServer | None = None) -> ClientConfig:
         """Creates the user of an application whose topics and groups begin with this name."""
         prefix = f"{topic}*"
         return self.create_user(topic, "--produce", prefix, "--consume", prefix, "--group", prefix, *rights, on=on)
@@ -110,7 +110,7 @@ class Deployment:
             server.process.start()
             self.await_health(server, "--in-sync")
 
-    def await_health(self, server: Server, question: str) -> None:
+    def await_health(self, server: LoopbackServer, question: str) -> None:
         def succeeds() -> bool:
             command = [BINARY, "health", question, "--http", server.http_address]
             return subprocess.run(command, capture_output=True, timeout=DEADLINE_SECONDS).returncode == 0

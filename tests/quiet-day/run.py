@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import TypeVar
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "interop/applications"))
+sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
 from application import Application, StoppableApplication
 from applications import APPLICATIONS
 from control import check_that_a_stopped_consumer_is_reported, check_that_alerts_fire

@@ -15,10 +15,18 @@ import tempfile
 from contextlib import ExitStack
 from pathlib import Path
 
-from cluster import Cluster, Fault
+sys.path.append(str(Path(__file__).resolve().parents[1] / "harness"))
+import client
+from client import Fault
+from cluster import LoopbackCluster, start_cluster
+from machine import Machine
 from mistakes import MISTAKES, Operator
 from others import FLOOD_RECORDS, FLOOD_TOPICS, Others
 
+SERVER_FLAGS = [
+    *("--threads", "1", "--session-timeout-ms", "4000", "--lease-ms", "1500", "--heartbeat-ms", "300"),
+    *("--set", "log.retention.check.interval.ms=500", "--set", "loggos.journal.bytes=16777216"),
+]
 MISTAKES_PER_SEED = 3
 # More snapshots than the cluster keeps for being the newest.
 LATER_SNAPSHOTS = 4
@@ -28,7 +36,7 @@ FLOOD_SHARE = 0.2
 OUTLIVING_SECONDS = 10
 
 
-def play(cluster: Cluster, seed: int, cleanup: ExitStack) -> list[str]:
+def play(cluster: LoopbackCluster, seed: int, cleanup: ExitStack) -> list[str]:
     """Returns the verdict on each undo."""
     draw = random.Random(seed)
     has_flood = draw.random() < FLOOD_SHARE
@@ -37,8 +45,7 @@ def play(cluster: Cluster, seed: int, cleanup: ExitStack) -> list[str]:
     if has_flood and Operator.delete_topic not in mistakes:
         mistakes[0] = Operator.delete_topic
 
-    cluster.start()
-    cluster.back_up()
+    client.back_up(cluster)
     others = Others(cluster, random.Random(draw.random()))
     older = others.create(FLOOD_TOPICS, FLOOD_RECORDS) if is_flood_older else []
 
@@ -47,7 +54,7 @@ def play(cluster: Cluster, seed: int, cleanup: ExitStack) -> list[str]:
     cleanup.callback(operator.stop_producers)
     victims = [mistake(operator) for mistake in mistakes]
     for _ in range(LATER_SNAPSHOTS):
-        cluster.back_up()
+        client.back_up(cluster)
     others.stop()
     if has_flood:
         others.flood(older)
@@ -57,22 +64,23 @@ def play(cluster: Cluster, seed: int, cleanup: ExitStack) -> list[str]:
         victim.may_be_displaced = is_flood_older and victim.undo[1] == "undelete"
         verdicts.append(f"{victim.name} {operator.judge(victim)}")
 
-    if "panicked at" in cluster.logs():
+    if "panicked at" in cluster.output():
         raise Fault("a server has panicked")
     return verdicts + (["after a flood"] if has_flood else [])
 
 
-def passes(binary: str, seed: int) -> bool:
+def passes(binary: Path, seed: int) -> bool:
     folder = Path(tempfile.mkdtemp(prefix=f"loggos-undo-{seed}-"))
-    cluster = Cluster(binary, folder)
+    machine = Machine(folder)
     try:
+        cluster = start_cluster(machine, flags=[*SERVER_FLAGS, "--tier", str(folder / "store")], binary=binary)
         with ExitStack() as cleanup:
             verdicts = play(cluster, seed, cleanup)
-    except Fault as fault:
+    except (Fault, AssertionError) as fault:
         print(f"seed {seed} FAILS: {str(fault).strip()}\n  Its commands, logs and data are in {folder}", flush=True)
         return False
     finally:
-        cluster.kill()
+        machine.close()
 
     shutil.rmtree(folder)
     print(f"seed {seed} passes: {'; '.join(verdicts)}", flush=True)
@@ -81,7 +89,7 @@ def passes(binary: str, seed: int) -> bool:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("binary", type=lambda path: str(Path(path).resolve(strict=True)))
+    parser.add_argument("binary", type=lambda path: Path(path).resolve(strict=True))
     parser.add_argument("seed", type=int, nargs="?", default=random.randrange(10**9), help="by default a fresh one")
     parser.add_argument("--seeds", type=int, default=1, help="how many consecutive seeds to run")
     options = parser.parse_args()

@@ -9,7 +9,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 
-from cluster import Cluster, Fault, Outcome, eventually
+import client
+from client import Fault, Outcome, eventually
+from cluster import LoopbackCluster
 from traffic import Acknowledged, Traffic
 
 DAY_MS = 86_400_000
@@ -63,7 +65,7 @@ def is_named(record: Acknowledged, topic: str, text: str) -> bool:
 
 
 class Operator:
-    def __init__(self, cluster: Cluster, draw: random.Random, lifetime_seconds: float) -> None:
+    def __init__(self, cluster: LoopbackCluster, draw: random.Random, lifetime_seconds: float) -> None:
         """A topic lives for at least `lifetime_seconds` before it is deleted."""
         self.lifetime_seconds = lifetime_seconds
         self.cluster = cluster
@@ -81,14 +83,14 @@ class Operator:
             options += ("--config", "local.retention.ms=500")
 
         create = ("topic", "create", name, "--if-not-exists", "--partitions", str(victim.partitions), *options)
-        eventually(f"{name} is created", lambda: self.cluster.run(*create).succeeded)
+        eventually(f"{name} is created", lambda: client.run(self.cluster, *create).succeeded)
         self.write(victim, victim.backed_up)
-        self.cluster.back_up()
+        client.back_up(self.cluster)
         return victim
 
     def write(self, victim: Victim, values: set[bytes]) -> None:
         new = [self.draw.randbytes(100) for _ in range(victim.partitions * self.draw.randint(2, 10))]
-        self.cluster.write(victim.name, victim.partitions, new, victim.age_ms)
+        client.write(self.cluster, victim.name, victim.partitions, new, victim.age_ms)
         values.update(new)
 
     @contextmanager
@@ -100,7 +102,7 @@ class Operator:
             return
 
         server = self.draw.choice(self.cluster.servers)
-        stop = threading.Timer(self.draw.uniform(0, 0.8), server.stop, [how])
+        stop = threading.Timer(self.draw.uniform(0, 0.8), server.process.end, [how])
         victim.had_crash = how == signal.SIGKILL
         stop.start()
         try:
@@ -108,13 +110,13 @@ class Operator:
         finally:
             stop.join()
         server.start()
-        self.cluster.wait_until_in_sync()
+        self.cluster.await_in_sync()
 
     def commit(self, victim: Victim, words: list[str], may_repeat: Callable[[Outcome], bool]) -> None:
         """Runs a mistaken command, and again as long as an operator would."""
 
         def is_done() -> bool:
-            outcome = self.cluster.run("topic", *words)
+            outcome = client.run(self.cluster, "topic", *words)
             victim.said += outcome.text
             victim.was_slow |= outcome.seconds >= SNAPSHOT_SECONDS
             return outcome.succeeded or not may_repeat(outcome)
@@ -128,14 +130,14 @@ class Operator:
             ended = now()
 
         # The guide's: the command in a broker's log, or else a fork at the time of the mistake.
-        logged = printed_undo(self.cluster.logs(), victim.name)
+        logged = printed_undo(self.cluster.output(), victim.name)
         by_time = ["topic", "fork", victim.name, f"{victim.name}-restored", "--at", ended]
         victim.undo = printed_undo(victim.said, victim.name) or logged or by_time
 
     def wait_for_loss(self, victim: Victim) -> None:
         eventually(
             f"{victim.name} loses its records",
-            lambda: victim.backed_up.isdisjoint(self.cluster.read(victim.name, victim.partitions)),
+            lambda: victim.backed_up.isdisjoint(client.read(self.cluster, victim.name, victim.partitions)),
         )
 
     def delete_topic(self) -> Victim:
@@ -176,24 +178,24 @@ class Operator:
         replicas = self.draw.choice(cluster.partitions(victim.name)).replicas
         behind, ahead = (cluster.servers[broker - 1] for broker in replicas)
 
-        behind.stop(signal.SIGTERM)
+        behind.process.end(signal.SIGTERM)
         self.write(victim, victim.backed_up)
-        cluster.back_up()
-        ahead.stop(signal.SIGKILL)
+        client.back_up(cluster)
+        ahead.process.end(signal.SIGKILL)
         behind.start()
 
         elect = ("topic", "elect-leaders", victim.name, "--unclean")
-        eventually("the election is possible", lambda: f"leader none -> {behind.broker}" in cluster.run(*elect).text)
+        eventually("the election is possible", lambda: f"leader none -> {behind.broker_id}" in client.run(cluster, *elect).text)
         before = now()
 
         def is_elected() -> bool:
-            outcome = cluster.run(*elect, "--execute")
+            outcome = client.run(cluster, *elect, "--execute")
             victim.said += outcome.text
             return outcome.succeeded
 
         eventually("the election is held", is_elected)
         ahead.start()
-        cluster.wait_until_in_sync()
+        cluster.await_in_sync()
 
         by_time = ["topic", "fork", victim.name, f"{victim.name}-restored", "--at", before]
         victim.undo = printed_undo(victim.said, victim.name) or by_time
@@ -206,8 +208,8 @@ class Operator:
 
         # The topic goes on deleting, so what it lacks now must be in the fork, or be named by the undo.
         acknowledged = victim.traffic.acknowledged.copy() if victim.traffic else []
-        remaining = set() if is_undelete else self.cluster.read(victim.name, victim.partitions)
-        outcome = self.cluster.run(*victim.undo)
+        remaining = set() if is_undelete else client.read(self.cluster, victim.name, victim.partitions)
+        outcome = client.run(self.cluster, *victim.undo)
 
         # Beyond the guide's limits, a command must have said that its snapshot is missing or short.
         is_short = (victim.was_slow or victim.had_crash) and NO_SNAPSHOT.search(victim.said + outcome.text)
@@ -220,7 +222,7 @@ class Operator:
                 raise Fault(f"{undo} fails without a way on: {outcome.text}")
             return "says that its snapshot came too late" if is_short else "says that its pin is displaced"
 
-        restored = self.cluster.read(victim.name if is_undelete else victim.undo[3], victim.partitions)
+        restored = client.read(self.cluster, victim.name if is_undelete else victim.undo[3], victim.partitions)
         values = restored | remaining if victim.survives else restored
         promised = victim.backed_up if is_short else victim.backed_up | victim.later
         if not promised <= values:

@@ -5,7 +5,9 @@ import random
 import threading
 from contextlib import suppress
 
-from cluster import Cluster, eventually
+import client
+from client import eventually
+from cluster import LoopbackCluster
 from confluent_kafka import KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
@@ -17,13 +19,13 @@ FLOOD_RECORDS = 1000
 
 
 class Others:
-    def __init__(self, cluster: Cluster, draw: random.Random) -> None:
+    def __init__(self, cluster: LoopbackCluster, draw: random.Random) -> None:
         self.cluster = cluster
         self.draw = draw
-        self.admin = AdminClient(cluster.settings)
+        self.admin = AdminClient(cluster.client_config)
         # A flood has more records than the producer's queue takes by default.
         limits = {"linger.ms": 20, "message.timeout.ms": 1000 * TIMEOUT_SECONDS, "queue.buffering.max.messages": 0}
-        self.producer = Producer({**cluster.settings, **limits})
+        self.producer = Producer({**cluster.client_config, **limits})
         self.numbers = itertools.count()
         self.is_stopped = threading.Event()
         self.thread = threading.Thread(target=self._run_tests, daemon=True)
@@ -56,7 +58,7 @@ class Others:
             name = older[number] if older else self.create(1, FLOOD_RECORDS)[0]
             with suppress(KafkaException):
                 self.delete(name)
-        eventually("a snapshot follows the deletions", lambda: self.cluster.run("tier", "snapshot").succeeded)
+        eventually("a snapshot follows the deletions", lambda: client.run(self.cluster, "tier", "snapshot").succeeded)
 
     def _run_tests(self) -> None:
         while not self.is_stopped.wait(self.draw.uniform(0, 1)):

@@ -6,7 +6,8 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass
 
-from cluster import Cluster, eventually
+from client import eventually
+from cluster import LoopbackCluster
 from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
 PAUSE_SECONDS = 0.03
@@ -20,13 +21,13 @@ class Acknowledged:
 
 
 class Traffic:
-    def __init__(self, cluster: Cluster, topic: str, partitions: int, age_ms: int) -> None:
+    def __init__(self, cluster: LoopbackCluster, topic: str, partitions: int, age_ms: int) -> None:
         """Returns once records are being acknowledged."""
         self.topic = topic
         self.partitions = partitions
         self.age_ms = age_ms
         # It must not create a deleted topic again, whose name the undelete takes.
-        self.producer = Producer({**cluster.settings, "acks": "all", "allow.auto.create.topics": False})
+        self.producer = Producer({**cluster.client_config, "acks": "all", "allow.auto.create.topics": False})
         self.acknowledged: list[Acknowledged] = []
         self.is_stopped = threading.Event()
         self.thread = threading.Thread(target=self._write, daemon=True)

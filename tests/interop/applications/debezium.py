@@ -3,7 +3,7 @@
 import json
 
 import postgres
-from cluster import Cluster
+from cluster import LoopbackCluster, start_cluster
 from machine import PEERS, Machine, http
 from records import Output, Source
 
@@ -26,10 +26,10 @@ def start_database(machine: Machine) -> int:
     return port
 
 
-def start_worker(machine: Machine, cluster: Cluster) -> str:
+def start_worker(machine: Machine, cluster: LoopbackCluster) -> str:
     """Returns the address of its REST API."""
     address = machine.free_address()
-    cluster.create_user("worker", "--connect", "etl", "--produce", "shop.*")
+    cluster.servers[0].create_user("worker", "--connect", "etl", "--produce", "shop.*")
     properties = {
         "bootstrap.servers": cluster.bootstrap,
         "group.id": "etl",
@@ -52,7 +52,7 @@ def start_worker(machine: Machine, cluster: Cluster) -> str:
 
 
 def run(machine: Machine) -> None:
-    cluster = Cluster(machine, is_secure=True)
+    cluster = start_cluster(machine, is_secure=True)
     port = start_database(machine)
     worker = start_worker(machine, cluster)
 

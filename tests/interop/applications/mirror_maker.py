@@ -2,7 +2,7 @@
 
 import json
 
-from cluster import Cluster
+from cluster import LoopbackCluster, start_cluster
 from confluent_kafka import Consumer, TopicPartition
 from machine import DEADLINE_SECONDS, Machine, http
 from records import Output, produce_numbers
@@ -10,7 +10,7 @@ from records import Output, produce_numbers
 COMMITTED_OFFSET = 5
 
 
-def start_mirror_maker(machine: Machine, main: Cluster, standby: Cluster) -> None:
+def start_mirror_maker(machine: Machine, main: LoopbackCluster, standby: LoopbackCluster) -> None:
     properties = {
         "clusters": "main,standby",
         "main.bootstrap.servers": main.bootstrap,
@@ -29,15 +29,15 @@ def start_mirror_maker(machine: Machine, main: Cluster, standby: Cluster) -> Non
     machine.start_java("mirror-maker", "connect", "org.apache.kafka.connect.mirror.MirrorMaker", file)
 
 
-def register_schema(cluster: Cluster) -> None:
+def register_schema(cluster: LoopbackCluster) -> None:
     request = json.dumps({"schema": json.dumps({"type": "record", "name": "Invoice", "fields": []})})
     status, body = http(cluster.servers[0].http_address, "/subjects/invoices-value/versions", "POST", request)
     assert status == 200, body
 
 
 def run(machine: Machine) -> None:
-    main = Cluster(machine, "main")
-    standby = Cluster(machine, "standby")
+    main = start_cluster(machine, "main")
+    standby = start_cluster(machine, "standby")
     main.create_topic("orders", {"retention.ms": "-1"})
     register_schema(main)
     orders = produce_numbers(main, "orders")

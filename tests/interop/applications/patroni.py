@@ -3,14 +3,14 @@
 import json
 
 import postgres
-from cluster import Cluster
+from cluster import LoopbackCluster, start_cluster
 from machine import PEERS, Machine, http
 
 
 class Node:
     """Patroni with its PostgreSQL server."""
 
-    def __init__(self, machine: Machine, cluster: Cluster, name: str) -> None:
+    def __init__(self, machine: Machine, cluster: LoopbackCluster, name: str) -> None:
         self.machine = machine
         self.api_address = machine.free_address()
         self.port = machine.free_port()
@@ -51,7 +51,7 @@ class Node:
 
 
 def run(machine: Machine) -> None:
-    cluster = Cluster(machine)
+    cluster = start_cluster(machine)
     primary = Node(machine, cluster, "first")
     machine.wait_until("the first node is the primary", lambda: primary.has_role("primary"))
     standby = Node(machine, cluster, "second")

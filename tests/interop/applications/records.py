@@ -4,7 +4,7 @@ import collections
 import threading
 from collections.abc import Callable
 
-from cluster import Cluster
+from cluster import LoopbackCluster
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
 
 RECORDS_PER_SECOND = 10
@@ -34,7 +34,7 @@ class Source:
         self.thread.join()
 
 
-def produce_numbers(cluster: Cluster, topic: str, per_second: int = RECORDS_PER_SECOND) -> Source:
+def produce_numbers(cluster: LoopbackCluster, topic: str, per_second: int = RECORDS_PER_SECOND) -> Source:
     """Writes each number once, to the topic's three partitions in turn."""
     producer = Producer(cluster.client_config | {"enable.idempotence": "true"})
     return Source(lambda number: producer.produce(topic, str(number), partition=number % 3), per_second=per_second)
@@ -43,8 +43,8 @@ def produce_numbers(cluster: Cluster, topic: str, per_second: int = RECORDS_PER_
 class Output:
     """Reads the committed records of a topic, and compares their numbers with the source's."""
 
-    def __init__(self, cluster: Cluster, topic: str, source: Source, number_of: Callable[[bytes], int] = int) -> None:
-        self.machine = cluster.machine
+    def __init__(self, cluster: LoopbackCluster, topic: str, source: Source, number_of: Callable[[bytes], int] = int) -> None:
+        self.machine = cluster.servers[0].machine
         self.source = source
         self.number_of = number_of
         self.arrivals: collections.Counter[int] = collections.Counter()

@@ -4,6 +4,10 @@
 A failed run keeps its logs and data in target/tmp.
 """
 
+import sys
+from pathlib import Path
+
+sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
 import debezium
 import mirror_maker
 import patroni

@@ -1,6 +1,6 @@
 """A query of Spark Structured Streaming copies a topic. Its Kafka sink writes at least once."""
 
-from cluster import Cluster
+from cluster import start_cluster
 from machine import Machine
 from records import Output, produce_numbers
 
@@ -9,7 +9,7 @@ OPENED_PACKAGES = ["java.lang.invoke", "java.nio", "sun.nio.ch", "sun.util.calen
 
 
 def run(machine: Machine) -> None:
-    cluster = Cluster(machine)
+    cluster = start_cluster(machine)
     cluster.create_topic("orders")
     cluster.create_topic("copies")
 

@@ -1,6 +1,6 @@
 """A Spring Boot application declares a topic, and copies into it exactly once, in transactions of which some abort."""
 
-from cluster import Cluster
+from cluster import start_cluster
 from machine import Machine
 from records import Output, produce_numbers
 
@@ -9,7 +9,7 @@ ORDERS_PER_SECOND = 2
 
 
 def run(machine: Machine) -> None:
-    cluster = Cluster(machine)
+    cluster = start_cluster(machine)
     cluster.create_topic("orders")
 
     properties = {

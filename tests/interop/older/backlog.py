@@ -6,7 +6,7 @@ from contextlib import closing
 from pathlib import Path
 
 from brokers import create_topic
-from cluster import Cluster
+from cluster import start_cluster
 from confluent_kafka import Producer
 from machine import DEADLINE_SECONDS, Machine
 from wire import Connection, fetch_body, request, whole_messages
@@ -33,7 +33,7 @@ def consume(address: str, version: int) -> None:
 
 def run(machine: Machine) -> None:
     # The budget that a server takes under that limit.
-    cluster = Cluster(machine, size=1, flags=[f"--set=queued.max.request.bytes={MEMORY_LIMIT // 8}"])
+    cluster = start_cluster(machine, size=1, flags=[f"--set=queued.max.request.bytes={MEMORY_LIMIT // 8}"])
     create_topic(machine, cluster.bootstrap, "backlog", PARTITIONS)
     for partition, codec in enumerate(["none", "snappy", "lz4", "zstd"]):
         producer = Producer(cluster.client_config | {"compression.type": codec, "linger.ms": 100})

@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from cluster import Cluster
+from cluster import start_cluster
 from machine import JAVA, Machine
 from wire import KAFKA_JARS, Connection
 
@@ -44,7 +44,7 @@ def is_registered(address: str) -> bool:
 
 
 def start_loggos(machine: Machine) -> str:
-    return Cluster(machine, size=1).bootstrap
+    return start_cluster(machine, size=1).bootstrap
 
 
 def create_topic(machine: Machine, address: str, name: str, partitions: int = 1, configs: dict[str, str] | None = None) -> None:

@@ -4,7 +4,7 @@ import json
 from contextlib import closing
 from pathlib import Path
 
-from cluster import Cluster
+from cluster import LoopbackCluster, start_cluster
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, Producer, TopicPartition
 from machine import DEADLINE_SECONDS, Machine
 from wire import Connection
@@ -20,7 +20,7 @@ EARLIEST_LOCAL = -4
 class Exchange:
     """One topic. A record is its partition, offset, key and value."""
 
-    def __init__(self, cluster: Cluster, topic: str, versions: list, configs: dict[str, str] | None = None) -> None:
+    def __init__(self, cluster: LoopbackCluster, topic: str, versions: list, configs: dict[str, str] | None = None) -> None:
         self.cluster = cluster
         self.topic = topic
         self.task = {"config": {"bootstrap_servers": cluster.bootstrap}, "topic": topic, "versions": versions}
@@ -30,7 +30,7 @@ class Exchange:
         return ["/usr/bin/python3", "-B", Path(__file__).with_name("pinned.py"), action, json.dumps(self.task | more)]
 
     def run(self, action: str, **more: object) -> list:
-        return [json.loads(line) for line in self.cluster.machine.run(self.command(action, **more)).splitlines()]
+        return [json.loads(line) for line in self.cluster.servers[0].machine.run(self.command(action, **more)).splitlines()]
 
     def produce_currently(self, producer: Producer, name: str) -> None:
         for number in range(30):
@@ -80,7 +80,7 @@ class Exchange:
 
 def on_each_kind_of_topic(machine: Machine) -> None:
     flags = ["--tier", f"file://{machine.directory}/tier", "--set=log.cleaner.backoff.ms=200"]
-    cluster = Cluster(machine, size=1, flags=[*flags, "--set=log.retention.check.interval.ms=200"])
+    cluster = start_cluster(machine, size=1, flags=[*flags, "--set=log.retention.check.interval.ms=200"])
     plain = Exchange(cluster, "plain", OLDER + NEWER)
     plain.compare(plain.write())
     compacted(cluster)
@@ -88,7 +88,7 @@ def on_each_kind_of_topic(machine: Machine) -> None:
     tiered(cluster)
 
 
-def compacted(cluster: Cluster) -> None:
+def compacted(cluster: LoopbackCluster) -> None:
     configs = {"cleanup.policy": "compact", "segment.ms": "500", "max.compaction.lag.ms": "500", "min.cleanable.dirty.ratio": "0"}
     exchange = Exchange(cluster, "compacted", OLDER + NEWER, configs)
     exchange.write()
@@ -98,11 +98,11 @@ def compacted(cluster: Cluster) -> None:
         records = exchange.read_currently()
         return len(records) == len({(record[0], record[2]) for record in records})
 
-    cluster.machine.wait_until("each key has one record", is_compacted)
+    cluster.wait_until("each key has one record", is_compacted)
     exchange.compare(list(latest.values()))
 
 
-def transactional(cluster: Cluster) -> None:
+def transactional(cluster: LoopbackCluster) -> None:
     # With format 2, this kafka-python takes markers for records, on any broker.
     exchange = Exchange(cluster, "transactional", OLDER)
     written = exchange.write()
@@ -116,7 +116,7 @@ def transactional(cluster: Cluster) -> None:
     exchange.compare(written + exchange.run("produce"))
 
 
-def tiered(cluster: Cluster) -> None:
+def tiered(cluster: LoopbackCluster) -> None:
     configs = {"remote.storage.enable": "true", "segment.ms": "500", "local.retention.ms": "1"}
     exchange = Exchange(cluster, "tiered", OLDER + NEWER, configs)
     written = exchange.write()
@@ -127,12 +127,12 @@ def tiered(cluster: Cluster) -> None:
             starts = connection.call("ListOffsets", 8, ReplicaId=-1, Topics=asked)["Topics"][0]["Partitions"]
         return all(start["Offset"] > 0 for start in starts)
 
-    cluster.machine.wait_until("the first records are only in the tier", is_tiered)
+    cluster.wait_until("the first records are only in the tier", is_tiered)
     exchange.compare(written)
 
 
 def with_security(machine: Machine) -> None:
-    cluster = Cluster(machine, size=1, is_secure=True)
+    cluster = start_cluster(machine, size=1, is_secure=True)
     login = cluster.client_config
     exchange = Exchange(cluster, "secured", [version for version in OLDER + NEWER if version >= (0, 10)])
     exchange.task["config"] |= {
@@ -146,7 +146,7 @@ def with_security(machine: Machine) -> None:
 
 
 def over_a_failover(machine: Machine) -> None:
-    cluster = Cluster(machine)
+    cluster = start_cluster(machine)
     exchange = Exchange(cluster, "failover", OLDER)
     exchange.task["config"]["bootstrap_servers"] = cluster.bootstrap.split(",")
     clients = machine.start("traffic", exchange.command("traffic"))

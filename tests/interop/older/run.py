@@ -8,6 +8,7 @@ import sys
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "applications"))
+sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
 import backlog
 import differential
 import exchange

@@ -19,7 +19,8 @@ from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 sys.path.append(str(HERE.parent / "applications"))
-from cluster import BINARY, Cluster, Server  # noqa: E402
+sys.path.append(str(HERE.parents[1] / "harness"))
+from cluster import BINARY, LoopbackServer, start_cluster  # noqa: E402
 from confluent_kafka import Producer  # noqa: E402
 from machine import DEADLINE_SECONDS, JAVA, PEERS, Machine, Process  # noqa: E402
 from plan import Event, Job, Plan, draw  # noqa: E402
@@ -44,7 +45,7 @@ class Trial:
         self.machine = machine
         self.plan = plan
         self.dice = random.Random(f"events of {plan.seed}")
-        self.cluster = Cluster(machine, size=plan.servers, flags=SERVER_FLAGS)
+        self.cluster = start_cluster(machine, size=plan.servers, flags=SERVER_FLAGS)
         self.programs: dict[str, list[str | Path]] = {
             "java": [*JAVA, "-cp", f"{classes}:{JARS}", "Worker"],
             "python": [sys.executable, "-B", HERE / "worker.py"],
@@ -93,7 +94,7 @@ class Trial:
     def live_logs(self) -> list[WorkerLog]:
         return [WorkerLog.parse(client, process.output()) for client, process in self.live_workers()]
 
-    def leader(self) -> Server:
+    def leader(self) -> LoopbackServer:
         """The leader of the first partition."""
         while True:
             topic = self.cluster.topics().get(TOPIC)
@@ -101,11 +102,11 @@ class Trial:
                 return self.cluster.servers[topic.partitions[0].leader - 1]
             time.sleep(0.5)
 
-    def restart(self, server: Server, ending: signal.Signals) -> None:
+    def restart(self, server: LoopbackServer, ending: signal.Signals) -> None:
         server.process.child.send_signal(ending)
         server.process.child.wait(DEADLINE_SECONDS)
         server.process.start()
-        self.machine.wait_until(f"{server.name} is back", lambda: server.is_ready() and self.cluster.is_in_sync(server))
+        self.cluster.await_in_sync()
 
     def deploy_workers(self) -> None:
         # A worker that hasn't polled yet may have no handler for the signal.

@@ -3,7 +3,7 @@
 import time
 
 from application import Application
-from cluster import BINARY, Cluster
+from cluster import BINARY, start_cluster
 from consumers import FROM_EARLIEST, Member
 from deployment import Deployment
 from feed import Feed
@@ -17,7 +17,7 @@ class CutOver(Application):
 
     def __init__(self, deployment: Deployment) -> None:
         self.deployment = deployment
-        self.old_server = Cluster(deployment.machine, "old-server", size=1, is_secure=True).servers[0]
+        self.old_server = start_cluster(deployment.machine, "old-server", size=1, is_secure=True).servers[0]
         deployment.create_topic("parcels", on=self.old_server)
 
         rights = ["--produce", "parcels", "--consume", "parcels", "--group", "parcels"]

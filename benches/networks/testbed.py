@@ -1,6 +1,5 @@
 """Three servers on named hosts, on their default timeouts, with two name servers. They need root."""
 
-import os
 import socket
 import struct
 import sys
@@ -10,14 +9,14 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[2]
 sys.path.append(str(ROOT / "tests" / "procedures"))
-from confluent_kafka.admin import AdminClient, NewTopic  # noqa: E402
+sys.path.append(str(ROOT / "tests" / "harness"))
+from cluster import BINARY, Cluster  # noqa: E402
+from host_server import HostServer  # noqa: E402
 from hosts import SUBNET, Host, Network, eventually, isolated, sh  # noqa: E402
+from machine import PEERS  # noqa: E402
 
-__all__ = ["BOOTSTRAP", "PEERS", "ROOT", "TOPIC", "Cluster", "Host", "Network", "isolated", "metric"]
+__all__ = ["BOOTSTRAP", "PEERS", "ROOT", "TOPIC", "Host", "Network", "Testbed", "isolated", "metric"]
 
-TARGET = Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
-PEERS = TARGET / "peers"
-BINARY = os.environ.get("LOGGOS_BINARY") or TARGET / "release" / "loggos"
 BOOTSTRAP = "a:9092,b:9092,c:9092"
 TOPIC = "orders"
 NAME_SERVERS = [f"{SUBNET}.252", f"{SUBNET}.253"]
@@ -56,8 +55,11 @@ class NameServer:
         return query[:2] + struct.pack(">5H", flags, 1, len(answers), 0, 0) + question + b"".join(answers)
 
 
-class Cluster:
-    """Only the servers use the name servers. Clients run on the bridge, and have a file of hosts."""
+class Testbed:
+    """The hosts and their name servers, which outlast a cluster.
+
+    Only the servers use the name servers. Clients run on the bridge, and have a file of hosts.
+    """
 
     def __init__(self, network: Network) -> None:
         network.install(BINARY)
@@ -78,22 +80,18 @@ class Cluster:
 
     def start(self, partitions: int, configs: dict[str, str], flags: str = "") -> None:
         """Founds a new cluster with one topic. Its data is on the real disk of the temporary directory."""
+        servers = []
         for broker, host in enumerate(self.hosts, 1):
             data = self.network.root / f"data-{host.name}"
             host.must(f"rm -rf {data}")
-            host.must(f"loggos serve --servers a,b,c --broker-id {broker} --data-dir {data} --http-listen 0.0.0.0:9644 {flags} &")
-        self.await_sync()
+            servers.append(
+                HostServer(host, f"--servers a,b,c --broker-id {broker} --data-dir {data} --http-listen 0.0.0.0:9644 {flags}")
+            )
 
-        admin = AdminClient({"bootstrap.servers": BOOTSTRAP, "log_level": 0})
-        admin.create_topics([NewTopic(TOPIC, partitions, 3, config=configs)])[TOPIC].result(60)
-        self.await_sync()
-
-    def await_sync(self) -> None:
-        eventually("all servers are in sync", lambda: all(host.succeeds("loggos health --in-sync") for host in self.hosts))
-
-    def kill(self) -> None:
-        for host in self.hosts:
-            host.kill()
+        self.cluster = Cluster(servers, eventually)
+        self.cluster.await_in_sync()
+        self.cluster.create_topic(TOPIC, configs, partitions, replicas=3)
+        self.cluster.await_in_sync()
 
     def by_rank(self) -> list[Host]:
         """The host of the coordinator's leader comes first."""
@@ -101,8 +99,7 @@ class Cluster:
 
     def partition_leader(self) -> Host:
         """The host that leads the first partition."""
-        topic = AdminClient({"bootstrap.servers": BOOTSTRAP, "log_level": 0}).list_topics(TOPIC, 30).topics[TOPIC]
-        return self.hosts[topic.partitions[0].leader - 1]
+        return self.hosts[self.cluster.partitions(TOPIC)[0].leader - 1]
 
     def names_by_coordinator(self, stem: str, is_transactional: bool) -> list[str]:
         """One group or transactional id for each broker, which coordinates it."""

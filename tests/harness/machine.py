@@ -3,7 +3,6 @@
 import os
 import signal
 import subprocess
-import sys
 import threading
 import time
 import urllib.error
@@ -11,10 +10,9 @@ import urllib.request
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).resolve().parents[2] / "harness"))
 from ports import free_port
 
-REPOSITORY = Path(__file__).resolve().parents[3]
+REPOSITORY = Path(__file__).resolve().parents[2]
 TARGET = Path(os.environ.get("CARGO_TARGET_DIR", REPOSITORY / "target")).resolve()
 PEERS = TARGET / "peers"
 # Long enough for a JVM to start on a busy machine.
@@ -51,11 +49,15 @@ class Process:
             os.killpg(self.child.pid, signal.SIGKILL)
             self.child.wait()
 
+    def end(self, how: signal.Signals) -> int:
+        """Sends the signal, and returns the program's exit code."""
+        self.should_run = False
+        self.child.send_signal(how)
+        return self.child.wait(DEADLINE_SECONDS)
+
     def stop(self) -> None:
         """Ends the program with SIGTERM, as an operator would. It must exit with 0."""
-        self.should_run = False
-        self.child.terminate()
-        code = self.child.wait(DEADLINE_SECONDS)
+        code = self.end(signal.SIGTERM)
         assert code == 0, f"{self.log.stem} exited with {code}"
 
     def output(self) -> str:
