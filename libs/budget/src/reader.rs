@@ -117,16 +117,17 @@ impl FrameReader {
 
     /// Reads more of a head; false at the end of the stream. It is safe to cancel.
     pub async fn fill(&mut self, stream: &Stream) -> io::Result<bool> {
-        if !self.bytes.is_empty() {
-            self.acknowledge(stream);
-        }
-
         loop {
-            stream.readable().await?;
             match self.read_ahead(stream) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 read => return Ok(read? > 0),
             }
+
+            // Only a sender whose next bytes are missing can be waiting for an acknowledgement.
+            if !self.bytes.is_empty() {
+                self.acknowledge(stream);
+            }
+            stream.readable().await?;
         }
     }
 
