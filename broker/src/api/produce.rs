@@ -162,13 +162,20 @@ fn read(
     let of_topic = |topic| {
         let denial = request_denial.or_else(|| deny(check.as_mut()?, topic));
         match topic {
-            Topic::Name(name) => (Topic::Name(TopicName::new(name)), denial),
-            Topic::Id(id) => (Topic::Id(id), denial),
+            Topic::Name(name) => {
+                let name = TopicName::new(name);
+                let local_id = context.table.topic_id(&name);
+                (Topic::Name(name), local_id, denial)
+            }
+            Topic::Id(id) => (Topic::Id(id), Some(id), denial),
         }
     };
 
-    let batches = reader.read(of_topic, |(topic, denial), partition, records| {
-        let find = |topic| context.replica(topic, partition).map_err(|absent| Unserved::Absent(absent.code));
+    let batches = reader.read(of_topic, |(topic, local_id, denial), partition, records| {
+        let find = |topic| {
+            let found = local_id.and_then(|id| context.table.get_by_id(id, partition));
+            found.ok_or_else(|| Unserved::Absent(context.absent(topic, partition).code))
+        };
         let replica = match (topic, denial) {
             (_, Some(code)) => Err(Unserved::Denied(*code)),
             (Topic::Name(name), None) => find(replicas::Topic::Name(name)),

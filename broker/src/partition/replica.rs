@@ -99,10 +99,18 @@ impl Progress {
         }
     }
 
-    /// Whether the records before `end` have reached `goal`, and may be acknowledged.
-    fn is_reached(&self, goal: Goal, end: Offset) -> bool {
-        let reached = self.replication.lock().progress();
-        self.end_of(goal, reached) >= end && self.verdict(goal, reached).is_ok()
+    /// Registers a waiter for the records before `end`, unless they have reached `goal` and may be
+    /// acknowledged. `replication` comes from [`Progress::change`], which afterwards completes the waiter if
+    /// its goal was reached meanwhile. The caller then calls [`Replica::flush_for_waiter`].
+    pub fn add_waiter(
+        &self,
+        replication: &Replication,
+        goal: Goal,
+        end: Offset,
+    ) -> Option<oneshot::Receiver<Acknowledgement>> {
+        let reached = replication.progress();
+        let is_reached = self.end_of(goal, reached) >= end && self.verdict(goal, reached).is_ok();
+        (!is_reached).then(|| self.waiters.wait(goal, end))
     }
 }
 
@@ -226,19 +234,18 @@ impl Replica {
     pub(super) fn wait(&self, goal: Goal, end: Offset) -> Option<oneshot::Receiver<Acknowledgement>> {
         debug_assert!(goal == Goal::Flushed || self.turn.is_locked(), "a truncation can miss this waiter");
 
-        if self.progress.is_reached(goal, end) {
-            return None;
-        }
+        let response =
+            self.progress.change(|replication| self.progress.add_waiter(replication, goal, end))?;
+        self.flush_for_waiter();
+        Some(response)
+    }
 
-        let response = self.progress.waiters.wait(goal, end);
-        // The goal may have been reached between the check and the registration.
-        self.progress.change(|_| ());
+    /// Starts a flush that the topic's config would postpone, or fails the waiters if no flush can come.
+    pub(super) fn flush_for_waiter(&self) {
         self.log.flush_for_waiter();
-
         if self.log.failure().is_some() {
             self.progress.waiters.fail(ErrorCode::KAFKA_STORAGE_ERROR);
         }
-        Some(response)
     }
 
     /// Completes when the current log end is flushed, or never will be.

@@ -216,19 +216,19 @@ impl Appender {
 
         let exposes_appended = self.log.exposes_appended(&config);
         let mut has_followers = false;
-        let goal = self.replica.progress.change(|replication| {
+        let response = self.replica.progress.change(|replication| {
             debug_assert!(
                 replication.leads() && replication.role().leader_epoch == epoch,
                 "the leadership changed during an append"
             );
             replication.expose_appended(exposes_appended);
-            replication.appended(appended.end, clock::moment());
+            replication.appended(appended.end, moment);
             has_followers = replication.role().replicas.len() > 1;
 
             // A leadership handover waits for the replication of records that only the leader has
             // acknowledged, so later records wait for their commit. The choice is made under the same lock
             // under which the handover looks for such records.
-            match acks {
+            let goal = match acks {
                 Acks::None => None,
                 Acks::All => Some(Goal::Committed),
                 Acks::Leader if is_stopping() => Some(Goal::Committed),
@@ -239,7 +239,8 @@ impl Appender {
                     LeaderAck::Delayed => Some(Goal::Released),
                     LeaderAck::Committed => Some(Goal::Committed),
                 },
-            }
+            };
+            self.replica.progress.add_waiter(replication, goal?, appended.end)
         });
 
         self.replica.progress.waiters.appended();
@@ -247,7 +248,9 @@ impl Appender {
             self.log.note_acks_one(epoch);
         }
 
-        let response = goal.and_then(|goal| self.replica.wait(goal, appended.end));
+        if response.is_some() {
+            self.replica.flush_for_waiter();
+        }
         drop(turn);
 
         Ok(Ticket { appended, append_time, log_start: self.remote.log_start(), response })
