@@ -121,7 +121,7 @@ fn journal(dir: &Path, ring: u64, bytes: u64, Load { chunk, outstanding }: Load)
             // The channel has capacity for every outstanding append.
             let _ = sender.send(result.is_ok());
         });
-        journal.append(vec![Entry { head: Vec::new(), body: body.clone() }], done).map_err(io::Error::other)
+        journal.append(vec![Entry { body: body.clone(), ..Entry::default() }], done).map_err(io::Error::other)
     };
     // The first file grows as it is written; what is measured is what follows.
     window((4 << 20) / chunk as u64, outstanding, append, &receiver)?;

@@ -4,16 +4,16 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use loggos_protocol::ids::Offset;
-use loggos_storage::journal::{self, Journal, Lsn};
+use loggos_storage::journal::{self, AppendListener, AppendMark, Entries, Journal, Lsn};
 use loggos_storage::reserve::Reserve;
 use loggos_sync::{Instant, Mutex};
 
 use crate::activity::Activity;
-use crate::entry::{Replica, Written};
+use crate::entry::{HeldBatches, Replica, Written};
 use crate::journal_erasure::JournalErasure;
 use crate::keeping::Keeping;
 use crate::sync_pool::SyncPool;
@@ -73,7 +73,7 @@ pub(super) struct Commit {
     watched: Mutex<Vec<Weak<Log>>>,
     /// Logs that wait for a writeback. A log is in this list at most once, as in `watched`.
     dirty: Mutex<VecDeque<Weak<Log>>>,
-    failed: Mutex<Option<LogError>>,
+    failed: OnceLock<LogError>,
     /// Whether a write found the disk full, and no probe has found space since.
     is_full: AtomicBool,
     /// Whether a log waits for a checkpoint.
@@ -159,7 +159,7 @@ impl Commit {
             bypassed_total: FLUSHED_BYTES_TOTAL.with([("route", "bypass")]),
             watched: Mutex::default(),
             dirty: Mutex::default(),
-            failed: Mutex::default(),
+            failed: OnceLock::new(),
             is_full: AtomicBool::new(false),
             wants_checkpoint: AtomicBool::new(false),
             wants_urgent_checkpoint: AtomicBool::new(false),
@@ -232,12 +232,12 @@ impl Commit {
     }
 
     /// Copies batches into the journal. The batches count as flushed when the journal's write returns.
-    pub(super) fn journal_batches(&self, core: &Arc<Core>, batches: Vec<Written>) {
+    pub(super) fn journal_batches(&self, core: &Arc<Core>, batches: HeldBatches) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.journalled_total.increment(bytes as u64);
         self.throughput.counts.journalled.add(bytes as u64);
 
-        let mut entries = Vec::with_capacity(batches.len());
+        let mut entries = Entries::with_capacity(batches.len());
         for written in batches {
             written.copy_into(&mut entries, &core.id, PIECE_BYTES);
         }
@@ -246,13 +246,13 @@ impl Commit {
 
     /// Journals references to batches that are already durable in their segments. The batches count as
     /// flushed when the journal's write returns.
-    pub(super) fn journal_references(&self, core: &Arc<Core>, batches: Vec<Written>) {
+    pub(super) fn journal_references(&self, core: &Arc<Core>, batches: HeldBatches) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.bypassed_total.increment(bytes as u64);
         self.throughput.counts.bypassed.add(bytes as u64);
         self.bypassed.fetch_add(bytes, Ordering::Relaxed);
 
-        let entries: Vec<_> = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
+        let entries: Entries = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
         let backlog = entries.iter().map(|entry| entry.head.len()).sum();
         self.append(core, entries, end, backlog);
     }
@@ -261,16 +261,15 @@ impl Commit {
     ///
     /// Only the last piece advances the flushed end, which acknowledges the records. The journal reports an
     /// append as durable only when all earlier ones are, so the other pieces are durable by then.
-    fn append(&self, core: &Arc<Core>, mut entries: Vec<journal::Entry>, end: Offset, backlog: usize) {
+    fn append(&self, core: &Arc<Core>, mut entries: Entries, end: Offset, backlog: usize) {
         assert!(!entries.is_empty(), "the flushed end advances only with a journal entry");
         debug_assert!(backlog > 0, "the backlog shows whether a log has entries in the queue");
         debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
 
         // Only errors outside the journal need this check: a journal that has failed rejects the append by
         // itself.
-        let failed = self.failed.lock().clone();
-        if let Some(error) = failed {
-            core.fail(&error);
+        if let Some(error) = self.failed.get() {
+            core.fail(error);
             return;
         }
 
@@ -280,19 +279,10 @@ impl Commit {
         while !entries.is_empty() {
             let rest = entries.split_off(first_piece(&entries));
             let piece = std::mem::replace(&mut entries, rest);
-            let is_last = entries.is_empty();
-            let log_core = Arc::clone(core);
-            let done: journal::Done = Box::new(move |result| match result {
-                Ok(_) if is_last => {
-                    let before = log_core.journal_backlog.fetch_sub(backlog, Ordering::Relaxed);
-                    assert!(before >= backlog, "journalled bytes leave the backlog once");
-                    log_core.advance(end);
-                }
-                Ok(_) => {}
-                Err(error) => log_core.fail(&error.into()),
-            });
+            let mark = entries.is_empty().then_some(AppendMark { end: end.raw(), bytes: backlog });
+            let listener = Arc::clone(core) as Arc<dyn AppendListener>;
 
-            if let Err(error) = self.journal.append_cumulative(piece, done) {
+            if let Err(error) = self.journal.append_cumulative(piece, listener, mark) {
                 core.fail(&error.into());
                 return;
             }
@@ -333,7 +323,7 @@ impl Commit {
     /// more is written.
     pub(super) fn note(&self, error: &LogError) {
         if error.takes_offline() {
-            self.failed.lock().get_or_insert_with(|| error.clone());
+            self.failed.get_or_init(|| error.clone());
         } else if matches!(error, LogError::Full { .. }) {
             self.is_full.store(true, Ordering::Release);
             self.journal.dismiss_capacity_waiters();
@@ -363,8 +353,7 @@ impl Commit {
     }
 
     pub(super) fn failure(&self) -> Option<LogError> {
-        let failed = self.failed.lock().clone();
-        failed.or_else(|| self.journal.failure().map(LogError::from))
+        self.failed.get().cloned().or_else(|| self.journal.failure().map(LogError::from))
     }
 
     /// Finishes the queued work and stops the threads.

@@ -11,10 +11,11 @@
 //! batch. A fragment is an append of a part of a batch.
 
 use bytes::{Buf, Bytes};
-use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
+use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
 use loggos_storage::journal;
+use smallvec::SmallVec;
 
 use crate::LogId;
 
@@ -80,9 +81,12 @@ pub(super) struct Written {
     pub time: Timestamp,
 }
 
+/// The batches of a log that wait for a flush. Usually each is flushed by itself, and needs no allocation.
+pub(super) type HeldBatches = SmallVec<Written, 1>;
+
 impl Written {
     /// Adds the entries from which replay can restore the batch, none with a body above `body_max` bytes.
-    pub(super) fn copy_into(self, entries: &mut Vec<journal::Entry>, id: &LogId, body_max: usize) {
+    pub(super) fn copy_into(self, entries: &mut journal::Entries, id: &LogId, body_max: usize) {
         let payload = &self.batch.payload;
         if payload.len() <= body_max {
             entries.push(self.into_append(id));
@@ -116,8 +120,8 @@ impl Written {
     }
 
     fn into_append(self, id: &LogId) -> journal::Entry {
-        let mut head = head(APPEND, id, self.segment.raw(), self.position, HEADER_LEN);
-        head.extend_from_slice(&self.batch.header.encode());
+        let mut head = head(APPEND, id, self.segment.raw(), self.position);
+        head.extend_from_slice_copy(&self.batch.header.encode());
         journal::Entry { head, body: self.batch.payload }
     }
 }
@@ -125,42 +129,39 @@ impl Written {
 pub(super) fn change(id: &LogId, change: &Change) -> journal::Entry {
     let (kind, offset, body) = match change {
         Change::Append { segment, position, batch } => {
-            return journal::Entry {
-                head: head(APPEND, id, segment.raw(), *position, 0),
-                body: batch.clone(),
-            };
+            return journal::Entry { head: head(APPEND, id, segment.raw(), *position), body: batch.clone() };
         }
         Change::Fragment { segment, position, bytes } => {
             return journal::Entry {
-                head: head(FRAGMENT, id, segment.raw(), *position, 0),
+                head: head(FRAGMENT, id, segment.raw(), *position),
                 body: bytes.clone(),
             };
         }
         Change::Reference { segment, position, header, time } => {
-            let mut head = head(REFERENCE, id, segment.raw(), *position, HEADER_LEN + size_of::<i64>());
-            head.extend_from_slice(&header.encode());
-            head.extend_from_slice(&time.raw().to_be_bytes());
+            let mut head = head(REFERENCE, id, segment.raw(), *position);
+            head.extend_from_slice_copy(&header.encode());
+            head.extend_from_slice_copy(&time.raw().to_be_bytes());
             return journal::Entry { head, body: Bytes::new() };
         }
         Change::Truncate { end, segment, position } => {
             let body = Bytes::copy_from_slice(&end.raw().to_be_bytes());
-            return journal::Entry { head: head(TRUNCATE, id, segment.raw(), *position, 0), body };
+            return journal::Entry { head: head(TRUNCATE, id, segment.raw(), *position), body };
         }
         Change::LogStart(offset) => (LOG_START, offset.raw(), Bytes::new()),
         Change::Create(topic) => (CREATE, 0, Bytes::from(topic.clone())),
         Change::Delete => (DELETE, 0, Bytes::new()),
     };
-    journal::Entry { head: head(kind, id, offset, 0, 0), body }
+    journal::Entry { head: head(kind, id, offset, 0), body }
 }
 
-fn head(kind: u8, id: &LogId, a: i64, b: u64, more: usize) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(HEAD + more);
+fn head(kind: u8, id: &LogId, a: i64, b: u64) -> journal::EntryHead {
+    let mut bytes = journal::EntryHead::new();
     bytes.push(kind);
-    bytes.extend_from_slice(&id.topic_id.to_bytes());
-    bytes.extend_from_slice(&id.partition.raw().to_be_bytes());
-    bytes.extend_from_slice(&id.incarnation.to_be_bytes());
-    bytes.extend_from_slice(&a.to_be_bytes());
-    bytes.extend_from_slice(&b.to_be_bytes());
+    bytes.extend_from_slice_copy(&id.topic_id.to_bytes());
+    bytes.extend_from_slice_copy(&id.partition.raw().to_be_bytes());
+    bytes.extend_from_slice_copy(&id.incarnation.to_be_bytes());
+    bytes.extend_from_slice_copy(&a.to_be_bytes());
+    bytes.extend_from_slice_copy(&b.to_be_bytes());
 
     debug_assert_eq!(bytes.len(), HEAD, "replay finds the body after the head");
     debug_assert!(!is_newer(&bytes), "this version replays every kind that it writes");

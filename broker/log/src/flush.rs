@@ -15,15 +15,15 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use loggos_protocol::batch::Batch;
-use loggos_protocol::ids::Offset;
+use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::contention::Bulk;
 use loggos_storage::journal::Lsn;
 use loggos_sync::Instant;
 
 use crate::backlog_credit::{BACKLOGGED_FROM, BacklogCredit};
-use crate::entry::Written;
+use crate::entry::{HeldBatches, Written};
 use crate::policy::FlushPolicy;
-use crate::segment::Segment;
+use crate::segment::{Segment, WriteMode};
 use crate::{Log, LogError, Recorded, TopicConfig};
 
 /// A log with more unflushed bytes than this starts a flush, whatever `flush.messages` and `flush.ms` say.
@@ -37,11 +37,13 @@ const CACHED_AFTER_FETCH: usize = 256 << 20;
 /// `RESERVED_BYTES_MAX`.
 const RESERVED_WRITES: usize = 4;
 const RESERVED_BYTES_MAX: usize = 16 << 20;
+/// The interval at which write buffers are released. A log with longer pauses could join no appends in one.
+pub(super) const BUFFER_LIFETIME: Duration = Duration::from_millis(100);
 
 /// A log's appended batches that have not been handed to the journal yet, and the state of their flush.
 #[derive(Debug, Default)]
 pub(super) struct Unflushed {
-    held: Vec<Written>,
+    held: HeldBatches,
     bytes: usize,
     /// The number of records for which no flush was requested yet. `since` is when the first of them was
     /// appended.
@@ -58,8 +60,11 @@ pub(super) struct Unflushed {
     /// The end offset of the batches that skipped the journal, and that only a checkpoint can therefore
     /// flush.
     gap: Option<Offset>,
-    /// Whether appends wait in memory for a direct write.
-    pub is_direct: bool,
+    /// How the current append is written to its segment.
+    pub write_mode: WriteMode,
+    appended_at: Option<Timestamp>,
+    /// Whether the active segment may have batches that wait for a direct write.
+    has_direct_writes: bool,
     /// The bytes that this log currently adds to the sync pool's backlog.
     charged: usize,
     /// The journal position of the log's creation or last truncation. Replaying either entry discards all
@@ -88,7 +93,7 @@ impl Unflushed {
     }
 
     /// Takes all held batches, including those that a running sync covers.
-    fn take(&mut self) -> Vec<Written> {
+    fn take(&mut self) -> HeldBatches {
         self.check_invariants();
         self.bytes = 0;
         self.records = 0;
@@ -121,24 +126,37 @@ impl Unflushed {
         }
     }
 
-    /// Decides whether the next `bytes` are appended to the page cache, or wait for a direct write.
-    pub(super) fn plan_append(&mut self, log: &Log, bytes: usize, config: &TopicConfig) {
+    /// Decides how the next `bytes` are written to their segment. `config` must have been read under the
+    /// writer's lock, or it could predate a change that has called [`Self::cancel_write_behind`].
+    pub(super) fn plan_append(&mut self, log: &Log, bytes: usize, config: &TopicConfig, now: Timestamp) {
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
         let is_read = log.cache_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
-        self.is_direct = !is_read
+        let pause =
+            self.appended_at.replace(now).map(|last| Duration::from_millis(now.raw().abs_diff(last.raw())));
+
+        self.write_mode = if !config.flushes_each_append() {
+            // Records that wait for a later flush must survive a kill of the process.
+            WriteMode::Immediate
+        } else if !is_read
             && log.commit.throughput.is_fast()
-            && config.flushes_each_append()
             && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes))
-            // Read the config again: `config` was read before the writer was locked, and so may predate a
-            // change that has called `cancel_direct_write`.
-            && !log.config().exposes_appended();
+        {
+            WriteMode::Direct
+        } else if pause.is_some_and(|pause| pause < BUFFER_LIFETIME) {
+            WriteMode::Buffered
+        } else {
+            WriteMode::Immediate
+        };
+        self.has_direct_writes |= self.write_mode == WriteMode::Direct;
     }
 
-    /// Moves the batches that wait for a direct write to the page cache and the journal.
-    pub(super) fn cancel_direct_write(&mut self, log: &Log) {
-        if self.is_direct {
+    /// Moves the batches that are only in memory to the page cache. Those that were waiting for a direct
+    /// write go to the journal.
+    pub(super) fn cancel_write_behind(&mut self, log: &Log) {
+        if self.write_mode == WriteMode::Direct {
             self.journal_held(log);
         }
+        log.drain_active();
     }
 
     /// The bytes that wait for a flush, here or in the journal's queue.
@@ -236,10 +254,9 @@ impl Unflushed {
             return;
         }
 
-        if let Some(active) = log.segments.active()
-            && let Err(error) = active.drain()
-        {
-            log.note_failure(&LogError::io("append to", active.path(), error));
+        // No sync will come for these batches, and nothing else bounds the memory of direct writes.
+        if std::mem::take(&mut self.has_direct_writes) {
+            log.drain_active();
         }
 
         // A new log can't bypass the journal yet, so its bytes don't count in the comparison of the two
@@ -314,7 +331,7 @@ impl Log {
     /// `flush.ms` apply only to records that no request waits for. The caller may be a network thread.
     #[inline]
     pub fn flush_for_waiter(&self) {
-        if !self.config().postpones_exposure() {
+        if !self.core.with_config(TopicConfig::postpones_exposure) {
             return;
         }
 
@@ -377,6 +394,15 @@ impl Log {
         }
     }
 
+    /// Moves the appends that wait in memory to the page cache.
+    fn drain_active(&self) {
+        if let Some(active) = self.segments.active()
+            && let Err(error) = active.drain()
+        {
+            self.note_failure(&LogError::io("append to", active.path(), error));
+        }
+    }
+
     fn segments_from(&self, base: Offset) -> Vec<Arc<Segment>> {
         let segments = self.segments.read();
         segments[segments.partition_point(|segment| segment.base < base)..].to_vec()
@@ -403,7 +429,7 @@ impl Log {
             unflushed.records = 0;
             unflushed.is_due = false;
             if let Some(active) = self.segments.active()
-                && unflushed.is_direct
+                && unflushed.write_mode == WriteMode::Direct
             {
                 let bytes = (unflushed.bytes * RESERVED_WRITES).min(RESERVED_BYTES_MAX);
                 active.reserve_ahead(bytes as u64, self.config().segment_bytes);

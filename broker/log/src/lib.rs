@@ -360,8 +360,8 @@ impl Log {
         let before = self.core.replace_config(Arc::clone(&config));
         if config.exposes_appended() && !before.exposes_appended() {
             // Records that are visible before their flush must survive a kill of the process, but batches
-            // that wait for a direct write are only in memory.
-            self.writer.lock().unflushed.cancel_direct_write(self);
+            // that wait for their write are only in memory.
+            self.writer.lock().unflushed.cancel_write_behind(self);
         }
 
         let flush_policy =
@@ -422,11 +422,13 @@ impl Log {
         epoch: LeaderEpoch,
         now: Timestamp,
     ) -> Result<Appended, LogError> {
-        let config = self.config();
         let mut writer = self.writer.lock();
+        let config = self.config();
         self.core.check()?;
 
-        if let Verdict::Duplicate(known) = self.producers.lock().check(&batch.header)? {
+        if batch.header.has_producer()
+            && let Verdict::Duplicate(known) = self.producers.lock().check(&batch.header)?
+        {
             let end = known.last_offset.next();
             return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
         }
@@ -448,11 +450,11 @@ impl Log {
     /// # Errors
     /// `Gap`, and as [`Log::append_as_leader`].
     pub fn append_as_follower(&self, batches: &[Batch], now: Timestamp) -> Result<(), LogError> {
-        let config = self.config();
         let mut writer = self.writer.lock();
+        let config = self.config();
         self.core.check()?;
 
-        writer.unflushed.plan_append(self, batches.iter().map(Batch::len).sum(), &config);
+        writer.unflushed.plan_append(self, batches.iter().map(Batch::len).sum(), &config, now);
         let written = batches.iter().try_for_each(|batch| writer.follow(self, batch, &config, now));
         // Flush even if a full disk has stopped the write halfway: a follower doesn't fetch again until its
         // appended batches are flushed.

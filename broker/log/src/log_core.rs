@@ -8,8 +8,8 @@ use std::sync::{Arc, OnceLock};
 
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::Disk;
-use loggos_storage::journal::Order;
-use loggos_sync::{Mutex, RwLock};
+use loggos_storage::journal::{AppendListener, AppendMark, JournalError, Order};
+use loggos_sync::RwLock;
 
 use crate::acks_one::AcksOneMarks;
 use crate::open_files::OpenFiles;
@@ -33,7 +33,7 @@ pub(super) struct Core {
     pub(super) is_reset_in_journal: AtomicBool,
     pub(super) acks_one: AcksOneMarks,
     pub(super) listener: OnceLock<Arc<dyn LogListener>>,
-    failed: Mutex<Option<LogError>>,
+    failed: OnceLock<LogError>,
     closed: AtomicBool,
     frozen: AtomicBool,
     lacks_directory: AtomicBool,
@@ -53,7 +53,7 @@ impl Core {
             is_reset_in_journal: AtomicBool::new(false),
             acks_one: AcksOneMarks::new(),
             listener: OnceLock::new(),
-            failed: Mutex::new(None),
+            failed: OnceLock::new(),
             closed: AtomicBool::new(false),
             frozen: AtomicBool::new(false),
             lacks_directory: AtomicBool::new(false),
@@ -67,6 +67,12 @@ impl Core {
     #[inline]
     pub(super) fn config(&self) -> Arc<TopicConfig> {
         Arc::clone(&self.config.read())
+    }
+
+    /// Reads the configs without a share of them. All partitions of a topic would contend for its count.
+    #[inline]
+    pub(super) fn with_config<T>(&self, read: impl FnOnce(&TopicConfig) -> T) -> T {
+        read(&self.config.read())
     }
 
     pub(super) fn replace_config(&self, config: Arc<TopicConfig>) -> Arc<TopicConfig> {
@@ -149,8 +155,8 @@ impl Core {
     }
 
     pub(super) fn fail(&self, error: &LogError) {
-        let first = self.failed.lock().replace(error.clone()).is_none();
-        if first {
+        let is_first = self.failed.set(error.clone()).is_ok();
+        if is_first {
             tracing::error!(%error, log = %self.id, "a log failed and rejects writes until it is recovered; check the disk");
             if let Some(listener) = self.listener.get() {
                 listener.failed(error);
@@ -159,7 +165,7 @@ impl Core {
     }
 
     pub(super) fn failure(&self) -> Option<LogError> {
-        self.failed.lock().clone()
+        self.failed.get().cloned()
     }
 
     /// Rejects all later writes.
@@ -193,5 +199,17 @@ impl Core {
             return Err(LogError::Closed);
         }
         self.failure().map_or(Ok(()), Err)
+    }
+}
+
+impl AppendListener for Core {
+    fn durable(&self, mark: AppendMark) {
+        let backlog = self.journal_backlog.fetch_sub(mark.bytes, Ordering::Relaxed);
+        assert!(backlog >= mark.bytes, "journalled bytes leave the backlog once");
+        self.advance(Offset::new(mark.end));
+    }
+
+    fn failed(&self, error: JournalError) {
+        self.fail(&error.into());
     }
 }

@@ -167,6 +167,10 @@ impl ProducerStore {
     }
 
     pub(super) fn appended(&self, batch: &Batch, now: Timestamp) {
+        if !batch.header.has_producer() {
+            return;
+        }
+
         let mut producers = self.lock();
         let before = producers.count();
         producers.appended(batch, now);

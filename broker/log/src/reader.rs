@@ -136,6 +136,12 @@ impl LogSlice {
         Ok(bytes.into())
     }
 
+    /// Moves the slice's bytes from the segment's write buffer to the page cache, where `sendfile` finds them.
+    /// After an error the bytes can still be read, and the log's next append or checkpoint reports the error.
+    pub fn write_buffered(&self) {
+        let _ = self.segment.write_buffer_before(self.position + self.len as u64);
+    }
+
     /// Fills `buffer` from `position` of the slice's file on. Waits for the disk.
     ///
     /// # Errors

@@ -48,7 +48,7 @@ impl Writer {
         batch.header.base_offset = log.log_end();
         batch.header.leader_epoch = epoch;
 
-        self.unflushed.plan_append(log, batch.len(), config);
+        self.unflushed.plan_append(log, batch.len(), config, now);
         self.write(log, &batch, Origin::Producer, config, now)?;
         self.unflushed.flush_if_due(log, config);
 
@@ -121,7 +121,7 @@ impl Writer {
         debug_assert!(segment.base <= header.base_offset, "a batch lies within its segment");
 
         let piece =
-            Piece { batch, time, is_direct: self.unflushed.is_direct, segment_bytes: config.segment_bytes };
+            Piece { batch, time, mode: self.unflushed.write_mode, segment_bytes: config.segment_bytes };
         let appended = segment.append(piece, now, config.index_interval_bytes);
         let position =
             appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;

@@ -125,6 +125,8 @@ impl Sender<'_> {
         if slice.file().descriptor().is_none() {
             return self.send_bytes(&slice.read()?, false).await;
         }
+
+        slice.write_buffered();
         if slice.is_cache_unknown() {
             return self.send_blocking(&slice).await;
         }

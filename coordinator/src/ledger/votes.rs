@@ -142,14 +142,14 @@ impl Votes {
             }
             piece.bytes += body.len();
             piece.highest = piece.highest.max(record.slot());
-            piece.entries.push(Entry { head: vec![RECORD], body });
+            piece.entries.push(Entry { head: [RECORD].into(), body });
         }
 
         // The hint goes only into the last piece. Recovery treats a vote below the hint as the chosen value,
         // so any record that corrects such a vote must be written by then.
         let mut hint = vec![HINT];
         hint.extend_from_slice(&chosen_upto.raw().to_be_bytes());
-        piece.entries.insert(0, Entry { head: hint, body: Bytes::new() });
+        piece.entries.insert(0, Entry { head: hint.into(), body: Bytes::new() });
         piece.highest = piece.highest.max(chosen_upto);
         self.append_piece(piece, true, &done);
     }

@@ -4,7 +4,8 @@
 //! | module | job |
 //! |---|---|
 //! | [`disk`] | the trait [`disk::Disk`] and the real one, [`disk::FsDisk`]: the only `std::fs` outside the binary |
-//! | [`write_behind`] | a file whose appends wait in memory, and are then written by direct I/O |
+//! | [`write_behind`] | a file whose appends wait in memory, to be joined or written by direct I/O |
+//! | [`chunk_pool`] | the bounded memory in which small appends are joined |
 //! | [`staging`] | aligned memory for those writes |
 //! | [`buffer`] | reused memory for large requests, journal writes and uploads |
 //! | [`pool`] | keeps such memory for a few seconds |
@@ -18,6 +19,7 @@
 //! Synchronous, without sockets or wire formats.
 
 pub mod buffer;
+pub mod chunk_pool;
 pub mod contention;
 pub mod disk;
 pub mod journal;

@@ -1,5 +1,5 @@
-//! A file whose appends can wait in memory until another thread writes them by direct I/O
-//! (write-path.md).
+//! A file whose appends can wait in memory (write-path.md): small ones as *buffered* copies, so that one
+//! write takes many, and large ones until another thread writes them by direct I/O.
 //!
 //! Queued bytes read like written ones. Only whole pages past the end of the file are written directly. The
 //! partial pages at both ends go through the page cache, so no page is written both ways and the file needs
@@ -13,9 +13,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use loggos_sync::Mutex;
 
+use crate::chunk_pool::{Chunk, ChunkPool};
 use crate::contention::{Bulk, Device};
 use crate::disk::DiskFile;
 use crate::staging;
+
+/// The most bytes that a file buffers. Larger writes cost no less for each byte.
+const BUFFERED_BYTES_MAX: u64 = 64 << 10;
 
 /// A file with a queue of appends. [`DiskFile::sync_data`] covers only what has left the queue.
 ///
@@ -30,25 +34,57 @@ pub struct WriteBehind {
 }
 
 /// Consecutive bytes that belong at the end of the file.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 struct Queue {
     /// Each part with its position.
     parts: Vec<(u64, Bytes)>,
+    /// Whether some of `parts` wait for a direct write.
+    is_direct: bool,
+    /// The chunk that follows `parts` and takes the next buffered bytes, with its position. It is never empty.
+    open_chunk: Option<(u64, Chunk)>,
 }
 
 impl Queue {
+    /// The parts from the index `first` on, and then the open chunk, each with its position.
+    fn parts_from(&self, first: usize) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+        let open_chunk = self.open_chunk.iter().map(|(at, chunk)| (*at, chunk.as_ref()));
+        self.parts[first..].iter().map(|(at, part)| (*at, &part[..])).chain(open_chunk)
+    }
+
     fn range(&self) -> Option<Range<u64>> {
-        let first = self.parts.first()?;
-        let last = self.parts.last()?;
-        Some(first.0..last.0 + last.1.len() as u64)
+        let (start, _) = self.parts_from(0).next()?;
+        let (at, last) = self.parts_from(0).next_back()?;
+        Some(start..at + last.len() as u64)
     }
 
     /// The queued bytes within `range`.
     fn slices(&self, range: Range<u64>) -> impl Iterator<Item = &[u8]> {
         let first = self.parts.partition_point(|(at, part)| at + part.len() as u64 <= range.start);
-        self.parts[first..].iter().take_while(move |(at, _)| *at < range.end).map(move |(at, part)| {
-            &part[range.start.saturating_sub(*at) as usize..part.len().min((range.end - at) as usize)]
+        self.parts_from(first).take_while(move |(at, _)| *at < range.end).map(move |(at, part)| {
+            let index_of = |position: u64| position.saturating_sub(at).min(part.len() as u64) as usize;
+            &part[index_of(range.start)..index_of(range.end)]
         })
+    }
+
+    /// Makes the open chunk the last part, which no later append changes.
+    fn close_chunk(&mut self) {
+        if let Some((at, chunk)) = self.open_chunk.take() {
+            self.parts.push((at, Bytes::from_owner(chunk)));
+        }
+    }
+
+    /// Copies `bytes` to `position`, the end of the queue. `spare` has enough chunks for them.
+    fn buffer(&mut self, mut bytes: &[u8], mut position: u64, spare: &mut impl Iterator<Item = Chunk>) {
+        while !bytes.is_empty() {
+            if self.open_chunk.as_ref().is_some_and(|(_, chunk)| chunk.room() == 0) {
+                self.close_chunk();
+            }
+
+            let next = || (position, spare.next().expect("enough chunks were taken"));
+            let rest = self.open_chunk.get_or_insert_with(next).1.fill(bytes);
+            position += (bytes.len() - rest.len()) as u64;
+            bytes = rest;
+        }
     }
 
     /// Copies the bytes from `position` on; returns how many there were.
@@ -62,7 +98,9 @@ impl Queue {
     }
 
     fn truncate(&mut self, len: u64) {
+        self.close_chunk();
         self.parts.retain(|(at, _)| *at < len);
+        self.is_direct &= !self.parts.is_empty();
         if let Some((at, last)) = self.parts.last_mut() {
             last.truncate((len - *at) as usize);
         }
@@ -75,15 +113,56 @@ impl WriteBehind {
         Self { file, queue: Mutex::default(), writing: Mutex::new(()) }
     }
 
-    /// Appends without I/O or a copy. `position` must be the file's length. The caller bounds the queue.
+    /// Queues an append for a direct write, without a copy. `position` must be the file's length. The caller
+    /// bounds the queue.
     pub fn enqueue(&self, parts: impl IntoIterator<Item = Bytes>, mut position: u64) {
         let mut queue = self.queue.lock();
         assert!(queue.range().is_none_or(|queued| queued.end == position), "appends are consecutive");
+        queue.close_chunk();
+        queue.is_direct = true;
+
         for part in parts {
             let end = position + part.len() as u64;
             queue.parts.push((position, part));
             position = end;
         }
+    }
+
+    /// Copies an append into chunks of `pool`. `position` must be the file's length. Returns false, and
+    /// changes nothing, if the queue has to be drained first or the append is better written by itself.
+    pub fn try_buffer(&self, parts: &[&[u8]], mut position: u64, pool: &Arc<ChunkPool>) -> bool {
+        let len: usize = parts.iter().map(|part| part.len()).sum();
+        let mut queue = self.queue.lock();
+        let queued = queue.range().unwrap_or(position..position);
+        assert_eq!(queued.end, position, "appends are consecutive");
+
+        // A buffer that can't join two such appends would save no write.
+        let is_small = 2 * len as u64 <= BUFFERED_BYTES_MAX;
+        let fits = position + len as u64 <= queued.start + BUFFERED_BYTES_MAX;
+        if !is_small || !fits || queue.is_direct {
+            return false;
+        }
+
+        let room = queue.open_chunk.as_ref().map_or(0, |(_, chunk)| chunk.room());
+        let Some(spare) = pool.take(len.saturating_sub(room)) else { return false };
+
+        let mut spare = spare.into_iter();
+        for part in parts {
+            queue.buffer(part, position, &mut spare);
+            position += part.len() as u64;
+        }
+        true
+    }
+
+    /// Whether bytes before `end` wait for a write to the page cache.
+    pub fn is_buffered_before(&self, end: u64) -> bool {
+        let queue = self.queue.lock();
+        !queue.is_direct && queue.range().is_some_and(|queued| queued.start < end)
+    }
+
+    /// Whether appends wait for a direct write.
+    pub fn awaits_direct_write(&self) -> bool {
+        self.queue.lock().is_direct
     }
 
     /// Whether appends wait for a drain.
@@ -96,14 +175,15 @@ impl WriteBehind {
         self.writing.is_locked()
     }
 
-    /// Writes the queued bytes by direct I/O within the budget of their `device`, and waits for the disk.
+    /// Writes the queued bytes by direct I/O within the budget of their `device`, and waits for the disk. If
+    /// all of them were only buffered, they go to the page cache, where readers expect them.
     ///
     /// # Errors
     /// The disk's. The bytes stay queued then.
     pub fn drain_direct(&self, device: Device) -> io::Result<()> {
         self.drain(|queue, range| {
             let pages = whole_pages(&range, self.page_bytes());
-            if pages.is_empty() {
+            if pages.is_empty() || !queue.is_direct {
                 return self.write_buffered(queue, range);
             }
 
@@ -128,13 +208,18 @@ impl WriteBehind {
         }
 
         let _writing = self.writing.lock();
-        let taken = self.queue.lock().clone();
+        let taken = {
+            let mut queue = self.queue.lock();
+            queue.close_chunk();
+            Queue { parts: queue.parts.clone(), is_direct: queue.is_direct, open_chunk: None }
+        };
         let Some(range) = taken.range() else { return Ok(()) };
         write(&taken, range)?;
 
         // The written parts are still the first ones: a truncation waits for `writing`, and appends only add.
         let mut queue = self.queue.lock();
         queue.parts = queue.parts.split_off(taken.parts.len());
+        queue.is_direct &= !queue.parts.is_empty();
         Ok(())
     }
 
@@ -220,6 +305,9 @@ impl DiskFile for WriteBehind {
     }
 
     fn write_out(&self, len: u64) -> io::Result<()> {
+        if self.is_buffered_before(len) {
+            self.drain_buffered()?;
+        }
         self.file.write_out(len)
     }
 
@@ -231,14 +319,15 @@ impl DiskFile for WriteBehind {
 
     fn read_if_cached(&self, buffer: &mut [u8], position: u64) -> Option<bool> {
         let queue = self.queue.lock();
-        match queue.range() {
-            Some(queued) if position >= queued.start => Some(queue.copy_to(buffer, position) == buffer.len()),
-            Some(queued) if position + buffer.len() as u64 > queued.start => None,
-            _ => {
-                drop(queue);
-                self.file.read_if_cached(buffer, position)
-            }
+        let queued_from = queue.range().map_or(u64::MAX, |queued| queued.start).max(position);
+        let (in_file, in_queue) =
+            buffer.split_at_mut((queued_from - position).min(buffer.len() as u64) as usize);
+        if !in_queue.is_empty() && queue.copy_to(in_queue, queued_from) < in_queue.len() {
+            return Some(false);
         }
+        drop(queue);
+
+        if in_file.is_empty() { Some(true) } else { self.file.read_if_cached(in_file, position) }
     }
 
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
@@ -265,10 +354,11 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(48))]
         #[test]
         fn it_reads_like_a_plain_file(
-            steps in prop::collection::vec((0..7, prop_oneof![0..20_000u64, Just(rustix::param::page_size() as u64), Just(0)]), 1..16),
+            steps in prop::collection::vec((0..13, prop_oneof![0..20_000u64, Just(rustix::param::page_size() as u64), Just(0)]), 1..24),
         ) {
             let dir = tempfile::tempdir().expect("a directory");
             let (file, mut model) = (open(&dir), Vec::new());
+            let pool = ChunkPool::new(32 << 10);
             for (step, len) in steps {
                 let (bytes, end) = (pattern(len..2 * len), model.len() as u64);
                 match step {
@@ -278,10 +368,12 @@ mod tests {
                         model.truncate(end.saturating_sub(len) as usize);
                         file.set_len(model.len() as u64).expect("truncated");
                     }
-                    3 => file.write_all_at(&[IoSlice::new(&bytes)], end).expect("written"),
-                    _ => file.enqueue([bytes.clone()], end),
+                    3 => file.write_out(len).expect("written"),
+                    4 | 5 => file.enqueue([bytes.clone()], end),
+                    7.. if file.try_buffer(&[&bytes], end, &pool) => {}
+                    _ => file.write_all_at(&[IoSlice::new(&bytes)], end).expect("written"),
                 }
-                if step >= 3 {
+                if step >= 4 {
                     model.extend_from_slice(&bytes);
                 }
                 prop_assert_eq!(file.len().expect("a length"), model.len() as u64);
@@ -289,9 +381,16 @@ mod tests {
                 let mut found = vec![0; model.len() - from];
                 file.read_exact_at(&mut found, from as u64).expect("read");
                 prop_assert!(found == model[from..]);
+
+                found.fill(0);
+                if file.read_if_cached(&mut found, from as u64) == Some(true) {
+                    prop_assert!(found == model[from..]);
+                }
             }
             file.drain_direct(Device::unknown()).expect("written");
             prop_assert!(std::fs::read(dir.path().join("file")).expect("read") == model);
+            pool.shrink();
+            prop_assert!(!pool.has_memory());
         }
     }
 

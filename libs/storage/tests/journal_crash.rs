@@ -65,7 +65,7 @@ fn disk_with_three_groups() -> SimDisk {
 }
 
 fn entry(number: u64, len: usize) -> Entry {
-    Entry { head: number.to_be_bytes().to_vec(), body: Bytes::from(vec![number as u8; len]) }
+    Entry { head: number.to_be_bytes().into(), body: Bytes::from(vec![number as u8; len]) }
 }
 
 /// A journal, the numbers of its entries, and how often it was found corrupt.

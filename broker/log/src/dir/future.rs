@@ -27,7 +27,7 @@ use super::{Inner, LogDir};
 use crate::checkpoint::LogRecord;
 use crate::removal::{self, Evidence};
 use crate::replica_dir::{self, ReplicaFile};
-use crate::segment::{Piece, Scanner, Segment};
+use crate::segment::{Piece, Scanner, Segment, WriteMode};
 use crate::segment_list::corrupt;
 use crate::{Log, LogError, LogId, recovery};
 
@@ -271,7 +271,12 @@ impl FutureLog {
                 scanner.batch_at(copy.len()).map_err(|error| LogError::io("read", original.path(), error));
             let batch = read?.ok_or_else(|| corrupt(original, copy.len()))?;
             let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
-            let piece = Piece { batch: &batch, is_direct: false, time, segment_bytes: config.segment_bytes };
+            let piece = Piece {
+                batch: &batch,
+                mode: WriteMode::Immediate,
+                time,
+                segment_bytes: config.segment_bytes,
+            };
             copy.append(piece, now, config.index_interval_bytes).map_err(failed)?;
             copied += batch.len();
             self.end = batch.header.next_offset();

@@ -9,6 +9,7 @@ use loggos_sync::thread::{self, JoinHandle};
 
 use super::Inner;
 use crate::LogError;
+use crate::flush::BUFFER_LIFETIME;
 
 /// The maintenance thread's sleep: `TICK` while a flush or writeback is pending, `TICK_ACTIVE` while logs are
 /// written, and `TICK_IDLE` otherwise.
@@ -49,6 +50,7 @@ impl Inner {
         let mut pause = TICK_ACTIVE;
         let mut erased_at = Instant::now();
         let mut resized_at = Instant::now();
+        let mut released_at = Instant::now();
         let mut busy_until = Instant::now();
 
         while self.sleep(pause) {
@@ -59,6 +61,11 @@ impl Inner {
             }
 
             if self.commit.failure().is_none() {
+                if released_at.elapsed() >= BUFFER_LIFETIME {
+                    self.release_buffers();
+                    released_at = Instant::now();
+                }
+
                 let erasure = &self.commit.erasure;
                 let journal = self.commit.journal();
                 if erased_at.elapsed() >= self.options.checkpoint_interval && erasure.begin(journal) {
@@ -79,6 +86,7 @@ impl Inner {
             } else if is_waiting || Instant::now() < busy_until {
                 TICK
             } else if self.commit.activity.take()
+                || (self.files.has_buffers() && self.commit.failure().is_none())
                 || schedule.is_requested
                 || schedule.has_failed
                 || self.needs_checkpoint()
@@ -98,6 +106,15 @@ impl Inner {
         let mut stop = self.stop.lock();
         self.wake.wait_while_for(&mut stop, |stop| !*stop, pause);
         !*stop
+    }
+
+    fn release_buffers(&self) {
+        for error in self.files.release_buffers() {
+            tracing::error!(%error, "can't write buffered batches to their segment; the journal keeps them");
+            self.commit.note(&error);
+            // After a full disk, the checkpoint writes the batches again.
+            self.commit.want_checkpoint();
+        }
     }
 
     fn checkpoint_if_due(&self, schedule: &mut Schedule) {

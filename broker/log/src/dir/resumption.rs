@@ -40,7 +40,7 @@ impl Inner {
         };
         for (Tail { log, .. }, batches) in tails.iter().zip(batches) {
             debug_assert!(!log.integrity.is_suspect(), "only a checkpoint stores a suspicion");
-            self.commit.journal_batches(&log.core, batches);
+            self.commit.journal_batches(&log.core, batches.into());
         }
 
         // A recovered log already counts these batches as flushed, so startup must wait until the journal has

@@ -182,7 +182,7 @@ fn many_logs_are_deleted_with_one_journal_write_and_moved_to_stray_with_none() {
 #[test]
 fn a_journal_entry_of_a_newer_version_is_not_taken_for_corruption() {
     let (disk, dir, _) = with_a_log();
-    let entry = loggos_storage::journal::Entry { head: vec![200; 50], body: Default::default() };
+    let entry = loggos_storage::journal::Entry { head: [200; 50].into(), body: Default::default() };
     dir.inner.commit.journal().change(vec![entry], Claim::Ordinary, Order::Last).expect("journalled");
     let disk = disk.after_crash(1, Faults::default());
     for _ in 0..2 {

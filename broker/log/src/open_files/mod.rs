@@ -7,6 +7,7 @@
 //! still reports that error. Without such a sync, the file is synced before it is closed. A closed file is
 //! never reopened for a sync, because retention may have deleted the file.
 
+mod buffers;
 mod durability;
 mod unsharing;
 mod writeback;
@@ -24,6 +25,7 @@ use loggos_sync::Mutex;
 
 use crate::Isolation;
 use crate::file_system_sync::FileSystemSync;
+use buffers::WriteBuffers;
 pub(super) use durability::Unsynced;
 
 /// Runs work that waits for the disk in such a way that the calling thread's other async tasks keep running.
@@ -40,6 +42,7 @@ pub(super) struct OpenFiles {
     closing: AtomicUsize,
     run_blocking: OnceLock<RunBlocking>,
     pub isolation: Isolation,
+    buffers: WriteBuffers,
 }
 
 /// A segment's `.log` file, which is opened on demand, and the record of which of its bytes are durable.
@@ -56,6 +59,8 @@ pub(super) struct SegmentFile {
     /// durable.
     awaited_sync: AtomicU64,
     used: AtomicBool,
+    /// Whether the directory lists this file for the next release of write buffers.
+    is_buffer_listed: AtomicBool,
     /// Whether the file was opened read-only, because it has a second hard link or belongs to another user.
     is_shared: AtomicBool,
     len: AtomicU64,
@@ -82,6 +87,7 @@ impl OpenFiles {
             closing: AtomicUsize::new(0),
             run_blocking: OnceLock::new(),
             isolation: Isolation::default(),
+            buffers: WriteBuffers::default(),
         })
     }
 
@@ -166,6 +172,7 @@ impl SegmentFile {
             syncing: Mutex::new(0),
             awaited_sync: AtomicU64::new(0),
             used: AtomicBool::new(false),
+            is_buffer_listed: AtomicBool::new(false),
             is_shared: AtomicBool::new(false),
             len: AtomicU64::new(len),
             synced: AtomicU64::new(len),
@@ -263,7 +270,7 @@ impl SegmentFile {
         // `slot` is unlocked during the sync, so that no reader or writer waits for the sync. An idle file
         // has two references: the slot's and this function's.
         let is_idle = || Arc::strong_count(&file) == 2;
-        if !is_idle() {
+        if !is_idle() || self.write_buffer_before(u64::MAX).is_err() {
             return false;
         }
 

@@ -24,6 +24,7 @@ impl SegmentFile {
         let from = self.synced_len();
         let len = self.len();
         if from < len
+            && self.write_buffer_before(len).is_ok()
             && let Some(file) = self.if_open()
         {
             file.start_writeback(from, len - from);
@@ -94,7 +95,7 @@ impl SegmentFile {
             let has_caught_up = pass > 0 && len < position + STEP_BYTES as u64;
             // Appends that are queued for direct I/O are left to the sync, which writes them within the
             // budget too.
-            if has_caught_up || file.has_queued() {
+            if has_caught_up || file.awaits_direct_write() {
                 break;
             }
 

@@ -134,12 +134,23 @@ pub(super) struct SharedSync {
     name_changes: u32,
 }
 
+/// When and how an appended batch is written to its segment's file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum WriteMode {
+    /// To the page cache, before the append returns.
+    #[default]
+    Immediate,
+    /// To the page cache, together with later batches, if the segment's write buffer has room.
+    Buffered,
+    /// By direct I/O, as part of the next sync.
+    Direct,
+}
+
 /// A batch to append to a segment, with the options for the write.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Piece<'a> {
     pub batch: &'a Batch,
-    /// Whether the batch waits in memory for the next sync, which writes the batch by direct I/O.
-    pub is_direct: bool,
+    pub mode: WriteMode,
     /// The maximum timestamp of the batch's records, or `NONE`.
     pub time: Timestamp,
     /// The size at which the segment rolls.
@@ -294,12 +305,14 @@ impl Segment {
             })?;
         }
 
-        if piece.is_direct {
+        let is_buffered =
+            piece.mode == WriteMode::Buffered && self.file.buffer(&file, &[&header, payload])?;
+        if piece.mode == WriteMode::Direct {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
             // Readers will get the batch from the disk, even though its first and last page are cached, so
             // the batch needs verifying.
             self.unchecked.lock().end = position + len;
-        } else if let Err(error) = self.file.write_batch(&file, &header, payload, position) {
+        } else if !is_buffered && let Err(error) = self.file.write_batch(&file, &header, payload, position) {
             if self.file.is_unsynced() {
                 // Some file systems report an earlier write's failure at a later write, and only once.
                 self.file.invalidate(&error);
@@ -336,7 +349,12 @@ impl Segment {
         }
     }
 
-    /// Moves the appends that wait for a direct write into the page cache.
+    /// Writes the write buffer to the page cache, if the buffer has bytes from before `end`.
+    pub(super) fn write_buffer_before(&self, end: u64) -> io::Result<()> {
+        self.file.write_buffer_before(end)
+    }
+
+    /// Moves the appends that wait in memory into the page cache.
     pub(super) fn drain(&self) -> io::Result<()> {
         self.file.drain()
     }

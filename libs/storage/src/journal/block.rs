@@ -382,7 +382,8 @@ mod tests {
 
     fn entries() -> impl Strategy<Value = Vec<Entry>> {
         let bytes = |max| proptest::collection::vec(any::<u8>(), 0..max);
-        let entry = (bytes(90), bytes(2000)).prop_map(|(head, body)| Entry { head, body: body.into() });
+        let entry =
+            (bytes(90), bytes(2000)).prop_map(|(head, body)| Entry { head: head.into(), body: body.into() });
         proptest::collection::vec(entry, 0..12)
     }
 

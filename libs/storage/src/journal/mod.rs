@@ -50,6 +50,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_sync::Mutex;
 use loggos_sync::thread::{self, JoinHandle};
+use smallvec::SmallVec;
 use thiserror::Error;
 
 use crate::contention::Device;
@@ -68,10 +69,15 @@ use writer::Writer;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entry {
     /// The appender's prefix, for instance the body's destination.
-    pub head: Vec<u8>,
+    pub head: EntryHead,
     /// The payload, shared with the appender.
     pub body: Bytes,
 }
+
+/// The head of a log's entry fits inline, and most appends have one entry. So a small append allocates
+/// nothing, which the journal's thread would have to free.
+pub type EntryHead = SmallVec<u8, 120>;
+pub type Entries = SmallVec<Entry, 1>;
 
 /// A log sequence number: a position between two groups. Its order is that of appends, and none is ever
 /// reused.
@@ -211,8 +217,39 @@ impl JournalError {
 }
 
 /// Called when an append is durable or has failed. It runs on one of the journal's threads, in the order
-/// of appends unless they are cumulative, and must not block.
+/// of appends, and must not block.
 pub type Done = Box<dyn FnOnce(Result<Lsn, JournalError>) + Send>;
+
+/// How far an appender has come with a cumulative append. The journal only hands this back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AppendMark {
+    pub end: i64,
+    pub bytes: usize,
+}
+
+/// Learns the results of an appender's cumulative appends, on one of the journal's threads. Must not block.
+pub trait AppendListener: Send + Sync {
+    /// The append with `mark` is durable, and so are all earlier ones.
+    fn durable(&self, mark: AppendMark);
+    fn failed(&self, error: JournalError);
+}
+
+/// Who learns an append's result.
+enum Completion {
+    Callback(Done),
+    Cumulative(Arc<dyn AppendListener>, Option<AppendMark>),
+}
+
+impl Completion {
+    fn complete(self, result: Result<Lsn, JournalError>) {
+        match (self, result) {
+            (Self::Callback(done), result) => done(result),
+            (Self::Cumulative(listener, Some(mark)), Ok(_)) => listener.durable(mark),
+            (Self::Cumulative(_, None), Ok(_)) => {}
+            (Self::Cumulative(listener, _), Err(error)) => listener.failed(error),
+        }
+    }
+}
 
 /// What an [`Observer`] learns of each write.
 #[derive(Clone, Copy, Debug)]
@@ -244,10 +281,9 @@ pub struct Journal {
 }
 
 struct Append {
-    entries: Vec<Entry>,
+    entries: Entries,
     bytes: usize,
-    done: Done,
-    is_cumulative: bool,
+    done: Completion,
     /// Set by the writer if this erasure could begin a new file.
     has_moved: Option<Arc<AtomicBool>>,
     /// Only a change has one. Other appends wait for room.
@@ -256,9 +292,9 @@ struct Append {
 }
 
 impl Append {
-    fn new(entries: Vec<Entry>, done: Done) -> Self {
+    fn new(entries: Entries, done: Completion) -> Self {
         let bytes = entries.iter().map(block::entry_len).sum();
-        Self { entries, bytes, done, is_cumulative: false, has_moved: None, claim: None, order: Order::Last }
+        Self { entries, bytes, done, has_moved: None, claim: None, order: Order::Last }
     }
 }
 
@@ -379,19 +415,24 @@ impl Journal {
     /// # Errors
     /// `TooLarge`, and then `done` is not called. Every other error goes to `done`.
     pub fn append(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
-        self.enqueue(self.checked_append(entries, done)?);
+        self.enqueue(self.checked_append(entries.into(), Completion::Callback(done))?);
         Ok(())
     }
 
-    /// Like [`Journal::append`], for a `done` that also stands for earlier ones, as an end offset does. Among
-    /// such neighbours in one write the newest is called first, so that it completes all their requests
-    /// together.
-    pub fn append_cumulative(&self, entries: Vec<Entry>, done: Done) -> Result<(), JournalError> {
-        self.enqueue(Append { is_cumulative: true, ..self.checked_append(entries, done)? });
+    /// Like [`Journal::append`], for an appender whose `mark` also stands for its earlier appends, as an end
+    /// offset does. Among such neighbours in one write the newest is reported first, so that it completes all
+    /// their requests together. Without a `mark`, only a failure is reported.
+    pub fn append_cumulative(
+        &self,
+        entries: Entries,
+        listener: Arc<dyn AppendListener>,
+        mark: Option<AppendMark>,
+    ) -> Result<(), JournalError> {
+        self.enqueue(self.checked_append(entries, Completion::Cumulative(listener, mark))?);
         Ok(())
     }
 
-    fn checked_append(&self, entries: Vec<Entry>, done: Done) -> Result<Append, JournalError> {
+    fn checked_append(&self, entries: Entries, done: Completion) -> Result<Append, JournalError> {
         let append = Append::new(entries, done);
         if append.bytes > self.limit {
             return Err(JournalError::TooLarge { length: append.bytes, limit: self.limit });
@@ -408,7 +449,10 @@ impl Journal {
             Ok(end) if set_by_writer.load(Ordering::Relaxed) => done(Some(end)),
             _ => done(None),
         });
-        self.enqueue(Append { has_moved: Some(has_moved), ..Append::new(Vec::new(), done) });
+        self.enqueue(Append {
+            has_moved: Some(has_moved),
+            ..Append::new(Entries::new(), Completion::Callback(done))
+        });
     }
 
     fn enqueue(&self, append: Append) {
@@ -422,14 +466,14 @@ impl Journal {
                 Err(JournalError::Closed | JournalError::NoRoom) => {}
                 Err(error) => self.shared.queue.lock().failed = Some(error.clone()),
             }
-            (append.done)(result);
+            append.done.complete(result);
             return;
         }
 
         let mut queue = self.shared.queue.lock();
         if let Some(error) = queue.end() {
             drop(queue);
-            (append.done)(Err(error));
+            append.done.complete(Err(error));
             return;
         }
 

@@ -14,7 +14,10 @@ use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
 use super::pacing::Pacing;
 use super::throttle::Ring;
-use super::{Append, JournalError, Lsn, Observer};
+use super::{Append, Completion, JournalError, Lsn, Observer};
+
+/// A queue that a burst has grown shrinks to so many appends.
+const APPENDS_KEPT: usize = 1024;
 
 /// The room that a [change](super::Journal::change) may take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,7 +139,7 @@ impl Queue {
         let exceeds_ring = self.is_starved && self.appends.iter().any(is_unbounded);
         let claim = if self.is_starved { self.appends[0].claim } else { None };
 
-        let mut appends = Vec::new();
+        let mut appends = Vec::with_capacity(self.appends.len().min(APPENDS_KEPT));
         let mut bytes = 0;
         while let Some(append) =
             self.appends.pop_front_if(|append| bytes == 0 || bytes + append.bytes <= capacity)
@@ -146,6 +149,10 @@ impl Queue {
             if claim.is_some() {
                 break;
             }
+        }
+
+        if self.appends.is_empty() {
+            self.appends.shrink_to(APPENDS_KEPT);
         }
 
         assert!(bytes <= self.bytes, "an append is pending until it is acknowledged");
@@ -207,7 +214,7 @@ impl Queue {
     /// The callback of a change only wakes its caller, so it can run under the queue's lock.
     fn refuse(&mut self, change: Append) {
         self.bytes -= change.bytes;
-        (change.done)(Err(JournalError::NoRoom));
+        change.done.complete(Err(JournalError::NoRoom));
     }
 
     /// Undoes the last [`Queue::begin`].
@@ -298,11 +305,11 @@ impl Shared {
 
             unlocked(queue, || {
                 // In each run of cumulative appends, the newest is called first.
-                for run in appends.split_mut(|append| !append.is_cumulative) {
+                for run in appends.split_mut(|append| matches!(append.done, Completion::Callback(_))) {
                     run.reverse();
                 }
                 for append in appends {
-                    (append.done)(result.clone());
+                    append.done.complete(result.clone());
                 }
                 for wake in waiters {
                     wake();

@@ -152,7 +152,7 @@ mod tests {
 
     fn append(journal: &Journal, count: usize) {
         for number in 0..count {
-            let entry = Entry { head: vec![1], body: Bytes::from(vec![number as u8; 3000]) };
+            let entry = Entry { head: [1].into(), body: Bytes::from(vec![number as u8; 3000]) };
             let done = |result: Result<Lsn, JournalError>| assert!(result.is_ok());
             journal.append(vec![entry], Box::new(done)).expect("it fits");
         }

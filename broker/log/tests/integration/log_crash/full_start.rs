@@ -37,7 +37,8 @@ fn create_topic(dir: &LogDir, topic: u8) -> Result<(), LogError> {
 /// Appends one record, whose value is its offset.
 fn append(log: &Log) -> Result<(), LogError> {
     let value = log.log_end().raw() as u64;
-    log.append_as_leader(batch(value..value + 1, value as i32), LeaderEpoch::new(0), NOW).map(drop)
+    log.append_as_leader(batch(value..value + 1, value as i32), LeaderEpoch::new(0), after_pause(value))
+        .map(drop)
 }
 
 fn workload(dir: &LogDir) -> Result<(), LogError> {

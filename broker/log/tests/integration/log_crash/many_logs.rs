@@ -8,7 +8,8 @@ fn new_disk(seed: u64) -> SimDisk {
 }
 
 fn append(log: &Log, value: u64) {
-    log.append_as_leader(batch(value..value + 1, value as i32), LeaderEpoch::new(0), NOW).expect("appended");
+    let batch = batch(value..value + 1, value as i32);
+    log.append_as_leader(batch, LeaderEpoch::new(0), after_pause(value)).expect("appended");
 }
 
 /// A directory with `count` logs of one record each.

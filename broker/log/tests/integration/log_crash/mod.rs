@@ -19,6 +19,7 @@ mod positions;
 mod read_errors;
 mod replay;
 mod room;
+mod write_buffers;
 
 use std::ops::Range;
 use std::path::Path;
@@ -48,6 +49,12 @@ const STEPS: u64 = 120;
 const RECORDS_MAX: i64 = 50;
 const LOGS: usize = 3;
 const NOW: Timestamp = Timestamp::new(1_000_000);
+
+/// A time for the append of `value`, a second after that of the value before. A log with such pauses writes
+/// each batch at once, so a kill keeps its unflushed batches too.
+fn after_pause(value: u64) -> Timestamp {
+    Timestamp::new(NOW.raw() + value as i64 * 1000)
+}
 
 /// The evidence of a registry that has recorded the deletion of this log's topic.
 fn deletion_of(log: &Log) -> Evidence {
@@ -344,9 +351,11 @@ fn step(disk: &SimDisk, dir: &LogDir, model: &mut Model, rng: &mut SmallRng) -> 
             expected.values.truncate((end - expected.start) as usize);
             expected.values.extend(values.clone());
             let sequence = i32::try_from(end).expect("small");
+            // Some appends follow a pause and are written at once, and the others are buffered.
+            let now = after_pause(u64::from(values.start % 4 == 0));
             // An append that the crash interrupted is not acknowledged, but its bytes may be found.
             let appended =
-                log.append_as_leader(batch_of(model.producer, values, sequence), LeaderEpoch::new(1), NOW);
+                log.append_as_leader(batch_of(model.producer, values, sequence), LeaderEpoch::new(1), now);
             match appended {
                 Err(LogError::Full { .. }) | Ok(_) => {}
                 Err(_) if disk.has_crashed() => {}

@@ -24,7 +24,7 @@ fn append(log: &Log) -> Result<(), LogError> {
     value.resize(3000, 0);
     let mut builder = BatchBuilder::new(BatchOptions::default());
     builder.push(&RecordView { key: None, value: Some(&value), headers: &[], timestamp: NOW });
-    log.append_as_leader(builder.build(), EPOCH, NOW).map(drop)
+    log.append_as_leader(builder.build(), EPOCH, after_pause(log.log_end().raw() as u64)).map(drop)
 }
 
 /// Appends until appends wait for room in the journal.
