@@ -37,6 +37,12 @@ fn servers_accept_each_other_during_a_rotation_and_not_across_its_end() {
 }
 
 #[test]
+fn issued_keys_are_p256_whatever_the_librarys_default_is() {
+    let issued = credentials(&ClusterSecret::generate()).authority().issue_server(&[]).unwrap();
+    assert!(issued.certified.key.choose_scheme(&[rustls::SignatureScheme::ECDSA_NISTP256_SHA256]).is_some());
+}
+
+#[test]
 fn no_user_name_makes_a_server() {
     let own = credentials(&ClusterSecret::generate());
     for user in ["app", "Loggos server", authority::SERVER_NAME, "zoë, O=x"] {
