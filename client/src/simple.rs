@@ -14,7 +14,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::{FetchPartition, FetchTopic};
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{self, FetchRequest, FetchResponse};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, timeout_at};
 
 use crate::Security;
 use crate::admin::{BrokerAdmin, EARLIEST, LATEST};
@@ -43,6 +43,24 @@ pub enum OffsetSpec {
     At(Timestamp),
     /// This offset.
     Exactly(Offset),
+}
+
+/// How an [`OffsetSpec`] becomes an offset.
+enum OffsetLookup {
+    Known(Offset),
+    /// By ListOffsets with this timestamp.
+    Timestamp(Timestamp),
+}
+
+impl OffsetSpec {
+    const fn lookup(self) -> OffsetLookup {
+        match self {
+            Self::Exactly(offset) => OffsetLookup::Known(offset),
+            Self::Earliest => OffsetLookup::Timestamp(EARLIEST),
+            Self::Latest => OffsetLookup::Timestamp(LATEST),
+            Self::At(timestamp) => OffsetLookup::Timestamp(timestamp),
+        }
+    }
 }
 
 /// The result of fetching one partition.
@@ -213,12 +231,9 @@ impl SimpleConsumer {
         partitions: &[FetchFrom],
         max_wait: Duration,
     ) -> Result<Vec<(TopicPartition, Result<FetchedBatches, ClientError>)>, ClientError> {
-        loop {
-            match self.fetch_once(broker, partitions, max_wait).await {
-                Err(ClientError::Throttled { throttle_time, .. }) => sleep(throttle_time).await,
-                outcome => return outcome,
-            }
-        }
+        // The connection's timeout limits each attempt. It counts silence, so it spares a slow transfer.
+        let retry = self.cluster.retry("fetching records").when(|_| false).within(Duration::MAX);
+        retry.run(|| self.fetch_once(broker, partitions, max_wait)).await
     }
 
     #[boxed]
@@ -395,11 +410,9 @@ impl SimpleConsumer {
         spec: OffsetSpec,
         deadline: Instant,
     ) -> Result<Offset, ClientError> {
-        let timestamp = match spec {
-            OffsetSpec::Exactly(offset) => return Ok(offset),
-            OffsetSpec::Earliest => EARLIEST,
-            OffsetSpec::Latest => LATEST,
-            OffsetSpec::At(timestamp) => timestamp,
+        let timestamp = match spec.lookup() {
+            OffsetLookup::Known(offset) => return Ok(offset),
+            OffsetLookup::Timestamp(timestamp) => timestamp,
         };
 
         let retry = || self.retry("listing offsets", partition).until(deadline);
@@ -449,7 +462,7 @@ impl SimpleConsumer {
         join_all(each).await.into_iter().flatten().collect()
     }
 
-    /// Tries one request for all of a leader's partitions, and then retries each that is left.
+    /// Looks up all of a leader's partitions together, and then retries each that is left.
     #[boxed]
     async fn offsets_at(
         &self,
@@ -459,18 +472,17 @@ impl SimpleConsumer {
         deadline: Instant,
     ) -> Vec<(TopicPartition, Result<Offset, ClientError>)> {
         let mut listed = BTreeMap::new();
-        if leader.is_some()
+        if let Some(leader) = leader
+            && let OffsetLookup::Timestamp(timestamp) = spec.lookup()
             && partitions.len() > 1
-            && matches!(spec, OffsetSpec::Earliest | OffsetSpec::Latest)
         {
-            let timestamp = if spec == OffsetSpec::Earliest { EARLIEST } else { LATEST };
-            let all = BrokerAdmin::new(&self.cluster, leader).list_offsets(
-                &partitions,
-                timestamp,
-                self.config.isolation,
-            );
-            if let Ok(Ok(results)) = timeout_at(deadline, all).await {
-                listed = results;
+            listed = self.list_together(leader, &partitions, timestamp, deadline).await;
+
+            // No record of these partitions is that new.
+            let at_end = listed.extract_if(.., |_, offset| offset.raw() < 0).map(|(partition, _)| partition);
+            let at_end = Vec::from_iter(at_end);
+            if !at_end.is_empty() {
+                listed.extend(self.list_together(leader, &at_end, LATEST, deadline).await);
             }
         }
 
@@ -478,7 +490,7 @@ impl SimpleConsumer {
         let mut retries = Vec::new();
         for partition in partitions {
             match listed.remove(&partition) {
-                Some(Ok((offset, _))) if offset.raw() >= 0 => found.push((partition, Ok(offset))),
+                Some(offset) if offset.raw() >= 0 => found.push((partition, Ok(offset))),
                 _ => retries.push(async move {
                     (partition.clone(), self.offset_until(&partition, spec, deadline).await)
                 }),
@@ -486,6 +498,21 @@ impl SimpleConsumer {
         }
         found.extend(join_all(retries).await);
         found
+    }
+
+    /// One ListOffsets request. The result lacks the partitions that have failed.
+    async fn list_together(
+        &self,
+        leader: BrokerId,
+        partitions: &[TopicPartition],
+        timestamp: Timestamp,
+        deadline: Instant,
+    ) -> BTreeMap<TopicPartition, Offset> {
+        let leader = BrokerAdmin::new(&self.cluster, Some(leader));
+        let request = leader.list_offsets(partitions, timestamp, self.config.isolation);
+        let Ok(Ok(results)) = timeout_at(deadline, request).await else { return BTreeMap::new() };
+
+        results.into_iter().filter_map(|(partition, result)| Some((partition, result.ok()?.0))).collect()
     }
 
     async fn list_offset(
