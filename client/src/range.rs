@@ -8,7 +8,7 @@ use loggos_protocol::batch::Record;
 use loggos_protocol::ids::{Offset, TopicPartition};
 
 use crate::error::ClientError;
-use crate::fetched::FetchedBatches;
+use crate::fetched::{FetchedBatches, FetchedRaw};
 use crate::simple::{Fetched, OffsetSpec, SimpleConsumer};
 use crate::uncommitted::{Marks, Transactions};
 
@@ -64,6 +64,20 @@ impl SimpleConsumer {
         let FetchedBatches { next: end, high_watermark, log_start, .. } = batches;
         let (records, next) = decode_part(&mut batches, end, max_bytes)?;
         Ok((Fetched { records, next, high_watermark, log_start }, marks))
+    }
+
+    /// As [`fetch_available`](Self::fetch_available), without decompressing the batches.
+    #[doc(hidden)]
+    #[boxed]
+    pub async fn fetch_available_raw(
+        &self,
+        partition: &TopicPartition,
+        offset: Offset,
+        max_bytes: usize,
+    ) -> Result<(FetchedRaw, Marks), ClientError> {
+        let batches = self.available_batches(partition, offset, max_bytes).await?;
+        let marks = Transactions::of(&batches).resolve(self, partition).await?;
+        Ok((FetchedRaw::of(batches)?, marks))
     }
 
     #[boxed]

@@ -4,7 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `search` | reads partitions in the order of time, forwards or backwards |
-//! | `cursor` | the offsets that a search reads next in one partition (pure) |
+//! | `cursor`, `fetch_size` | what a search has fetched of one partition, and what it fetches next (pure) |
 //! | `filter` | conditions on key, headers, text and time (pure) |
 //! | `condition`, `decimal` | paths into JSON and conditions on them; exact numbers (pure) |
 //! | `decoding` | keys and values that name a schema, as JSON |
@@ -20,6 +20,7 @@ mod decimal;
 pub mod decoding;
 pub mod encoding;
 pub mod escapes;
+mod fetch_size;
 pub mod filter;
 pub mod json_text;
 pub mod search;

@@ -2,7 +2,8 @@
 
 use std::process::{Command, Stdio};
 
-use loggos_harness::{STEADY, Server, binary, eventually, loggos, loggos_ok};
+use loggos_harness::brokers::{Brokers, batch_of};
+use loggos_harness::{STEADY, Server, binary, eventually, http_get, loggos, loggos_ok};
 use loggos_runtime::options::now;
 use serde_json::json;
 
@@ -139,4 +140,32 @@ fn the_hints_of_consume_lead_to_the_records() {
     assert_eq!((shown.matches("--decode").count(), shown.matches("--json").count()), (1, 1), "{shown}");
     assert!(!site.in_terminal("consume binary -e --json").contains("loggos:"));
     assert!(site.in_terminal("consume t --max 0").contains("--last"));
+}
+
+/// Each batch has more matches than its partition's share of the buffer.
+#[test]
+fn a_search_of_a_wide_topic_fetches_its_batches_about_once() {
+    const PARTITIONS: i32 = 80;
+    const RECORDS: usize = 700;
+
+    let server = Server::start(&STEADY);
+    let bootstrap = server.bootstrap();
+    let brokers = Brokers::new(&bootstrap);
+    brokers.create("wide", PARTITIONS, 1, &[]);
+    let mut stored = 0;
+    for partition in 0..PARTITIONS {
+        let batch = batch_of(std::iter::repeat_n([b'x'; 520], RECORDS));
+        stored += batch.len();
+        brokers.produce("wide", partition, &batch);
+    }
+
+    let printed =
+        loggos_ok(&["consume", "wide", "-e", "--from", "1h", "-f", "%p\\n", "--bootstrap", &bootstrap]);
+    assert_eq!(printed.lines().count(), PARTITIONS as usize * RECORDS);
+
+    let metrics = http_get(server.addresses().http, "/metrics").1;
+    let series = r#"loggos_response_bytes_total{api="Fetch"} "#;
+    let fetched = metrics.lines().find_map(|line| line.strip_prefix(series)).expect("the series");
+    let fetched: f64 = fetched.parse().expect("a number");
+    assert!(fetched <= 1.5 * stored as f64, "{fetched} bytes were fetched for {stored}");
 }
