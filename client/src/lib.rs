@@ -60,6 +60,8 @@ pub use config::{
     Acks, ClusterConfig, ConsumerConfig, GroupConfig, Isolation, OffsetReset, ProducerConfig, StreamsConfig,
 };
 pub use connection::Connection;
+#[doc(hidden)]
+pub use consumer::prefetch::{FetchedPartition, LeaderSession};
 pub use consumer::{
     AcquireMode, Acquired, Confirmation, ConsumerError, ConsumerMetrics, GroupConsumer, GroupHandle,
     GroupOffsets, Membership, Offsets, Received, Revocation, ShareConfig, ShareConsumer, Subscription,

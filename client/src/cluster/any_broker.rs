@@ -42,7 +42,7 @@ impl Cluster {
                 biased;
                 Some((address, response)) = responses.next() => match response {
                     Ok(response) => {
-                        *self.inner.last_responder.lock() = Some(address.to_owned());
+                        *self.inner.pool.last_responder.lock() = Some(address.to_owned());
                         return Ok(response);
                     }
                     Err(error) if error.retriable() => match others.next() {
@@ -89,7 +89,7 @@ impl Cluster {
             }
         }
 
-        let last_responder = self.inner.last_responder.lock().clone();
+        let last_responder = self.inner.pool.last_responder.lock().clone();
         if let Some(last_responder) = last_responder
             && let Some(at) = addresses.iter().position(|address| *address == last_responder)
         {

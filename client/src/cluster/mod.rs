@@ -8,7 +8,7 @@
 //! | `cache` | looks topics and leaders up in the cached metadata |
 //! | `refresh` | fetches metadata |
 //! | `any_broker` | sends a request to whichever broker responds first |
-//! | `pool` | one connection for each broker and lane |
+//! | `pool` | the connections for each broker and lane |
 
 mod any_broker;
 mod cache;
@@ -32,9 +32,13 @@ use crate::deadline::bounded;
 use crate::error::ClientError;
 use crate::random::random;
 use crate::warnings::Warnings;
-use pool::Slot;
+use pool::LaneSlots;
 
 pub use crate::metadata::{Metadata, Node, PartitionMetadata, TopicMetadata};
+
+/// A broker holds even a fetch without a wait while it reads from its tier, or throttles the client. So
+/// clusters that share their connections have several for fetches.
+const SHARED_FETCH_CONNECTIONS_MAX: usize = 8;
 
 /// The purpose of a connection. Each broker has one of each, because it responds in request order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -62,12 +66,22 @@ struct Inner {
     refreshed: Mutex<BTreeMap<TopicName, Instant>>,
     /// One refresh at a time.
     refreshing: Semaphore,
-    /// The broker that last won a `call_any`. It is tried first next time.
-    last_responder: Mutex<Option<String>>,
-    slots: Mutex<BTreeMap<(String, Lane), Arc<Slot>>>,
-    redirect: OnceLock<Redirect>,
+    pool: Arc<ConnectionPool>,
+    /// The most connections for fetches to one broker. A further one is opened only while all are busy.
+    fetch_connections_max: usize,
     /// `None` once warnings are muted.
     warnings: Mutex<Option<Warnings>>,
+}
+
+/// What the clusters of [`Cluster::sharing_connections`] have in common.
+#[derive(Debug, Default)]
+struct ConnectionPool {
+    /// The client id of the handshakes, under which brokers list the connections.
+    client_id: String,
+    /// The broker that last won a `call_any`. It is tried first next time.
+    last_responder: Mutex<Option<String>>,
+    slots: Mutex<BTreeMap<(String, Lane), LaneSlots>>,
+    redirect: OnceLock<Redirect>,
 }
 
 /// See [`Cluster::redirect`].
@@ -97,6 +111,28 @@ impl Cluster {
 
     /// As [`new`](Self::new), with TLS and a login as `security` says.
     pub fn with_security(config: ClusterConfig, security: Security) -> Self {
+        let pool = ConnectionPool { client_id: config.client_id.clone(), ..ConnectionPool::default() };
+        Self::on_pool(config, security, Arc::new(pool), 1)
+    }
+
+    /// A cluster whose requests carry `client_id`, and use this cluster's connections. It has metadata of its
+    /// own, because a server's client id names a user and an address, which decide what a broker shows.
+    ///
+    /// It suits single requests. A fetch that waits for records would keep a connection from the others.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn sharing_connections(&self, client_id: String) -> Self {
+        let config = ClusterConfig { client_id, ..self.inner.config.clone() };
+        let pool = Arc::clone(&self.inner.pool);
+        Self::on_pool(config, self.inner.security.clone(), pool, SHARED_FETCH_CONNECTIONS_MAX)
+    }
+
+    fn on_pool(
+        config: ClusterConfig,
+        security: Security,
+        pool: Arc<ConnectionPool>,
+        fetch_connections_max: usize,
+    ) -> Self {
         let inner = Inner {
             config,
             security,
@@ -104,9 +140,8 @@ impl Cluster {
             changes: watch::Sender::new(()),
             refreshed: Mutex::default(),
             refreshing: Semaphore::new(1),
-            last_responder: Mutex::default(),
-            slots: Mutex::default(),
-            redirect: OnceLock::new(),
+            pool,
+            fetch_connections_max,
             warnings: Mutex::new(Some(Warnings::default())),
         };
         Self { inner: Arc::new(inner) }
@@ -137,7 +172,7 @@ impl Cluster {
     /// Dials each broker at the `host:port` that `address` returns, if any, instead of its advertised one.
     /// Call it once, before the first request.
     pub fn redirect(&self, address: impl Fn(BrokerId) -> Option<String> + Send + Sync + 'static) {
-        self.inner.redirect.get_or_init(|| Redirect(Box::new(address)));
+        self.inner.pool.redirect.get_or_init(|| Redirect(Box::new(address)));
     }
 
     /// The backoff after `failures` in a row: exponential, with 20% jitter.

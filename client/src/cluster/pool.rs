@@ -1,4 +1,4 @@
-//! Keeps one connection for each broker and lane. It opens on demand, with a backoff after each failure.
+//! Keeps the connections for each broker and lane. They open on demand, with a backoff after each failure.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,6 +15,9 @@ use crate::connection::{Connection, OpenTimeout, Responder};
 use crate::error::{ClientError, ConnectionError};
 use crate::metadata::{Metadata, Node};
 
+/// The connections to one broker for one purpose.
+pub(super) type LaneSlots = Vec<Arc<Slot>>;
+
 /// One connection, and the state of the attempts to open it.
 #[derive(Debug)]
 pub(super) struct Slot {
@@ -30,6 +33,19 @@ struct SlotState {
     not_before: Option<Instant>,
 }
 
+impl Slot {
+    fn open_connection(&self) -> Option<Arc<Connection>> {
+        self.state.lock().connection.clone().filter(|connection| !connection.is_broken())
+    }
+
+    /// How many requests a new one would wait for.
+    fn load(&self) -> usize {
+        let is_connecting = self.connecting.available_permits() == 0;
+        let in_flight = self.open_connection().map_or(0, |connection| connection.requests_in_flight());
+        in_flight + usize::from(is_connecting)
+    }
+}
+
 impl Cluster {
     /// The connection to a broker for one purpose, opened on demand.
     ///
@@ -39,39 +55,58 @@ impl Cluster {
     pub async fn connection(&self, broker: BrokerId, lane: Lane) -> Result<Arc<Connection>, ClientError> {
         let left = || ClientError::Unreachable { last: ConnectionError::UnknownBroker(broker) };
         let address = self.known().brokers.get(&broker).map(Node::address).ok_or_else(left)?;
-        if let Some(open) = self.open_connection(&address, lane) {
-            return Ok(open);
+        let slot = self.slot(&address, lane);
+        if let Some(open) = slot.open_connection() {
+            return Ok(self.with_own_client_id(open));
         }
 
         let is_live = |metadata: &Metadata| metadata.brokers.contains_key(&broker);
         let connected =
-            self.unless_replaced(self.connect(&address, lane), Duration::ZERO, Vec::new, is_live).await;
+            self.unless_replaced(self.connect_slot(&address, &slot), Duration::ZERO, Vec::new, is_live).await;
         connected.unwrap_or_else(|| Err(left()))
     }
 
     pub(super) fn open_connection(&self, address: &str, lane: Lane) -> Option<Arc<Connection>> {
-        let slot = self.inner.slots.lock().get(&(address.to_owned(), lane)).cloned()?;
-        let state = slot.state.lock();
-        state.connection.clone().filter(|connection| !connection.is_broken())
+        self.slot(address, lane).open_connection().map(|open| self.with_own_client_id(open))
+    }
+
+    pub(super) async fn connect(&self, address: &str, lane: Lane) -> Result<Arc<Connection>, ClientError> {
+        self.connect_slot(address, &self.slot(address, lane)).await
+    }
+
+    /// Every connection leaves the pool through here, so no request carries another cluster's client id.
+    fn with_own_client_id(&self, connection: Arc<Connection>) -> Arc<Connection> {
+        connection.with_client_id(&self.inner.config.client_id)
+    }
+
+    /// The slot with the least load, or a new one if all are busy and the lane may have more.
+    fn slot(&self, address: &str, lane: Lane) -> Arc<Slot> {
+        let limit = if lane == Lane::Fetch { self.inner.fetch_connections_max } else { 1 };
+        let mut lanes = self.inner.pool.slots.lock();
+        let slots = lanes.entry((address.to_owned(), lane)).or_default();
+
+        let loads = slots.iter().take(limit).map(|slot| (slot.load(), slot));
+        if let Some((load, slot)) = loads.min_by_key(|(load, _)| *load)
+            && (load == 0 || slots.len() >= limit)
+        {
+            return Arc::clone(slot);
+        }
+
+        let slot = Arc::new(Slot { connecting: Semaphore::new(1), state: Mutex::default() });
+        slots.push(Arc::clone(&slot));
+        slot
     }
 
     #[boxed]
-    pub(super) async fn connect(&self, address: &str, lane: Lane) -> Result<Arc<Connection>, ClientError> {
-        if let Some(open) = self.open_connection(address, lane) {
-            return Ok(open);
+    async fn connect_slot(&self, address: &str, slot: &Slot) -> Result<Arc<Connection>, ClientError> {
+        if let Some(open) = slot.open_connection() {
+            return Ok(self.with_own_client_id(open));
         }
 
-        let slot = {
-            let mut slots = self.inner.slots.lock();
-            let slot = slots
-                .entry((address.to_owned(), lane))
-                .or_insert_with(|| Arc::new(Slot { connecting: Semaphore::new(1), state: Mutex::default() }));
-            Arc::clone(slot)
-        };
         let _permit = slot.connecting.acquire().await.expect("the semaphore is never closed");
         // The previous holder of the permit may have connected.
-        if let Some(open) = self.open_connection(address, lane) {
-            return Ok(open);
+        if let Some(open) = slot.open_connection() {
+            return Ok(self.with_own_client_id(open));
         }
 
         let not_before = slot.state.lock().not_before;
@@ -90,7 +125,7 @@ impl Cluster {
             Ok(connection) => {
                 let connection = Arc::new(connection);
                 *state = SlotState { connection: Some(Arc::clone(&connection)), ..SlotState::default() };
-                Ok(connection)
+                Ok(self.with_own_client_id(connection))
             }
             Err(error) => {
                 state.failures += 1;
@@ -109,15 +144,21 @@ impl Cluster {
         };
         let expected = self.expected_at(address);
         // Clippy sees `#[boxed]` functions unboxed. Without this box, the callers' futures nest too deeply.
-        Box::pin(Connection::open_within(address, &config.client_id, security, expected.as_ref(), timeout))
-            .await
+        Box::pin(Connection::open_within(
+            address,
+            &self.inner.pool.client_id,
+            security,
+            expected.as_ref(),
+            timeout,
+        ))
+        .await
     }
 
     /// The first response must come over TLS, which proves that the cluster is the one of these credentials.
     #[cfg(feature = "security")]
     fn may_do_without_tls(&self, error: &ClientError) -> bool {
         let Some(ConnectionError::Tls(failure)) = error.connection_error() else { return false };
-        self.inner.last_responder.lock().is_some() && self.security().allows_plaintext_after(failure)
+        self.inner.pool.last_responder.lock().is_some() && self.security().allows_plaintext_after(failure)
     }
 
     #[cfg(not(feature = "security"))]
@@ -145,7 +186,7 @@ impl Cluster {
     /// Once the cluster has responded, a failed login is retriable, so that queued records outlast a change
     /// of password.
     fn retry_later_logins(&self, address: &str, error: ClientError) -> ClientError {
-        match error.is_login_failure() && self.inner.last_responder.lock().is_some() {
+        match error.is_login_failure() && self.inner.pool.last_responder.lock().is_some() {
             true => ClientError::Connect { address: address.to_owned(), reason: error.into() },
             false => error,
         }

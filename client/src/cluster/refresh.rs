@@ -134,7 +134,7 @@ impl Cluster {
 
         let mut current = self.inner.metadata.lock();
         let mut updated = current.reported(&response, topics);
-        if let Some(redirect) = self.inner.redirect.get() {
+        if let Some(redirect) = self.inner.pool.redirect.get() {
             for node in updated.brokers.values_mut() {
                 redirect.apply(node);
             }
@@ -186,7 +186,7 @@ impl Cluster {
             if let Ok(response) = response
                 && !is_cut_off(&response)
             {
-                *self.inner.last_responder.lock() = Some(address.to_owned());
+                *self.inner.pool.last_responder.lock() = Some(address.to_owned());
                 return Some(response);
             }
         }

@@ -4,6 +4,7 @@
 //! connection costs nothing. No other request may be sent between the messages of a login.
 
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_boxed::boxed;
@@ -52,8 +53,8 @@ impl Connection {
         deadline: Instant,
     ) -> Result<(), ClientError> {
         let renew_at = self.authenticate(sasl, deadline).await?;
-        self.session =
-            renew_at.map(|_| Session { security: security.clone(), renew_at: Mutex::new(renew_at) });
+        self.session = renew_at
+            .map(|_| Arc::new(Session { security: security.clone(), renew_at: Mutex::new(renew_at) }));
         Ok(())
     }
 

@@ -21,7 +21,7 @@ mod throttle_time;
 use std::collections::BTreeMap;
 use std::marker::PhantomData;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -53,21 +53,29 @@ const LAST_VERSION_WITH_NAMES: i16 = 12;
 /// A connection; cheap to share behind an `Arc`.
 #[derive(Debug)]
 pub struct Connection {
+    /// The only field that differs among the handles of one socket.
+    client_id: String,
     shared: Arc<Shared>,
     outgoing: mpsc::Sender<Outgoing>,
     permits: Arc<Semaphore>,
-    versions: BTreeMap<i16, VersionRange>,
+    versions: Arc<BTreeMap<i16, VersionRange>>,
+    tasks: Arc<SocketTasks>,
+    #[cfg(feature = "security")]
+    session: Option<Arc<login::Session>>,
+}
+
+/// Closes the socket when its last [`Connection`] is dropped.
+#[derive(Debug)]
+struct SocketTasks {
+    shared: Arc<Shared>,
     reader: AbortHandle,
     /// The task that waits for a lookup, if the socket leads to a remembered address.
-    confirming: Option<AbortHandle>,
-    #[cfg(feature = "security")]
-    session: Option<login::Session>,
+    confirming: OnceLock<AbortHandle>,
 }
 
 #[derive(Debug)]
 struct Shared {
     address: String,
-    client_id: String,
     state: Mutex<Requests>,
     /// Notifies the writer that the reader has ended.
     ended: Notify,
@@ -133,7 +141,6 @@ impl Connection {
     ) -> Self {
         let shared = Arc::new(Shared {
             address: address.to_owned(),
-            client_id: client_id.to_owned(),
             state: Mutex::new(Requests {
                 next_correlation: 0,
                 waiting: BTreeMap::new(),
@@ -152,16 +159,41 @@ impl Connection {
         tokio::spawn(write_requests(Arc::clone(&shared), write_half, queue));
 
         let permits = Arc::new(Semaphore::new(IN_FLIGHT_LIMIT));
+        let tasks =
+            Arc::new(SocketTasks { shared: Arc::clone(&shared), reader, confirming: OnceLock::new() });
         Self {
+            client_id: client_id.to_owned(),
             shared,
             outgoing,
             permits,
-            versions: BTreeMap::new(),
-            reader,
-            confirming: None,
+            versions: Arc::default(),
+            tasks,
             #[cfg(feature = "security")]
             session: None,
         }
+    }
+
+    /// The same socket, for requests that carry `client_id`.
+    pub(crate) fn with_client_id(self: Arc<Self>, client_id: &str) -> Arc<Self> {
+        if self.client_id == client_id {
+            return self;
+        }
+
+        Arc::new(Self {
+            client_id: client_id.to_owned(),
+            shared: Arc::clone(&self.shared),
+            outgoing: self.outgoing.clone(),
+            permits: Arc::clone(&self.permits),
+            versions: Arc::clone(&self.versions),
+            tasks: Arc::clone(&self.tasks),
+            #[cfg(feature = "security")]
+            session: self.session.clone(),
+        })
+    }
+
+    /// The requests that await their responses, also cancelled ones.
+    pub(crate) fn requests_in_flight(&self) -> usize {
+        IN_FLIGHT_LIMIT - self.permits.available_permits()
     }
 
     /// The broker's `host:port`.
@@ -276,7 +308,7 @@ impl Connection {
 
     /// Encodes a request without its correlation id, which it gets when it is queued.
     fn encode<T: KafkaRequest>(&self, request: &T, version: i16) -> Result<Bytes, ClientError> {
-        Ok(encode_request(version, 0, Some(&self.shared.client_id), request)?)
+        Ok(encode_request(version, 0, Some(&self.client_id), request)?)
     }
 
     #[boxed]
@@ -356,10 +388,10 @@ impl Connection {
     }
 }
 
-impl Drop for Connection {
+impl Drop for SocketTasks {
     fn drop(&mut self) {
         self.reader.abort();
-        if let Some(confirming) = &self.confirming {
+        if let Some(confirming) = self.confirming.get() {
             confirming.abort();
         }
         self.shared.fail(ClientError::Closed);

@@ -123,7 +123,7 @@ impl Connection {
             resolved.connect(remaining(deadline)).await.map_err(not_dialled)?;
         configure(&socket).map_err(|error| failed(error.into()))?;
 
-        let mut connection = Self::over(socket, address, client_id, security, deadline).await?;
+        let connection = Self::over(socket, address, client_id, security, deadline).await?;
         if let Some((unconfirmed, expected)) = unconfirmed.zip(expected) {
             connection.check_responder(expected, deadline).await?;
             connection.close_if_refuted(unconfirmed);
@@ -145,7 +145,7 @@ impl Connection {
     }
 
     /// Ends this connection as soon as a lookup shows that its name leads elsewhere.
-    fn close_if_refuted(&mut self, unconfirmed: Unconfirmed) {
+    fn close_if_refuted(&self, unconfirmed: Unconfirmed) {
         let shared = Arc::clone(&self.shared);
         let confirming = tokio::spawn(async move {
             if !unconfirmed.is_still_valid().await {
@@ -153,7 +153,7 @@ impl Connection {
                     .fail(shared.disconnected(ConnectionError::ClosedByClient("its name has a new address")));
             }
         });
-        self.confirming = Some(confirming.abort_handle());
+        self.tasks.confirming.get_or_init(|| confirming.abort_handle());
     }
 
     #[cfg(not(feature = "security"))]
@@ -194,10 +194,8 @@ impl Connection {
     }
 
     async fn with_versions(mut self, deadline: Instant) -> Result<Self, ClientError> {
-        self.versions = self
-            .negotiate(remaining(deadline))
-            .await
-            .map_err(|error| not_connected(self.address(), error))?;
+        let versions = self.negotiate(remaining(deadline)).await;
+        self.versions = Arc::new(versions.map_err(|error| not_connected(self.address(), error))?);
         Ok(self)
     }
 

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `progress`, `cursor` | one partition's positions and state |
 //! | `fetcher`, `session`, `request` | fetch sessions with the partitions' leaders |
+//! | `leader_session` | one such session, for a caller with positions of its own |
 //! | `queue`, `receiver` | fetched batches, and the delivery of their records |
 //! | `lease` | until when a member may deliver |
 //! | `baseline` | which partitions were added under a group |
@@ -12,6 +13,7 @@
 mod baseline;
 mod cursor;
 mod fetcher;
+mod leader_session;
 mod lease;
 mod progress;
 mod queue;
@@ -41,6 +43,7 @@ use crate::simple::{OffsetSpec, SimpleConsumer};
 pub use baseline::Baseline;
 pub use cursor::{Chunk, Chunks, Cursor};
 pub use fetcher::{Fetcher, Link, Policy};
+pub use leader_session::{FetchedPartition, LeaderSession};
 pub use progress::{CursorState, Position, Progress};
 pub use queue::{Queue, SharedBudget};
 pub use receiver::Receiver;
