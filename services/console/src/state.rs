@@ -24,6 +24,8 @@ const SEARCHES_MAX: usize = 4;
 const TAILS_MAX: usize = 8;
 /// Requests that are worked on at a time; others wait.
 const REQUESTS_MAX: usize = 8;
+/// Browsers' addresses whose metadata is kept. Each has all topics.
+const ADDRESSES_MAX: usize = 256;
 
 /// How a console reaches the coordination servers.
 #[derive(Default)]
@@ -86,7 +88,7 @@ impl Console {
             searches: Slots::new(SEARCHES_MAX),
             tails: Slots::new(TAILS_MAX),
             requests: Semaphore::new(REQUESTS_MAX),
-            clusters: SharedClusters::default(),
+            clusters: SharedClusters::new(ADDRESSES_MAX),
         }
     }
 

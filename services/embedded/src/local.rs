@@ -101,6 +101,10 @@ impl Local {
         cluster
     }
 
+    fn client_id_for(&self, user: &User) -> String {
+        delegation::client_id(&self.dialer.client_id(), &user.principal, user.host)
+    }
+
     fn address_of(&self, broker: BrokerId) -> Option<String> {
         if broker == self.id {
             Some(self.address.to_string())
@@ -133,7 +137,12 @@ impl Backend for LocalBackend {
     /// requests as that user's ([`delegation`]), so the user gains none of the server's rights.
     fn connect(&self, user: &User) -> Result<Cluster, BrokerStopping> {
         let local = self.0.upgrade().ok_or(BrokerStopping)?;
-        Ok(local.connect(delegation::client_id(&local.dialer.client_id(), &user.principal, user.host)))
+        Ok(local.connect(local.client_id_for(user)))
+    }
+
+    fn share(&self, shared: &Cluster, user: &User) -> Result<Cluster, BrokerStopping> {
+        let local = self.0.upgrade().ok_or(BrokerStopping)?;
+        Ok(shared.sharing_connections(local.client_id_for(user)))
     }
 
     fn may_read(&self, user: &User, topic: &TopicName) -> bool {

@@ -9,7 +9,7 @@ use axum::body::Body;
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use futures::future::{try_join, try_join_all};
+use futures::future::try_join;
 use loggos_client::{Admin, ErrorCode, GroupId, Offset, OffsetSpec, PartitionId, TopicPartition};
 use loggos_runtime::options;
 use loggos_schema_registry::Resolver;
@@ -20,7 +20,8 @@ use crate::call::Call;
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
 use crate::page::{Page, Style};
-use crate::reader::{Reader, consumer};
+use crate::reader::Reader;
+use crate::waiting_fetcher::consumer;
 use crate::{body, formats, topics};
 
 const EVENTS: &str = "text/event-stream";
@@ -71,7 +72,9 @@ pub async fn of_partition(call: Call) -> Result<Response> {
     let (timeout, max_bytes) = limits(&call)?;
 
     let cursor = start_at(&call, call.partition()?.into_iter().collect(), start, None).await?;
-    let page = Reader::new(call, cursor, style, max_bytes)?.next(timeout).await?;
+    let mut reader = Reader::new(call, cursor, style, max_bytes)?;
+    let page = reader.next(timeout).await?;
+    reader.end_poll();
     Ok(([(header::CONTENT_TYPE, media_type)], page.between("[", "]\n")).into_response())
 }
 
@@ -91,6 +94,7 @@ pub async fn of_topic(call: Call) -> Result<Response> {
     }
 
     let text = page.between(r#"{"records":["#, &format!("],\"cursor\":\"{}\"}}\n", reader.cursor));
+    reader.end_poll();
     Ok(([(header::CONTENT_TYPE, JSON)], text).into_response())
 }
 
@@ -150,15 +154,21 @@ async fn start_at(
         None => BTreeMap::new(),
     };
 
-    let consumer = &consumer(&call.cluster, 0);
-    let mut lookups = Vec::new();
+    let mut offsets = BTreeMap::new();
+    let mut uncommitted = Vec::new();
     for partition in partitions {
         let at = TopicPartition { topic: name.clone(), partition };
-        let committed = committed.get(&at).filter(|offset| **offset >= Offset::ZERO);
-        let start = committed.map_or(start, |offset| OffsetSpec::Exactly(*offset));
-        lookups.push(async move { consumer.offset(&at, start).await.map(|offset| (partition, offset)) });
+        if let Some(offset) = committed.get(&at).filter(|offset| **offset >= Offset::ZERO) {
+            offsets.insert(partition, *offset);
+        } else {
+            uncommitted.push(at);
+        }
     }
-    let offsets = try_join_all(lookups).await?.into_iter().collect();
+
+    let timeout = call.cluster.config().request_timeout;
+    for (at, offset) in consumer(&call.cluster, 0).offsets_of(uncommitted, start, timeout).await {
+        offsets.insert(at.partition, offset?);
+    }
     Ok(Cursor { topic: name, id: topic.id, offsets, is_whole_topic })
 }
 

@@ -11,6 +11,7 @@
 //! | `produce`, `body`, `formats`, `writer` | the handlers; the body; its records; their batches |
 //! | `pacer` | when a throttled user's next batch is sent |
 //! | `consume`, `cursor`, `reader`, `page` | the handlers; positions; fetches; records as JSON |
+//! | `waiting_fetcher`, `idle_fetchers` | the fetches that wait for records; keeps them between polls |
 
 mod body;
 mod call;
@@ -18,6 +19,7 @@ mod consume;
 mod cursor;
 mod error;
 mod formats;
+mod idle_fetchers;
 mod pacer;
 mod page;
 mod produce;
@@ -25,6 +27,7 @@ mod reader;
 mod routes;
 mod state;
 mod topics;
+mod waiting_fetcher;
 mod writer;
 
 pub use consume::{reconnect_later, wants_events};

@@ -1,44 +1,37 @@
 //! Reads committed records from a cursor on.
 //!
-//! Each page comes from all leaders at once, over the user's shared connections and without waiting, so that
-//! no partition starves. Only an idle reader opens connections of its own, on which it waits for any record.
-//! Batches are decompressed one at a time, as far as the page takes them.
+//! A reader that is behind fills each page from all leaders at once, over the user's shared connections and
+//! without waiting, so that no partition starves. A reader that has caught up fills its pages from the
+//! responses of a [`WaitingFetcher`]. Batches are decompressed one at a time, as far as the page takes them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::slice::from_ref;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use loggos_client::metadata::Metadata;
 use loggos_client::simple::{FetchFrom, FetchedRaw};
-use loggos_client::{
-    BrokerId, ClientError, Cluster, ConsumerConfig, Isolation, Offset, SimpleConsumer, TopicName,
-    TopicPartition,
-};
+use loggos_client::{ClientError, FetchedPartition, Offset, TopicPartition};
 use loggos_protocol::batch::records;
 use loggos_runtime::http::Slot;
 use loggos_runtime::options::now;
-use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::call::Call;
 use crate::cursor::Cursor;
 use crate::error::{Error, Result};
+use crate::idle_fetchers::FetcherKey;
 use crate::page::{Page, Style};
 use crate::topics;
+use crate::waiting_fetcher::{ByLeader, MAX_WAIT, RETRY_PAUSE, WaitingFetcher, consumer};
 
 loggos_metrics::declare! {
     CONSUMED_TOTAL: Counter(Count) = "loggos_http_consumed_records_total", "Records that were read over HTTP";
 }
 
-/// The longest wait of a fetch, and so the delay with which an idle reader notices new partitions.
-const WATCH: Duration = Duration::from_secs(5);
-/// After it, a leader counts as silent, and the next page looks for its successor.
-const WATCH_MARGIN: Duration = Duration::from_secs(1);
 /// How long even a short poll waits for a leader, or for records that are known to exist.
 const GRACE: Duration = Duration::from_secs(10);
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-type ByLeader = BTreeMap<BrokerId, Vec<FetchFrom>>;
 
 pub struct Reader {
     pub call: Call,
@@ -47,43 +40,65 @@ pub struct Reader {
     max_bytes: usize,
     /// When the metadata is refreshed next.
     refresh_at: Instant,
-    own_cluster: Option<Cluster>,
-    /// A waiting fetch for each leader. Cancelling one would leave its connection blocked.
-    watches: JoinSet<BrokerId>,
-    watched: BTreeSet<BrokerId>,
+    /// Whether all partitions were at their ends, as far as the leaders have said.
+    is_at_end: bool,
+    /// Present from the first wait on.
+    fetcher: Option<WaitingFetcher>,
+    /// The metadata by which `fetcher` got its partitions; `None` if it may lack the cursor's offsets.
+    assigned_by: Option<Arc<Metadata>>,
     _slot: Slot,
-}
-
-pub fn consumer(cluster: &Cluster, max_bytes: usize) -> SimpleConsumer {
-    let config =
-        ConsumerConfig { isolation: Isolation::ReadCommitted, max_bytes, ..ConsumerConfig::default() };
-    SimpleConsumer::with_cluster(cluster.clone(), config)
 }
 
 impl Reader {
     /// The call's metadata of the topic must be fresh.
     pub fn new(call: Call, cursor: Cursor, style: Style, max_bytes: usize) -> Result<Self> {
         let _slot = call.proxy.readers.take(call.user.name()).ok_or(Error::Busy("polls and streams"))?;
-        let (own_cluster, watches, watched) = Default::default();
-        let refresh_at = Instant::now() + WATCH;
-        Ok(Self { call, cursor, style, max_bytes, refresh_at, own_cluster, watches, watched, _slot })
+        Ok(Self {
+            call,
+            cursor,
+            style,
+            max_bytes,
+            refresh_at: Instant::now() + MAX_WAIT,
+            is_at_end: false,
+            fetcher: None,
+            assigned_by: None,
+            _slot,
+        })
+    }
+
+    /// Leaves the fetcher to the caller's next poll. A fetcher that has failed may have outdated credentials.
+    pub fn end_poll(self) {
+        if let Some(fetcher) = self.fetcher.filter(|fetcher| !fetcher.has_failed()) {
+            self.call.proxy.idle_fetchers.put(FetcherKey::new(&self.call.user, &self.cursor), fetcher);
+        }
     }
 
     /// The next records, or none after `timeout`. After an error the cursor must not be used.
     pub async fn next(&mut self, timeout: Duration) -> Result<Page> {
         let began = Instant::now();
+        // An empty page tells the client that it has caught up. So `timeout` alone applies only if all
+        // partitions are at their ends.
+        let deadline = |is_at_end| began + if is_at_end { timeout } else { timeout.max(GRACE) };
+
+        let mut should_wait = self.is_at_end;
         loop {
+            let mut arrived = None;
+            if should_wait {
+                arrived = self.wait(deadline(self.is_at_end)).await?;
+            }
+
             let mut page = Page::new(&self.call.proxy.responses, self.max_bytes);
-            let outcome = self.fill(&mut page).await;
+            let outcome = self.fill(&mut page, arrived).await;
+            self.is_at_end = matches!(outcome, Ok(true));
+            if !self.is_at_end {
+                self.assigned_by = None;
+            }
             if outcome.is_err() {
                 // A leader may have moved. This time is past, so the next fill refreshes the metadata.
                 self.refresh_at = began;
             }
 
-            // An empty page tells the client that it has caught up. So `timeout` alone applies only if all
-            // partitions are at their ends.
-            let deadline = began + if matches!(outcome, Ok(true)) { timeout } else { timeout.max(GRACE) };
-            let is_late = Instant::now() >= deadline;
+            let is_late = Instant::now() >= deadline(self.is_at_end);
             match outcome {
                 // Records before a corrupt batch are delivered; other permanent errors must not hide.
                 Err(Error::Client(ClientError::Batch(_))) if page.records > 0 => {}
@@ -93,10 +108,9 @@ impl Reader {
                 _ if page.records > 0 || is_late => {}
                 outcome => {
                     drop(page);
-                    if outcome.is_ok() {
-                        self.wait(deadline).await?
-                    } else {
-                        sleep(RETRY_PAUSE).await
+                    should_wait = outcome.is_ok();
+                    if !should_wait {
+                        sleep(RETRY_PAUSE).await;
                     }
                     continue;
                 }
@@ -107,14 +121,84 @@ impl Reader {
         }
     }
 
-    /// Fetches once from each leader, and returns whether all partitions are at their ends.
-    async fn fill(&mut self, page: &mut Page) -> Result<bool> {
-        if Instant::now() >= self.refresh_at {
-            self.call.cluster.refresh(from_ref(&self.cursor.topic)).await?;
-            self.refresh_at = Instant::now() + WATCH;
+    /// Waits for a leader's response, until `deadline` or the next refresh at the latest. `None` means that
+    /// the wait has failed; a fetch from all leaders meets the error again if it lasts.
+    async fn wait(&mut self, deadline: Instant) -> Result<Option<Vec<FetchedPartition>>> {
+        let mut assignment = None;
+        if self.assigned_by.is_none() {
+            let metadata = self.call.cluster.known();
+            let Ok((by_leader, None)) = self.requests(&metadata, self.max_bytes) else { return Ok(None) };
+            assignment = Some((metadata, by_leader));
         }
 
-        let (requests, mut failure) = self.requests(page.max_bytes)?;
+        let fetcher = match self.fetcher.take() {
+            Some(fetcher) => fetcher,
+            None => self.idle_or_new_fetcher()?,
+        };
+        let fetcher = self.fetcher.insert(fetcher);
+        if let Some((metadata, by_leader)) = assignment {
+            fetcher.assign(&metadata, by_leader);
+            self.assigned_by = Some(metadata);
+        }
+
+        match timeout_at(deadline.min(self.refresh_at), fetcher.next()).await {
+            Ok(response) => Ok(response.ok()),
+            Err(_) => Ok(Some(Vec::new())),
+        }
+    }
+
+    fn idle_or_new_fetcher(&self) -> Result<WaitingFetcher> {
+        let Call { proxy, user, .. } = &self.call;
+        match proxy.idle_fetchers.take(&FetcherKey::new(user, &self.cursor)) {
+            Some(fetcher) => Ok(fetcher),
+            None => Ok(WaitingFetcher::new(proxy.server.backend().connect(user)?, self.cursor.topic.clone())),
+        }
+    }
+
+    /// Fills the page with what has `arrived` during a wait, or else from all leaders. Returns whether all
+    /// partitions are at their ends.
+    async fn fill(&mut self, page: &mut Page, arrived: Option<Vec<FetchedPartition>>) -> Result<bool> {
+        if Instant::now() >= self.refresh_at {
+            self.call.cluster.refresh(from_ref(&self.cursor.topic)).await?;
+            self.refresh_at = Instant::now() + MAX_WAIT;
+        }
+
+        // Other metadata may have new partitions or leaders, for which nothing has waited.
+        let metadata = self.call.cluster.known();
+        let is_assigned = self.assigned_by.as_ref().is_some_and(|assigned| Arc::ptr_eq(assigned, &metadata));
+        if is_assigned && let Some(response) = arrived {
+            let response_is_at_end = self.fill_from_response(page, response).await?;
+            // A response says nothing of other partitions, so it can't show that a reader has caught up.
+            if self.is_at_end || page.records > 0 {
+                return Ok(self.is_at_end && response_is_at_end);
+            }
+        }
+        self.fill_from_all_leaders(page, &metadata).await
+    }
+
+    /// Returns whether the response's partitions are at their ends.
+    async fn fill_from_response(&mut self, page: &mut Page, response: Vec<FetchedPartition>) -> Result<bool> {
+        let mut is_at_end = true;
+        for FetchedPartition { partition, offset, fetched } in response {
+            // A fetch that began before an earlier page has other offsets, and is repeated at the cursor's.
+            if self.cursor.offsets.get(&partition.partition) == Some(&offset)
+                && !self.push(page, &partition, &fetched).await?
+            {
+                return Ok(false);
+            }
+
+            let Some(&position) = self.cursor.offsets.get(&partition.partition) else { continue };
+            is_at_end &= position >= fetched.readable_end;
+            self.fetcher.as_mut().expect("the response came from it").seek(&partition, position);
+        }
+        Ok(is_at_end)
+    }
+
+    /// Fetches once from each leader.
+    async fn fill_from_all_leaders(&mut self, page: &mut Page, metadata: &Metadata) -> Result<bool> {
+        self.assigned_by = None;
+
+        let (requests, mut failure) = self.requests(metadata, page.max_bytes)?;
         let consumer = consumer(&self.call.cluster, page.max_bytes.div_ceil(requests.len().max(1)));
         let fetches =
             requests.iter().map(|(leader, from)| consumer.fetch_raw_from(*leader, from, Duration::ZERO));
@@ -140,34 +224,41 @@ impl Reader {
             }
         }
 
-        // The cursor passes a record only once the page has it, so every early return skips nothing. The
-        // first batch may begin before the cursor.
-        for (at, FetchedRaw { batches, next, readable_end, .. }) in fetched {
-            let position = self.cursor.offsets.get_mut(&at.partition).expect("it was requested");
-            for batch in &batches {
-                for record in records(batch).map_err(ClientError::from)? {
-                    let record = record.map_err(ClientError::from)?;
-                    if record.offset >= *position {
-                        if !page.push(&self.style, &at, &record).await? {
-                            return failure.map_or(Ok(false), Err);
-                        }
-                        *position = record.offset.plus(1);
-                    }
-                }
+        for (at, fetched) in fetched {
+            if !self.push(page, &at, &fetched).await? {
+                return failure.map_or(Ok(false), Err);
             }
-            // The page has every fetched record. What remains before `next` is markers, aborted records or
-            // gaps.
-            *position = next.max(*position);
-            is_at_end &= *position >= readable_end;
+            is_at_end &= self.cursor.offsets[&at.partition] >= fetched.readable_end;
         }
         failure.map_or(Ok(is_at_end), Err)
     }
 
+    /// Adds a partition's fetched records to the page, and returns whether all of them fitted.
+    async fn push(&mut self, page: &mut Page, at: &TopicPartition, fetched: &FetchedRaw) -> Result<bool> {
+        // The cursor passes a record only once the page has it, so every early return skips nothing. The
+        // first batch may begin before the cursor.
+        let position = self.cursor.offsets.get_mut(&at.partition).expect("it was requested");
+        for batch in &fetched.batches {
+            for record in records(batch).map_err(ClientError::from)? {
+                let record = record.map_err(ClientError::from)?;
+                if record.offset >= *position {
+                    if !page.push(&self.style, at, &record).await? {
+                        return Ok(false);
+                    }
+                    *position = record.offset.plus(1);
+                }
+            }
+        }
+
+        // The page has every fetched record. What remains before `next` is markers, aborted records or gaps.
+        *position = fetched.next.max(*position);
+        Ok(true)
+    }
+
     /// The partitions by their leaders, and an error if one has none. New partitions join the cursor here.
-    fn requests(&mut self, max_bytes: usize) -> Result<(ByLeader, Option<Error>)> {
-        let metadata = self.call.cluster.known();
+    fn requests(&mut self, metadata: &Metadata, max_bytes: usize) -> Result<(ByLeader, Option<Error>)> {
         let cursor = &mut self.cursor;
-        let topic = topics::find(&metadata, &cursor.topic)?;
+        let topic = topics::find(metadata, &cursor.topic)?;
         if topic.id != cursor.id {
             return Err(Error::Recreated(cursor.topic.clone()));
         }
@@ -195,45 +286,9 @@ impl Reader {
         requests.values_mut().for_each(|partitions| rotate(partitions));
         Ok((requests, failure))
     }
-
-    /// Returns when there may be records, at `deadline` at the latest.
-    async fn wait(&mut self, deadline: Instant) -> Result<()> {
-        let cluster = match &self.own_cluster {
-            Some(cluster) => cluster.clone(),
-            None => {
-                self.own_cluster.insert(self.call.proxy.server.backend().connect(&self.call.user)?).clone()
-            }
-        };
-
-        for (leader, from) in self.requests(1)?.0 {
-            if self.watched.insert(leader) {
-                self.watches.spawn(watch(cluster.clone(), self.cursor.topic.clone(), leader, from));
-            }
-        }
-
-        let until = deadline.min(Instant::now() + WATCH + WATCH_MARGIN);
-        if let Ok(Some(Ok(leader))) = timeout_at(until, self.watches.join_next()).await {
-            self.watched.remove(&leader);
-        }
-        Ok(())
-    }
 }
 
 /// Whatever comes first fills a page first, so the order varies.
 fn rotate<T>(items: &mut [T]) {
     items.rotate_left(now().raw() as usize % items.len().max(1));
-}
-
-/// Errors only end the wait. The next page meets them again if they last.
-async fn watch(cluster: Cluster, topic: TopicName, leader: BrokerId, from: Vec<FetchFrom>) -> BrokerId {
-    if !cluster.known().brokers.contains_key(&leader) {
-        let _ = cluster.refresh(from_ref(&topic)).await;
-    }
-
-    let response = consumer(&cluster, 1).fetch_raw_from(leader, &from, WATCH).await;
-    if !response.is_ok_and(|outcomes| outcomes.iter().all(|(_, outcome)| outcome.is_ok())) {
-        sleep(RETRY_PAUSE).await;
-        let _ = cluster.refresh(from_ref(&topic)).await;
-    }
-    leader
 }

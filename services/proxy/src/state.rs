@@ -10,10 +10,13 @@ use loggos_schema_registry::{Access, Store};
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::idle_fetchers::IdleFetchers;
 use crate::pacer::Pacer;
 
 /// The bytes of the requests in flight, and likewise of the responses.
 const IN_FLIGHT_BYTES: usize = 64 << 20;
+/// Callers' addresses whose metadata is kept: as many as a port takes connections.
+const ADDRESSES_MAX: usize = 2_048;
 /// Polls and streams at a time.
 const READERS_MAX: usize = 1_000;
 /// A low limit of open files allows fewer readers, so that they don't take the descriptors of the logs.
@@ -33,6 +36,7 @@ pub struct Proxy {
     pub server: Arc<dyn Server>,
     pub schemas: Store,
     pub clusters: SharedClusters,
+    pub idle_fetchers: IdleFetchers,
     pub readers: Slots,
     pub requests: Memory,
     pub responses: Memory,
@@ -41,12 +45,13 @@ pub struct Proxy {
 
 impl Proxy {
     pub fn new(server: Arc<dyn Server>, schemas: Store) -> Self {
-        let readers = Slots::new(READERS_MAX.min(server.descriptors() / DESCRIPTORS_PER_READER));
+        let readers_max = READERS_MAX.min(server.descriptors() / DESCRIPTORS_PER_READER);
         Self {
             server,
             schemas,
-            clusters: SharedClusters::default(),
-            readers,
+            clusters: SharedClusters::new(ADDRESSES_MAX),
+            idle_fetchers: IdleFetchers::new(readers_max),
+            readers: Slots::new(readers_max),
             requests: Memory::default(),
             responses: Memory::default(),
             shares: UserShares::default(),

@@ -34,7 +34,9 @@ pub fn unknown_partition(topic: &TopicName, partition: PartitionId) -> Error {
 }
 
 pub async fn list(call: Call) -> Result<Json<Vec<TopicName>>> {
-    Ok(Json(call.cluster.refresh_all().await?.topics.keys().cloned().collect()))
+    // The caller's own client would keep the metadata of all topics, and there may be thousands of callers.
+    let cluster = call.cluster.sharing_connections(call.cluster.config().client_id.clone());
+    Ok(Json(cluster.refresh_all().await?.topics.keys().cloned().collect()))
 }
 
 pub async fn topic(call: Call) -> Result<Json<Value>> {

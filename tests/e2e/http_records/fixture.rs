@@ -70,6 +70,13 @@ impl Http {
         self.call("GET", path, &[], "").1["error_code"].clone()
     }
 
+    /// One series of `/metrics`, with its labels; 0 before it exists.
+    pub fn metric(&self, series: &str) -> u64 {
+        let page = self.get("/metrics");
+        let value = page.as_str().expect("text").lines().find_map(|line| line.strip_prefix(series));
+        value.map_or(0, |value| value.trim().parse::<f64>().expect("a number") as u64)
+    }
+
     /// A v2 produce request.
     pub fn v2(&self, format: &str, topic: &str, body: &Value) -> (u16, Value) {
         let media_type = format!("application/vnd.kafka.{format}.v2+json");

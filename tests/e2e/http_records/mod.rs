@@ -4,6 +4,7 @@
 mod access;
 #[cfg(feature = "librdkafka-tests")]
 mod consume;
+mod costs;
 pub mod fixture;
 mod interop;
 mod openapi;
