@@ -126,7 +126,7 @@ mod with_peers {
             ..Message::of(json.framed(text.as_bytes()))
         };
         send(&site, "documents", documents.map(keyed)).await;
-        dir.run(&load("clicks --to lake"), 0, &["2 records in 1 file"]);
+        dir.run(&load("clicks --to lake"), 0, &["2 records in 1 files"]);
         dir.ok(&load(&format!("documents --to lake --schema-registry {}", site.http.url)));
         if has_module("pyarrow, duckdb") {
             let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/interop/python/load_typed.py");
@@ -185,13 +185,13 @@ async fn alternating_versions_fill_files_and_a_recovery_writes_the_same_file() {
     // Meanwhile another partition has added a column.
     dir.ok(&format!("topic alter t --partitions 2 --bootstrap {}", site.server.bootstrap()));
     dir.produce(&format!("t --partition 1 -k key --bootstrap {}", site.server.bootstrap()), "x");
-    dir.run(&load, 0, &["1 record in 1 file"]);
+    dir.run(&load, 0, &["1 records in 1 files"]);
     kill();
-    dir.run(&load, 0, &["100 records in 1 file"]);
+    dir.run(&load, 0, &["100 records in 1 files"]);
     assert!(fs::read(&file).expect("written again") == written);
     assert_eq!(version("c").0, SchemaId::Id(3));
     kill();
-    dir.run(&load, 0, &["100 records in 1 file; 1 could not"]);
+    dir.run(&load, 0, &["100 records in 1 files; 1 could not"]);
 
     kill();
     fs::remove_dir_all(dir.path("lake/t/_schema")).expect("there");
@@ -214,9 +214,9 @@ async fn a_load_waits_while_the_schemas_are_unreachable() {
     };
     let stopped = waiting();
     stopped.signal(Signal::TERM);
-    stopped.ends(1, &["1 record in 1 file\n", "stopped before the end"]);
+    stopped.ends(1, &["1 records in 1 files\n", "stopped before the end"]);
     let run = waiting();
     site.server.kill();
     site.server.restart_with(&["--api-listen", &address]);
-    run.ends(0, &["1 record in 1 file\n"]);
+    run.ends(0, &["1 records in 1 files\n"]);
 }

@@ -72,7 +72,7 @@ fn a_user_has_the_subjects_of_its_topics_and_what_these_refer_to() {
     dir.ok(&format!("user create tool --produce orders --consume orders {}", server.as_server()));
     dir.produce(&format!("{orders} --encode"), r#"[{"a":7}]"#);
     dir.run(&format!("consume {orders} -e --decode"), 0, &[r#"[{"a":7}]"#]);
-    dir.run(&format!("load {orders} --to lake --decode"), 0, &["1 record in 1 file\n"]);
+    dir.run(&format!("load {orders} --to lake --decode"), 0, &["1 records in 1 files\n"]);
 
     // The user may join only the group of its own name.
     let mut denied = dir.start(&format!("load {orders} --to shared --group loaders"));

@@ -202,7 +202,7 @@ fn a_load_goes_on_and_is_rewound_to_a_time() {
     let before = age(&first);
     let printed = load(&[&arguments[..], &["--rewind", "@1700000008000"]].concat());
     same(&loaded(&root), &expected);
-    assert!(age(&first) == before && !printed.contains(" 12,000 records"), "{printed}");
+    assert!(age(&first) == before && !printed.contains(" 12000 records"), "{printed}");
     load(&[&arguments[..], &["--rewind", "2023-01-01T00:00:00Z"]].concat());
     same(&loaded(&root), &expected);
     assert!(!first.exists(), "it was made again, under another name");

@@ -140,7 +140,7 @@ fn records_that_are_deleted_before_their_load_fail_one_run() {
 
     dir.produce(&topic, "b\nc");
     dir.ok(&format!("topic delete-records {topic} --before 2 --execute"));
-    dir.run(&load, 1, &["1 record in", "may lack records"]);
+    dir.run(&load, 1, &["1 records", "may lack records"]);
     dir.ok(&load);
     assert_eq!(lines(&dir, "lake"), ["a", "c"]);
 

@@ -64,7 +64,6 @@ use clap::Args;
 use futures::{StreamExt, TryStreamExt, stream};
 use loggos_client::admin::ConfigOwner;
 use loggos_client::{Admin, ConsumerConfig, ErrorCode, Isolation, OffsetSpec, SharedFetcher, SimpleConsumer};
-use loggos_inspect::model::humanize;
 use loggos_protocol::ids::{Offset, TopicName, TopicPartition};
 use loggos_runtime::client_config::{self, Target};
 use loggos_runtime::described_configs::DescribedConfigs;
@@ -234,9 +233,7 @@ fn start(options: &Options, positions: Positions) -> Result<ExitCode, LoadError>
             0 => String::new(),
             count => format!("; {count} could not be decoded, see value_error and key_error"),
         };
-        let records = humanize::count(records, "record");
-        let files = humanize::count(files, "file");
-        telemetry::complain(&format!("{records} in {files}{undecoded}{others}"));
+        telemetry::complain(&format!("{records} records in {files} files{undecoded}{others}"));
 
         let truncations = Vec::from_iter(done.iter().filter_map(|one| one.truncation.as_ref()));
         let losses = BTreeSet::from_iter(done.iter().filter_map(Loaded::loss));

@@ -1,7 +1,6 @@
 //! Single runs, after which a script goes on if they exit with 0. Each check returns its violations.
 
 use loggos_harness::{eventually, loggos_ok};
-use loggos_inspect::model::humanize;
 use rand::RngExt;
 use rustix::process::Signal;
 
@@ -141,7 +140,7 @@ pub fn check_interrupted_load(sites: &Sites, total: usize) -> Option<String> {
     load.signal(Signal::TERM);
 
     let code = load.wait();
-    let is_complete = load.log().contains(&format!(" {} in ", humanize::count(total, "record")));
+    let is_complete = load.log().contains(&format!(" {total} records in "));
     (code != Some(1) && !is_complete)
         .then(|| format!("an interrupted load ends with {code:?}: {}", load.log()))
 }
