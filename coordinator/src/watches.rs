@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::ops::Bound;
 use std::sync::Arc;
 
 use loggos_protocol::zookeeper::EventType;
@@ -243,13 +244,15 @@ impl Watches {
     }
 
     fn add_recursive(&self, path: &str, recipients: &mut Recipients) {
-        if self.recursive.is_empty() {
-            return;
-        }
+        // A watched ancestor sorts before `path`, and so is a prefix of every key between the two.
+        let mut earlier = self.recursive.range::<str, _>((Bound::Unbounded, Bound::Included(path)));
+        let Some((nearest, _)) = earlier.next_back() else { return };
 
         let mut at = path;
         loop {
-            recipients.extend(self.recursive.get(at).into_iter().flatten().copied());
+            if nearest.starts_with(at) {
+                recipients.extend(self.recursive.get(at).into_iter().flatten().copied());
+            }
             at = match at.rfind('/') {
                 _ if at == "/" => return,
                 Some(0) => "/",
@@ -341,7 +344,7 @@ mod tests {
     fn watches_agree_with_a_flat_list() {
         use rand::rngs::SmallRng;
         use rand::{RngExt, SeedableRng};
-        const PATHS: [&str; 5] = ["/", "/a", "/a/b", "/a/b/c", "/d"];
+        const PATHS: [&str; 7] = ["/", "/a", "/a-b", "/a/a", "/a/b", "/a/b/c", "/d"];
         const EVENTS: [EventType; 4] = [NodeCreated, NodeDeleted, NodeDataChanged, NodeChildrenChanged];
         let mut rng = SmallRng::seed_from_u64(7);
         let mut watches = Watches::default();
@@ -349,7 +352,7 @@ mod tests {
         for _ in 0..20_000 {
             let connection = ConnectionId::new(rng.random_range(0..4));
             let kind = WatchKind::ALL[rng.random_range(0..4)];
-            let path = PATHS[rng.random_range(0..5)];
+            let path = PATHS[rng.random_range(0..PATHS.len())];
             match rng.random_range(0..8) {
                 0..4 => {
                     watches.add(connection, kind, path).expect("within the limit");

@@ -176,6 +176,7 @@ impl Tree {
         // clone is avoided where possible.
         let before = self.may_need_rollback(caller, parts).then(|| self.clone());
         let mut done = Vec::with_capacity(parts.len());
+        events.reserve(parts.len());
         for (at, part) in parts.iter().enumerate() {
             match self.part(caller, part, events) {
                 Ok(part) => done.push(part),
@@ -399,20 +400,25 @@ impl Tree {
         version: i32,
         events: &mut Vec<NodeEvent>,
     ) -> Result<Stat, ErrorCode> {
-        let node = self.permitted(caller, path, perms::WRITE)?;
-        let old_len = node.data_len();
-        let current_version = node.version;
         let zxid = self.zxid;
         let time_ms = self.time_ms;
         let new_len = data.map_or(0, Bytes::len);
-        let change = Usage::new(0, new_len).since(Usage::new(0, old_len));
+        let change_from = |old_len| Usage::new(0, new_len).since(Usage::new(0, old_len));
 
-        // The quota is checked before the version, as in ZooKeeper.
-        self.check_quota(caller.ids, path, change)?;
-        check_version(version, current_version)?;
+        // The quota is checked after the permission and before the version, as in ZooKeeper.
+        let has_quotas = self.has_quotas();
+        if has_quotas {
+            let old_len = self.permitted(caller, path, perms::WRITE)?.data_len();
+            self.check_quota(caller.ids, path, change_from(old_len))?;
+        }
 
-        let node = Self::node_mut(&mut self.nodes, path).ok_or(ErrorCode::NO_NODE)?;
-        node.data = data.map(|data| Arc::from(&data[..]));
+        let node = self.nodes.get_mut(validated(path)?).ok_or(ErrorCode::NO_NODE)?;
+        check_permission(node, caller, perms::WRITE)?;
+        check_version(version, node.version)?;
+
+        let old_len = node.data_len();
+        let node = Arc::make_mut(node);
+        node.set_data(data.map(|data| &data[..]));
         node.version = next_version(node.version);
         node.mzxid = zxid;
         node.mtime_ms = time_ms;
@@ -420,7 +426,9 @@ impl Tree {
         let stat = node.stat();
 
         self.data_bytes = self.data_bytes + new_len - old_len;
-        self.note_usage(path, change);
+        if has_quotas {
+            self.note_usage(path, change_from(old_len));
+        }
         Ok(stat)
     }
 
@@ -431,9 +439,7 @@ impl Tree {
         given: &[Acl],
         version: i32,
     ) -> Result<Stat, ErrorCode> {
-        if !path::is_valid(path) {
-            return Err(ErrorCode::BAD_ARGUMENTS);
-        }
+        let path = validated(path)?;
         let resolved = acl::resolve(given, caller.ids).ok_or(ErrorCode::INVALID_ACL)?;
         let node = self.permitted(caller, path, perms::ADMIN)?;
         check_version(version, node.aversion)?;
@@ -446,12 +452,18 @@ impl Tree {
     }
 
     fn permitted(&self, caller: &Caller<'_>, path: &str, perm: i32) -> Result<&Node, ErrorCode> {
-        if !path::is_valid(path) {
-            return Err(ErrorCode::BAD_ARGUMENTS);
-        }
-        let node = self.nodes.get(path).ok_or(ErrorCode::NO_NODE)?;
-        if acl::allows(&node.acl, perm, caller.ids) { Ok(node) } else { Err(ErrorCode::NO_AUTH) }
+        let node = self.nodes.get(validated(path)?).ok_or(ErrorCode::NO_NODE)?;
+        check_permission(node, caller, perm)?;
+        Ok(node)
     }
+}
+
+fn validated(path: &str) -> Result<&str, ErrorCode> {
+    if path::is_valid(path) { Ok(path) } else { Err(ErrorCode::BAD_ARGUMENTS) }
+}
+
+fn check_permission(node: &Node, caller: &Caller<'_>, perm: i32) -> Result<(), ErrorCode> {
+    if acl::allows(&node.acl, perm, caller.ids) { Ok(()) } else { Err(ErrorCode::NO_AUTH) }
 }
 
 const fn owner_of(kind: CreateKind, session: SessionId) -> Owner {

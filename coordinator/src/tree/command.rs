@@ -13,6 +13,10 @@ use super::{Fence, Stamp, TreeError};
 const VERSION: u8 = 2;
 /// The deepest nesting of writes: a multi and its parts. Multis don't nest.
 const DEPTH_MAX: usize = 2;
+/// Enough for most entries, such as the commit of one offset.
+const USUAL_BYTES: usize = 512;
+/// The most items of a list for which space is reserved before they are read.
+const RESERVED_ITEMS_MAX: usize = 256;
 
 /// ZooKeeper's create mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -175,7 +179,8 @@ pub struct Entry {
 
 impl Command {
     pub fn encode(&self) -> Bytes {
-        let mut out = vec![VERSION];
+        let mut out = Vec::with_capacity(USUAL_BYTES);
+        out.put_u8(VERSION);
         match self {
             Self::CreateSession { timeout_ms, password, fence } => {
                 out.put_u8(1);
@@ -218,8 +223,9 @@ impl Command {
         out.into_boxed_slice().into()
     }
 
-    pub fn decode(bytes: &[u8]) -> Result<Self, TreeError> {
-        let mut reader = bytes;
+    /// The data of the command's writes are slices of `bytes`.
+    pub fn decode(bytes: &Bytes) -> Result<Self, TreeError> {
+        let mut reader = bytes.clone();
         if reader.try_get_u8()? != VERSION {
             return Err(TreeError::Malformed);
         }
@@ -261,7 +267,7 @@ impl Entry {
 
     pub fn decode(mut bytes: &[u8]) -> Result<Self, TreeError> {
         let time_ms = bytes.try_get_i64()?;
-        Ok(Self { time_ms, command: Command::decode(bytes)? })
+        Ok(Self { time_ms, command: Command::decode(&Bytes::copy_from_slice(bytes))? })
     }
 }
 
@@ -356,7 +362,7 @@ impl From<TryGetError> for TreeError {
     }
 }
 
-/// Reads the fields of entries and snapshots.
+/// Reads the fields of entries and snapshots from a contiguous buffer.
 pub(super) trait TreeFields: BufExt {
     fn fence(&mut self) -> Result<Fence, TreeError> {
         Ok(Fence(self.try_get_u64()?))
@@ -371,7 +377,11 @@ pub(super) trait TreeFields: BufExt {
     }
 
     fn text(&mut self) -> Result<String, TreeError> {
-        String::from_utf8(self.try_get_prefixed()?.into()).map_err(|_| TreeError::Malformed)
+        let len = self.try_get_u32()? as usize;
+        let bytes = self.chunk().get(..len).ok_or(TreeError::Malformed)?;
+        let text = str::from_utf8(bytes).map_err(|_| TreeError::Malformed)?.to_owned();
+        self.advance(len);
+        Ok(text)
     }
 
     fn data(&mut self) -> Result<Option<Bytes>, TreeError> {
@@ -387,11 +397,16 @@ pub(super) trait TreeFields: BufExt {
         mut item: impl FnMut(&mut Self) -> Result<T, TreeError>,
     ) -> Result<Vec<T>, TreeError> {
         let count = self.try_get_u32()? as usize;
-        // Each item takes at least a byte, so a false count allocates nothing.
+        // Each item takes at least a byte.
         if count > self.remaining() {
             return Err(TreeError::Malformed);
         }
-        (0..count).map(|_| item(self)).collect()
+
+        let mut items = Vec::with_capacity(count.min(RESERVED_ITEMS_MAX));
+        for _ in 0..count {
+            items.push(item(self)?);
+        }
+        Ok(items)
     }
 
     fn acl(&mut self) -> Result<Vec<Acl>, TreeError> {
@@ -425,3 +440,4 @@ pub(super) trait TreeFields: BufExt {
 }
 
 impl TreeFields for &[u8] {}
+impl TreeFields for Bytes {}

@@ -84,6 +84,15 @@ impl Node {
         })
     }
 
+    /// Replaces the data. Data of the same length is overwritten in place, unless a snapshot or a reply
+    /// shares it.
+    pub fn set_data(&mut self, new: Option<&[u8]>) {
+        match (self.data.as_mut().and_then(Arc::get_mut), new) {
+            (Some(old), Some(new)) if old.len() == new.len() => old.copy_from_slice(new),
+            _ => self.data = new.map(Arc::from),
+        }
+    }
+
     pub fn data_len(&self) -> usize {
         self.data.as_ref().map_or(0, |data| data.len())
     }

@@ -5,8 +5,10 @@ pub(super) fn is_valid(path: &str) -> bool {
         return true;
     }
     let Some(rest) = path.strip_prefix('/') else { return false };
-    rest.split('/')
-        .all(|part| !part.is_empty() && part != "." && part != ".." && part.chars().all(is_allowed))
+    let is_name = |part: &[u8]| !matches!(part, b"" | b"." | b"..");
+    // Nearly all paths are printable ASCII, which needs no decoding.
+    let is_printable = rest.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
+    (is_printable || rest.chars().all(is_allowed)) && rest.as_bytes().split(|byte| *byte == b'/').all(is_name)
 }
 
 /// Excludes Java's surrogates, private use and control characters.

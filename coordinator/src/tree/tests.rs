@@ -147,6 +147,28 @@ fn a_multi_of_checks_and_sets_is_all_or_nothing() {
 }
 
 #[test]
+fn data_of_the_same_length_changes_no_clone_and_no_reply_and_is_rolled_back() {
+    // Replies share data of this length with the tree.
+    let data = |byte| Some(Bytes::from(vec![byte; 4096]));
+    let fill = |byte| Write::SetData { path: "/a".to_owned(), data: data(byte), version: -1 };
+    let mut bench = Bench::new();
+    bench.create("/a", Persistent).expect("new");
+    bench.write(fill(1)).expect("set");
+
+    let clone = bench.tree.clone();
+    bench.write(fill(2)).expect("set");
+    assert_eq!(clone.data("/a"), data(1));
+
+    let reply = bench.tree.data("/a");
+    bench.write(fill(3)).expect("set");
+    assert_eq!(reply, data(2));
+
+    bench.write(fill(4)).expect("set");
+    bench.write(Write::Multi(vec![fill(5), delete("/missing", -1)])).expect("a result for each part");
+    assert_eq!(bench.tree.data("/a"), data(4));
+}
+
+#[test]
 fn ephemerals_go_with_their_session_in_one_zxid() {
     let mut bench = Bench::new();
     bench.create("/a", Persistent).expect("new");

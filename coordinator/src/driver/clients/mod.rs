@@ -225,8 +225,8 @@ impl Clients {
     /// Queues the watch events of an applied entry. ZooKeeper guarantees that a client gets them before any
     /// reply that reflects the entry.
     pub fn notify_watchers(&mut self, applied: &Applied) {
+        let mut count = 0;
         for event in &applied.events {
-            let mut count = 0;
             for connection in self.watches.fire(event.event.event, &event.event.path) {
                 let Some(client) = self.connections.get(&connection) else { continue };
                 if event.readable_by(&client.login.ids) {
@@ -235,8 +235,8 @@ impl Clients {
                     count += 1;
                 }
             }
-            metrics::NOTIFICATIONS.increment(count);
         }
+        metrics::NOTIFICATIONS.increment(count);
     }
 
     /// Continues the `sync` or handshake that waited for a read barrier. This server has now applied all
