@@ -79,7 +79,7 @@ async fn describe_pause(context: &RequestContext, id: &GroupId) -> DescribedGrou
     if status.as_ref().is_ok_and(|status| !status.transactions.is_empty()) {
         // Fetching the offsets applies the transactions that are already decided, even if their markers were
         // lost. If that fails, the transactions stay listed, and the tool's next poll tries again.
-        let _ = context.transactions.fetch_offsets(id, None, |_| false).await;
+        let _ = context.transactions.fetch_offsets(id, None, None, false).await;
         status = context.groups.pause_status(id).await;
     }
 

@@ -143,30 +143,21 @@ async fn fetch(
     require_stable: bool,
 ) -> Result<FetchedOffsets, ErrorCode> {
     let member = caller.as_ref().map(|(member, _)| member.clone());
-    let stable = must_be_stable(require_stable, requested);
-    let offsets = context.transactions.fetch_offsets(group, caller, stable).await?;
+    let named = requested.map(places);
+    let offsets = context.transactions.fetch_offsets(group, caller, named.as_deref(), require_stable).await?;
 
     // Tell the group that a consumer has fetched these offsets; consumers name their partitions, and most
     // tools don't. This follows the read, so that no commit from before an offset reset gets into this
     // response.
-    if let Some(requested) = requested {
-        let named: Vec<Place> = places(requested);
+    if let Some(named) = named {
         context.groups.note_fetch(group, member.as_ref(), context.access.client_id(), &named).await;
     }
     Ok(offsets)
 }
 
-fn places<T: FromIterator<Place>>(requested: &Requested) -> T {
+fn places(requested: &Requested) -> Vec<Place> {
     let each = requested.iter();
     each.flat_map(|(topic, ids)| ids.iter().map(|id| (topic.clone(), PartitionId::new(*id)))).collect()
-}
-
-fn must_be_stable(require_stable: bool, requested: Option<&Requested>) -> impl Fn(&Place) -> bool + use<> {
-    let requested = if require_stable { requested } else { None };
-    let named: Option<BTreeSet<Place>> = requested.map(places);
-    move |topic_partition| {
-        require_stable && named.as_ref().is_none_or(|named| named.contains(topic_partition))
-    }
 }
 
 fn single_group(

@@ -108,30 +108,31 @@ impl Transactions {
             .await
     }
 
-    /// Serves OffsetFetch. The offsets of transactions that were decided before this call are no longer
-    /// pending.
+    /// Serves OffsetFetch for the `requested` partitions, or all for `None`. The offsets of transactions that
+    /// were decided before this call are no longer pending.
     ///
-    /// For the partitions that `must_be_stable`, waits briefly for the offsets that are pending when the
-    /// request arrives. Offsets that become pending later count as coming after this fetch, since a busy
-    /// group nearly always has some.
+    /// With `require_stable`, waits briefly for the offsets that are pending when the request arrives.
+    /// Offsets that become pending later count as coming after this fetch, since a busy group nearly always
+    /// has some.
+    #[boxed]
     pub async fn fetch_offsets(
         &self,
         group: &GroupId,
         caller: Option<(MemberId, Generation)>,
-        must_be_stable: impl Fn(&TopicNamePartition) -> bool,
+        requested: Option<&[TopicNamePartition]>,
+        require_stable: bool,
     ) -> Result<FetchedOffsets, ErrorCode> {
-        let mut offsets = self.groups.stored_offsets(group, caller.clone()).await?;
+        let mut offsets = self.groups.stored_offsets(group, caller.clone(), requested).await?;
 
         let mut awaited = Vec::new();
         let now = clock::now().raw();
         let mut age_ms = 0;
-        for (partition, record) in offsets
-            .iter()
-            .filter(|(partition, record)| !record.pending().is_empty() && must_be_stable(partition))
-        {
-            for pending in record.pending() {
-                awaited.push((partition.clone(), pending.key));
-                age_ms = age_ms.max(now.saturating_sub(pending.offset.timestamp.raw()));
+        if require_stable {
+            for (partition, record) in &offsets {
+                for pending in record.pending() {
+                    awaited.push((partition.clone(), pending.key));
+                    age_ms = age_ms.max(now.saturating_sub(pending.offset.timestamp.raw()));
+                }
             }
         }
 
@@ -141,7 +142,7 @@ impl Transactions {
             self.groups.await_ended(group, &awaited, max_wait).await?;
         }
         if has_changed || !awaited.is_empty() {
-            offsets = self.groups.stored_offsets(group, caller).await?;
+            offsets = self.groups.stored_offsets(group, caller, requested).await?;
         }
 
         awaited.retain(|(partition, key)| {

@@ -17,7 +17,7 @@ use crate::group::holdings::{Holding, User};
 use crate::metadata::View;
 
 /// A commit that repeats the stored offset is written only if the stored record is older than this age.
-pub(crate) const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
+const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 
 /// A group's offset records, by topic partition.
 pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
@@ -75,18 +75,21 @@ impl Cache {
             .map_or(Commit::new(record.offset, record.timestamp), |(commit, _)| *commit)
     }
 
-    /// Caches a durable offset record. Returns whether the partition had no record before.
-    fn store(&mut self, partition: &TopicNamePartition, new: OffsetRecord) -> bool {
-        let offset = new.offset;
-        let timestamp = new.timestamp;
-        let Some(old) = self.offsets.insert(partition.clone(), new) else { return true };
+    /// Caches a durable offset record.
+    fn store(&mut self, partition: &TopicNamePartition, new: OffsetRecord) {
+        let Some(stored) = self.offsets.get_mut(partition) else {
+            self.topics.insert(partition.0.clone());
+            self.offsets.insert(partition.clone(), new);
+            self.holding.add(1);
+            return;
+        };
 
-        let first = (Commit::new(old.offset, old.timestamp), Pace::default());
+        let first = (Commit::new(stored.offset, stored.timestamp), Pace::default());
         let (commit, pace) = self.progress.entry(partition.clone()).or_insert(first);
         let before = *commit;
-        commit.update(offset, timestamp);
+        commit.update(new.offset, new.timestamp);
         pace.update(before, *commit);
-        false
+        *stored = new;
     }
 }
 
@@ -144,6 +147,13 @@ impl Committed {
         self.cache.lock().offsets.clone()
     }
 
+    /// The durable records of these partitions.
+    pub(crate) fn offsets_of(&self, partitions: &[TopicNamePartition]) -> Offsets {
+        let cache = self.cache.lock();
+        let found = partitions.iter().filter_map(|partition| cache.offsets.get_key_value(partition));
+        found.map(|(partition, record)| (partition.clone(), record.clone())).collect()
+    }
+
     /// Visits each offset record that is durable in the registry.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&TopicNamePartition, &OffsetRecord)) {
         for (partition, record) in &self.cache.lock().offsets {
@@ -174,9 +184,20 @@ impl Committed {
         self.cache.lock().offsets.len()
     }
 
-    /// A partition's offset record as the registry has it, without the commits in flight.
-    pub fn get(&self, partition: &TopicNamePartition) -> Option<OffsetRecord> {
-        self.cache.lock().offsets.get(partition).cloned()
+    /// Drops those of `offsets` that are committed already, and need no write.
+    pub(crate) fn drop_unchanged(&self, offsets: &mut Offsets) {
+        // While commits are in flight, the stored offset may not be the latest.
+        if !self.is_idle() {
+            return;
+        }
+
+        let cache = self.cache.lock();
+        offsets.retain(|partition, record| {
+            cache.offsets.get(partition).is_none_or(|stored| {
+                !stored.says_the_same(record)
+                    || record.timestamp.raw() - stored.timestamp.raw() > REFRESH_AFTER_MS
+            })
+        });
     }
 
     /// Whether the registry has an offset node for this partition.
@@ -257,10 +278,7 @@ impl Committed {
 
         match value {
             Some(value) => {
-                cache.topics.insert(partition.0.clone());
-                if cache.store(partition, value) {
-                    cache.holding.add(1);
-                }
+                cache.store(partition, value);
                 false
             }
             None => {

@@ -4,9 +4,8 @@
 //! A round is one ZooKeeper `multi` for all its groups, conditional on the version of each group's node. A
 //! group whose write fails doesn't affect the other groups. Callers have validated the commits.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use loggos_boxed::boxed;
 use loggos_protocol::ids::GroupId;
@@ -32,26 +31,18 @@ loggos_metrics::declare! {
 /// Queues the offset commits of all groups, and writes them to the registry in rounds.
 pub(crate) struct Committer {
     store: GroupStore,
-    commits: Mutex<Commits<InFlightGuard>>,
-    responders: Mutex<HashMap<Ticket, oneshot::Sender<Result<(), ErrorCode>>>>,
-    next: AtomicU64,
+    commits: Mutex<Commits<InFlightGuard, Responder>>,
     wake: Notify,
     /// The number of queued offsets that have been written or have failed.
     finished: watch::Sender<u64>,
 }
 
 type InFlight = Part<InFlightGuard>;
+type Responder = oneshot::Sender<Result<(), ErrorCode>>;
 
 impl Committer {
     pub fn new(store: GroupStore) -> Self {
-        Self {
-            store,
-            commits: Mutex::default(),
-            responders: Mutex::default(),
-            next: AtomicU64::new(0),
-            wake: Notify::new(),
-            finished: watch::Sender::new(0),
-        }
+        Self { store, commits: Mutex::default(), wake: Notify::new(), finished: watch::Sender::new(0) }
     }
 
     /// Queues changes of a group's offsets. The receiver completes when they are durable.
@@ -59,24 +50,17 @@ impl Committer {
         &self,
         group: &GroupId,
         committed: &Arc<Committed>,
-        changes: Vec<(TopicNamePartition, Option<OffsetRecord>)>,
+        changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
     ) -> Result<oneshot::Receiver<Result<(), ErrorCode>>, ErrorCode> {
         let (sender, receiver) = oneshot::channel();
-        if changes.is_empty() {
+        if changes.len() == 0 {
             let _ = sender.send(Ok(()));
             return Ok(receiver);
         }
 
-        let ticket = Ticket(self.next.fetch_add(1, Ordering::Relaxed));
-        let mut commits = self.commits.lock();
         // The iterator is lazy, so that the cache accepts no change if the queue is full.
-        let changes =
-            changes.into_iter().inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
-        commits.submit(ticket, group, &InFlightGuard::new(committed), changes)?;
-        // Insert under the queue's lock, so that no round completes the commit before its responder exists.
-        self.responders.lock().insert(ticket, sender);
-        drop(commits);
-
+        let changes = changes.inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
+        self.commits.lock().submit(sender, group, &InFlightGuard::new(committed), changes)?;
         self.wake.notify_one();
         Ok(receiver)
     }
@@ -97,6 +81,8 @@ impl Committer {
     /// Writes rounds until the task is cancelled.
     #[boxed]
     pub async fn run(self: Arc<Self>) {
+        let rounds_total = GROUP_COMMIT_ROUNDS_TOTAL.handle();
+        let offsets_total = GROUP_OFFSETS_WRITTEN_TOTAL.handle();
         loop {
             self.wake.notified().await;
             loop {
@@ -106,8 +92,8 @@ impl Committer {
                 }
 
                 let parts = round.len() as u64;
-                GROUP_COMMIT_ROUNDS_TOTAL.increment(1);
-                GROUP_OFFSETS_WRITTEN_TOTAL.increment(parts);
+                rounds_total.increment(1);
+                offsets_total.increment(parts);
                 self.write(round).await;
                 self.finished.send_modify(|finished| *finished += parts);
             }
@@ -219,12 +205,9 @@ impl Committer {
 
     fn respond(&self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) {
         let completed = self.commits.lock().complete(tickets, outcome);
-        let mut responders = self.responders.lock();
-        for ticket in completed {
-            if let Some(sender) = responders.remove(&ticket) {
-                // The request that waited for the commit may have been cancelled.
-                let _ = sender.send(outcome);
-            }
+        for responder in completed {
+            // The request that waited for the commit may have been cancelled.
+            let _ = responder.send(outcome);
         }
     }
 }
@@ -244,7 +227,7 @@ fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
         let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
         let exists = committed.contains(&part.partition);
         let first_of_topic =
-            !committed.has_topic(topic) && created_topics.insert((group.clone(), topic.clone()));
+            !exists && !committed.has_topic(topic) && created_topics.insert((group.clone(), topic.clone()));
         CommitPart {
             group: group.clone(),
             version,

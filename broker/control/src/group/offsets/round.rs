@@ -10,6 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
+use smallvec::SmallVec;
 
 use crate::group::TopicNamePartition;
 
@@ -22,9 +23,9 @@ const PART_BYTES: usize = 200;
 /// The most offsets that wait for a round; further commits get a retriable error.
 pub const WAITING_PARTS: usize = 64 << 10;
 
-/// Identifies an offset commit that waits for its result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+/// A commit's position among all that were ever submitted.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket(u64);
 
 /// One partition's offset in a round of registry writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,36 +36,52 @@ pub struct Part<S> {
     pub value: Option<OffsetRecord>,
     pub committed: S,
     /// The commits that wait for this offset to be written.
-    pub tickets: Vec<Ticket>,
+    pub tickets: SmallVec<Ticket, 2>,
 }
 
-/// The queue of offset commits that are not durable yet.
+/// A commit that has no result yet.
 #[derive(Debug)]
-pub struct Commits<S> {
+struct OpenCommit<R> {
+    /// How many of its offsets aren't durable yet.
+    remaining: usize,
+    responder: R,
+}
+
+/// The queue of offset commits that are not durable yet, each with the responder `R` that gets its result.
+#[derive(Debug)]
+pub struct Commits<S, R> {
     /// The offsets that wait for a round, oldest first.
     waiting: VecDeque<Part<S>>,
     /// The sequence number of each waiting offset, counted over all offsets that were ever queued.
     positions: BTreeMap<(GroupId, TopicNamePartition), u64>,
-    /// How many offsets of a commit aren't durable yet.
-    remaining: BTreeMap<Ticket, usize>,
     /// The number of offsets that have left the queue for a round.
     taken: u64,
+    /// The commits by ticket, from the oldest open one on. `None` has completed before an earlier commit.
+    open: VecDeque<Option<OpenCommit<R>>>,
+    /// The ticket at the front of `open`.
+    first_open: u64,
 }
 
-impl<S> Default for Commits<S> {
+impl<S, R> Default for Commits<S, R> {
     fn default() -> Self {
-        Self { waiting: VecDeque::new(), positions: BTreeMap::new(), remaining: BTreeMap::new(), taken: 0 }
+        Self {
+            waiting: VecDeque::new(),
+            positions: BTreeMap::new(),
+            taken: 0,
+            open: VecDeque::new(),
+            first_open: 0,
+        }
     }
 }
 
-impl<S: Clone> Commits<S> {
+impl<S: Clone, R> Commits<S, R> {
     /// Queues a commit of at least one offset.
     ///
     /// # Errors
     /// If the queue is full. Nothing is queued then.
     pub fn submit(
         &mut self,
-        ticket: Ticket,
+        responder: R,
         group: &GroupId,
         committed: &S,
         changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
@@ -75,7 +92,9 @@ impl<S: Clone> Commits<S> {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
 
-        self.remaining.insert(ticket, changes.len());
+        let ticket = Ticket(self.first_open + self.open.len() as u64);
+        self.open.push_back(Some(OpenCommit { remaining: changes.len(), responder }));
+
         for (partition, value) in changes {
             let end = self.queued();
             let committed = committed.clone();
@@ -90,7 +109,7 @@ impl<S: Clone> Commits<S> {
                     partition,
                     value,
                     committed,
-                    tickets: vec![ticket],
+                    tickets: SmallVec::from_iter([ticket]),
                 });
             }
         }
@@ -119,6 +138,7 @@ impl<S: Clone> Commits<S> {
 
         if self.waiting.is_empty() {
             self.positions.clear();
+            self.open.shrink_to(ROUND_PARTS);
             self.waiting.shrink_to(ROUND_PARTS);
         } else {
             for part in &round {
@@ -128,16 +148,23 @@ impl<S: Clone> Commits<S> {
         round
     }
 
-    /// Records the outcome of one offset's write, and returns the commits that are now complete.
-    pub fn complete(&mut self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) -> Vec<Ticket> {
-        let mut completed = Vec::new();
-        for ticket in tickets {
-            let Some(left) = self.remaining.get_mut(ticket) else { continue };
-            *left -= 1;
-            if *left == 0 || outcome.is_err() {
-                self.remaining.remove(ticket);
-                completed.push(*ticket);
+    /// Records the outcome of a write, and returns the responders of the commits that are now complete.
+    pub fn complete(&mut self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) -> Vec<R> {
+        let mut completed = Vec::with_capacity(tickets.len());
+        for Ticket(ticket) in tickets {
+            // A commit is no longer open if another of its offsets has failed.
+            let Some(index) = ticket.checked_sub(self.first_open) else { continue };
+            let slot = &mut self.open[index as usize];
+            let Some(commit) = slot else { continue };
+
+            commit.remaining -= 1;
+            if commit.remaining == 0 || outcome.is_err() {
+                completed.extend(slot.take().map(|commit| commit.responder));
             }
+        }
+
+        while self.open.pop_front_if(|commit| commit.is_none()).is_some() {
+            self.first_open += 1;
         }
         completed
     }
@@ -167,13 +194,32 @@ mod tests {
         let group = GroupId::new("g");
         for (ticket, offset) in [(1, 10), (2, 20)] {
             let changes = [(partition(0), at(offset))].into_iter();
-            commits.submit(Ticket(ticket), &group, &(), changes).expect("queued");
+            commits.submit(ticket, &group, &(), changes).expect("queued");
         }
         let round = commits.take_round();
         assert_eq!((round.len(), commits.queued()), (1, 1));
         assert_eq!(round[0].value, at(20));
-        assert_eq!(commits.complete(&round[0].tickets, Ok(())), vec![Ticket(1), Ticket(2)]);
+        assert_eq!(commits.complete(&round[0].tickets, Ok(())), vec![1, 2]);
         assert!(commits.take_round().is_empty());
+    }
+
+    #[test]
+    fn commits_complete_in_any_order_and_a_failed_one_only_once() {
+        let mut commits = Commits::default();
+        let group = GroupId::new("g");
+        for (name, partitions) in [("wide", 0..3), ("narrow", 3..4), ("last", 4..5)] {
+            let changes = partitions.map(|index| (partition(index), at(1)));
+            commits.submit(name, &group, &(), changes).expect("queued");
+        }
+
+        let round = commits.take_round();
+        let mut complete = |part: usize, outcome| commits.complete(&round[part].tickets, outcome);
+        assert_eq!(complete(3, Ok(())), ["narrow"]);
+        assert_eq!(complete(0, Ok(())), [""; 0]);
+        assert_eq!(complete(1, Err(ErrorCode::NOT_COORDINATOR)), ["wide"]);
+        assert_eq!(complete(2, Ok(())), [""; 0]);
+        assert_eq!(complete(4, Ok(())), ["last"]);
+        assert!(commits.open.is_empty());
     }
 
     #[test]
@@ -184,7 +230,7 @@ mod tests {
         // of partition 0.
         for (ticket, claim, index) in [(1, "old", 0), (2, "old", 1), (3, "new", 1), (4, "new", 2)] {
             let changes = [(partition(index), at(10))].into_iter();
-            commits.submit(Ticket(ticket), &group, &claim, changes).expect("queued");
+            commits.submit(ticket, &group, &claim, changes).expect("queued");
         }
         let claims: Vec<&str> = commits.take_round().into_iter().map(|part| part.committed).collect();
         assert_eq!(claims, ["old", "new", "new"]);
@@ -196,14 +242,9 @@ mod tests {
         let group = GroupId::new("g");
         let many = i32::try_from(WAITING_PARTS).expect("small") + 5;
         commits
-            .submit(
-                Ticket(1),
-                &group,
-                &(),
-                (0..many).map(|n| (partition(n), at(1))).collect::<Vec<_>>().into_iter(),
-            )
+            .submit(1, &group, &(), (0..many).map(|n| (partition(n), at(1))).collect::<Vec<_>>().into_iter())
             .expect("taken");
-        let more = commits.submit(Ticket(2), &group, &(), [(partition(-1), at(1))].into_iter());
+        let more = commits.submit(2, &group, &(), [(partition(-1), at(1))].into_iter());
         assert_eq!(more, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS));
     }
 
@@ -221,7 +262,7 @@ mod tests {
                 let (mut next, mut open) = (0u64, BTreeSet::new());
                 let mut last: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
                 let mut stored: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
-                let play = |commits: &mut Commits<()>, open: &mut BTreeSet<Ticket>, stored: &mut BTreeMap<_, _>, fails| {
+                let play = |commits: &mut Commits<(), u64>, open: &mut BTreeSet<u64>, stored: &mut BTreeMap<_, _>, fails| {
                     let round = commits.take_round();
                     assert!(round.len() <= ROUND_PARTS);
                     let mut seen = BTreeSet::new();
@@ -248,8 +289,8 @@ mod tests {
                     for (partition, _) in &changes {
                         last.insert((group.clone(), partition.clone()), offset);
                     }
-                    commits.submit(Ticket(next), &group, &(), changes.into_iter()).expect("queued");
-                    open.insert(Ticket(next));
+                    commits.submit(next, &group, &(), changes.into_iter()).expect("queued");
+                    open.insert(next);
                 }
                 while play(&mut commits, &mut open, &mut stored, false) > 0 {}
                 prop_assert!(open.is_empty(), "{open:?} never completed");

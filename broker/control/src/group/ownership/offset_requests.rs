@@ -22,7 +22,7 @@ use crate::group::classic::state::Phase;
 use crate::group::event::Caller;
 use crate::group::holdings::User;
 use crate::group::member_run;
-use crate::group::offsets::committed::{Committed, Offsets, REFRESH_AFTER_MS, is_current};
+use crate::group::offsets::committed::{Committed, Offsets, is_current};
 use crate::group::offsets::connection::{Client, ClientConnection};
 use crate::group::offsets::former::{self, Cause};
 use crate::group::record::{CONSUMER, Change, Kind};
@@ -42,7 +42,6 @@ pub struct AcceptedCommit {
 
 impl AcceptedCommit {
     /// Waits until the commit is durable. The result is that of [`Groups::commit`].
-    #[boxed]
     pub async fn durable(self) -> Result<Rejected, ErrorCode> {
         if let Some(written) = self.written {
             written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
@@ -150,8 +149,8 @@ impl Groups {
         }
         self.drop_outdated(&mut group, caller, &mut offsets);
 
-        let changed = without_unchanged(&group.committed, offsets);
-        Ok((group, changed))
+        group.committed.drop_unchanged(&mut offsets);
+        Ok((group, offsets))
     }
 
     /// As [`Groups::accept_commit`], for a commit that is marked as a reset.
@@ -242,7 +241,7 @@ impl Groups {
 
         self.ensure_node(&mut group).await?;
         let changes = changed.into_iter().map(|(partition, record)| (partition, Some(record)));
-        let receiver = self.committer.submit(id, &group.committed, changes.collect())?;
+        let receiver = self.committer.submit(id, &group.committed, changes)?;
         // An accepted commit is written even if the group changes meanwhile, so release the lock.
         Ok(AcceptedCommit { rejected, written: Some(receiver) })
     }
@@ -302,16 +301,18 @@ impl Groups {
         id: &GroupId,
         caller: Option<(MemberId, Generation)>,
     ) -> Result<Offsets, ErrorCode> {
-        let mut offsets = self.stored_offsets(id, caller).await?;
+        let mut offsets = self.stored_offsets(id, caller, None).await?;
         offsets.retain(|_, record| record.is_committed());
         Ok(offsets)
     }
 
-    /// Like [`Groups::committed`], including the partitions that have only pending offsets.
+    /// Like [`Groups::committed`], including the partitions that have only pending offsets. With `requested`,
+    /// the offsets of other partitions may be left out.
     pub(crate) async fn stored_offsets(
         &self,
         id: &GroupId,
         caller: Option<(MemberId, Generation)>,
+        requested: Option<&[TopicNamePartition]>,
     ) -> Result<Offsets, ErrorCode> {
         let view = self.metadata.view();
         let group = match self.lock_group(id).await {
@@ -334,9 +335,14 @@ impl Groups {
         drop(group);
         // A partition's new owner must see the last owner's commit, even if that is still in flight.
         self.await_accepted(&committed).await?;
-        let offsets = committed.offsets();
+        let mut offsets = match requested {
+            Some(partitions) => committed.offsets_of(partitions),
+            None => committed.offsets(),
+        };
         self.verify_claim(id, &committed).await?;
-        Ok(offsets.into_iter().filter(|(partition, record)| is_current(&view, partition, record)).collect())
+
+        offsets.retain(|partition, record| is_current(&view, partition, record));
+        Ok(offsets)
     }
 
     /// Waits for the commits accepted so far, but not for later commits: a busy group always has some in
@@ -491,7 +497,7 @@ impl Groups {
             return Ok(());
         }
 
-        let changes = deletable.into_iter().map(|partition| (partition, None)).collect();
+        let changes = deletable.into_iter().map(|partition| (partition, None));
         let written = self.committer.submit(id, committed, changes)?;
         written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
@@ -551,19 +557,4 @@ pub(super) fn is_member_of_missing(group: &LockedGroup, caller: &Caller) -> bool
 /// The error for a failed change of a member-run group.
 fn member_run_code(error: &RegistryError, has_members: ErrorCode) -> ErrorCode {
     if matches!(error.root(), RegistryError::NotEmpty) { has_members } else { code_of(error) }
-}
-
-/// Filters out the offsets that are already stored and need no refresh of their timestamp.
-fn without_unchanged(committed: &Committed, mut offsets: Offsets) -> Offsets {
-    let is_changed = |partition: &TopicNamePartition, record: &OffsetRecord| {
-        committed.get(partition).is_none_or(|stored| {
-            !stored.says_the_same(record)
-                || record.timestamp.raw() - stored.timestamp.raw() > REFRESH_AFTER_MS
-        })
-    };
-    // While commits are in flight, the stored offset may not be the latest.
-    if committed.is_idle() {
-        offsets.retain(|partition, record| is_changed(partition, record));
-    }
-    offsets
 }

@@ -120,7 +120,7 @@ impl Groups {
             changes.push((partition, Some(OffsetRecord::with_pending(latest, pending))));
         }
 
-        let written = self.committer.submit(id, &group.committed, changes)?;
+        let written = self.committer.submit(id, &group.committed, changes.into_iter())?;
         group.guards.accepted(key.producer, connection);
         drop(group);
         written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
@@ -154,7 +154,7 @@ impl Groups {
             let ended = committed.latest(&partition).and_then(|record| record.end_transaction(key, outcome));
             (partition, ended)
         });
-        let written = self.committer.submit(id, &committed, changes.collect())?;
+        let written = self.committer.submit(id, &committed, changes)?;
         drop(group);
         written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
