@@ -20,7 +20,8 @@ fn a_blocked_network_thread_costs_the_session_only_if_it_stays_blocked() {
     let mut second = disk.server(dir.path(), &[], &options);
     second.restart();
     let mut client = Client::connect(&second);
-    client.create("blocked", &[2], &[]);
+    // Such a topic has no write buffer, so the network thread writes each batch itself.
+    client.create("blocked", &[2], &[("loggos.expose", "appended")]);
     eventually("it leads", || client.produce("blocked", batch().to_bytes()).is_none());
     let brokers = || Client::connect(&first).call(9, &MetadataRequest::default()).brokers.len();
 

@@ -15,7 +15,7 @@ fn server_with_history() -> Server {
 
 #[test]
 fn consume_obeys_the_isolation_level_and_dump_log_names_markers() {
-    let (server, dir) = (server_with_history(), Scratch::new());
+    let (mut server, dir) = (server_with_history(), Scratch::new());
     assert_eq!(consume(&server, TOPIC).join(" "), "a aborted aborted b c aborted last aborted open");
     assert_eq!(read_committed(&server, TOPIC), COMMITTED);
     assert_eq!(consume(&server, "in --group g --isolation-level READ-COMMITTED"), COMMITTED);
@@ -25,6 +25,9 @@ fn consume_obeys_the_isolation_level_and_dump_log_names_markers() {
         2,
         &["read_committed"],
     );
+
+    // A clean stop writes the segment's write buffer.
+    server.stop();
     let segment = server.data_dir().join("broker/in-0/00000000000000000000.log");
     dir.run(&format!("dump-log {}", segment.display()), 0, &["control COMMIT", "control ABORT"]);
 }

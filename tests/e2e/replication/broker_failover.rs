@@ -124,7 +124,9 @@ fn a_corrupt_batch_is_found_and_repaired_from_a_peer() {
         metrics.lines().any(|line| line.starts_with("loggos_broker_mended_total ") && !line.ends_with(" 0"))
     });
     eventually("it is in sync again", || cluster.in_sync("rotten") == Some(3));
-    let [repaired, whole] = [0, 1].map(|at| segments(&cluster.brokers[at], "rotten").swap_remove(0).1);
-    assert!(repaired == whole, "byte by byte what its peer has");
+    eventually("it has byte by byte what its peer has", || {
+        let [repaired, whole] = [0, 1].map(|at| segments(&cluster.brokers[at], "rotten").swap_remove(0).1);
+        repaired == whole
+    });
     check(&plan, &acknowledged);
 }

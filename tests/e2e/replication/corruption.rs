@@ -123,6 +123,12 @@ fn fill(leader: &Server, topic: &str, replicas: &[i32], min_in_sync: &str) {
     }
 }
 
+/// The bytes that [`fill`] has produced, once the last of them have left the server's write buffer.
+fn filled_contents(server: &Server, topic: &str) -> Vec<u8> {
+    eventually("the segments have every batch", || contents(server, topic).len() == BATCHES * batch().len());
+    contents(server, topic)
+}
+
 fn flip(path: &Path, position: usize) {
     let mut bytes = std::fs::read(path).expect("a file");
     bytes[position] ^= 1;
@@ -155,7 +161,7 @@ fn a_broker_that_comes_back_short_waits_for_a_healthy_one_that_is_down() {
     cluster.brokers[0].kill();
     cluster.brokers[0].restart();
     eventually("both are in sync", || topics.iter().all(|topic| cluster.in_sync(topic) == Some(2)));
-    let healthy = topics.map(|topic| contents(&cluster.brokers[1], topic));
+    let healthy = topics.map(|topic| filled_contents(&cluster.brokers[1], topic));
     cluster.brokers.iter_mut().for_each(Server::kill);
     let (corrupt, dir) = (&cluster.brokers[0], cluster.brokers[0].data_dir().join("broker"));
     flip(&dir.join("checkpoint"), 30);
@@ -182,7 +188,8 @@ fn a_broker_that_comes_back_short_waits_for_a_healthy_one_that_is_down() {
 fn two_replicas_that_are_corrupt_at_different_offsets_repair_each_other() {
     let cluster = Cluster::combined(&[&STEADY[..], &["--set", "loggos.scrub.interval.ms=2000"]].concat());
     fill(&cluster.brokers[0], "both", &[11, 12], "2");
-    let healthy = contents(&cluster.brokers[0], "both");
+    let healthy = filled_contents(&cluster.brokers[0], "both");
+    assert!(filled_contents(&cluster.brokers[1], "both") == healthy);
     // Bytes that the running brokers have written themselves: only the scrubber reads them again.
     flip_record(&cluster.brokers[0], "both", 1);
     flip_record(&cluster.brokers[1], "both", 16);
@@ -191,7 +198,7 @@ fn two_replicas_that_are_corrupt_at_different_offsets_repair_each_other() {
         let is_repaired = |broker: &Server| broker.log().contains("repaired a corrupt log");
         cluster.brokers.iter().all(is_repaired) && cluster.in_sync("both") == Some(2)
     });
-    assert!(cluster.brokers.iter().all(|broker| contents(broker, "both") == healthy));
+    assert!(cluster.brokers.iter().all(|broker| filled_contents(broker, "both") == healthy));
 }
 
 #[test]

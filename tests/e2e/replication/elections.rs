@@ -83,8 +83,10 @@ fn an_unclean_election_loses_what_only_the_dead_had_and_nothing_else() {
     eventually("both are in sync", || {
         is(&cluster, "unclean", "12", "11,12") || is(&cluster, "unclean", "11", "11,12")
     });
-    let [a, b] = [0, 1].map(|at| segments(&cluster.brokers[at], "unclean"));
-    assert!(!a.is_empty() && a.iter().map(|(_, bytes)| bytes).eq(b.iter().map(|(_, bytes)| bytes)));
+    eventually("both have the same segments", || {
+        let [a, b] = [0, 1].map(|at| segments(&cluster.brokers[at], "unclean"));
+        !a.is_empty() && a.iter().map(|(_, bytes)| bytes).eq(b.iter().map(|(_, bytes)| bytes))
+    });
     eventually("the preferred replica leads", || {
         let code = elect(cluster_first(&cluster), "unclean", PREFERRED);
         matches!(code, ErrorCode::NONE | ErrorCode::ELECTION_NOT_NEEDED)

@@ -7,7 +7,7 @@ use std::time::Duration;
 use loggos_client::{Message, TransactionalConfig, TransactionalProducer};
 use loggos_harness::brokers::batch_of;
 use loggos_harness::wire::Client;
-use loggos_harness::{eventually, loggos};
+use loggos_harness::{eventually, loggos, until};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use tokio::runtime::Runtime;
@@ -273,10 +273,11 @@ fn a_lost_part_is_uploaded_again_although_a_later_batch_is_corrupt_on_the_disk()
     segments.retain(|path| {
         path.extension().is_some_and(|end| end == "log") && path.to_string_lossy().contains("orders-0")
     });
-    let found = segments.iter().find_map(|path| {
-        Some((path, fs::read(path).ok()?.windows(rotten.len()).position(|bytes| bytes == rotten.as_bytes())?))
+    let position_in =
+        |path| fs::read(path).ok()?.windows(rotten.len()).position(|bytes| bytes == rotten.as_bytes());
+    let (path, position) = until("a segment has the record", || {
+        segments.iter().find_map(|path| Some((path, position_in(path)?)))
     });
-    let (path, position) = found.expect("a segment has the record");
     let segment = fs::File::options().write(true).open(path).expect("a segment");
     segment.write_all_at(b"rot", position as u64).expect("written");
     fs::remove_file(cluster.objects("parts").remove(0)).expect("removed");
