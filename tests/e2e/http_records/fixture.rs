@@ -73,7 +73,9 @@ impl Http {
     /// One series of `/metrics`, with its labels; 0 before it exists.
     pub fn metric(&self, series: &str) -> u64 {
         let page = self.get("/metrics");
-        let value = page.as_str().expect("text").lines().find_map(|line| line.strip_prefix(series));
+        // The space keeps a longer name that begins alike from matching.
+        let prefix = format!("{series} ");
+        let value = page.as_str().expect("text").lines().find_map(|line| line.strip_prefix(prefix.as_str()));
         value.map_or(0, |value| value.trim().parse::<f64>().expect("a number") as u64)
     }
 
