@@ -142,7 +142,12 @@ impl Reader {
         }
 
         match timeout_at(deadline.min(self.refresh_at), fetcher.next()).await {
-            Ok(response) => Ok(response.ok()),
+            Ok(Ok(response)) => Ok(Some(response)),
+            Ok(Err(_)) => {
+                // The next fetch names the topic, so only fresh metadata shows that it was created again.
+                self.refresh_at = Instant::now();
+                Ok(None)
+            }
             Err(_) => Ok(Some(Vec::new())),
         }
     }
