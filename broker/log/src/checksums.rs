@@ -6,9 +6,12 @@ use std::path::Path;
 
 use loggos_protocol::batch::{BatchHeader, CRC_START, HEADER_LEN};
 use loggos_protocol::error::BatchError;
+use loggos_storage::contention;
 use loggos_storage::disk::{self, DiskFile};
 
 const STEP_BYTES: usize = 256 << 10;
+/// Within a device's budget the kernel reads nothing ahead, so each step waits for the disk's whole latency.
+const BUDGETED_STEP_BYTES: usize = 1 << 20;
 
 /// The result of verifying the next batch in a range of a file.
 #[derive(Debug, PartialEq, Eq)]
@@ -31,7 +34,9 @@ pub(super) struct Checksums<'a> {
 impl<'a> Checksums<'a> {
     /// Verifies `range`, which must start at a batch boundary.
     pub(super) fn new(file: &'a dyn DiskFile, path: &'a Path, range: Range<u64>) -> Self {
-        let buffer = vec![0; STEP_BYTES.min((range.end - range.start) as usize)];
+        let step_bytes =
+            if contention::limiting_reads().is_some() { BUDGETED_STEP_BYTES } else { STEP_BYTES };
+        let buffer = vec![0; step_bytes.min((range.end - range.start) as usize)];
         Self { file, path, buffered: range.start..range.start, left: range, buffer }
     }
 
