@@ -331,6 +331,7 @@ bench: build
 	benches/peers/fetch
 	-tests/setup
 	$(CARGO) bench -p loggos-benches --bench end_to_end -- $(BENCH)
+	$(CARGO) bench -p loggos-benches --bench per_core
 	$(CARGO) bench -p loggos-benches --bench registry -- $(BENCH_REGISTRY)
 	$(CARGO) bench -p loggos-benches --bench replication -- $(BENCH_REPLICATION)
 	$(CARGO) bench -p loggos-benches --bench long_link -- loggos

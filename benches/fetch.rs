@@ -191,7 +191,7 @@ fn consume_from(kind: &Kind, dir: &Path) -> io::Result<Vec<Consumed>> {
     Requests::produce(&shape, BATCH_RECORDS)?.send(address, batches, Duration::ZERO)?;
 
     // The first read loads and checks what was written around the page cache.
-    let topic_bytes = bare_consumer::drain(address, &shape, FETCH_BYTES as i32)?;
+    let topic_bytes = bare_consumer::drain(address, &shape.topic, 0..shape.partitions, FETCH_BYTES as i32)?;
 
     let measure = |consumer, passes: usize, consume: &dyn Fn() -> io::Result<Duration>| {
         let cpu_before = kernel::cpu_time(broker.pid());
@@ -212,7 +212,8 @@ fn consume_from(kind: &Kind, dir: &Path) -> io::Result<Vec<Consumed>> {
     for (consumer, max_bytes) in BARE_CONSUMERS {
         let drain = || {
             let began = Instant::now();
-            bare_consumer::drain(address, &shape, max_bytes).map(|_| began.elapsed())
+            bare_consumer::drain(address, &shape.topic, 0..shape.partitions, max_bytes)
+                .map(|_| began.elapsed())
         };
         all.push(measure(consumer, PASSES, &drain)?);
     }

@@ -111,6 +111,36 @@ impl Requests {
         })
     }
 
+    /// Sends `count` of them on each connection, with `in_flight` awaiting their responses. Each connection
+    /// has a single thread and times nothing, so this is the cheapest load.
+    pub fn exchange(
+        &self,
+        broker: &str,
+        connections: usize,
+        in_flight: usize,
+        count: usize,
+    ) -> io::Result<()> {
+        on_threads(connections, |number| {
+            let mut socket = BufReader::new(connect(broker)?);
+            let first = number * self.frames.len() / connections;
+            let mut unsent = self.frames.iter().cycle().skip(first).take(count);
+            for frame in unsent.by_ref().take(in_flight) {
+                socket.get_mut().write_all(frame)?;
+            }
+
+            for _ in 0..count {
+                let mut response = Vec::new();
+                read_frame(&mut socket, &mut response)?;
+                (self.check)(response.into())?;
+
+                if let Some(frame) = unsent.next() {
+                    socket.get_mut().write_all(frame)?;
+                }
+            }
+            Ok(())
+        })
+    }
+
     /// Keeps `in_flight` requests in flight on each connection for `time`, and waits for the last responses.
     pub fn saturate(
         &self,
@@ -194,6 +224,15 @@ impl Requests {
         }
         Ok(latencies)
     }
+}
+
+/// Runs `work` on so many threads, each with its number.
+pub fn on_threads(count: usize, work: impl Fn(usize) -> io::Result<()> + Sync) -> io::Result<()> {
+    let work = &work;
+    std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..count).map(|number| scope.spawn(move || work(number))).collect();
+        threads.into_iter().try_for_each(|thread| thread.join().expect("a client doesn't panic"))
+    })
 }
 
 pub(crate) fn connect(broker: &str) -> io::Result<TcpStream> {

@@ -77,13 +77,18 @@ impl Fetcher {
     }
 }
 
-/// Reads all partitions of a topic to their ends on one connection, with a limit of `max_bytes` for each in a
-/// Fetch. Returns the bytes of their batches.
-pub fn drain(broker: &str, shape: &Shape, max_bytes: i32) -> io::Result<u64> {
-    let mut fetcher = Fetcher::connect(broker, &shape.topic, 0, max_bytes)?;
+/// Reads partitions to their ends on one connection, with a limit of `max_bytes` for each in a Fetch. Returns
+/// the bytes of their batches.
+pub fn drain(
+    broker: &str,
+    topic: &str,
+    partitions: impl Iterator<Item = i32>,
+    max_bytes: i32,
+) -> io::Result<u64> {
+    let mut fetcher = Fetcher::connect(broker, topic, 0, max_bytes)?;
     let wanted = &mut fetcher.request.topics[0].partitions;
-    let first = wanted[0].clone();
-    wanted.extend((1..shape.partitions).map(|partition| first.clone().with_partition(partition)));
+    let template = wanted.remove(0);
+    wanted.extend(partitions.map(|partition| template.clone().with_partition(partition)));
 
     let mut bytes = 0;
     while !fetcher.request.topics[0].partitions.is_empty() {
@@ -131,18 +136,39 @@ pub fn commit(broker: &str, group: &str, shape: &Shape, time: Duration) -> io::R
             if polled.revents().is_empty() {
                 continue;
             }
-            read_frame(&mut *socket, &mut response)?;
-            if !response.ends_with(&[0, 0]) {
-                return Err(io::Error::other(format!("a commit was refused: {response:?}")));
-            }
+            receive_commit(socket, &mut response)?;
             count += 1;
-
-            let position = request.len() - OFFSET_FROM_END;
-            request[position..position + 8].copy_from_slice(&count.to_be_bytes());
-            socket.get_mut().write_all(request)?;
+            send_commit(socket.get_mut(), request, count)?;
         }
     }
     Ok(count)
+}
+
+/// Commits `count` growing offsets of a topic's first partition, each after the response to the last.
+pub fn commit_in_turn(broker: &str, group: &str, topic: &str, count: usize) -> io::Result<()> {
+    let mut socket = BufReader::new(connect(broker)?);
+    let mut request = commit_request(group, topic, 0)?;
+    let mut response = Vec::new();
+
+    for offset in 0..count as u64 {
+        send_commit(socket.get_mut(), &mut request, offset)?;
+        receive_commit(&mut socket, &mut response)?;
+    }
+    Ok(())
+}
+
+fn send_commit(socket: &mut impl Write, request: &mut [u8], offset: u64) -> io::Result<()> {
+    let position = request.len() - OFFSET_FROM_END;
+    request[position..position + 8].copy_from_slice(&offset.to_be_bytes());
+    socket.write_all(request)
+}
+
+fn receive_commit(socket: &mut impl Read, response: &mut Vec<u8>) -> io::Result<()> {
+    read_frame(socket, response)?;
+    if !response.ends_with(&[0, 0]) {
+        return Err(io::Error::other(format!("a commit was refused: {response:?}")));
+    }
+    Ok(())
 }
 
 fn commit_request(group: &str, topic: &str, partition: i32) -> io::Result<Vec<u8>> {
