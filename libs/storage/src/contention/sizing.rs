@@ -22,7 +22,7 @@ const PERIOD: Duration = Duration::from_millis(20);
 const SAMPLES_MIN: usize = 8;
 const SAMPLES_MAX: usize = 1024;
 /// A throttled volume lets a burst through, so the budget must grow too slowly to follow that.
-const GROWTH_MAX: f64 = 2.0;
+const GROWTH_MAX: f64 = 1.4;
 
 /// A step that has returned.
 #[derive(Clone, Copy, Debug)]
