@@ -121,7 +121,11 @@ impl<Waker> Budget<Waker> {
         let step = self.steps.remove(index);
         assert!(!step.waits(), "only an admitted step ends");
 
-        self.sizing.observe(Sample { took, was_limited: step.is_limited }, now);
+        // A step from before the sizing started over has queued under a larger budget, and overstates the
+        // latency.
+        if step.admitted_at >= Some(self.sizing_began_at) {
+            self.sizing.observe(Sample { took, was_limited: step.is_limited }, now);
+        }
     }
 }
 
