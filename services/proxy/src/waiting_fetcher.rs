@@ -86,8 +86,12 @@ impl WaitingFetcher {
     pub async fn next(&mut self) -> Response {
         self.send();
 
-        let Some(ended) = self.in_flight.join_next().await else { return std::future::pending().await };
-        let (leader, mut session, response) = ended.expect("a fetch neither panics nor is aborted");
+        let (leader, mut session, response) = match self.in_flight.join_next().await {
+            Some(Ok(ended)) => ended,
+            Some(Err(error)) if error.is_panic() => std::panic::resume_unwind(error.into_panic()),
+            // Only a runtime that shuts down cancels a fetch, and that runtime drops the caller too.
+            Some(Err(_)) | None => return std::future::pending().await,
+        };
         if let Some(LeaderState::Fetching(Some((metadata, partitions)))) = self.leaders.remove(&leader) {
             session.assign(&metadata, &partitions);
         }
