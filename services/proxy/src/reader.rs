@@ -87,6 +87,7 @@ impl Reader {
                 arrived = self.wait(deadline(self.is_at_end)).await?;
             }
 
+            let offsets_before = self.cursor.offsets.clone();
             let mut page = Page::new(&self.call.proxy.responses, self.max_bytes);
             let outcome = self.fill(&mut page, arrived).await;
             self.is_at_end = matches!(outcome, Ok(true));
@@ -108,8 +109,12 @@ impl Reader {
                 _ if page.records > 0 || is_late => {}
                 outcome => {
                     drop(page);
-                    should_wait = outcome.is_ok();
-                    if !should_wait {
+
+                    // A reader that is passing aborted records must not wait, because a fetch in flight may
+                    // be waiting at the log's end.
+                    let is_catching_up = !self.is_at_end && self.cursor.offsets != offsets_before;
+                    should_wait = outcome.is_ok() && !is_catching_up;
+                    if outcome.is_err() {
                         sleep(RETRY_PAUSE).await;
                     }
                     continue;
