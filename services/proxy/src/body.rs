@@ -10,7 +10,7 @@ use tokio::sync::OwnedSemaphorePermit;
 
 use crate::call::Call;
 use crate::error::{Error, Result};
-use crate::state::Memory;
+use crate::memory::Memory;
 
 pub const BODY_MAX: usize = 16 << 20;
 const BODY_TIMEOUT: Duration = Duration::from_secs(30);

@@ -9,6 +9,7 @@
 //! | `state`, `call`, `error` | the limits that requests share; a request's user and parameters; errors |
 //! | `topics` | topics and partitions |
 //! | `produce`, `body`, `formats`, `writer` | the handlers; the body; its records; their batches |
+//! | `memory` | the budgets of bytes |
 //! | `pacer` | when a throttled user's next batch is sent |
 //! | `consume`, `cursor`, `reader`, `page` | the handlers; positions; fetches; records as JSON |
 //! | `waiting_fetcher`, `idle_fetchers` | the fetches that wait for records; keeps them between polls |
@@ -20,6 +21,7 @@ mod cursor;
 mod error;
 mod formats;
 mod idle_fetchers;
+mod memory;
 mod pacer;
 mod page;
 mod produce;

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::error::{Error, Result};
-use crate::state::Memory;
+use crate::memory::Memory;
 
 /// The size of pages while slow clients hold all memory for responses, so that they can't stop the others.
 const FALLBACK_BYTES: usize = 64 << 10;

@@ -127,7 +127,8 @@ impl Reader {
     }
 
     /// Waits for a leader's response, until `deadline` or the next refresh at the latest. `None` means that
-    /// the wait has failed; a fetch from all leaders meets the error again if it lasts.
+    /// the wait has failed or its response was discarded; a fetch from all leaders finds the records, or
+    /// meets the error again if it lasts.
     async fn wait(&mut self, deadline: Instant) -> Result<Option<Vec<FetchedPartition>>> {
         let mut assignment = None;
         if self.assigned_by.is_none() {
@@ -147,7 +148,7 @@ impl Reader {
         }
 
         match timeout_at(deadline.min(self.refresh_at), fetcher.next()).await {
-            Ok(Ok(response)) => Ok(Some(response)),
+            Ok(Ok(response)) => Ok(response),
             Ok(Err(_)) => {
                 // The next fetch names the topic, so only fresh metadata shows that it was created again.
                 self.refresh_at = Instant::now();
@@ -161,7 +162,10 @@ impl Reader {
         let Call { proxy, user, .. } = &self.call;
         match proxy.idle_fetchers.take(&FetcherKey::new(user, &self.cursor)) {
             Some(fetcher) => Ok(fetcher),
-            None => Ok(WaitingFetcher::new(proxy.server.backend().connect(user)?, self.cursor.topic.clone())),
+            None => {
+                let cluster = proxy.server.backend().connect(user)?;
+                Ok(WaitingFetcher::new(cluster, self.cursor.topic.clone(), proxy.unread_fetches.clone()))
+            }
         }
     }
 

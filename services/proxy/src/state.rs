@@ -8,13 +8,11 @@ use loggos_client::BrokerId;
 use loggos_runtime::http::{Backend, SharedClusters, Slots, User};
 use loggos_schema_registry::{Access, Store};
 use parking_lot::Mutex;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::idle_fetchers::IdleFetchers;
+use crate::memory::{IN_FLIGHT_BYTES, Memory};
 use crate::pacer::Pacer;
 
-/// The bytes of the requests in flight, and likewise of the responses.
-const IN_FLIGHT_BYTES: usize = 64 << 20;
 /// Callers' addresses whose metadata is kept: as many as a port takes connections.
 const ADDRESSES_MAX: usize = 2_048;
 /// Polls and streams at a time.
@@ -40,6 +38,9 @@ pub struct Proxy {
     pub readers: Slots,
     pub requests: Memory,
     pub responses: Memory,
+    /// The records that waiting fetchers hold and no reader has taken. They are apart from `responses`, so
+    /// that idle fetchers never make a poll fail.
+    pub unread_fetches: Memory,
     pub shares: UserShares,
 }
 
@@ -54,25 +55,9 @@ impl Proxy {
             readers: Slots::new(readers_max),
             requests: Memory::default(),
             responses: Memory::default(),
+            unread_fetches: Memory::default(),
             shares: UserShares::default(),
         }
-    }
-}
-
-/// A budget of bytes.
-#[derive(Clone)]
-pub struct Memory(Arc<Semaphore>);
-
-impl Default for Memory {
-    fn default() -> Self {
-        Self(Arc::new(Semaphore::new(IN_FLIGHT_BYTES)))
-    }
-}
-
-impl Memory {
-    /// It never waits: requests that each held a part and waited for more would block each other.
-    pub fn take(&self, bytes: usize) -> Option<OwnedSemaphorePermit> {
-        Arc::clone(&self.0).try_acquire_many_owned(u32::try_from(bytes).ok()?).ok()
     }
 }
 
@@ -86,7 +71,7 @@ pub struct UserShare {
 
 impl Default for UserShare {
     fn default() -> Self {
-        Self { requests: Memory(Arc::new(Semaphore::new(IN_FLIGHT_BYTES / 2))), pacers: Mutex::default() }
+        Self { requests: Memory::new(IN_FLIGHT_BYTES / 2), pacers: Mutex::default() }
     }
 }
 

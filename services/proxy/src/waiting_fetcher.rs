@@ -14,8 +14,12 @@ use loggos_client::{
     BrokerId, ClientError, Cluster, ConsumerConfig, FetchedPartition, Isolation, LeaderSession, Offset,
     SimpleConsumer, TopicName, TopicPartition,
 };
+use loggos_protocol::batch::Batch;
+use tokio::sync::OwnedSemaphorePermit;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
+
+use crate::memory::Memory;
 
 /// The longest wait of a fetch, and so the delay with which an idle reader notices new partitions.
 pub const MAX_WAIT: Duration = Duration::from_secs(5);
@@ -24,7 +28,23 @@ pub const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const MAX_BYTES: usize = 64 << 10;
 
 pub type ByLeader = BTreeMap<BrokerId, Vec<FetchFrom>>;
-type Response = Result<Vec<FetchedPartition>, ClientError>;
+/// `None` if the response was discarded for lack of memory.
+type Response = Result<Option<UnreadRecords>, ClientError>;
+
+/// A response that counts against the budget until a reader takes it, which may be never.
+struct UnreadRecords {
+    partitions: Vec<FetchedPartition>,
+    _memory: OwnedSemaphorePermit,
+}
+
+impl UnreadRecords {
+    /// `None` if the budget has no room. That loses no record, because a response moves no position.
+    fn within(memory: &Memory, partitions: Vec<FetchedPartition>) -> Option<Self> {
+        let batches = partitions.iter().flat_map(|partition| &partition.fetched.batches);
+        let permit = memory.take(batches.map(Batch::len).sum())?;
+        Some(Self { partitions, _memory: permit })
+    }
+}
 
 pub fn consumer(cluster: &Cluster, max_bytes: usize) -> SimpleConsumer {
     let config =
@@ -35,6 +55,7 @@ pub fn consumer(cluster: &Cluster, max_bytes: usize) -> SimpleConsumer {
 pub struct WaitingFetcher {
     cluster: Cluster,
     topic: TopicName,
+    memory: Memory,
     leaders: BTreeMap<BrokerId, LeaderState>,
     in_flight: JoinSet<(BrokerId, Box<LeaderSession>, Response)>,
     has_failed: bool,
@@ -48,8 +69,15 @@ enum LeaderState {
 
 impl WaitingFetcher {
     /// Nothing else may use `cluster`.
-    pub fn new(cluster: Cluster, topic: TopicName) -> Self {
-        Self { cluster, topic, leaders: BTreeMap::new(), in_flight: JoinSet::new(), has_failed: false }
+    pub fn new(cluster: Cluster, topic: TopicName, memory: Memory) -> Self {
+        Self {
+            cluster,
+            topic,
+            memory,
+            leaders: BTreeMap::new(),
+            in_flight: JoinSet::new(),
+            has_failed: false,
+        }
     }
 
     pub const fn has_failed(&self) -> bool {
@@ -82,8 +110,8 @@ impl WaitingFetcher {
     }
 
     /// The next response of any leader. It may be that of a fetch from before the last assignment.
-    /// Cancel-safe.
-    pub async fn next(&mut self) -> Response {
+    /// `None` if the response was discarded for lack of memory. Cancel-safe.
+    pub async fn next(&mut self) -> Result<Option<Vec<FetchedPartition>>, ClientError> {
         self.send();
 
         let (leader, mut session, response) = match self.in_flight.join_next().await {
@@ -98,7 +126,7 @@ impl WaitingFetcher {
         self.leaders.insert(leader, LeaderState::Idle(session));
 
         self.has_failed |= response.is_err();
-        response
+        Ok(response?.map(|unread| unread.partitions))
     }
 
     /// Begins a fetch at each leader that has partitions and no fetch.
@@ -106,7 +134,13 @@ impl WaitingFetcher {
         for (&leader, state) in &mut self.leaders {
             *state = match std::mem::replace(state, LeaderState::Fetching(None)) {
                 LeaderState::Idle(session) if !session.is_empty() => {
-                    self.in_flight.spawn(fetch(self.cluster.clone(), self.topic.clone(), leader, session));
+                    self.in_flight.spawn(fetch(
+                        self.cluster.clone(),
+                        self.topic.clone(),
+                        self.memory.clone(),
+                        leader,
+                        session,
+                    ));
                     LeaderState::Fetching(None)
                 }
                 unchanged => unchanged,
@@ -118,6 +152,7 @@ impl WaitingFetcher {
 async fn fetch(
     cluster: Cluster,
     topic: TopicName,
+    memory: Memory,
     leader: BrokerId,
     mut session: Box<LeaderSession>,
 ) -> (BrokerId, Box<LeaderSession>, Response) {
@@ -131,5 +166,5 @@ async fn fetch(
         sleep(RETRY_PAUSE).await;
         let _ = cluster.refresh(from_ref(&topic)).await;
     }
-    (leader, session, response)
+    (leader, session, response.map(|partitions| UnreadRecords::within(&memory, partitions)))
 }
