@@ -11,7 +11,7 @@ use std::io::{self, Write};
 use std::time::{Duration, Instant};
 
 use loggos_benches::table::markdown;
-use loggos_broker::security::authorizer::{Action, Authorizer, Policy};
+use loggos_broker::security::authorizer::{AclAction, Authorizer, AuthorizerConfig};
 use loggos_harness::{Java, kafka, root};
 use loggos_protocol::acl::{Acl, Operation, Resource, ResourcePattern, ResourceType};
 
@@ -57,9 +57,9 @@ fn acl(team: usize) -> Acl {
 
 fn loggos(acls: Vec<Acl>, checks: &[Check]) -> f64 {
     // Behind a lock, as in the broker.
-    let authorizer = parking_lot::RwLock::new(Authorizer::new(Policy::default(), acls));
+    let authorizer = parking_lot::RwLock::new(Authorizer::new(AuthorizerConfig::default(), acls));
     let is_allowed = |Check { user, topic }: &&Check| {
-        let action = Action { user, host: [127, 0, 0, 1].into(), operation: Operation::Write };
+        let action = AclAction { user, host: [127, 0, 0, 1].into(), operation: Operation::Write };
         authorizer.read().decide(action, Resource::topic(topic)).is_allowed()
     };
     let (end, mut best) = (Instant::now() + MEASURED, Duration::MAX);

@@ -5,12 +5,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_broker::BrokerError;
-use loggos_broker::authentication::{Reloadable, Settings};
+use loggos_broker::authentication::{AuthenticationSettings, ReloadableConfigs};
 use loggos_broker::config::BrokerConfig;
 use loggos_broker::config::keys::stored_only_key;
 use loggos_broker::lifecycle::check_directory_paths;
-use loggos_broker::listeners::{ListenerSpec, Protocol};
-use loggos_broker::security::authorizer::{Policy, SuperUsersError};
+use loggos_broker::listeners::{ListenerSpec, SecurityProtocol};
+use loggos_broker::security::authorizer::{AuthorizerConfig, SuperUsersError};
 use loggos_import::foreign_data;
 use loggos_runtime::exit::Failure;
 use loggos_runtime::terminal;
@@ -118,17 +118,18 @@ fn check_broker(options: &ServeOptions) -> Result<Vec<PathBuf>, StartError> {
     let configs = BrokerConfig::from_startup(broker.configs.clone()).map_err(BrokerError::from)?;
     let hung = check_directory_paths(&broker, configs.loggos_disk_timeout)?;
 
-    let policy = Policy::new(&configs.super_users, false).map_err(BrokerError::from)?;
+    let policy = AuthorizerConfig::new(&configs.super_users, false).map_err(BrokerError::from)?;
 
     let listeners = broker.listeners()?;
     let is_exposed = |listener: &ListenerSpec| {
-        !listener.listen.ip().is_loopback() || listener.protocol.is_some_and(|one| one != Protocol::Plaintext)
+        !listener.listen.ip().is_loopback()
+            || listener.protocol.is_some_and(|one| one != SecurityProtocol::Plaintext)
     };
     if policy.is_super_user("ANONYMOUS") && listeners.iter().any(is_exposed) {
         return Err(BrokerError::from(SuperUsersError::Anonymous).into());
     }
 
-    let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &broker.config_files));
-    Settings::read_all(&reloadable, &listeners, true).map_err(BrokerError::from)?;
+    let reloadable = Arc::new(ReloadableConfigs::new(&configs.sources().startup, &broker.config_files));
+    AuthenticationSettings::read_all(&reloadable, &listeners, true).map_err(BrokerError::from)?;
     Ok(hung)
 }

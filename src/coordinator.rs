@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use loggos_coordinator::config::{WaitingObserver, descriptor_limit};
-use loggos_coordinator::{Coordinator, CoordinatorError, CoordinatorHandle, CoordinatorOptions, Unusable};
+use loggos_coordinator::{
+    CoordinationServer, CoordinatorError, CoordinatorHandle, CoordinatorOptions, UnusableMember,
+};
 use loggos_platform::socket::check_not_listening;
 use loggos_protocol::printable;
 use loggos_runtime::http::Port;
@@ -81,7 +83,7 @@ pub async fn start_coordinator(
     ensemble: &EnsembleOptions,
     part: Deployment,
     trust: &Trust,
-    unusable: Option<Unusable>,
+    unusable: Option<UnusableMember>,
     port: &Port,
 ) -> Result<CoordinatorHandle, StartError> {
     let readiness = port.readiness();
@@ -108,7 +110,7 @@ pub async fn start_coordinator(
     let may_move = has_default_port && options.last_name().is_none();
 
     let start = async |options| {
-        let starting = Box::pin(Coordinator::start_with(options, trust.clone()));
+        let starting = Box::pin(CoordinationServer::start_with(options, trust.clone()));
         if part == Deployment::Combined { on_coordination_thread(starting).await } else { starting.await }
     };
     let error = match start(options.clone()).await {

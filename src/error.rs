@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use loggos_broker::error::{BrokerError, IdentityError};
-use loggos_broker::listeners::{ListenerError, Problem, address};
+use loggos_broker::listeners::{ListenerError, ListenerProblem, address};
 use loggos_coordinator::{CoordinatorError, DriverError, LedgerError};
 use loggos_runtime::exit;
 use loggos_runtime::{data_dir, http, telemetry};
@@ -104,7 +104,7 @@ impl StartError {
             // A well-formed name that doesn't resolve.
             Self::Listeners(error) | Self::Broker(BrokerError::Listeners(error)) => matches!(
                 error,
-                ListenerError::Config { problem: Problem::Address { address, .. }, .. }
+                ListenerError::Config { problem: ListenerProblem::Address { address, .. }, .. }
                     if address::dialable("", address).is_ok()
             ),
             Self::Secret(TrustError::File { error, .. })
@@ -151,7 +151,7 @@ mod tests {
             assert_eq!(error.is_transient(), expected, "{error}");
         }
         for (address, expected) in [("kafka-0.kafka:9092", true), ("kafka:port", false)] {
-            let problem = Problem::Address { name: String::new(), address: address.to_owned() };
+            let problem = ListenerProblem::Address { name: String::new(), address: address.to_owned() };
             let error = ListenerError::Config { key: String::new(), value: String::new(), problem };
             assert_eq!(StartError::from(error).is_transient(), expected, "{address}");
         }

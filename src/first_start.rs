@@ -10,7 +10,7 @@ use std::time::SystemTime;
 
 use loggos_broker::BrokerOptions;
 use loggos_broker::config::scope::Scope;
-use loggos_broker::listeners::{ListenerSpec, Protocol};
+use loggos_broker::listeners::{ListenerSpec, SecurityProtocol};
 use loggos_protocol::address::{host_and_port, is_loopback};
 use loggos_runtime::{data_dir, host_address};
 use loggos_storage::disk::{Disk, FsDisk};
@@ -80,7 +80,7 @@ fn needs_name(broker: &BrokerOptions, listeners: &[ListenerSpec], name: &str) ->
 
 /// The certificate in a listener's keystore. The broker's start reports a keystore that is unusable.
 fn certificate(broker: &BrokerOptions, listener: &ListenerSpec) -> Option<ServerCertificate> {
-    if !listener.protocol.is_none_or(Protocol::has_tls) {
+    if !listener.protocol.is_none_or(SecurityProtocol::has_tls) {
         return None;
     }
 

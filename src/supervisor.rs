@@ -7,11 +7,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use loggos_broker::disk_health::Backoff;
 use loggos_broker::disk_health::DISK_FAULT;
+use loggos_broker::disk_health::DiskFaultBackoff;
 use loggos_broker::{Broker, BrokerHandle, BrokerOptions};
 use loggos_console::{Ensemble, Policy, coordinator_routes};
-use loggos_coordinator::{CoordinatorHandle, DriverError, EnsembleStatus, LedgerError, ServerMode, Unusable};
+use loggos_coordinator::{
+    CoordinatorHandle, DriverError, EnsembleStatus, LedgerError, ServerMode, UnusableMember,
+};
 use loggos_embedded::{Embedded, Guard};
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 use loggos_registry::clock;
@@ -41,7 +43,7 @@ pub const JOINS_ANEW: &str =
 /// The restart schedule of a failed part.
 #[derive(Default)]
 struct Restart {
-    backoff: Backoff,
+    backoff: DiskFaultBackoff,
     /// `None` while the part works.
     not_before: Option<Moment>,
     /// The file on which the disk failed last.
@@ -88,7 +90,7 @@ pub struct CoordinatorPart {
     restart: Restart,
     /// Why it can't go on with its directory, such as an old copy or a removal from the ensemble, until it
     /// has joined anew. The disk itself works, so the first attempt waits for no probe.
-    unusable: Option<Unusable>,
+    unusable: Option<UnusableMember>,
 }
 
 impl CoordinatorPart {

@@ -11,8 +11,8 @@ use loggos_registry::clock;
 use tokio::sync::oneshot;
 
 use crate::log::{CleanerResources, LogError};
-use crate::log_dirs::Directory;
-use crate::partition::{Partition, Table};
+use crate::log_dirs::OnlineDirectory;
+use crate::partition::{Partition, ReplicaManager};
 use crate::tasks;
 
 /// The name of the thread that compacts. A panic in a pass only pauses that partition's compaction.
@@ -60,7 +60,7 @@ impl PartlyDeleted {
 }
 
 /// Runs a round of compaction for `dir` every `log.cleaner.backoff.ms`.
-pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
+pub async fn run(table: Arc<ReplicaManager>, dir: Arc<OnlineDirectory>) {
     let mut has_backlog = false;
     let mut partly_deleted = PartlyDeleted::default();
     loop {
@@ -100,7 +100,7 @@ pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
     }
 }
 
-fn pause_reason(table: &Table) -> Option<&'static str> {
+fn pause_reason(table: &ReplicaManager) -> Option<&'static str> {
     let configs = table.configs();
     if !configs.log_cleaner_enable {
         return Some("disabled by log.cleaner.enable");
@@ -112,7 +112,7 @@ fn pause_reason(table: &Table) -> Option<&'static str> {
 }
 
 /// Compacts the partitions that are due. Returns whether any partition needs another pass immediately.
-fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static str>) -> bool {
+fn round(table: &ReplicaManager, partitions: &[Arc<Partition>], paused: Option<&'static str>) -> bool {
     let mut due: Vec<(f64, &Arc<Partition>)> = partitions
         .iter()
         .filter_map(|partition| Some((partition.cleaner.prepare(paused)?, partition)))
@@ -135,7 +135,7 @@ fn round(table: &Table, partitions: &[Arc<Partition>], paused: Option<&'static s
 }
 
 /// Rewrites each partition's first segment without its deleted records.
-fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
+fn erase(table: &ReplicaManager, mut partitions: Vec<Arc<Partition>>) {
     let deadline = Instant::now() + CHECKPOINT_DEADLINE;
     loop {
         partitions.retain(|partition| match partition.log().cleaner().erase_deleted(&mut throttle(table, partition)) {
@@ -157,7 +157,7 @@ fn erase(table: &Table, mut partitions: Vec<Arc<Partition>>) {
 
 /// The cleaner's read throttle: counts each read, and sleeps as the I/O scheduler and
 /// `log.cleaner.io.max.bytes.per.second` require.
-fn throttle(table: &Table, partition: &Partition) -> impl FnMut(usize) {
+fn throttle(table: &ReplicaManager, partition: &Partition) -> impl FnMut(usize) {
     let device = partition.log().device();
     let mut last_read = Instant::now();
     move |bytes| {

@@ -11,9 +11,9 @@ use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_registry::clock;
 
-use crate::metadata::{Metadata, View};
+use crate::metadata::{ClusterView, Metadata};
 use crate::planted::Bug;
-use crate::transaction::Peers;
+use crate::transaction::BrokerConnectionPool;
 
 loggos_metrics::declare! {
     CLOCK_UNCONFIRMED: Gauge(Number) = "loggos_clock_unconfirmed",
@@ -29,7 +29,7 @@ const START_PAUSE: Duration = Duration::from_millis(2);
 
 /// The number of clocks of which a majority must agree: those of the live brokers. If this is the last live
 /// broker and a stopped broker has replicas, returns 2, so that this clock alone is no majority.
-pub fn servers(me: BrokerId, view: &View) -> usize {
+pub fn servers(me: BrokerId, view: &ClusterView) -> usize {
     let peers = view.brokers.keys().filter(|broker| **broker != me).count();
     let mut partitions = view.topics.values().flat_map(|topic| topic.partitions.values());
     let is_left = peers == 0 && partitions.any(|partition| partition.replicas.iter().any(|id| *id != me));
@@ -51,7 +51,11 @@ pub fn reference_of(agreement: &Agreement) -> Reference {
 }
 
 /// Suspends all expiry by time, and returns the task that confirms the clock and so resumes expiry.
-pub(crate) fn start(me: BrokerId, metadata: Metadata, peers: Peers) -> impl Future<Output = ()> {
+pub(crate) fn start(
+    me: BrokerId,
+    metadata: Metadata,
+    peers: BrokerConnectionPool,
+) -> impl Future<Output = ()> {
     clock::set_reference(Reference::Unknown);
     run(me, metadata, peers)
 }
@@ -66,7 +70,7 @@ pub(crate) async fn await_first() {
     let _ = tokio::time::timeout(START_DEADLINE, known).await;
 }
 
-async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
+async fn run(me: BrokerId, metadata: Metadata, peers: BrokerConnectionPool) {
     let mut agreement = Agreement::default();
     let mut was_confirmed = true;
     let mut backoff = START_PAUSE;
@@ -105,7 +109,7 @@ async fn run(me: BrokerId, metadata: Metadata, peers: Peers) {
 }
 
 /// Asks `broker` for its wall clock, and whether a majority has confirmed that clock.
-async fn wall_clock_of(peers: &Peers, broker: BrokerId) -> Option<(Timestamp, bool)> {
+async fn wall_clock_of(peers: &BrokerConnectionPool, broker: BrokerId) -> Option<(Timestamp, bool)> {
     let request = DescribeClusterRequest::default()
         .with_unknown_tagged_field(facts::TAG, Query::default().to_bytes())
         .with_unknown_tagged_field(facts::EXTRA_TAG, Query::default().to_bytes());

@@ -8,7 +8,7 @@ use std::time::Duration;
 use loggos_config::offsets_limit::CoordinatorMemory;
 use loggos_registry::Registry;
 
-use crate::group::ownership::table::Groups;
+use crate::group::ownership::table::GroupCoordinator;
 
 /// The interval between queries. It is long because each query opens a few connections to every coordination
 /// server.
@@ -19,7 +19,7 @@ const FIRST_RETRY: Duration = Duration::from_secs(1);
 /// The last reported memory limit in bytes of each coordination server that serves clients, by server id.
 type MemberMemory = BTreeMap<i32, Option<u64>>;
 
-pub(crate) async fn run(registry: Registry, groups: Arc<Groups>) {
+pub(crate) async fn run(registry: Registry, groups: Arc<GroupCoordinator>) {
     let mut members = MemberMemory::new();
     let mut retry = FIRST_RETRY;
     loop {

@@ -7,7 +7,7 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
-use crate::security::{Identity, Principal};
+use crate::security::{ClientIdentity, Principal};
 
 /// Separates the broker's own client id from the user.
 const SEPARATOR: &str = " console ";
@@ -25,10 +25,10 @@ pub fn client_id(own: &str, principal: &Principal, host: IpAddr) -> String {
 /// The identity and the address with which a request is authorized: the delegated user's, or else the
 /// connection's.
 pub(crate) fn sender(
-    identity: Arc<Identity>,
+    identity: Arc<ClientIdentity>,
     peer: SocketAddr,
     client_id: Option<&str>,
-) -> (Arc<Identity>, SocketAddr) {
+) -> (Arc<ClientIdentity>, SocketAddr) {
     if identity.principal != Principal::Server {
         return (identity, peer);
     }
@@ -36,7 +36,10 @@ pub(crate) fn sender(
 
     // A user that can't be parsed must not get the server's rights.
     let (principal, host) = parse(user).unwrap_or((Principal::Unauthenticated, peer.ip()));
-    (Arc::new(Identity { principal, mechanism: "console", ..Identity::clone(&identity) }), (host, 0).into())
+    (
+        Arc::new(ClientIdentity { principal, mechanism: "console", ..ClientIdentity::clone(&identity) }),
+        (host, 0).into(),
+    )
 }
 
 fn parse(text: &str) -> Option<(Principal, IpAddr)> {
@@ -57,7 +60,7 @@ mod tests {
         let seen = |principal, acted_for: &Principal| {
             let id = client_id("broker-1", acted_for, browser);
             let (identity, address) =
-                sender(Arc::new(Identity { principal, ..Identity::default() }), peer, Some(&id));
+                sender(Arc::new(ClientIdentity { principal, ..ClientIdentity::default() }), peer, Some(&id));
             (identity.principal.clone(), address.ip())
         };
         for user in [Principal::Guest, Principal::user("guest"), Principal::user("a console ::1 User:admin")]

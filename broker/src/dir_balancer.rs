@@ -10,9 +10,9 @@ use loggos_protocol::kafka::disk_health::DiskState;
 use tokio::time::{Instant, sleep};
 
 use crate::config::BalanceMode;
-use crate::log_dirs::relief::{self, Usage};
-use crate::log_dirs::{Directory, PartitionKey};
-use crate::partition::Table;
+use crate::log_dirs::relief::{self, LogDirUsage};
+use crate::log_dirs::{OnlineDirectory, ReplicaKey};
+use crate::partition::ReplicaManager;
 
 /// The pause before each decision, which leaves time to measure the space that the last move has freed.
 const INTERVAL: Duration = Duration::from_secs(10);
@@ -20,9 +20,9 @@ const MOVE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// How long a replica is not chosen again after an attempt to move it, whether or not the move succeeded.
 const COOLDOWN: Duration = Duration::from_secs(3600);
 
-pub(crate) async fn run(table: Arc<Table>) {
+pub(crate) async fn run(table: Arc<ReplicaManager>) {
     let dirs = &table.dirs().open;
-    let mut recent: BTreeMap<PartitionKey, Instant> = BTreeMap::new();
+    let mut recent: BTreeMap<ReplicaKey, Instant> = BTreeMap::new();
     loop {
         sleep(INTERVAL).await;
         recent.retain(|_, ended| ended.elapsed() < COOLDOWN);
@@ -43,7 +43,7 @@ pub(crate) async fn run(table: Arc<Table>) {
 
 /// Requests a move and waits until it ends. Cancels the move if it would stall, or would only fill the target
 /// disk.
-async fn move_replica(table: &Table, key: PartitionKey, target: &Directory) {
+async fn move_replica(table: &ReplicaManager, key: ReplicaKey, target: &OnlineDirectory) {
     let Some(partition) = table.get_by_id(key.0, key.1) else { return };
     tracing::info!(log = %partition.log().id(), dir = target.name, "moving a replica off a nearly full disk");
     table.request_move(key, target);
@@ -62,10 +62,10 @@ async fn move_replica(table: &Table, key: PartitionKey, target: &Directory) {
 }
 
 fn usage(
-    table: &Table,
-    dir: &Directory,
-    recent: &BTreeMap<PartitionKey, Instant>,
-) -> Option<Usage<PartitionKey>> {
+    table: &ReplicaManager,
+    dir: &OnlineDirectory,
+    recent: &BTreeMap<ReplicaKey, Instant>,
+) -> Option<LogDirUsage<ReplicaKey>> {
     if matches!(dir.state(), DiskState::Hung | DiskState::Failed) {
         return None;
     }
@@ -73,21 +73,21 @@ fn usage(
     let mut partitions = table.all_in(dir);
     partitions.retain(|partition| !recent.contains_key(&partition.key()) && table.may_move(partition));
     let replicas = partitions.iter().map(|partition| (partition.key(), partition.log().size())).collect();
-    Some(Usage { index: dir.index, disk: disk(dir)?, may_receive: may_receive(table, dir), replicas })
+    Some(LogDirUsage { index: dir.index, disk: disk(dir)?, may_receive: may_receive(table, dir), replicas })
 }
 
-fn is_enabled(table: &Table) -> bool {
+fn is_enabled(table: &ReplicaManager) -> bool {
     !matches!(table.configs().loggos_balance_mode, BalanceMode::Off)
 }
 
-fn may_receive(table: &Table, dir: &Directory) -> bool {
+fn may_receive(table: &ReplicaManager, dir: &OnlineDirectory) -> bool {
     !dir.state().is_sick() && !dir.is_cordoned(&table.configs())
 }
 
-fn is_nearly_full(dir: &Directory) -> bool {
+fn is_nearly_full(dir: &OnlineDirectory) -> bool {
     disk(dir).is_some_and(Disk::is_nearly_full)
 }
 
-fn disk(dir: &Directory) -> Option<Disk> {
+fn disk(dir: &OnlineDirectory) -> Option<Disk> {
     dir.space().map(|space| Disk { total_bytes: space.total, available_bytes: space.available })
 }

@@ -127,7 +127,7 @@ impl BrokerError {
     /// # Errors
     /// Returns `self` if the error is an operator's mistake rather than a fault of one disk. The start must
     /// then fail.
-    pub(crate) fn into_fault(self) -> Result<Fault, Self> {
+    pub(crate) fn into_fault(self) -> Result<LogDirFault, Self> {
         let cause = match &self {
             Self::Directory(error) => error.to_string(),
             // Another process holds the directory's lock.
@@ -143,13 +143,13 @@ impl BrokerError {
             Self::Identity { path, source } => format!("can't use {}: {source}", path.display()),
             _ => return Err(self),
         };
-        Ok(Fault { cause, may_pass: self.is_passing_disk_fault() })
+        Ok(LogDirFault { cause, may_pass: self.is_passing_disk_fault() })
     }
 }
 
 /// Why a log directory is offline.
 #[derive(Clone, Debug)]
-pub(crate) struct Fault {
+pub(crate) struct LogDirFault {
     pub cause: String,
     /// Whether the cause is a [transient fault](BrokerError::is_passing_disk_fault).
     pub may_pass: bool,

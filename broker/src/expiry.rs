@@ -4,11 +4,15 @@ use std::sync::Arc;
 
 use loggos_registry::Registry;
 
-use crate::log_dirs::Directory;
-use crate::partition::Table;
+use crate::log_dirs::OnlineDirectory;
+use crate::partition::ReplicaManager;
 use crate::{share_delivery, tasks};
 
-pub(crate) async fn expire_records(table: Arc<Table>, dir: Arc<Directory>, registry: Registry) {
+pub(crate) async fn expire_records(
+    table: Arc<ReplicaManager>,
+    dir: Arc<OnlineDirectory>,
+    registry: Registry,
+) {
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
         let partitions = table.all_in(&dir);
@@ -20,7 +24,7 @@ pub(crate) async fn expire_records(table: Arc<Table>, dir: Arc<Directory>, regis
     }
 }
 
-pub(crate) async fn expire_producers(table: Arc<Table>, dir: Arc<Directory>) {
+pub(crate) async fn expire_producers(table: Arc<ReplicaManager>, dir: Arc<OnlineDirectory>) {
     loop {
         let configs = table.configs();
         let interval = configs.producer_id_expiration_check_interval;

@@ -8,8 +8,8 @@ use loggos_control::quarantine::Quarantine;
 use loggos_storage::disk::direct_write_fallbacks;
 
 use crate::log::Stray;
-use crate::log_dirs::Directory;
-use crate::partition::Table;
+use crate::log_dirs::OnlineDirectory;
+use crate::partition::ReplicaManager;
 use crate::{cleaner, tasks};
 
 loggos_metrics::declare! {
@@ -39,7 +39,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// least once per the second duration.
 const IDLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
-pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
+pub(crate) async fn run(table: Arc<ReplicaManager>, quarantine: Arc<Quarantine>) {
     let mut seen = None;
     let mut due = Instant::now();
     loop {
@@ -59,14 +59,14 @@ pub(crate) async fn run(table: Arc<Table>, quarantine: Arc<Quarantine>) {
     }
 }
 
-fn stray_bytes(table: &Table) -> u64 {
+fn stray_bytes(table: &ReplicaManager) -> u64 {
     let strays = table.dirs().open.iter().flat_map(|dir| dir.strays());
     strays.filter(Stray::needs_attention).map(|stray| stray.bytes).sum()
 }
 
 /// Measures the free space of one of several log directories periodically, so that nothing else has to wait
 /// for that disk.
-pub(crate) async fn measure_space(dir: Arc<Directory>) {
+pub(crate) async fn measure_space(dir: Arc<OnlineDirectory>) {
     loop {
         tokio::time::sleep(SPACE_INTERVAL).await;
         let dir = Arc::clone(&dir);
@@ -75,7 +75,7 @@ pub(crate) async fn measure_space(dir: Arc<Directory>) {
 }
 
 /// Sets the gauges. Returns how long they stay valid if the broker is idle.
-fn set_gauges(table: &Table) -> Duration {
+fn set_gauges(table: &ReplicaManager) -> Duration {
     let partitions = table.all();
     let leading = partitions.iter().filter(|partition| partition.leads()).count();
     PARTITIONS.set(partitions.len() as f64);

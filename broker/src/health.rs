@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use crate::config::TopicConfig;
 use crate::facts::Collector;
 use crate::log_dirs::LogDirs;
-use crate::metadata::{Metadata, PartitionView, TopicView, View};
-use crate::partition::Table;
+use crate::metadata::{ClusterView, Metadata, PartitionView, TopicView};
+use crate::partition::ReplicaManager;
 use crate::partition::changes::ChangedTopic;
 
 loggos_metrics::declare! {
@@ -48,7 +48,7 @@ pub fn problems() -> Vec<String> {
 /// Partition counts by state. The counts that cover only the partitions led here can be summed over the
 /// brokers.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct States {
+struct PartitionStateCounts {
     led: usize,
     hosted: usize,
     under_replicated: usize,
@@ -62,13 +62,19 @@ struct States {
     no_leader: BTreeMap<TopicPartition, BTreeSet<BrokerId>>,
 }
 
-impl States {
+impl PartitionStateCounts {
     /// Updates broker `me`'s counts from the metadata `before` to `view`. `min_isr` gives a topic's
     /// `min.insync.replicas`, and must be the same function that `before` was counted with.
-    fn update(&mut self, before: &View, view: &View, me: BrokerId, min_isr: impl Fn(&TopicView) -> usize) {
+    fn update(
+        &mut self,
+        before: &ClusterView,
+        view: &ClusterView,
+        me: BrokerId,
+        min_isr: impl Fn(&TopicView) -> usize,
+    ) {
         // If the set of live brokers has changed, recount everything, because the counts of unchanged topics
         // are stale too.
-        let empty = View::default();
+        let empty = ClusterView::default();
         let before = if before.brokers.keys().eq(view.brokers.keys()) {
             before
         } else {
@@ -92,7 +98,7 @@ impl States {
     /// Adds a topic's changed partitions to the counts, or subtracts them if `is_added` is false.
     fn count(
         &mut self,
-        view: &View,
+        view: &ClusterView,
         me: BrokerId,
         changed: &ChangedTopic<'_>,
         min_isr: usize,
@@ -135,7 +141,7 @@ impl States {
 
 /// The brokers that have the records that a partition's next leader needs, but are offline or on another data
 /// directory.
-fn awaited(view: &View, partition: &PartitionView) -> BTreeSet<BrokerId> {
+fn awaited(view: &ClusterView, partition: &PartitionView) -> BTreeSet<BrokerId> {
     let candidates = partition.isr.iter().chain(&partition.elr.replicas);
     let offline = candidates.filter(|broker| !view.brokers.contains_key(broker));
     offline.chain(partition.awaited.keys()).copied().collect()
@@ -167,14 +173,14 @@ fn leaderless_message(no_leader: &BTreeMap<TopicPartition, BTreeSet<BrokerId>>) 
 }
 
 /// A message for each failing link between brokers, up to `NAMED_MAX`.
-fn failing_links(view: &View) -> Vec<String> {
+fn failing_links(view: &ClusterView) -> Vec<String> {
     let failing = view.bad_links().into_iter().filter(|link| link.is_failing);
     failing.take(NAMED_MAX).map(|link| format!("{link}: check the network between the two")).collect()
 }
 
 /// A message if another broker advertises the same address as this broker, so that clients reach only one of
 /// the two.
-fn shared_address(view: &View, me: BrokerId) -> Option<String> {
+fn shared_address(view: &ClusterView, me: BrokerId) -> Option<String> {
     let own = view.brokers.get(&me)?;
     let (other, _) = view
         .brokers
@@ -205,22 +211,22 @@ pub enum ReplicaSync {
 pub async fn run(
     me: BrokerId,
     metadata: Metadata,
-    table: Arc<Table>,
+    table: Arc<ReplicaManager>,
     facts: Arc<Collector>,
     sync: watch::Sender<ReplicaSync>,
 ) {
     let mut views = metadata.changes();
     let mut logged: Option<String> = None;
     let mut before: Option<String> = None;
-    let mut states = States::default();
-    let mut counted = Arc::<View>::default();
+    let mut states = PartitionStateCounts::default();
+    let mut counted = Arc::<ClusterView>::default();
     let mut configs = table.configs();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
         // Recount after a config change, because a topic must be subtracted with the same
         // `min.insync.replicas` that it was added with.
         if !Arc::ptr_eq(&configs, &table.configs()) {
-            states = States::default();
+            states = PartitionStateCounts::default();
             counted = Arc::default();
             configs = table.configs();
         }
@@ -275,7 +281,7 @@ pub async fn run(
     }
 }
 
-fn set_gauges(states: &States, view: &View, has_quorum: bool) {
+fn set_gauges(states: &PartitionStateCounts, view: &ClusterView, has_quorum: bool) {
     // Without a quorum, the metadata is stale and would falsely show a healthy cluster. A gauge set to NaN is
     // left out of the metrics.
     let if_current = |count: usize| if has_quorum { count as f64 } else { f64::NAN };
@@ -324,7 +330,7 @@ pub(crate) mod tests {
         raw.iter().copied().map(BrokerId::new).collect()
     }
 
-    pub(crate) fn view(live: &[i32], partitions: &[(i32, &[i32], &[i32])]) -> View {
+    pub(crate) fn view(live: &[i32], partitions: &[(i32, &[i32], &[i32])]) -> ClusterView {
         let broker = |id| {
             let host = "h".to_owned();
             let replication = "h:9092".to_owned();
@@ -360,14 +366,15 @@ pub(crate) mod tests {
             placement: Default::default(),
             version: 0,
         };
-        let mut view = View { brokers: ids(live).into_iter().map(broker).collect(), ..View::default() };
+        let mut view =
+            ClusterView { brokers: ids(live).into_iter().map(broker).collect(), ..ClusterView::default() };
         view.set_topic(&name, Some(topic));
         view
     }
 
-    fn states(view: &View) -> States {
-        let mut states = States::default();
-        states.update(&View::default(), view, BrokerId::new(1), |_| 2);
+    fn states(view: &ClusterView) -> PartitionStateCounts {
+        let mut states = PartitionStateCounts::default();
+        states.update(&ClusterView::default(), view, BrokerId::new(1), |_| 2);
         states
     }
 
@@ -381,7 +388,7 @@ pub(crate) mod tests {
             view(&[1, 2], &[partitions[0], (2, &[2, 1], &[2]), partitions[2]]),
             view(&[1, 2], &[(1, &[1, 3], &[1]), partitions[1], (3, &[3, 1], &[3, 1])]),
             view(&[1], &partitions),
-            View { deletions: [TopicName::new("pay")].into(), ..view(&[1, 2], &partitions) },
+            ClusterView { deletions: [TopicName::new("pay")].into(), ..view(&[1, 2], &partitions) },
         ];
         for (before, after) in views.iter().flat_map(|before| views.iter().map(move |after| (before, after)))
         {

@@ -3,11 +3,11 @@
 use loggos_control::links::LinkWatcher;
 use tokio::sync::watch;
 
-use crate::api::Context;
+use crate::api::BrokerContext;
 
 /// The task that probes the links until `stopping` changes.
 pub(crate) fn task(
-    context: &Context,
+    context: &BrokerContext,
     mut stopping: watch::Receiver<bool>,
 ) -> impl Future<Output = ()> + use<> {
     let watcher = LinkWatcher {

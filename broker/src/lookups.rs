@@ -7,7 +7,7 @@ use loggos_protocol::address::host_and_port;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::network::{NetworkProblem, NetworkProblemKind};
 
-use crate::metadata::{Metadata, View};
+use crate::metadata::{ClusterView, Metadata};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -26,7 +26,7 @@ pub(crate) async fn run(me: BrokerId, metadata: Metadata) {
 
 /// The other brokers whose DNS lookups are slow or fail. Starts the lookups that are due, without waiting for
 /// them.
-pub(crate) fn problems(me: BrokerId, view: &View) -> Vec<NetworkProblem> {
+pub(crate) fn problems(me: BrokerId, view: &ClusterView) -> Vec<NetworkProblem> {
     let mut problems = Vec::new();
     for (id, broker) in view.brokers.iter().filter(|(id, _)| **id != me) {
         if let Some((host, _)) = host_and_port(&broker.replication)

@@ -15,11 +15,11 @@ use parking_lot::Mutex;
 use tokio::time::sleep;
 
 use crate::controller::Admin;
-use crate::controller::election::Elected;
+use crate::controller::election::LeaderAndIsr;
 use crate::log::{FutureLog, LogError};
-use crate::log_dirs::{Directory, PartitionKey};
-use crate::partition::table::Move;
-use crate::partition::{Partition, Table};
+use crate::log_dirs::{OnlineDirectory, ReplicaKey};
+use crate::partition::table::LogDirMove;
+use crate::partition::{Partition, ReplicaManager};
 use crate::tasks::blocking;
 
 loggos_metrics::declare! {
@@ -34,22 +34,22 @@ const PAUSE: Duration = Duration::from_millis(50);
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that moves replicas into the log directory `target`.
-pub(crate) struct Mover {
-    pub table: Arc<Table>,
-    pub target: Arc<Directory>,
+pub(crate) struct LogDirMover {
+    pub table: Arc<ReplicaManager>,
+    pub target: Arc<OnlineDirectory>,
     pub admin: Admin,
     /// The throttle of `replica.alter.log.dirs.io.max.bytes.per.second`, which all log directories share.
     pub throttle: Arc<Mutex<TokenBucket>>,
 }
 
 /// A move in progress: the source replica, and the future log that it is copied into.
-struct Copying {
+struct ReplicaCopy {
     partition: Arc<Partition>,
     future: Arc<Mutex<FutureLog>>,
     has_caught_up: bool,
 }
 
-impl Copying {
+impl ReplicaCopy {
     async fn run<T: Send + 'static>(
         &self,
         work: fn(&mut FutureLog) -> Result<T, LogError>,
@@ -59,7 +59,7 @@ impl Copying {
     }
 }
 
-impl Mover {
+impl LogDirMover {
     pub async fn run(self) {
         let mut requests = self.table.move_requests.subscribe();
         let mut copies = BTreeMap::new();
@@ -87,7 +87,7 @@ impl Mover {
 
     /// Creates and discards future logs so that exactly the requested moves have one. The future logs also
     /// tell a restarted broker which moves to resume. Returns whether any move is requested.
-    async fn follow_requests(&self, copies: &mut BTreeMap<PartitionKey, Copying>) -> bool {
+    async fn follow_requests(&self, copies: &mut BTreeMap<ReplicaKey, ReplicaCopy>) -> bool {
         let requested = BTreeMap::from_iter(self.table.moves_to(&self.target));
         let ended: Vec<_> = copies
             .extract_if(.., |key, one| !requested.contains_key(key) || one.partition.is_closed())
@@ -109,7 +109,7 @@ impl Mover {
                     match blocking(LogError::Closed, move || target.create_future(&source)).await {
                         Ok(future) => {
                             let future = Arc::new(Mutex::new(future));
-                            copies.insert(key, Copying { partition, future, has_caught_up: false });
+                            copies.insert(key, ReplicaCopy { partition, future, has_caught_up: false });
                         }
                         Err(error) => self.give_up(&partition, &error),
                     }
@@ -132,7 +132,7 @@ impl Mover {
 
     /// Copies some batches, and switches to the copy once it has caught up. Returns whether the replica has
     /// moved.
-    async fn step(&self, copying: &mut Copying) -> Result<bool, LogError> {
+    async fn step(&self, copying: &mut ReplicaCopy) -> Result<bool, LogError> {
         // Give up if either directory has failed. A failed source directory could not delete its log after
         // the switch.
         if let Some(error) =
@@ -146,7 +146,7 @@ impl Mover {
             copying.run(|future| Ok((future.copy(STEP_BYTES)?, future.size(), future.lag()))).await?;
         MOVED_BYTES_TOTAL.increment(bytes as u64);
         self.throttle.lock().take(bytes as f64, Instant::now());
-        let progress = Move { target: self.target.index, size, lag };
+        let progress = LogDirMove { target: self.target.index, size, lag };
         self.table.update_move(copying.partition.key(), &self.target, Some(progress));
 
         if bytes >= STEP_BYTES {
@@ -182,7 +182,7 @@ impl Mover {
 
     /// Switches a leader replica while its producers are paused, so that no request fails unless the
     /// followers lag.
-    async fn switch_leader(&self, copying: &Copying) -> Result<(), LogError> {
+    async fn switch_leader(&self, copying: &ReplicaCopy) -> Result<(), LogError> {
         let source = &copying.partition;
         let log = source.log();
         let _pause = self.table.producer_pauses.begin(log.id());
@@ -201,7 +201,7 @@ impl Mover {
         Ok(())
     }
 
-    async fn switch(&self, copying: &Copying) -> Result<(), LogError> {
+    async fn switch(&self, copying: &ReplicaCopy) -> Result<(), LogError> {
         let partition = &copying.partition;
         let completed = async {
             let copy = copying.run(FutureLog::complete).await?;
@@ -264,7 +264,7 @@ impl Mover {
                 return;
             };
 
-            let elected = Elected {
+            let elected = LeaderAndIsr {
                 leader: state.leader,
                 leader_epoch: state.leader_epoch.next(),
                 isr: state.isr.clone(),

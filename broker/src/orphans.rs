@@ -9,8 +9,10 @@ use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 use loggos_registry::clock;
 
 use crate::log::ProducerState;
-use crate::partition::{Partition, Table};
-use crate::transaction::{OpenTransaction, Outcome, Participant, Producer, Transactions};
+use crate::partition::{Partition, ReplicaManager};
+use crate::transaction::{
+    Outcome, Participant, Producer, SuspectedHangingTransaction, TransactionCoordinator,
+};
 
 loggos_metrics::declare! {
     TRANSACTIONS_OVERDUE: Gauge(Count) = "loggos_transactions_overdue",
@@ -24,7 +26,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(1);
 const INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 /// A transaction that has been open for longer than `transaction.max.timeout.ms`.
-struct Overdue {
+struct OverdueTransaction {
     partition: Arc<Partition>,
     producer_id: ProducerId,
     state: ProducerState,
@@ -32,7 +34,7 @@ struct Overdue {
 
 /// Periodically checks the partitions that this broker leads for hanging transactions, until the task is
 /// aborted.
-pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
+pub(crate) async fn run(table: Arc<ReplicaManager>, transactions: Arc<TransactionCoordinator>) {
     loop {
         let limit = table.configs().transaction_max_timeout;
         tokio::time::sleep(limit.clamp(INTERVAL_MIN, INTERVAL_MAX)).await;
@@ -45,7 +47,7 @@ pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
         // Age alone never ends a transaction: the transaction records in the registry decide, with an outcome
         // for each entry of `open`. `end_orphan` refuses if the producer has since written or received a
         // marker.
-        let open: Vec<_> = overdue.iter().map(Overdue::as_open_transaction).collect();
+        let open: Vec<_> = overdue.iter().map(OverdueTransaction::as_open_transaction).collect();
         match transactions.find_orphans(&open).await {
             Ok(outcomes) => {
                 for (orphan, outcome) in overdue.iter().zip(outcomes) {
@@ -61,13 +63,13 @@ pub(crate) async fn run(table: Arc<Table>, transactions: Arc<Transactions>) {
     }
 }
 
-fn opened_before(table: &Table, time: Timestamp) -> Vec<Overdue> {
+fn opened_before(table: &ReplicaManager, time: Timestamp) -> Vec<OverdueTransaction> {
     let mut overdue = Vec::new();
     for partition in table.responsive().iter().filter(|partition| partition.leads()) {
         let producers = partition.log().producers();
         let old =
             producers.states().filter(|(_, state)| state.transaction.is_some_and(|open| open.since < time));
-        overdue.extend(old.map(|(id, state)| Overdue {
+        overdue.extend(old.map(|(id, state)| OverdueTransaction {
             partition: Arc::clone(partition),
             producer_id: *id,
             state: state.clone(),
@@ -76,9 +78,9 @@ fn opened_before(table: &Table, time: Timestamp) -> Vec<Overdue> {
     overdue
 }
 
-impl Overdue {
-    fn as_open_transaction(&self) -> OpenTransaction {
-        OpenTransaction {
+impl OverdueTransaction {
+    fn as_open_transaction(&self) -> SuspectedHangingTransaction {
+        SuspectedHangingTransaction {
             producer: Producer { id: self.producer_id, epoch: self.state.epoch },
             participant: Participant::Partition(self.partition.topic().clone(), self.partition.id()),
             last_marker: self.state.last_marker.map(|marker| marker.coordinator_epoch),

@@ -8,7 +8,7 @@ use futures::future::join_all;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::disk_health::{DiskHealth, DiskState};
 
-use crate::transaction::Peers;
+use crate::transaction::BrokerConnectionPool;
 
 /// A broker that takes longer than this to respond counts as not having reported.
 const PEER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ impl PeerDisks {
     }
 
     /// Asks each of `brokers` for its disk health, with DescribeLogDirs.
-    pub(crate) async fn request(peers: &Peers, brokers: Vec<BrokerId>) -> Self {
+    pub(crate) async fn request(peers: &BrokerConnectionPool, brokers: Vec<BrokerId>) -> Self {
         let request = &DiskHealth::request().with_topics(Some(Vec::new()));
         let calls = brokers.into_iter().map(|broker| async move {
             let response =

@@ -7,8 +7,8 @@ use loggos_registry::clock;
 
 use crate::config::BrokerConfig;
 use crate::config::keys::broker::loggos_producer_states_max;
-use crate::log::{ProducerCensus, ReplicaProgress, limit_producers};
-use crate::partition::{Partition, Table};
+use crate::log::{ProducerEvictionStats, ReplicaProgress, limit_producers};
+use crate::partition::{Partition, ReplicaManager};
 use crate::tasks;
 
 loggos_metrics::declare! {
@@ -28,7 +28,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// add four times as many states, and all states together may take an eighth of the memory.
 const MEMORY_PER_STATE: u64 = 256 * 5 * 8;
 
-pub(crate) async fn run(table: Arc<Table>) {
+pub(crate) async fn run(table: Arc<ReplicaManager>) {
     let growths: Vec<_> = table.dirs().open.iter().map(|dir| dir.producer_growth()).collect();
     let mut warned_at = None::<Instant>;
     loop {
@@ -65,7 +65,7 @@ fn limit_under(configs: &BrokerConfig) -> usize {
     }
 }
 
-fn evict(table: &Table, limit: usize) -> ProducerCensus {
+fn evict(table: &ReplicaManager, limit: usize) -> ProducerEvictionStats {
     let progress = |one: &Partition| ReplicaProgress {
         high_watermark: one.high_watermark(),
         is_in_sync: one.replica.is_in_sync(),

@@ -21,9 +21,9 @@ use tokio::sync::{mpsc, oneshot};
 use crate::dialer::Dialer;
 use crate::lifecycle::replaced_directory;
 use crate::log::LogError;
-use crate::log_dirs::Directory;
+use crate::log_dirs::OnlineDirectory;
 use crate::metadata::Metadata;
-use crate::partition::{Partition, RepairResponse, Table};
+use crate::partition::{Partition, RepairResponse, ReplicaManager};
 use crate::tasks::spawn_blocking;
 
 loggos_metrics::declare! {
@@ -47,19 +47,19 @@ const DEBUGGING_REPLICA_ID: i32 = -2;
 
 /// The task that repairs a log directory's corrupt logs, and retries the logs whose directories could not be
 /// created.
-pub struct Repairer {
+pub struct CorruptionRepairTask {
     pub me: BrokerId,
     pub registry: Registry,
     pub metadata: Metadata,
-    pub table: Arc<Table>,
-    pub dir: Arc<Directory>,
+    pub table: Arc<ReplicaManager>,
+    pub dir: Arc<OnlineDirectory>,
     pub dialer: Dialer,
 }
 
 /// The connections to other brokers during one round; `None` for a broker that has failed in this round.
 type Connections = BTreeMap<BrokerId, Option<Connection>>;
 
-impl Repairer {
+impl CorruptionRepairTask {
     pub async fn run(self) {
         let mut tried = Instant::now();
         let mut report_at = Instant::now();

@@ -7,9 +7,9 @@ use std::time::Duration;
 use loggos_protocol::ids::Offset;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::log::{LogError, ScrubPosition, Scrubbed};
-use crate::log_dirs::Directory;
-use crate::partition::Table;
+use crate::log::{LogError, ScrubPosition, ScrubResult};
+use crate::log_dirs::OnlineDirectory;
+use crate::partition::ReplicaManager;
 use crate::tasks::{spawn_blocking, spawn_in_background};
 
 loggos_metrics::declare! {
@@ -28,7 +28,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(10);
 const SAVE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Scrubs the logs of `dir` repeatedly, until the task is aborted.
-pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
+pub async fn run(table: Arc<ReplicaManager>, dir: Arc<OnlineDirectory>) {
     let mut scrubber = Scrubber { table, dir, saved_at: Instant::now() };
     scrubber.pause(START_DELAY).await;
     loop {
@@ -38,8 +38,8 @@ pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
 }
 
 struct Scrubber {
-    table: Arc<Table>,
-    dir: Arc<Directory>,
+    table: Arc<ReplicaManager>,
+    dir: Arc<OnlineDirectory>,
     saved_at: Instant,
 }
 
@@ -113,14 +113,14 @@ impl Scrubber {
                     .and_then(|found| log.repairer().survey().map(|()| found))
             });
             match scrubbed.await {
-                Ok(Ok(Scrubbed::Intact { next, bytes })) => {
+                Ok(Ok(ScrubResult::Intact { next, bytes })) => {
                     at = next;
                     SCRUBBED_BYTES.increment(bytes as u64);
                     let cost = bytes.max(READ_COST_BYTES);
                     sleep(loggos_scheduler::pause_after(device, began.elapsed(), cost, Some(rate))).await;
                 }
                 // The scan after the read has recorded the hole, so the next read skips the corrupt batch.
-                Ok(Ok(Scrubbed::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}
+                Ok(Ok(ScrubResult::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}
                 Ok(Ok(_) | Err(LogError::Closed)) | Err(_) => return None,
                 // Retention or a truncation has removed the offset meanwhile.
                 Ok(Err(LogError::OutOfRange { .. })) => return Some((topic_id, partition, at)),

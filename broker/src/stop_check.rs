@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::dialer::Dialer;
 use crate::health::list;
-use crate::metadata::{Metadata, View};
-use crate::partition::Table;
+use crate::metadata::{ClusterView, Metadata};
+use crate::partition::ReplicaManager;
 
 /// How long another broker may take to respond. This is below the 2 s for which `loggos health` waits.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
@@ -46,7 +46,7 @@ pub struct StopCheck {
     pub(crate) me: BrokerId,
     pub(crate) metadata: Metadata,
     /// Weak, so that a check in flight keeps no log open after the shutdown.
-    pub(crate) table: Weak<Table>,
+    pub(crate) table: Weak<ReplicaManager>,
     pub(crate) dialer: Dialer,
 }
 
@@ -90,7 +90,7 @@ impl StopCheck {
 /// Groups by risk the `unreplicated` partitions, and the partitions whose ISR includes `me` and too few of
 /// the responding `others`.
 fn at_risk(
-    view: &View,
+    view: &ClusterView,
     me: BrokerId,
     others: &BTreeSet<BrokerId>,
     unreplicated: &BTreeSet<TopicPartition>,
@@ -140,7 +140,7 @@ mod tests {
     use crate::health::tests::view;
     use crate::metadata::TopicView;
 
-    fn require_two_in_sync(view: &mut View) {
+    fn require_two_in_sync(view: &mut ClusterView) {
         let mut topic = TopicView::clone(view.topics.values().next().unwrap());
         topic.configs.insert("min.insync.replicas".to_owned(), "2".to_owned());
         let name = topic.name.clone();
@@ -148,11 +148,11 @@ mod tests {
     }
 
     /// The risks that broker 1 reports while the brokers in `others` respond.
-    fn risks(view: &View, others: &[i32]) -> Vec<String> {
+    fn risks(view: &ClusterView, others: &[i32]) -> Vec<String> {
         risks_with_unreplicated(view, others, &[])
     }
 
-    fn risks_with_unreplicated(view: &View, others: &[i32], unreplicated: &[i32]) -> Vec<String> {
+    fn risks_with_unreplicated(view: &ClusterView, others: &[i32], unreplicated: &[i32]) -> Vec<String> {
         let others = others.iter().copied().map(BrokerId::new).collect();
         let unreplicated = unreplicated.iter().map(|id| TopicPartition::new("pay", PartitionId::new(*id)));
         let found = at_risk(view, BrokerId::new(1), &others, &unreplicated.collect());

@@ -19,10 +19,10 @@ use tokio::time::Instant;
 
 use crate::config::TopicConfig;
 use crate::dialer::Dialer;
-use crate::log::{Comparison, Evidence, LeaderRead, LogId, Stray, StrayKind};
-use crate::log_dirs::Directory;
-use crate::metadata::{Metadata, PartitionView, View};
-use crate::partition::Table;
+use crate::log::{DeletionReason, LeaderRead, LogId, Stray, StrayComparison, StrayKind};
+use crate::log_dirs::OnlineDirectory;
+use crate::metadata::{ClusterView, Metadata, PartitionView};
+use crate::partition::ReplicaManager;
 use crate::repair::{FETCH_TIMEOUT, FETCH_VERSION, request_for};
 use crate::tasks::spawn_blocking;
 use crate::tier_tasks::is_tiered;
@@ -40,13 +40,13 @@ const COMPARISON_PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) struct StraySweeper {
     pub registry: Registry,
     pub metadata: Metadata,
-    pub table: Arc<Table>,
-    pub dir: Arc<Directory>,
+    pub table: Arc<ReplicaManager>,
+    pub dir: Arc<OnlineDirectory>,
     pub dialer: Dialer,
 }
 
 /// When a stray log is next compared with the leader of `epoch`.
-struct Attempts {
+struct ComparisonBackoff {
     epoch: LeaderEpoch,
     pause: Duration,
     due: Instant,
@@ -99,9 +99,9 @@ impl StraySweeper {
     /// Runs one round of deletions. Returns the stray logs that are left.
     async fn sweep(
         &self,
-        view: &View,
+        view: &ClusterView,
         lists_all: bool,
-        attempts: &mut BTreeMap<PathBuf, Attempts>,
+        attempts: &mut BTreeMap<PathBuf, ComparisonBackoff>,
     ) -> Vec<Stray> {
         let dir = Arc::clone(&self.dir);
         let listing = spawn_blocking(move || {
@@ -122,7 +122,7 @@ impl StraySweeper {
         for stray in strays {
             let Some(id) = &stray.id else { continue };
             let deletion = deleted.get(&id.topic_id);
-            if let Some(evidence) = deletion.and_then(|deletion| Evidence::of_deletion(id, *deletion)) {
+            if let Some(evidence) = deletion.and_then(|deletion| DeletionReason::of_deletion(id, *deletion)) {
                 self.drop_stray(stray, evidence).await;
                 continue;
             }
@@ -131,7 +131,7 @@ impl StraySweeper {
             if stray.kind != StrayKind::Replica || self.awaits_adoption(id, partition) {
                 continue;
             }
-            if let Some(evidence) = Evidence::of_empty_stray(&stray) {
+            if let Some(evidence) = DeletionReason::of_empty_stray(&stray) {
                 self.drop_stray(stray, evidence).await;
             } else if stray.bytes > 0 && is_due(attempts, &stray, partition) {
                 self.compare(stray, view, &mut connections).await;
@@ -149,7 +149,7 @@ impl StraySweeper {
             && self.table.get_by_id(id.topic_id, id.partition).is_none()
     }
 
-    async fn drop_stray(&self, stray: Stray, evidence: Evidence) {
+    async fn drop_stray(&self, stray: Stray, evidence: DeletionReason) {
         let dir = Arc::clone(&self.dir);
         if let Ok(Err(error)) = spawn_blocking(move || dir.drop_stray(&stray, evidence)).await {
             tracing::warn!(%error, "a stray replica can't be removed; retrying");
@@ -158,7 +158,7 @@ impl StraySweeper {
 
     /// Compares a stray log with the partition's leader on a blocking thread, and sends the fetches that the
     /// comparison asks for. The stray log is deleted if the leader has its batches.
-    async fn compare(&self, stray: Stray, view: &View, connections: &mut Connections) {
+    async fn compare(&self, stray: Stray, view: &ClusterView, connections: &mut Connections) {
         let Some(id) = stray.id.clone() else { return };
         let Some((topic, partition)) = view.topic_by_id(id.topic_id).zip(partition_of(view, &id)) else {
             return;
@@ -175,7 +175,7 @@ impl StraySweeper {
                 requests.blocking_send((offset, respond)).ok()?;
                 response.blocking_recv().ok()?
             };
-            dir.drop_if_held(&stray, Comparison { is_leader_alone, is_compacted, unclean_epoch, read })
+            dir.drop_if_held(&stray, StrayComparison { is_leader_alone, is_compacted, unclean_epoch, read })
         });
 
         while let Some((offset, respond)) = requested.recv().await {
@@ -235,12 +235,16 @@ fn from_tier(mut request: FetchRequest) -> FetchRequest {
     request.with_min_bytes(1).with_max_wait_ms(FETCH_TIMEOUT.as_millis() as i32 / 2)
 }
 
-fn partition_of<'a>(view: &'a View, id: &LogId) -> Option<&'a PartitionView> {
+fn partition_of<'a>(view: &'a ClusterView, id: &LogId) -> Option<&'a PartitionView> {
     view.topic_by_id(id.topic_id)?.partitions.get(&id.partition)
 }
 
 /// Whether a stray log should be compared with its leader now. If so, records the attempt for the backoff.
-fn is_due(attempts: &mut BTreeMap<PathBuf, Attempts>, stray: &Stray, partition: &PartitionView) -> bool {
+fn is_due(
+    attempts: &mut BTreeMap<PathBuf, ComparisonBackoff>,
+    stray: &Stray,
+    partition: &PartitionView,
+) -> bool {
     if partition.leader == BrokerId::NONE {
         return false;
     }
@@ -252,13 +256,13 @@ fn is_due(attempts: &mut BTreeMap<PathBuf, Attempts>, stray: &Stray, partition: 
         Some(last) => (last.pause * 2).min(COMPARISON_PAUSE_MAX),
         None => COMPARISON_PAUSE_MIN,
     };
-    attempts.insert(stray.path.clone(), Attempts { epoch, pause, due: now + pause });
+    attempts.insert(stray.path.clone(), ComparisonBackoff { epoch, pause, due: now + pause });
     true
 }
 
 /// Whether a stray log's topic has been deleted since `before`, or a stray replica's partition has a new
 /// leader epoch.
-fn has_news(strays: &[Stray], before: &View, now: &View) -> bool {
+fn has_news(strays: &[Stray], before: &ClusterView, now: &ClusterView) -> bool {
     if now.topic_changes(before).next().is_none() {
         return false;
     }

@@ -50,30 +50,30 @@ impl Supervisor {
 
 /// The background task on whose behalf some work runs.
 #[derive(Clone)]
-struct Owner {
+struct OwningTask {
     name: &'static str,
     supervisor: Arc<Supervisor>,
 }
 
 tokio::task_local! {
-    static OWNER: Option<Owner>;
+    static OWNER: Option<OwningTask>;
 }
 
-fn current_owner() -> Option<Owner> {
+fn current_owner() -> Option<OwningTask> {
     OWNER.try_with(Clone::clone).ok().flatten()
 }
 
 /// Reports a panic as the owning task's failure, and then resumes the panic.
-fn report_panic<T>(owner: Option<&Owner>, outcome: std::thread::Result<T>) -> T {
+fn report_panic<T>(owner: Option<&OwningTask>, outcome: std::thread::Result<T>) -> T {
     outcome.unwrap_or_else(|panic| {
-        if let Some(Owner { name, supervisor }) = owner {
+        if let Some(OwningTask { name, supervisor }) = owner {
             supervisor.report(TaskFailure::Panicked(name));
         }
         resume_unwind(panic)
     })
 }
 
-async fn run_for<T>(owner: Option<Owner>, work: BoxFuture<'static, T>) -> T {
+async fn run_for<T>(owner: Option<OwningTask>, work: BoxFuture<'static, T>) -> T {
     let outcome = OWNER.scope(owner.clone(), AssertUnwindSafe(work).catch_unwind()).await;
     report_panic(owner.as_ref(), outcome)
 }
@@ -113,12 +113,12 @@ pub(crate) fn spawn_in_background<T: Send + 'static>(
 }
 
 /// The background tasks of one broker. Dropping this aborts them.
-pub(crate) struct Tasks {
+pub(crate) struct SupervisedTasks {
     running: JoinSet<()>,
     supervisor: Arc<Supervisor>,
 }
 
-impl Tasks {
+impl SupervisedTasks {
     /// `on_failure` is called on the thread of the failing task, so it doesn't depend on any other task's
     /// progress.
     pub fn new(on_failure: Box<dyn Fn(TaskFailure) + Send + Sync>) -> Self {
@@ -152,7 +152,7 @@ impl Tasks {
 
         let supervisor = Arc::clone(&self.supervisor);
         self.running.spawn(async move {
-            run_for(Some(Owner { name, supervisor: Arc::clone(&supervisor) }), work).await;
+            run_for(Some(OwningTask { name, supervisor: Arc::clone(&supervisor) }), work).await;
             if is_endless {
                 supervisor.report(TaskFailure::Ended(name));
             }
@@ -171,7 +171,7 @@ impl Tasks {
     }
 }
 
-impl Drop for Tasks {
+impl Drop for SupervisedTasks {
     fn drop(&mut self) {
         *self.supervisor.phase.lock() = Phase::Stopped;
     }
@@ -213,9 +213,12 @@ mod tests {
 
     use super::*;
 
-    fn tasks() -> (Tasks, mpsc::UnboundedReceiver<TaskFailure>) {
+    fn tasks() -> (SupervisedTasks, mpsc::UnboundedReceiver<TaskFailure>) {
         let (report, failures) = mpsc::unbounded_channel();
-        (Tasks::new(Box::new(move |failure| report.send(failure).expect("the test listens"))), failures)
+        (
+            SupervisedTasks::new(Box::new(move |failure| report.send(failure).expect("the test listens"))),
+            failures,
+        )
     }
 
     #[tokio::test]

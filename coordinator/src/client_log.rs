@@ -24,7 +24,7 @@ const KEYS_MAX: usize = 4096;
 
 /// Why a client is rejected, disconnected or warned about. The `Display` text includes the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Reason {
+pub(crate) enum ClientProblem {
     /// A request exceeds the frame limit.
     TooLong { bytes: usize, most: usize },
     /// The client speaks HTTP.
@@ -86,7 +86,7 @@ pub(crate) enum Reason {
 /// The default of `jute.maxbuffer` in Java clients, in bytes.
 const JAVA_RESPONSE_MAX: usize = 0xf_ffff;
 
-impl Reason {
+impl ClientProblem {
     /// The reason for a connection whose first bytes are no valid frame length.
     pub fn of_first_bytes(begins: [u8; 4]) -> Self {
         const METHODS: [&[u8; 4]; 9] =
@@ -109,7 +109,7 @@ impl Reason {
     }
 }
 
-impl fmt::Display for Reason {
+impl fmt::Display for ClientProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLong { bytes, most } => write!(
@@ -211,7 +211,7 @@ impl fmt::Display for Reason {
 #[derive(Clone, Debug)]
 pub(crate) struct ClientLog(Arc<Mutex<LogLimiter<Key>>>);
 
-type Key = (IpAddr, Discriminant<Reason>);
+type Key = (IpAddr, Discriminant<ClientProblem>);
 
 impl Default for ClientLog {
     fn default() -> Self {
@@ -222,18 +222,18 @@ impl Default for ClientLog {
 impl ClientLog {
     /// Applies the rate limit. Returns `None` if the line is suppressed, or else how many lines were
     /// suppressed before it.
-    fn admit(&self, address: IpAddr, why: &Reason, now: Instant) -> Option<u64> {
+    fn admit(&self, address: IpAddr, why: &ClientProblem, now: Instant) -> Option<u64> {
         Some(self.0.lock().admit((address, discriminant(why)), now)?.total)
     }
 
     /// Logs a reason, unless the rate limit suppresses it.
-    pub fn report(&self, peer: SocketAddr, why: &Reason) {
+    pub fn report(&self, peer: SocketAddr, why: &ClientProblem) {
         let Some(suppressed) = self.admit(peer.ip().to_canonical(), why, Instant::now()) else { return };
         let suppressed = (suppressed > 0).then_some(suppressed);
         let what = match why {
-            Reason::OverQuota { .. } => "a client exceeds a quota",
-            Reason::LongResponse { .. } => "a client may close its connection",
-            Reason::NoLogin | Reason::Forbidden { .. } => "a client's request is denied",
+            ClientProblem::OverQuota { .. } => "a client exceeds a quota",
+            ClientProblem::LongResponse { .. } => "a client may close its connection",
+            ClientProblem::NoLogin | ClientProblem::Forbidden { .. } => "a client's request is denied",
             _ => "a client's connection is closed",
         };
         if why.is_expected() {
@@ -259,22 +259,23 @@ mod tests {
         let limit = ClientLog::default();
         let begin = Instant::now();
         let day = 24 * 3600;
-        let lines = (0..day)
-            .filter_map(|second| limit.admit(address(1), &Reason::Http, begin + Duration::from_secs(second)));
+        let lines = (0..day).filter_map(|second| {
+            limit.admit(address(1), &ClientProblem::Http, begin + Duration::from_secs(second))
+        });
         let lines: Vec<u64> = lines.collect();
         assert_eq!(lines.len(), 11);
         assert_eq!((lines[0], lines[1], lines[2]), (0, 59, 119));
         // Other reasons and other addresses are limited separately.
         let now = begin + Duration::from_secs(day);
-        assert!(limit.admit(address(1), &Reason::TooLong { bytes: 2, most: 1 }, now).is_some());
-        assert!(limit.admit(address(2), &Reason::Http, now).is_some());
+        assert!(limit.admit(address(1), &ClientProblem::TooLong { bytes: 2, most: 1 }, now).is_some());
+        assert!(limit.admit(address(2), &ClientProblem::Http, now).is_some());
     }
 
     #[test]
     fn many_clients_cause_few_lines() {
         let limit = ClientLog::default();
         let begin = Instant::now();
-        let why = Reason::SessionGone { session: 1 };
+        let why = ClientProblem::SessionGone { session: 1 };
         let lines = (0..=255).filter(|last| limit.admit(address(*last), &why, begin).is_some()).count();
         assert_eq!(lines, LINES_MAX);
         assert_eq!(
@@ -285,9 +286,9 @@ mod tests {
 
     #[test]
     fn the_first_bytes_identify_a_wrong_protocol() {
-        assert_eq!(Reason::of_first_bytes(*b"GET "), Reason::Http);
-        assert_eq!(Reason::of_first_bytes([0x16, 3, 1, 2]), Reason::Tls);
-        let unknown = Reason::of_first_bytes(*b"SSH-").to_string();
+        assert_eq!(ClientProblem::of_first_bytes(*b"GET "), ClientProblem::Http);
+        assert_eq!(ClientProblem::of_first_bytes([0x16, 3, 1, 2]), ClientProblem::Tls);
+        let unknown = ClientProblem::of_first_bytes(*b"SSH-").to_string();
         assert!(unknown.contains("'SSH-'"), "{unknown}");
     }
 }

@@ -9,7 +9,7 @@ use loggos_protocol::address::{host_and_port, is_loopback};
 use loggos_protocol::zookeeper::{USUAL_SESSION_MIN_MS, is_meant_session_ms};
 use loggos_storage::disk::{Disk, FsDisk};
 
-use crate::error::{CoordinatorError, Unusable};
+use crate::error::{CoordinatorError, UnusableMember};
 use crate::ledger::{JOURNAL_FILE_BYTES, read_last_membership};
 use crate::paxos::membership::{VOTERS_LIMIT, ZONE_LIMIT};
 
@@ -61,7 +61,7 @@ pub struct CoordinatorOptions {
     pub peer_advertise: Option<String>,
     /// Why the previous server on this directory had to stop, if its data is unusable. This server then joins
     /// under a new id.
-    pub unusable: Option<Unusable>,
+    pub unusable: Option<UnusableMember>,
     /// Called with the reason why the server is not a member yet, worded as in the log.
     pub on_waiting: WaitingObserver,
     /// All servers of a new ensemble; empty for a standalone server.
@@ -259,9 +259,9 @@ impl CoordinatorOptions {
     }
 
     /// The engine's settings.
-    pub(crate) fn engine(&self) -> crate::paxos::event::Options {
-        let default = crate::paxos::event::Options::default();
-        crate::paxos::event::Options {
+    pub(crate) fn engine(&self) -> crate::paxos::event::PaxosOptions {
+        let default = crate::paxos::event::PaxosOptions::default();
+        crate::paxos::event::PaxosOptions {
             // A longer heartbeat suggests a slow link, on which the default resend timeout would send
             // everything twice.
             resend: default.resend.max(self.heartbeat * 2),

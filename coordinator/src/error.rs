@@ -62,7 +62,7 @@ pub enum CoordinatorError {
 /// and moves the old files aside.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("{cause}")]
-pub struct Unusable {
+pub struct UnusableMember {
     pub server: ServerId,
     pub cause: UnusableCause,
     /// Peer addresses of the member's ensemble, which its directory may not know.
@@ -89,10 +89,10 @@ pub enum DriverError {
     #[error(transparent)]
     Ledger(#[from] LedgerError),
     #[error(transparent)]
-    Unusable(#[from] Unusable),
+    Unusable(#[from] UnusableMember),
     /// A safety rule of Paxos was violated, and continuing could overwrite chosen values.
     #[error("the servers disagree: {0}; stopping, so that nothing is overwritten")]
-    Violation(#[from] crate::paxos::event::Violation),
+    Violation(#[from] crate::paxos::event::SafetyViolation),
     /// The engine installs a snapshot that the driver has not received.
     #[error("the snapshot of slot {0} isn't there")]
     NoSnapshot(crate::paxos::ballot::Slot),
@@ -238,7 +238,7 @@ pub enum OperatorError {
 
 /// Why a server can't follow a change of the security policy. The text follows the server's name.
 #[derive(Debug, thiserror::Error)]
-pub enum NotReady {
+pub enum PolicyChangeBlocker {
     #[error("has no cluster secret yet")]
     NoSecret,
     #[error("has another cluster secret")]

@@ -51,18 +51,19 @@ mod wire;
 pub use config::CoordinatorOptions;
 pub use driver::{EnsembleStatus, MemberStatus};
 pub use error::{
-    CoordinatorError, DriverError, LedgerError, NotReady, OperatorError, Unusable, UnusableCause,
+    CoordinatorError, DriverError, LedgerError, OperatorError, PolicyChangeBlocker, UnusableCause,
+    UnusableMember,
 };
 pub use health::{EnsembleHealth, MemberHealth, QuorumRisk};
 pub use mode::ServerMode;
 pub use operator::Operator;
 pub use security_status::{SecurityStatus, security_status};
-pub use start::{Coordinator, CoordinatorHandle};
+pub use start::{CoordinationServer, CoordinatorHandle};
 
 /// Runs the private decoders of the peer ports, for the target in `tests/fuzz/`. Not part of the API.
 #[doc(hidden)]
 pub fn fuzz_peer_handshake(frame: bytes::Bytes) {
-    use peer::handshake::{Hello, PeerRequest, PeerResponse, Welcome};
-    let _ = (Hello::decode(frame.clone()), Welcome::decode(frame.clone()));
+    use peer::handshake::{PeerHello, PeerRequest, PeerResponse, PeerWelcome};
+    let _ = (PeerHello::decode(frame.clone()), PeerWelcome::decode(frame.clone()));
     let _ = (PeerRequest::decode(frame.clone()), PeerResponse::decode(frame));
 }

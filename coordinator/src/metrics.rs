@@ -50,9 +50,9 @@ loggos_metrics::declare! {
 
 /// The metric handles for read and write requests. They are cached, because a lookup costs more than an
 /// update.
-pub(crate) struct Requests([(Counter, Histogram); 2]);
+pub(crate) struct ZkRequestMetrics([(Counter, Histogram); 2]);
 
-impl Default for Requests {
+impl Default for ZkRequestMetrics {
     fn default() -> Self {
         Self(
             ["read", "write"]
@@ -61,7 +61,7 @@ impl Default for Requests {
     }
 }
 
-impl Requests {
+impl ZkRequestMetrics {
     pub fn record(&self, write: bool, took: Duration) {
         let (count, seconds) = &self.0[usize::from(write)];
         count.increment(1);
@@ -71,18 +71,18 @@ impl Requests {
 
 /// The metrics of the ledger's durable writes.
 #[derive(Clone)]
-pub(crate) struct Groups {
+pub(crate) struct LedgerWriteMetrics {
     entries: Histogram,
     seconds: Histogram,
 }
 
-impl Default for Groups {
+impl Default for LedgerWriteMetrics {
     fn default() -> Self {
         Self { entries: GROUP_ENTRIES.handle(), seconds: GROUP_SECONDS.handle() }
     }
 }
 
-impl Groups {
+impl LedgerWriteMetrics {
     pub fn record(&self, entries: usize, took: Duration) {
         self.entries.record(u32::try_from(entries).unwrap_or(u32::MAX));
         self.seconds.record(took.as_secs_f64());

@@ -8,17 +8,17 @@ use loggos_boxed::boxed;
 use loggos_trust::Trust;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::driver::{EnsembleStatus, Input};
+use crate::driver::{DriverInput, EnsembleStatus};
 use crate::error::OperatorError;
 use crate::health::QuorumRisk;
 use crate::mode::ServerMode;
 use crate::paxos::ballot::ServerId;
-use crate::paxos::event::Identity;
-use crate::paxos::membership::{Change, Config, Role, apply_change};
+use crate::paxos::event::ServerIdentity;
+use crate::paxos::membership::{EnsembleConfig, EnsembleRole, MembershipChange, apply_change};
 use crate::peer::handshake::{PeerRequest, PeerResponse};
 use crate::peer::listener::PendingRequest;
 use crate::peer::send_request;
-use crate::wire::four_letter::{self, Word};
+use crate::wire::four_letter::{self, FourLetterWord};
 
 /// The most redirects that an operator's request follows.
 const REDIRECTS_MAX: usize = 4;
@@ -35,8 +35,8 @@ const TRANSFER_POLL: Duration = Duration::from_millis(10);
 /// The administrative interface of a running server.
 #[derive(Clone, Debug)]
 pub struct Operator {
-    pub(crate) inputs: mpsc::Sender<Input>,
-    pub(crate) identity: Identity,
+    pub(crate) inputs: mpsc::Sender<DriverInput>,
+    pub(crate) identity: ServerIdentity,
     pub(crate) trust: Trust,
 }
 
@@ -45,7 +45,7 @@ impl Operator {
     #[boxed]
     pub async fn status(&self) -> Option<EnsembleStatus> {
         let (sender, receiver) = oneshot::channel();
-        self.inputs.send(Input::Status(sender)).await.ok()?;
+        self.inputs.send(DriverInput::Status(sender)).await.ok()?;
         receiver.await.ok()
     }
 
@@ -83,31 +83,31 @@ impl Operator {
     /// or a stopped server.
     #[boxed]
     pub async fn word(&self, word: [u8; 4]) -> Option<String> {
-        self.run_word(Word::of_bytes(&word)?).await
+        self.run_word(FourLetterWord::of_bytes(&word)?).await
     }
 
     /// Sets ZooKeeper's trace mask, which is stored and reported but has no effect.
     #[boxed]
     pub async fn set_trace_mask(&self, mask: i64) -> Option<String> {
-        self.run_word(Word::Stmk(mask)).await
+        self.run_word(FourLetterWord::Stmk(mask)).await
     }
 
-    async fn run_word(&self, word: Word) -> Option<String> {
+    async fn run_word(&self, word: FourLetterWord) -> Option<String> {
         let (sender, receiver) = oneshot::channel();
-        self.inputs.send(Input::Word { word, response: sender }).await.ok()?;
+        self.inputs.send(DriverInput::Word { word, response: sender }).await.ok()?;
         receiver.await.ok().map(|report| four_letter::render(word, &report))
     }
 
     /// Makes these servers the voters.
     pub async fn set_voters(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
-        self.through_leader(PeerRequest::Change(Change::Voters(ids))).await
+        self.through_leader(PeerRequest::Change(MembershipChange::Voters(ids))).await
     }
 
     /// Gives the servers in `add` a vote, and removes the voters in `remove`.
     #[boxed]
     pub async fn amend_voters(&self, add: Vec<u16>, remove: Vec<u16>) -> Result<(), OperatorError> {
-        let change = Change::Amend {
+        let change = MembershipChange::Amend {
             add: add.into_iter().map(ServerId::new).collect(),
             remove: remove.into_iter().map(ServerId::new).collect(),
         };
@@ -122,9 +122,13 @@ impl Operator {
         }
     }
 
-    /// Amends the voters at a leader whose version doesn't know [`Change::Amend`], and so has closed the
-    /// connection. That leader is sent the whole set of voters, computed from its own membership.
-    async fn amend_at_older_leader(&self, leader: String, change: &Change) -> Result<(), OperatorError> {
+    /// Amends the voters at a leader whose version doesn't know [`MembershipChange::Amend`], and so has
+    /// closed the connection. That leader is sent the whole set of voters, computed from its own membership.
+    async fn amend_at_older_leader(
+        &self,
+        leader: String,
+        change: &MembershipChange,
+    ) -> Result<(), OperatorError> {
         let result = send_request(&self.trust, &leader, Some(self.identity), &PeerRequest::Info).await;
         let (response, _) = result.map_err(|source| OperatorError::LeaderUnreachable { leader, source })?;
         let PeerResponse::ServerInfo(info) = response else { return Err(OperatorError::UnexpectedResponse) };
@@ -134,13 +138,13 @@ impl Operator {
 
         let next =
             apply_change(&info.config, change).map_err(|error| OperatorError::Rejected(error.to_string()))?;
-        self.through_leader(PeerRequest::Change(Change::Voters(next.voters()))).await
+        self.through_leader(PeerRequest::Change(MembershipChange::Voters(next.voters()))).await
     }
 
     /// Removes these servers from the ensemble.
     pub async fn remove(&self, ids: impl IntoIterator<Item = u16>) -> Result<(), OperatorError> {
         let ids = ids.into_iter().map(ServerId::new).collect();
-        self.through_leader(PeerRequest::Change(Change::Remove(ids))).await
+        self.through_leader(PeerRequest::Change(MembershipChange::Remove(ids))).await
     }
 
     /// Removes servers, and makes the voters in `demoted` learners, in one change. So a voter can leave
@@ -159,22 +163,22 @@ impl Operator {
             return Err(OperatorError::Rejected("an even number of voters would remain".to_owned()));
         }
 
-        self.through_leader(PeerRequest::Change(Change::Roles(roles))).await
+        self.through_leader(PeerRequest::Change(MembershipChange::Roles(roles))).await
     }
 
     /// Checks these voters against the members that this server knows, and changes nothing.
     #[boxed]
     pub async fn validate_voters(&self, ids: &[u16]) -> Result<(), OperatorError> {
-        self.validate(&Change::Voters(ids.iter().copied().map(ServerId::new).collect())).await
+        self.validate(&MembershipChange::Voters(ids.iter().copied().map(ServerId::new).collect())).await
     }
 
     /// Checks a removal against the members that this server knows, and changes nothing.
     #[boxed]
     pub async fn validate_removal(&self, ids: &[u16]) -> Result<(), OperatorError> {
-        self.validate(&Change::Remove(ids.iter().copied().map(ServerId::new).collect())).await
+        self.validate(&MembershipChange::Remove(ids.iter().copied().map(ServerId::new).collect())).await
     }
 
-    async fn validate(&self, change: &Change) -> Result<(), OperatorError> {
+    async fn validate(&self, change: &MembershipChange) -> Result<(), OperatorError> {
         let config = self.known_config().await?;
         apply_change(&config, change).map(drop).map_err(|error| OperatorError::Rejected(error.to_string()))
     }
@@ -217,7 +221,7 @@ impl Operator {
     }
 
     /// The membership as this server knows it.
-    async fn known_config(&self) -> Result<Config, OperatorError> {
+    async fn known_config(&self) -> Result<EnsembleConfig, OperatorError> {
         match self.request_here(PeerRequest::Info).await? {
             PeerResponse::ServerInfo(info) => Ok(info.config),
             _ => Err(OperatorError::UnexpectedResponse),
@@ -228,7 +232,7 @@ impl Operator {
     async fn request_here(&self, request: PeerRequest) -> Result<PeerResponse, OperatorError> {
         let (sender, receiver) = oneshot::channel();
         let pending = PendingRequest { request, response: sender };
-        self.inputs.send(Input::Admin(pending)).await.map_err(|_| OperatorError::Stopping)?;
+        self.inputs.send(DriverInput::Admin(pending)).await.map_err(|_| OperatorError::Stopping)?;
         receiver.await.map_err(|_| OperatorError::Stopping)
     }
 
@@ -247,7 +251,11 @@ impl Operator {
 }
 
 /// The members of `config` that are not `removed`, each with its role. The `demoted` ones have no vote.
-fn remaining_roles(config: &Config, removed: &[u16], demoted: &[u16]) -> Vec<(ServerId, Role)> {
+fn remaining_roles(
+    config: &EnsembleConfig,
+    removed: &[u16],
+    demoted: &[u16],
+) -> Vec<(ServerId, EnsembleRole)> {
     let staying = config.members.iter().filter(|member| !removed.contains(&member.id.raw()));
     staying
         .map(|member| {
@@ -276,13 +284,13 @@ fn next_leader(response: PeerResponse, redirects: usize) -> Result<Option<String
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::membership::{Member, Standing};
+    use crate::paxos::membership::{EnsembleMember, VoteProvenance};
 
     #[test]
     fn a_demoted_member_loses_its_vote_and_keeps_its_kind() {
-        use Role::{Aspirant, Learner, Voter, Witness};
+        use EnsembleRole::{Aspirant, Learner, Voter, Witness};
 
-        let member = |(number, role)| Member {
+        let member = |(number, role)| EnsembleMember {
             id: ServerId::new(number),
             role,
             peer: String::new(),
@@ -290,10 +298,10 @@ mod tests {
             client: String::new(),
             zone: String::new(),
             token: 0,
-            standing: Standing::Ordinary,
+            standing: VoteProvenance::Ordinary,
         };
         let roles = [Voter, Voter, Voter, Witness, Witness, Learner, Aspirant];
-        let config = Config::founding((1..).zip(roles).map(member).collect());
+        let config = EnsembleConfig::founding((1..).zip(roles).map(member).collect());
 
         let expected = [(1, Voter), (3, Learner), (4, Witness), (5, Aspirant), (6, Learner), (7, Aspirant)];
         let expected = expected.map(|(number, role)| (ServerId::new(number), role));

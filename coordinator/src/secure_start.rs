@@ -9,14 +9,14 @@ use std::time::{Duration, Instant};
 
 use loggos_trust::{Mode, PeerTls, SecretOrigin, Trust};
 
-use crate::bootstrap::{self, Listening};
+use crate::bootstrap::{self, ListenAddresses};
 use crate::config::CoordinatorOptions;
 use crate::error::CoordinatorError;
-use crate::ledger::{Identity, IdentityFile};
-use crate::peer::calls::{CALL_INTERVAL, Call};
+use crate::ledger::{IdentityFile, StoredServerIdentity};
+use crate::peer::calls::{CALL_INTERVAL, PeerContact};
 use crate::peer::exchange::{SecretExchange, ServerList};
 use crate::peer::handshake::ServerInfo;
-use crate::peer::listener::{NEEDS_SECRET, Shared};
+use crate::peer::listener::{NEEDS_SECRET, PeerListenerContext};
 use crate::seed::Seed;
 
 /// The interval between checks whether the log is replayed.
@@ -29,7 +29,7 @@ const REPLAY_DEADLINE: Duration = Duration::from_secs(60);
 pub(crate) async fn prepare_exchange(
     trust: Trust,
     options: &CoordinatorOptions,
-    identity: &Identity,
+    identity: &StoredServerIdentity,
     is_witness: bool,
 ) -> Result<SecretExchange, CoordinatorError> {
     let invalid = |why: &str| Err(CoordinatorError::Option { option: "--secret", why: why.to_owned() });
@@ -62,9 +62,9 @@ pub(crate) async fn prepare_exchange(
 
 /// Forms or joins an ensemble, while the exchange obtains the secret.
 pub(crate) async fn become_member(
-    shared: &Shared,
+    shared: &PeerListenerContext,
     options: &CoordinatorOptions,
-    listening: &Listening,
+    listening: &ListenAddresses,
     info: &ServerInfo,
     file: IdentityFile,
     seed: Option<Seed>,
@@ -96,7 +96,10 @@ pub(crate) async fn become_member(
 
 /// Waits for calls before a sole voter starts to serve. Only a server with `--peer-advertise` expects peers,
 /// and so delays its start. The driver checks later calls.
-pub(crate) async fn await_calls(shared: &Shared, listening: &Listening) -> Vec<Call> {
+pub(crate) async fn await_calls(
+    shared: &PeerListenerContext,
+    listening: &ListenAddresses,
+) -> Vec<PeerContact> {
     if listening.given_name.is_none() {
         return Vec::new();
     }

@@ -6,8 +6,8 @@ use std::io::{self, ErrorKind};
 use loggos_boxed::boxed;
 use loggos_trust::{ClusterSecret, Mode, PeerTls, Recipient, Trust};
 
-use crate::error::NotReady;
-use crate::peer::exchange::{Announcement, announcement_of, request_data};
+use crate::error::PolicyChangeBlocker;
+use crate::peer::exchange::{SecurityAnnouncement, announcement_of, request_data};
 use crate::peer::handshake::{PeerRequest, PeerResponse};
 use crate::peer::send_request;
 
@@ -19,7 +19,7 @@ pub struct SecurityStatus {
     pub server: u16,
     pub address: String,
     /// The epoch of the server's policy, or why the server can't follow a change of the policy.
-    pub epoch: Result<u64, NotReady>,
+    pub epoch: Result<u64, PolicyChangeBlocker>,
     /// Whether the server's secret is older than the caller's, the same, or newer. This outranks the epoch,
     /// since a crash of version 0.4.0 can leave a server with the new epoch and the old secret.
     pub secret_order: Ordering,
@@ -47,8 +47,10 @@ pub async fn security_status(first: &str, secret: &ClusterSecret) -> io::Result<
         let address = if member.id == info.server { first } else { &member.peer };
         let (epoch, announced) = match announcement_of(address, false).await {
             Ok(announced) => (check_ready(&announced, secret).map(|()| announced.epoch), Some(announced)),
-            Err(error) if error.kind() == ErrorKind::UnexpectedEof => (Err(NotReady::OldVersion), None),
-            Err(error) => (Err(NotReady::Unavailable(error)), None),
+            Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
+                (Err(PolicyChangeBlocker::OldVersion), None)
+            }
+            Err(error) => (Err(PolicyChangeBlocker::Unavailable(error)), None),
         };
 
         let mut unauthenticated = Vec::new();
@@ -85,13 +87,13 @@ fn compare_secrets(ids: &[String], secret: &ClusterSecret) -> Ordering {
 }
 
 /// Whether a server can follow a change of the policy that a holder of `secret` makes.
-fn check_ready(announced: &Announcement, secret: &ClusterSecret) -> Result<(), NotReady> {
+fn check_ready(announced: &SecurityAnnouncement, secret: &ClusterSecret) -> Result<(), PolicyChangeBlocker> {
     if !announced.has_secret() {
-        Err(NotReady::NoSecret)
+        Err(PolicyChangeBlocker::NoSecret)
     } else if !secret.ids().iter().any(|id| announced.secret_ids.contains(id)) {
-        Err(NotReady::OtherSecret)
+        Err(PolicyChangeBlocker::OtherSecret)
     } else if announced.peer_tls < PeerTls::Required {
-        Err(NotReady::PeerTlsPending)
+        Err(PolicyChangeBlocker::PeerTlsPending)
     } else {
         Ok(())
     }

@@ -17,8 +17,8 @@ use crate::error::LedgerError;
 use crate::ledger::{self, Ledger};
 use crate::paxos::ballot::Slot;
 use crate::paxos::codec::encode_history;
-use crate::paxos::event::Options;
-use crate::paxos::membership::{Config, ConfigHistory};
+use crate::paxos::event::PaxosOptions;
+use crate::paxos::membership::{ConfigHistory, EnsembleConfig};
 use crate::peer::exchange::request_data;
 use crate::peer::handshake::{PeerRequest, SeedId};
 use crate::tree::{Tree, TreeError};
@@ -67,10 +67,10 @@ impl Seed {
 
     /// Stores the seed as the first snapshot of an ensemble that was founded with `founding`. Blocks on the
     /// disk.
-    pub fn install(&self, dir: &Path, founding: &Config) -> Result<(), LedgerError> {
+    pub fn install(&self, dir: &Path, founding: &EnsembleConfig) -> Result<(), LedgerError> {
         let mut tree = Tree::restore(&self.state).map_err(|error| corrupt(dir, error))?;
         tree.configure(0, |zxid| config_text(founding, zxid));
-        let history = ConfigHistory::founding(founding.clone(), Options::default().alpha);
+        let history = ConfigHistory::founding(founding.clone(), PaxosOptions::default().alpha);
 
         let (ledger, _) = Ledger::open(Arc::new(FsDisk), dir, 0, true)?;
         // The snapshot takes slot 1, for which no server has a value, so a server that joins later must fetch

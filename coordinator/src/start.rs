@@ -14,37 +14,37 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use crate::bootstrap::own_name::NameFinder;
-use crate::bootstrap::{Listening, on_disk, rejoin};
+use crate::bootstrap::{ListenAddresses, on_disk, rejoin};
 use crate::client_log::ClientLog;
 use crate::config::CoordinatorOptions;
 use crate::driver::{
-    self, INPUTS_MAX, Inbox, PEER_EVENTS_MAX, PEER_REQUESTS_MAX, PolicyFeed, Replica, Start,
+    self, DriverInbox, DriverParts, INPUTS_MAX, PEER_EVENTS_MAX, PEER_REQUESTS_MAX, PolicyFeed, TreeReplica,
 };
-use crate::error::{CoordinatorError, DriverError, Unusable, UnusableCause};
-use crate::ledger::{Identity, IdentityFile, Ledger};
+use crate::error::{CoordinatorError, DriverError, UnusableCause, UnusableMember};
+use crate::ledger::{IdentityFile, Ledger, StoredServerIdentity};
 use crate::operator::Operator;
 use crate::paxos::ballot::Slot;
 use crate::paxos::event;
-use crate::paxos::membership::{Config, Member};
+use crate::paxos::membership::{EnsembleConfig, EnsembleMember};
 use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
-use crate::peer::listener::{ListenerState, Shared, accept};
-use crate::peer::notice::{Introduction, PeerAddress};
-use crate::peer::{Links, send_request};
+use crate::peer::listener::{ListenerState, PeerListenerContext, accept};
+use crate::peer::notice::{PeerAddress, PeerIntroduction};
+use crate::peer::{PeerLinks, send_request};
 use crate::secure_start::{await_calls, become_member, prepare_exchange, secure_if_alone};
 use crate::seed::Seed;
-use crate::server::admission::Capacity;
-use crate::server::connection::{Lanes, Limits};
+use crate::server::admission::ClientPortCapacity;
+use crate::server::connection::{ClientConnectionSettings, DriverChannels};
 use crate::server::early_clients::EarlyClients;
 use crate::server::listener::{self, ConnectionLimits};
-use crate::stored_state::{self, Owner, StoredState};
-use crate::wire::outbox::Unsent;
+use crate::stored_state::{self, DirectoryOwner, StoredState};
+use crate::wire::outbox::UnsentBytes;
 
 /// For this long after its founding, a lone server stops if another ensemble contacts it as a member.
 const NEWLY_FOUNDED: Duration = Duration::from_secs(24 * 3600);
 
 /// The entry point for starting a coordination server.
 #[derive(Debug)]
-pub struct Coordinator;
+pub struct CoordinationServer;
 
 /// A running coordination server. Dropping it stops the server too, without waiting as
 /// [`CoordinatorHandle::shutdown`] does.
@@ -52,7 +52,7 @@ pub struct Coordinator;
 pub struct CoordinatorHandle {
     client_addr: SocketAddr,
     takes_clients: bool,
-    capacity: Capacity,
+    capacity: ClientPortCapacity,
     peer_addr: SocketAddr,
     name: String,
     joined_as: String,
@@ -68,7 +68,7 @@ pub struct CoordinatorHandle {
 /// The tasks that accept peers, and the secret exchange; they end with the server.
 #[derive(Debug)]
 struct PeerListeners {
-    shared: Arc<Shared>,
+    shared: Arc<PeerListenerContext>,
     tasks: Vec<JoinHandle<()>>,
 }
 
@@ -83,7 +83,7 @@ impl Drop for PeerListeners {
 /// A boxed future, so that its code is compiled with this crate and not with the caller's.
 type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-impl Coordinator {
+impl CoordinationServer {
     /// Starts a server, and returns when clients can connect. With `servers` or `join` and an empty
     /// directory, that is once the ensemble is formed or has admitted this server.
     ///
@@ -93,8 +93,8 @@ impl Coordinator {
         Self::start_with(options, Trust::default())
     }
 
-    /// As [`Coordinator::start`], with the server's security mode and secret, which it keeps in step with its
-    /// ensemble.
+    /// As [`CoordinationServer::start`], with the server's security mode and secret, which it keeps in step
+    /// with its ensemble.
     pub fn start_with(
         options: CoordinatorOptions,
         trust: Trust,
@@ -110,7 +110,8 @@ impl Coordinator {
         options.widen();
 
         let dir = options.data_dir.clone();
-        let Owner { last_known, mut file } = on_disk(&options.data_dir, move || Owner::read(&dir)).await?;
+        let DirectoryOwner { last_known, mut file } =
+            on_disk(&options.data_dir, move || DirectoryOwner::read(&dir)).await?;
         if let Some(unusable) = options.unusable.take()
             && unusable.server == last_known.server
         {
@@ -137,7 +138,7 @@ impl Coordinator {
         options.peer_listen = bound("--peer-listen", &peers, options.peer_listen)?;
         let shares_port = options.bulk_listen == Some(options.peer_listen);
         let bulk = if shares_port { None } else { Some(bind_bulk(&options)?) };
-        let listening = Listening {
+        let listening = ListenAddresses {
             peer: options.peer_listen,
             given_name: options.peer_advertise.clone(),
             bulk: bound("--bulk-listen", bulk.as_ref().unwrap_or(&peers), options.peer_listen)?,
@@ -148,7 +149,7 @@ impl Coordinator {
         let info = listening.info(&options, &last_known);
         let exchange = Arc::new(prepare_exchange(trust, &options, &last_known, clients.is_none()).await?);
         let state = RwLock::new(ListenerState::joining(&info, seed.clone().map(Seed::into_parts)));
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(PeerListenerContext {
             state,
             exchange: Arc::clone(&exchange),
             log: ClientLog::default(),
@@ -158,7 +159,7 @@ impl Coordinator {
         let tasks = listeners.map(|listener| tokio::spawn(accept(listener, Arc::clone(&shared)))).collect();
         let peer_listeners = PeerListeners { shared, tasks };
 
-        let capacity = Capacity::of_process(options.connections_max);
+        let capacity = ClientPortCapacity::of_process(options.connections_max);
         let starting =
             Starting { shared: &peer_listeners.shared, options, listening, info: &info, last_known };
         let joining = starting.restore(file, seed);
@@ -198,18 +199,18 @@ impl Coordinator {
         log_start(&replica, own, takes_clients);
 
         let client_log = ClientLog::default();
-        let limits = Limits {
+        let limits = ClientConnectionSettings {
             frame: options.frame_limit,
-            unsent: Unsent::default(),
+            unsent: UnsentBytes::default(),
             client_log: client_log.clone(),
             trust: trust.clone(),
         };
-        let capacity = Capacity::of_process(options.connections_max);
+        let capacity = ClientPortCapacity::of_process(options.connections_max);
         let most = ConnectionLimits { all: capacity, per_address: options.connections_per_address };
 
         let (urgent, received_urgent) = mpsc::channel(INPUTS_MAX);
         let (ordinary, received) = mpsc::channel(INPUTS_MAX);
-        let lanes = Lanes { urgent: urgent.clone(), ordinary };
+        let lanes = DriverChannels { urgent: urgent.clone(), ordinary };
         let (frames, peer_events) = mpsc::channel(PEER_EVENTS_MAX);
         let (requests, pending_requests) = mpsc::channel(PEER_REQUESTS_MAX);
         let (stop, stopped) = oneshot::channel();
@@ -232,9 +233,9 @@ impl Coordinator {
             ..info
         };
 
-        let links = Links::new(trust.clone(), own, introduction.clone(), frames);
+        let links = PeerLinks::new(trust.clone(), own, introduction.clone(), frames);
         let stateless = (!takes_clients).then_some(file);
-        let start = Start {
+        let start = DriverParts {
             replica,
             info,
             ledger: Arc::new(ledger),
@@ -246,7 +247,7 @@ impl Coordinator {
             stateless,
             client_log,
         };
-        let inbox = Inbox {
+        let inbox = DriverInbox {
             urgent: received_urgent,
             inputs: received,
             peers: peer_events,
@@ -280,25 +281,25 @@ impl Coordinator {
 
 /// A server whose peer port is open, and whose driver doesn't run yet.
 struct Starting<'a> {
-    shared: &'a Shared,
+    shared: &'a PeerListenerContext,
     options: CoordinatorOptions,
-    listening: Listening,
+    listening: ListenAddresses,
     info: &'a ServerInfo,
-    last_known: Identity,
+    last_known: StoredServerIdentity,
 }
 
 struct RestoredMember {
     file: IdentityFile,
     ledger: Ledger,
-    replica: Replica,
-    introduction: Introduction,
+    replica: TreeReplica,
+    introduction: PeerIntroduction,
 }
 
 impl Starting<'_> {
     /// Joins or forms an ensemble unless the server is a usable member, and rebuilds the member's state.
     async fn restore(
         self,
-        file: Result<IdentityFile, Unusable>,
+        file: Result<IdentityFile, UnusableMember>,
         seed: Option<Seed>,
     ) -> Result<RestoredMember, CoordinatorError> {
         let Self { shared, options, listening, info, last_known } = &self;
@@ -321,8 +322,8 @@ impl Starting<'_> {
         let identity = stored.file.get();
         let finder = NameFinder { trust: &trust, listening, boot: info.boot };
         let name = finder.of_member(identity, stored.membership(), options).await?;
-        let own = Member { id: identity.server, ..listening.member(name, identity.token) };
-        let introduction = Introduction {
+        let own = EnsembleMember { id: identity.server, ..listening.member(name, identity.token) };
+        let introduction = PeerIntroduction {
             address: PeerAddress { peer: own.peer.clone(), bulk_port: own.bulk_port },
             client: own.client.clone(),
             zone: own.zone.clone(),
@@ -342,7 +343,7 @@ impl Starting<'_> {
     async fn read_if_usable(
         &self,
         file: IdentityFile,
-    ) -> Result<Result<StoredState, Unusable>, CoordinatorError> {
+    ) -> Result<Result<StoredState, UnusableMember>, CoordinatorError> {
         let stored = match self.read(file).await {
             Err(CoordinatorError::Ledger(error)) => {
                 return Ok(Err(stored_state::unusable(error, &self.last_known)?));
@@ -363,7 +364,7 @@ impl Starting<'_> {
 
     /// Checks that a sole voter, which would lead at once, is not a copy from before its ensemble grew. No
     /// member can join without the sole voter's vote, so an unknown member proves an old copy.
-    async fn check_sole_voter(&self, membership: &Config) -> Result<(), Unusable> {
+    async fn check_sole_voter(&self, membership: &EnsembleConfig) -> Result<(), UnusableMember> {
         for call in await_calls(self.shared, &self.listening).await {
             call.check(self.last_known.of_engine(), membership)?;
         }
@@ -376,7 +377,7 @@ impl Starting<'_> {
                 && peer.config.next_id > membership.next_id
             {
                 let contacts = vec![contact.clone()];
-                return Err(Unusable {
+                return Err(UnusableMember {
                     server: self.last_known.server,
                     cause: UnusableCause::OldCopy,
                     contacts,
@@ -514,7 +515,7 @@ fn bind_bulk(options: &CoordinatorOptions) -> Result<TcpListener, CoordinatorErr
 /// If the option says witness, and the directory belongs to a full server.
 fn is_witness(
     options: &CoordinatorOptions,
-    identity: &Identity,
+    identity: &StoredServerIdentity,
     has_seed: bool,
 ) -> Result<bool, CoordinatorError> {
     let known = identity.entry.role(identity.server).map(|role| !role.holds_state());
@@ -530,7 +531,7 @@ fn is_witness(
 
 /// Until when this server counts as newly founded. On a random port it never does: a peer that connects there
 /// is looking for the port's previous owner.
-fn newly_founded_until(options: &CoordinatorOptions, identity: &Identity) -> Instant {
+fn newly_founded_until(options: &CoordinatorOptions, identity: &StoredServerIdentity) -> Instant {
     let age = if options.peer_listen.port() == 0 {
         NEWLY_FOUNDED
     } else if identity.is_member() {
@@ -542,7 +543,7 @@ fn newly_founded_until(options: &CoordinatorOptions, identity: &Identity) -> Ins
     Instant::now() + NEWLY_FOUNDED.saturating_sub(age)
 }
 
-fn log_start(replica: &Replica, own: event::Identity, takes_clients: bool) {
+fn log_start(replica: &TreeReplica, own: event::ServerIdentity, takes_clients: bool) {
     let client_addr = replica.options.client_listen;
     let tree = &replica.tree;
     tracing::info!(
@@ -567,7 +568,7 @@ mod tests {
             peer_listen: free,
             ..CoordinatorOptions::default()
         };
-        let mut handle = Coordinator::start(options).await.expect("it starts");
+        let mut handle = CoordinationServer::start(options).await.expect("it starts");
         plant(&mut handle);
         let failed = tokio::time::timeout(std::time::Duration::from_secs(20), handle.failed()).await;
         failed.expect("it is reported").to_string()

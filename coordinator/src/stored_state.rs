@@ -8,26 +8,26 @@ use loggos_storage::disk::{Disk, FsDisk};
 use loggos_trust::Trust;
 
 use crate::config::CoordinatorOptions;
-use crate::driver::{Replica, Restored};
-use crate::error::{LedgerError, Unusable, UnusableCause};
+use crate::driver::{RestoredState, TreeReplica};
+use crate::error::{LedgerError, UnusableCause, UnusableMember};
 use crate::ledger::{
-    CALLED, Identity, IdentityFile, Ledger, LedgerState, aside, check_layout, check_not_superseded,
-    read_last_membership,
+    CALLED, IdentityFile, Ledger, LedgerState, StoredServerIdentity, aside, check_layout,
+    check_not_superseded, read_last_membership,
 };
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::engine::Engine;
-use crate::paxos::event::{Record, Recovered};
-use crate::paxos::membership::{Config, ConfigHistory, Member};
-use crate::paxos::mutation::Mutations;
+use crate::paxos::engine::PaxosEngine;
+use crate::paxos::event::{LedgerRecord, RecoveredPaxosState};
+use crate::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember};
+use crate::paxos::mutation::PlantedBugs;
 
 /// The server that a data directory belongs to, and its identity file unless the directory is unusable.
-pub(crate) struct Owner {
+pub(crate) struct DirectoryOwner {
     /// The server's ensemble and id, with its last known membership as `entry`.
-    pub last_known: Identity,
-    pub file: Result<IdentityFile, Unusable>,
+    pub last_known: StoredServerIdentity,
+    pub file: Result<IdentityFile, UnusableMember>,
 }
 
-impl Owner {
+impl DirectoryOwner {
     /// Opens or creates the directory, and begins the next incarnation.
     pub fn read(dir: &Path) -> Result<Self, LedgerError> {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
@@ -49,7 +49,7 @@ impl Owner {
         // the identity was lost, and the directory must not be treated as new.
         let last_known = match read_last_membership(&disk, dir) {
             Some(last) if (last.ensemble, last.server) == (identity.ensemble, identity.server) => {
-                Identity { entry: last.entry, ..identity }
+                StoredServerIdentity { entry: last.entry, ..identity }
             }
             Some(last) if !identity.is_member() => {
                 let why = "it is missing or empty".to_owned();
@@ -68,11 +68,14 @@ impl Owner {
 
 /// The reason to rejoin under a new id after `error`, or the error itself if no other voter can restore the
 /// data.
-pub(crate) fn unusable(error: LedgerError, last_known: &Identity) -> Result<Unusable, LedgerError> {
+pub(crate) fn unusable(
+    error: LedgerError,
+    last_known: &StoredServerIdentity,
+) -> Result<UnusableMember, LedgerError> {
     let has_other_voters = last_known.entry.voters().iter().any(|voter| *voter != last_known.server);
     match error.unusable_cause() {
         Some(cause) if has_other_voters || matches!(cause, UnusableCause::Superseded) => {
-            Ok(Unusable { server: last_known.server, cause, contacts: Vec::new() })
+            Ok(UnusableMember { server: last_known.server, cause, contacts: Vec::new() })
         }
         _ => Err(error),
     }
@@ -83,7 +86,7 @@ pub(crate) struct StoredState {
     pub file: IdentityFile,
     ledger: Ledger,
     state: LedgerState,
-    restored: Restored,
+    restored: RestoredState,
 }
 
 impl StoredState {
@@ -104,7 +107,7 @@ impl StoredState {
     }
 
     /// The newest membership that includes this server, whether or not it is known to be chosen.
-    pub fn membership(&self) -> &Config {
+    pub fn membership(&self) -> &EnsembleConfig {
         let identity = self.file.get();
         let logged =
             self.state.records.iter().filter_map(|record| Some((record.slot(), record.value().config()?)));
@@ -126,13 +129,13 @@ impl StoredState {
         self,
         options: CoordinatorOptions,
         trust: Trust,
-        own: &Member,
-    ) -> (IdentityFile, Ledger, Replica) {
+        own: &EnsembleMember,
+    ) -> (IdentityFile, Ledger, TreeReplica) {
         let Self { file, ledger, state, mut restored } = self;
         let settings = options.engine();
         restored.configs = with_current_addresses(restored.configs, own, settings.alpha);
 
-        let recovered = Recovered {
+        let recovered = RecoveredPaxosState {
             promised: state.promised,
             records: state.records,
             chosen_upto: state.chosen_upto,
@@ -142,19 +145,19 @@ impl StoredState {
             uncertain_above: state.uncertain_above,
         };
         let identity = file.get().of_engine();
-        let engine = Engine::new(identity, recovered, settings, Mutations::NONE, rand::random());
-        (file, ledger, Replica::new(options, trust, identity, engine, restored))
+        let engine = PaxosEngine::new(identity, recovered, settings, PlantedBugs::NONE, rand::random());
+        (file, ledger, TreeReplica::new(options, trust, identity, engine, restored))
     }
 }
 
 /// Restores the snapshot, and checks that the server may vote.
 fn restore(
     state: &LedgerState,
-    identity: &Identity,
+    identity: &StoredServerIdentity,
     dir: &Path,
     alpha: u64,
-) -> Result<Restored, LedgerError> {
-    let restored = Restored::from_snapshot(state.snapshot.as_ref(), identity, dir, alpha)?;
+) -> Result<RestoredState, LedgerError> {
+    let restored = RestoredState::from_snapshot(state.snapshot.as_ref(), identity, dir, alpha)?;
     let (_, at_snapshot) = restored.configs.latest();
 
     if state.uncertain_above.is_some() && at_snapshot.voters().len() == 1 {
@@ -170,9 +173,9 @@ fn restore(
 
 /// Whether the server has voted but has no promise, although a promise is durable before any vote. An
 /// acceptor that loses its promise can undo a chosen value, unless it is the only voter.
-fn has_lost_promise(state: &LedgerState, at_snapshot: &Config, server: ServerId) -> bool {
+fn has_lost_promise(state: &LedgerState, at_snapshot: &EnsembleConfig, server: ServerId) -> bool {
     let latest = state.records.iter().rev().find_map(|record| record.value().config());
-    let has_voted = state.records.iter().any(|record| matches!(record, Record::Accepted { .. }))
+    let has_voted = state.records.iter().any(|record| matches!(record, LedgerRecord::Accepted { .. }))
         || state.uncertain_above.is_some()
         || (state.snapshot.is_some() && at_snapshot.is_voter(server));
     has_voted
@@ -182,12 +185,14 @@ fn has_lost_promise(state: &LedgerState, at_snapshot: &Config, server: ServerId)
 
 /// Updates a standalone server's addresses in its membership. Such a server has no peer to notify, and so
 /// needs no membership change through the log.
-fn with_current_addresses(configs: ConfigHistory, own: &Member, alpha: u64) -> ConfigHistory {
+fn with_current_addresses(configs: ConfigHistory, own: &EnsembleMember, alpha: u64) -> ConfigHistory {
     let [(slot, config)] = configs.entries() else { return configs };
     match config.members.as_slice() {
         [only] if only.id == own.id => {
-            let config =
-                Config { members: vec![Member { role: only.role, ..own.clone() }], next_id: config.next_id };
+            let config = EnsembleConfig {
+                members: vec![EnsembleMember { role: only.role, ..own.clone() }],
+                next_id: config.next_id,
+            };
             ConfigHistory::from_entries(vec![(*slot, Arc::new(config))], alpha).unwrap_or(configs)
         }
         _ => configs,

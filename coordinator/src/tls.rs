@@ -7,21 +7,25 @@ use std::os::fd::AsFd;
 use std::sync::Arc;
 use tokio::net::TcpStream;
 
-use crate::client_log::Reason;
+use crate::client_log::ClientProblem;
 
 /// Performs the TLS handshake if the client begins one. The caller sets the deadline.
-pub(crate) async fn accept(tcp: TcpStream, credentials: Option<Arc<Credentials>>) -> Result<Stream, Reason> {
+pub(crate) async fn accept(
+    tcp: TcpStream,
+    credentials: Option<Arc<Credentials>>,
+) -> Result<Stream, ClientProblem> {
     // A socket error is ignored here, because it recurs at the first read.
     if !starts_with_tls(&tcp).await.unwrap_or(false) {
         return Ok(tcp.into());
     }
 
-    let stream =
-        Stream::accept(tcp, credentials.ok_or(Reason::Tls)?.server_config()).await.map_err(|error| {
+    let stream = Stream::accept(tcp, credentials.ok_or(ClientProblem::Tls)?.server_config()).await.map_err(
+        |error| {
             let (what, remedy) = handshake_advice(&error);
             let advice = format!("{what}: {remedy}");
-            if has_hung_up(&error) { Reason::HungUp(advice) } else { Reason::Handshake(advice) }
-        })?;
+            if has_hung_up(&error) { ClientProblem::HungUp(advice) } else { ClientProblem::Handshake(advice) }
+        },
+    )?;
 
     // A client with Nagle's algorithm holds its first request back until the end of its handshake is
     // acknowledged.

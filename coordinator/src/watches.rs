@@ -1,8 +1,8 @@
 //! The watches of all connections: one-shot data and child watches, persistent and recursive ones. Pure.
 //!
 //! This follows ZooKeeper 3.9's `WatchManager`, with the modes independent of each other (ZOOKEEPER-4466).
-//! The caller must queue the events of [`Watches::fire`] before any reply that reflects the change. Watches
-//! end with their connection, and are neither replicated nor stored.
+//! The caller must queue the events of [`ZkWatchManager::fire`] before any reply that reflects the change.
+//! Watches end with their connection, and are neither replicated nor stored.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -65,7 +65,7 @@ impl WatchKind {
 type Watchers = SmallVec<ConnectionId, 2>;
 
 /// The connections to notify of a change, ascending and without duplicates.
-pub type Recipients = SmallVec<ConnectionId, 4>;
+pub type WatchRecipients = SmallVec<ConnectionId, 4>;
 
 type Table = BTreeMap<Arc<str>, Watchers>;
 
@@ -89,7 +89,7 @@ struct ConnectionWatches {
 
 /// All watches of one server.
 #[derive(Clone, Debug, Default)]
-pub struct Watches {
+pub struct ZkWatchManager {
     data: Table,
     child: Table,
     persistent: Table,
@@ -101,7 +101,7 @@ pub struct Watches {
     bytes_max: Option<usize>,
 }
 
-impl Watches {
+impl ZkWatchManager {
     /// An empty set of watches, whose memory is limited to at most `bytes_max`.
     pub fn within(bytes_max: usize) -> Self {
         Self { bytes_max: Some(bytes_max.min(BYTES)), ..Self::default() }
@@ -190,8 +190,8 @@ impl Watches {
 
     /// Returns the connections to notify of `event` on `path`, and removes the one-shot watches that it
     /// triggers.
-    pub fn fire(&mut self, event: EventType, path: &str) -> Recipients {
-        let mut recipients = Recipients::new();
+    pub fn fire(&mut self, event: EventType, path: &str) -> WatchRecipients {
+        let mut recipients = WatchRecipients::new();
         match event {
             EventType::NodeCreated | EventType::NodeDataChanged => {
                 self.take(WatchKind::Data, path, &mut recipients);
@@ -235,7 +235,7 @@ impl Watches {
         paths
     }
 
-    fn take(&mut self, kind: WatchKind, path: &str, recipients: &mut Recipients) {
+    fn take(&mut self, kind: WatchKind, path: &str, recipients: &mut WatchRecipients) {
         let Some((path, watchers)) = self.table(kind).remove_entry(path) else { return };
         for connection in watchers {
             self.remove_from_connection(connection, kind, &path);
@@ -243,7 +243,7 @@ impl Watches {
         }
     }
 
-    fn add_recursive(&self, path: &str, recipients: &mut Recipients) {
+    fn add_recursive(&self, path: &str, recipients: &mut WatchRecipients) {
         // A watched ancestor sorts before `path`, and so is a prefix of every key between the two.
         let mut earlier = self.recursive.range::<str, _>((Bound::Unbounded, Bound::Included(path)));
         let Some((nearest, _)) = earlier.next_back() else { return };
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn one_shot_watches_fire_once_and_a_deletion_notifies_a_connection_once() {
-        let mut watches = Watches::default();
+        let mut watches = ZkWatchManager::default();
         watches.add(ONE, WatchKind::Data, "/a").expect("within the limit");
         watches.add(ONE, WatchKind::Child, "/a").expect("within the limit");
         watches.add(TWO, WatchKind::Child, "/a").expect("within the limit");
@@ -309,7 +309,7 @@ mod tests {
 
     #[test]
     fn persistent_watches_stay_and_recursive_ones_see_below_but_no_lists_of_children() {
-        let mut watches = Watches::default();
+        let mut watches = ZkWatchManager::default();
         watches.add(ONE, WatchKind::Persistent, "/a").expect("within the limit");
         watches.add(TWO, WatchKind::Recursive, "/a").expect("within the limit");
         for _ in 0..2 {
@@ -324,7 +324,7 @@ mod tests {
 
     #[test]
     fn closing_a_connection_removes_only_its_watches() {
-        let mut watches = Watches::default();
+        let mut watches = ZkWatchManager::default();
         for kind in WatchKind::ALL {
             watches.add(ONE, kind, "/a").expect("within the limit");
             watches.add(TWO, kind, "/a").expect("within the limit");
@@ -347,7 +347,7 @@ mod tests {
         const PATHS: [&str; 7] = ["/", "/a", "/a-b", "/a/a", "/a/b", "/a/b/c", "/d"];
         const EVENTS: [EventType; 4] = [NodeCreated, NodeDeleted, NodeDataChanged, NodeChildrenChanged];
         let mut rng = SmallRng::seed_from_u64(7);
-        let mut watches = Watches::default();
+        let mut watches = ZkWatchManager::default();
         let mut list: BTreeSet<(ConnectionId, WatchKind, &str)> = BTreeSet::new();
         for _ in 0..20_000 {
             let connection = ConnectionId::new(rng.random_range(0..4));
@@ -393,7 +393,7 @@ mod tests {
 
     #[test]
     fn the_memory_of_watches_is_bounded_and_released() {
-        let mut watches = Watches::default();
+        let mut watches = ZkWatchManager::default();
         let path = |number: usize| format!("/{number}-{}", "x".repeat(1 << 20));
         let most = CONNECTION_BYTES / (WATCH_BYTES + path(100).len());
         for number in 0..most {

@@ -1,6 +1,8 @@
 //! The memory per node, measured in a process of its own so that nothing else is counted.
 
-use loggos_coordinator::tree::{Command, CreateKind, Entry, Fence, Stamp, Tree, Write};
+use loggos_coordinator::tree::{
+    ConnectionFence, CreateKind, SessionStamp, Tree, TreeCommand, TreeEntry, TreeWrite,
+};
 use loggos_protocol::zookeeper::Acl;
 
 const NODES: u64 = 200_000;
@@ -19,20 +21,20 @@ fn resident() -> u64 {
 #[test]
 fn a_node_of_100_bytes_costs_less_than_400() {
     let mut tree = Tree::default();
-    let open = Command::CreateSession { timeout_ms: 1000, password: [1; 16], fence: Fence(1) };
-    let session = tree.apply(&Entry { time_ms: 1, command: open }).session().expect("a session");
+    let open = TreeCommand::CreateSession { timeout_ms: 1000, password: [1; 16], fence: ConnectionFence(1) };
+    let session = tree.apply(&TreeEntry { time_ms: 1, command: open }).session().expect("a session");
     let mut number = 0;
     let mut create = |tree: &mut Tree, path: String, bytes: usize| {
         number += 1;
-        let write = Write::Create {
+        let write = TreeWrite::Create {
             path,
             data: Some(vec![b'x'; bytes].into()),
             acl: Acl::open(),
             kind: CreateKind::Persistent,
         };
-        let stamp = Stamp { fence: Fence(1), number };
-        let command = Command::Write { session, stamp, ids: vec![], write };
-        tree.apply(&Entry { time_ms: 1, command }).outcome.expect("made");
+        let stamp = SessionStamp { fence: ConnectionFence(1), number };
+        let command = TreeCommand::Write { session, stamp, ids: vec![], write };
+        tree.apply(&TreeEntry { time_ms: 1, command }).outcome.expect("made");
     };
     for parent in 0..NODES / 1000 {
         create(&mut tree, format!("/parent-{parent:05}"), 0);

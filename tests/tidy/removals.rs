@@ -52,8 +52,9 @@ fn only_the_code_that_checks_a_fact_names_its_evidence() {
         };
 
         // The file that declares the variants also matches on them.
-        let has_constructors = text.contains("impl Evidence") && !text.contains("enum Evidence");
-        let prefixes: &[&str] = if has_constructors { &["Evidence::", "Self::"] } else { &["Evidence::"] };
+        let has_constructors = text.contains("impl DeletionReason") && !text.contains("enum DeletionReason");
+        let prefixes: &[&str] =
+            if has_constructors { &["DeletionReason::", "Self::"] } else { &["DeletionReason::"] };
 
         let named = |(_, line)| prefixes.iter().flat_map(move |prefix| names_after(line, prefix));
         for variant in code_lines(text).flat_map(named) {

@@ -22,9 +22,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::authentication::Reloadable;
-use crate::listeners::{ListenerSpec, Protocol};
-use crate::metadata::{BrokerView, Metadata, View};
+use crate::authentication::ReloadableConfigs;
+use crate::listeners::{ListenerSpec, SecurityProtocol};
+use crate::metadata::{BrokerView, ClusterView, Metadata};
 use loggos_config::scope::Scope;
 use loggos_config::{Configs, LISTENER_KEYS, keys};
 
@@ -46,10 +46,10 @@ pub struct BrokerCredentials {
 }
 
 impl BrokerCredentials {
-    pub fn new(configs: &Arc<Reloadable>, listeners: &[ListenerSpec]) -> Result<Self, ConfigError> {
+    pub fn new(configs: &Arc<ReloadableConfigs>, listeners: &[ListenerSpec]) -> Result<Self, ConfigError> {
         let listener = listeners
             .iter()
-            .find(|spec| spec.is_inter_broker && spec.protocol.is_some_and(Protocol::has_tls));
+            .find(|spec| spec.is_inter_broker && spec.protocol.is_some_and(SecurityProtocol::has_tls));
         let own_tls =
             listener.map(|listener| own_tls(Arc::clone(configs), listener.name.clone())).transpose()?;
 
@@ -68,11 +68,11 @@ fn restricts_access(configs: &Configs, listeners: &[ListenerSpec]) -> bool {
     let authorizer = configs.get(keys::broker::authorizer_class_name.name);
     let mut protocols = listeners.iter().filter_map(|listener| listener.protocol);
     authorizer.is_some_and(|name| !name.is_empty())
-        || protocols.any(|protocol| protocol != Protocol::Plaintext)
+        || protocols.any(|protocol| protocol != SecurityProtocol::Plaintext)
 }
 
 /// TLS from a listener's stores, reloaded when they or their passwords change.
-fn own_tls(configs: Arc<Reloadable>, listener: String) -> Result<Security, ConfigError> {
+fn own_tls(configs: Arc<ReloadableConfigs>, listener: String) -> Result<Security, ConfigError> {
     let load = move |configs: &Configs| {
         let scope = Scope::new(configs, &listener);
         let names = LISTENER_KEYS.iter().map(|key| key.name).filter(|name| is_for_clients(name));
@@ -105,7 +105,7 @@ fn digest(token: &Password) -> String {
 
 /// Why the link to a broker may be bad.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Symptom {
+pub enum LinkSymptom {
     /// A response is late.
     Silence,
     /// A new connection has failed.
@@ -115,7 +115,7 @@ pub enum Symptom {
 /// The brokers whose links have shown a symptom, and wait to be probed.
 #[derive(Default)]
 struct Suspects {
-    symptoms: Mutex<BTreeMap<BrokerId, Symptom>>,
+    symptoms: Mutex<BTreeMap<BrokerId, LinkSymptom>>,
     added: Notify,
 }
 
@@ -141,7 +141,7 @@ impl Dialer {
 
     /// Requests a probe of the link to `broker`. Only the probe marks a link as bad, so a false alarm does no
     /// harm.
-    pub fn suspect(&self, broker: BrokerId, symptom: Symptom) {
+    pub fn suspect(&self, broker: BrokerId, symptom: LinkSymptom) {
         let mut symptoms = self.suspects.symptoms.lock();
         let worst = symptoms.entry(broker).or_insert(symptom);
         *worst = symptom.max(*worst);
@@ -149,7 +149,7 @@ impl Dialer {
     }
 
     /// Waits until links are suspected, and takes the suspicions. Cancel-safe.
-    pub(crate) async fn suspects(&self) -> BTreeMap<BrokerId, Symptom> {
+    pub(crate) async fn suspects(&self) -> BTreeMap<BrokerId, LinkSymptom> {
         self.suspects.added.notified().await;
         std::mem::take(&mut *self.suspects.symptoms.lock())
     }
@@ -219,15 +219,15 @@ impl Dialer {
         // The comparison need not take constant time: it can reveal only a digest of a random token.
         let digest = Some(digest(token));
         let has_it =
-            |view: &View| view.brokers.values().any(|broker| broker.endpoints.token_digest == digest);
+            |view: &ClusterView| view.brokers.values().any(|broker| broker.endpoints.token_digest == digest);
         self.metadata.wait_for(REGISTRATION_DEADLINE, has_it).await.is_some()
     }
 }
 
 fn expect_tls(peers: &[&BrokerView]) -> bool {
     let mut protocols =
-        peers.iter().filter_map(|peer| Protocol::from_name(&peer.endpoints.for_brokers()?.protocol));
-    protocols.any(Protocol::has_tls)
+        peers.iter().filter_map(|peer| SecurityProtocol::from_name(&peer.endpoints.for_brokers()?.protocol));
+    protocols.any(SecurityProtocol::has_tls)
 }
 
 #[cfg(test)]
@@ -237,7 +237,7 @@ mod tests {
     #[test]
     fn a_token_is_a_secret_wherever_a_client_could_be_kept_out() {
         let open = ListenerSpec::default_at(([127, 0, 0, 1], 9092).into(), None);
-        let with_login = ListenerSpec { protocol: Some(Protocol::SaslPlaintext), ..open.clone() };
+        let with_login = ListenerSpec { protocol: Some(SecurityProtocol::SaslPlaintext), ..open.clone() };
         let authorizer = |name: &str| Configs::from([("authorizer.class.name".to_owned(), name.to_owned())]);
 
         let only_open = [open.clone()];

@@ -36,13 +36,13 @@ const SUBJECTS_MAX: usize = 1000;
 
 /// What a panic is confined to: a unit of state that is stored, loaded and dropped as a whole.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Subject {
+pub enum QuarantineSubject {
     Group(GroupId),
     Transaction(TransactionalId),
     SharePartition(GroupId, TopicPartition),
 }
 
-impl Subject {
+impl QuarantineSubject {
     /// Whether a client is authorized to learn the subject's name.
     pub fn is_visible(&self, may_describe: &dyn Fn(Resource<'_>) -> bool) -> bool {
         match self {
@@ -56,7 +56,7 @@ impl Subject {
     }
 }
 
-impl std::fmt::Display for Subject {
+impl std::fmt::Display for QuarantineSubject {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Group(group) => write!(f, "group {}", printable(group.as_str())),
@@ -70,10 +70,10 @@ impl std::fmt::Display for Subject {
 
 /// A panic was caught. The panic hook has logged its message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Panicked;
+pub struct CaughtPanic;
 
-impl From<Panicked> for ErrorCode {
-    fn from(_: Panicked) -> Self {
+impl From<CaughtPanic> for ErrorCode {
+    fn from(_: CaughtPanic) -> Self {
         Self::COORDINATOR_NOT_AVAILABLE
     }
 }
@@ -93,13 +93,13 @@ pub struct Quarantine {
 #[derive(Default)]
 struct History {
     panic_count: u64,
-    last_panics: Deadlines<Subject>,
+    last_panics: Deadlines<QuarantineSubject>,
     /// When the quarantines of some of those subjects end, or have ended.
-    quarantine_ends: Deadlines<Subject>,
+    quarantine_ends: Deadlines<QuarantineSubject>,
 }
 
 impl History {
-    fn forget(&mut self, subject: &Subject) {
+    fn forget(&mut self, subject: &QuarantineSubject) {
         self.last_panics.set(subject, None);
         self.quarantine_ends.set(subject, None);
     }
@@ -113,26 +113,26 @@ impl Quarantine {
 
     /// Runs `work`, and catches a panic. After a panic, the caller must drop the state that `work` used
     /// before anybody else sees it, and call [`Quarantine::record_panic`].
-    pub fn catch<T>(&self, work: impl FnOnce() -> T) -> Result<T, Panicked> {
+    pub fn catch<T>(&self, work: impl FnOnce() -> T) -> Result<T, CaughtPanic> {
         self.stop_unwinding(catch_unwind(AssertUnwindSafe(work)))
     }
 
     /// As [`Quarantine::catch`], for a future.
-    pub fn catch_async<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, Panicked>> {
+    pub fn catch_async<F: Future>(&self, work: F) -> impl Future<Output = Result<F::Output, CaughtPanic>> {
         AssertUnwindSafe(work).catch_unwind().map(|outcome| self.stop_unwinding(outcome))
     }
 
-    fn stop_unwinding<T>(&self, outcome: std::thread::Result<T>) -> Result<T, Panicked> {
+    fn stop_unwinding<T>(&self, outcome: std::thread::Result<T>) -> Result<T, CaughtPanic> {
         match outcome {
             Ok(value) => Ok(value),
-            Err(_) if self.catches_panics => Err(Panicked),
+            Err(_) if self.catches_panics => Err(CaughtPanic),
             Err(panic) => resume_unwind(panic),
         }
     }
 
     /// Reports that a subject's state was dropped after a panic, and quarantines the subject if the panic is
     /// a repeat.
-    pub fn record_panic(&self, subject: &Subject, now: Instant) {
+    pub fn record_panic(&self, subject: &QuarantineSubject, now: Instant) {
         let mut history = self.history.lock();
         history.panic_count += 1;
 
@@ -159,21 +159,21 @@ impl Quarantine {
     }
 
     /// When a subject may be loaded again; `None` unless it is quarantined.
-    pub fn until(&self, subject: &Subject, now: Instant) -> Option<Instant> {
+    pub fn until(&self, subject: &QuarantineSubject, now: Instant) -> Option<Instant> {
         self.history.lock().quarantine_ends.get(subject).filter(|end| now < *end)
     }
 
-    pub fn contains(&self, subject: &Subject, now: Instant) -> bool {
+    pub fn contains(&self, subject: &QuarantineSubject, now: Instant) -> bool {
         self.until(subject, now).is_some()
     }
 
     /// Forgets the panics of a subject whose stored state was deleted.
-    pub fn release(&self, subject: &Subject) {
+    pub fn release(&self, subject: &QuarantineSubject) {
         self.history.lock().forget(subject);
     }
 
     /// The subjects that are quarantined.
-    pub fn subjects(&self, now: Instant) -> Vec<Subject> {
+    pub fn subjects(&self, now: Instant) -> Vec<QuarantineSubject> {
         let history = self.history.lock();
         let current = history.quarantine_ends.iter().filter(|(end, _)| now < *end);
         current.map(|(_, subject)| subject.clone()).collect()
@@ -200,8 +200,8 @@ impl Quarantine {
 mod tests {
     use super::*;
 
-    fn group(number: usize) -> Subject {
-        Subject::Group(GroupId::new(number.to_string()))
+    fn group(number: usize) -> QuarantineSubject {
+        QuarantineSubject::Group(GroupId::new(number.to_string()))
     }
 
     #[test]

@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::task::Poll;
 use std::time::Duration;
 
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{CoordinationServer, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::BrokerEpoch;
 use loggos_registry::Registry;
 
@@ -35,7 +35,7 @@ pub async fn two_sessions(dir: &tempfile::TempDir) -> (CoordinatorHandle, Regist
         peer_listen: any_port,
         ..CoordinatorOptions::default()
     };
-    let coordinator = Coordinator::start(options).await.expect("a server starts");
+    let coordinator = CoordinationServer::start(options).await.expect("a server starts");
     let address = coordinator.client_addr().to_string();
     let slow = Registry::connect(&address, SESSION).await.expect("a session");
     let fast = Registry::connect(&address, SESSION).await.expect("a session");

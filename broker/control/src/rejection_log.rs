@@ -29,7 +29,7 @@ const CLIENT_ID_MAX: usize = 100;
 
 /// The category of a client's rejection, which labels the metrics and groups repeated log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Kind {
+pub enum RejectionKind {
     /// The client's TLS handshake failed, or the listener has no TLS.
     Tls,
     /// The client closed its connection during the TLS handshake. Some clients do so if they don't trust the
@@ -57,7 +57,7 @@ pub enum Kind {
     ErrorCode(i16),
 }
 
-impl Kind {
+impl RejectionKind {
     /// The value of the metrics' `reason` label.
     fn name(self) -> &'static str {
         match self {
@@ -78,24 +78,24 @@ impl Kind {
 
 /// Why a client is rejected, and the remedy.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Reason {
-    pub kind: Kind,
+pub struct ClientRejection {
+    pub kind: RejectionKind,
     pub text: String,
 }
 
-impl Reason {
-    pub fn new(kind: Kind, what: impl std::fmt::Display, remedy: impl std::fmt::Display) -> Self {
+impl ClientRejection {
+    pub fn new(kind: RejectionKind, what: impl std::fmt::Display, remedy: impl std::fmt::Display) -> Self {
         Self { kind, text: format!("{what}: {remedy}") }
     }
 }
 
-static LIMITER: LazyLock<Mutex<LogLimiter<(Kind, IpAddr)>>> =
+static LIMITER: LazyLock<Mutex<LogLimiter<(RejectionKind, IpAddr)>>> =
     LazyLock::new(|| Mutex::new(LogLimiter::new(LINES_MAX, ADDRESSES_MAX, PAUSE)));
 
 /// Counts a rejection, and logs it unless the same kind from the same address was logged in the last minute.
-pub fn report(client: SocketAddr, client_id: Option<&str>, reason: &Reason) {
+pub fn report(client: SocketAddr, client_id: Option<&str>, reason: &ClientRejection) {
     let family = match reason.kind {
-        Kind::ErrorCode(_) => &REQUESTS_REFUSED_TOTAL,
+        RejectionKind::ErrorCode(_) => &REQUESTS_REFUSED_TOTAL,
         _ => &CONNECTIONS_REFUSED_TOTAL,
     };
     family.with([("reason", reason.kind.name())]).increment(1);
@@ -104,7 +104,7 @@ pub fn report(client: SocketAddr, client_id: Option<&str>, reason: &Reason) {
     let client_id = client_id.map(|id| client_text::truncate(id, CLIENT_ID_MAX));
     let client_id = client_id.as_ref().map(tracing::field::debug);
     let left_out = (suppressed.same_key > 0).then_some(suppressed.same_key);
-    if reason.kind == Kind::HungUp {
+    if reason.kind == RejectionKind::HungUp {
         tracing::info!(%client, client_id, left_out, "refused a client: {}", reason.text);
     } else {
         tracing::warn!(%client, client_id, left_out, "refused a client: {}", reason.text);
@@ -118,7 +118,7 @@ pub async fn report_suppressed() {
         let due = LIMITER.lock().sweep(Instant::now());
         for (key, left_out) in due {
             match key {
-                Some((Kind::HungUp, client)) => {
+                Some((RejectionKind::HungUp, client)) => {
                     tracing::info!(%client, left_out, "a client gave up further TLS handshakes");
                 }
                 Some((kind, client)) => {

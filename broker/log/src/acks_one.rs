@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicI32, AtomicI64, Ordering};
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::Log;
-use crate::checkpoint::LogRecord;
+use crate::checkpoint::LogCheckpoint;
 
 /// The values of a checkpoint's `acks_one_epoch` and `acks_one_end`, each -1 if it is absent.
 pub(crate) struct AcksOneMarks {
@@ -38,7 +38,7 @@ impl AcksOneMarks {
     }
 }
 
-impl LogRecord {
+impl LogCheckpoint {
     /// Whether the records from `offset` on, which the leader lacks, may have been acknowledged to a
     /// producer: either with `acks=1`, or before the unclean election of `unclean_epoch`.
     pub(super) fn was_acknowledged(&self, offset: Offset, unclean_epoch: Option<LeaderEpoch>) -> bool {

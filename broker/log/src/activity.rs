@@ -7,13 +7,13 @@ use loggos_sync::{Condvar, Mutex};
 
 /// A flag that writers set to wake the log directory's maintenance thread.
 #[derive(Default)]
-pub(super) struct Activity {
+pub(super) struct MaintenanceSignal {
     is_noted: AtomicBool,
     waiting: Mutex<()>,
     noted: Condvar,
 }
 
-impl Activity {
+impl MaintenanceSignal {
     /// Wakes the maintenance thread. Under load the flag is already set, so this costs one atomic read.
     #[inline]
     pub(super) fn note(&self) {
@@ -31,7 +31,7 @@ impl Activity {
         self.is_noted.swap(false, Ordering::AcqRel)
     }
 
-    /// Returns once there was any activity since the last [`Activity::take`], or after `timeout`.
+    /// Returns once there was any activity since the last [`MaintenanceSignal::take`], or after `timeout`.
     pub(super) fn wait(&self, timeout: Duration) {
         self.noted.wait_while_for(
             &mut self.waiting.lock(),

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
-use crate::keeping::Origin;
-use crate::removal::{Evidence, remove_replica};
+use crate::keeping::StrayOrigin;
+use crate::removal::{DeletionReason, remove_replica};
 use crate::restore::segments_among;
-use crate::segment::{Hole, LOG_SUFFIX, Scanner, Segment, file_name};
+use crate::segment::{Hole, LOG_SUFFIX, Segment, SegmentScanner, file_name};
 use crate::segment_list::TruncationPoint;
-use crate::stray::{EPOCH_GAP, Note, Stray, StrayKind};
+use crate::stray::{EPOCH_GAP, Stray, StrayKind, StrayMetadata};
 use crate::{Log, LogError, LogId, replica_dir};
 
 /// The subdirectory of the log directory that holds the copies of truncated records.
@@ -59,11 +59,11 @@ impl Log {
         // A large gap between the records' epoch and the leader's shows that the registry was restored or
         // replaced in between. The gap still shows that after a restart.
         let is_before_gap = |own: LeaderEpoch| leader_epoch.raw().saturating_sub(own.raw()) >= EPOCH_GAP;
-        let origin = Origin {
+        let origin = StrayOrigin {
             incarnation: self.commit.keeping.origin.lock().incarnation.clone(),
             is_registry_behind: self.epoch_of(offset).is_some_and(is_before_gap),
         };
-        create_copy(disk, &target, self.id(), &Note { origin, is_acknowledged, record: None })
+        create_copy(disk, &target, self.id(), &StrayMetadata { origin, is_acknowledged, record: None })
             .map_err(failed)?;
 
         while self.log_end() > offset {
@@ -109,7 +109,7 @@ impl Log {
         let segments = segments_among(&self.core.files, copy, &entries);
 
         for segment in &segments {
-            let mut scanner = Scanner::new(segment, segment.len());
+            let mut scanner = SegmentScanner::new(segment, segment.len());
             let mut position = 0;
             let mut next = segment.base;
             while position < segment.len() {
@@ -139,7 +139,7 @@ impl Log {
 }
 
 /// Creates the directory of a truncated copy, with the files that identify its replica and its origin.
-fn create_copy(disk: &dyn Disk, target: &Path, id: &LogId, note: &Note) -> io::Result<()> {
+fn create_copy(disk: &dyn Disk, target: &Path, id: &LogId, note: &StrayMetadata) -> io::Result<()> {
     disk.create_dir_all(target)?;
     replica_dir::create_identity(disk, target, id)?;
     note.write(disk, target)
@@ -152,7 +152,7 @@ pub(super) fn keep_end(
     id: &LogId,
     (head, rest): (&Segment, &[Arc<Segment>]),
     (position, first): (u64, Offset),
-    note: &Note,
+    note: &StrayMetadata,
     now: Timestamp,
 ) -> io::Result<PathBuf> {
     let all = aside_of(&replica_dir::path_of(log_dir, id.topic.as_str(), id.partition));
@@ -203,7 +203,7 @@ pub(super) fn keep_hole(
 
     // The copy gets no origin, so it is never restored, and is deleted with its topic.
     let target = aside_of(dir).join(format!("{}-{}-{now}", hole.offsets.start, hole.offsets.end));
-    let made = create_copy(segment.disk(), &target, id, &Note::default());
+    let made = create_copy(segment.disk(), &target, id, &StrayMetadata::default());
     let copied = made.and_then(|()| copy(segment, hole.bytes.clone(), &target, hole.offsets.start));
     copied.map_err(|error| LogError::io("put corrupt bytes aside in", &target, error))?;
     Ok(Some(target))
@@ -214,7 +214,7 @@ pub(super) fn keep_hole(
 fn copy(from: &Segment, bytes: Range<u64>, target: &Path, first: Offset) -> io::Result<bool> {
     let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
     let copy = from.disk().open(&target.join(file_name(first, LOG_SUFFIX)), mode)?;
-    let mut scanner = Scanner::new(from, bytes.end);
+    let mut scanner = SegmentScanner::new(from, bytes.end);
     for position in bytes.clone().step_by(PIECE as usize) {
         let piece = scanner.bytes(position, PIECE.min(bytes.end - position) as usize)?.unwrap_or_default();
         copy.write_all_at(&[IoSlice::new(&piece)], position - bytes.start)?;
@@ -238,7 +238,7 @@ fn remove_excess(disk: &dyn Disk, all: &Path, latest: &Path) -> io::Result<Vec<P
     let mut copies = Vec::new();
     for entry in disk.list(all)?.into_iter().filter(|entry| entry.is_dir) {
         let target = all.join(&entry.name);
-        if Note::read(disk, &target)
+        if StrayMetadata::read(disk, &target)
             .is_none_or(|note| !note.is_acknowledged && !note.origin.is_registry_behind)
         {
             copies.push((replica_dir::record_bytes(disk, &target)?, target));
@@ -248,8 +248,9 @@ fn remove_excess(disk: &dyn Disk, all: &Path, latest: &Path) -> io::Result<Vec<P
     copies.sort();
     let excess = copies.len().saturating_sub(COPIES_MAX);
     copies.retain(|(_, target)| target.as_path() != latest);
-    let remove =
-        |(_, target): (u64, PathBuf)| remove_replica(disk, &target, Evidence::Truncated).map(|()| target);
+    let remove = |(_, target): (u64, PathBuf)| {
+        remove_replica(disk, &target, DeletionReason::Truncated).map(|()| target)
+    };
     copies.into_iter().take(excess).map(remove).collect()
 }
 
@@ -426,7 +427,7 @@ mod tests {
     fn late_retention_of_a_deleted_log_spares_its_successor() {
         let disk = SimDisk::new(0, Faults::default());
         let (dir, deleted) = filled(&disk).expect("a healthy disk");
-        dir.delete(&[Arc::clone(&deleted)], Evidence::TopicDeleted).expect("deleted");
+        dir.delete(&[Arc::clone(&deleted)], DeletionReason::TopicDeleted).expect("deleted");
         let requested = [(TopicId::from_bytes([2; 16]), TopicName::new("t"), PartitionId::new(0))];
         let successor = dir.create(&requested, &TopicConfig::default()).expect("created").remove(0);
         successor.append_as_leader(records(), LeaderEpoch::new(0), NOW).expect("appended");

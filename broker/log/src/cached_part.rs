@@ -20,8 +20,8 @@ use loggos_storage::disk::{DiskFile, OpenMode};
 use crate::open_files::{OpenFiles, SegmentFile};
 use crate::read_positions::LayoutVersion;
 use crate::reader::LARGE_BATCH_BYTES;
-use crate::removal::{self, Evidence};
-use crate::segment::{BatchPosition, EmptyPairs, Indexed, Segment};
+use crate::removal::{self, DeletionReason};
+use crate::segment::{BatchPosition, EmptyPairs, Segment, SegmentIndexState};
 use crate::times::record_at;
 use crate::{AbortedTransaction, LogDir, LogError, LogSlice, TimedOffset};
 
@@ -56,7 +56,7 @@ impl PartFiles {
                 files.disk().as_ref(),
                 &dir,
                 is_cache_file,
-                Evidence::HeldByTier,
+                DeletionReason::HeldByTier,
             )
         {
             tracing::warn!(%error, dir = %dir.display(), "can't empty the cache of the tier");
@@ -72,7 +72,7 @@ impl PartFiles {
         let path = self.dir.join(format!("{}.part", self.next_number.fetch_add(1, Ordering::Relaxed)));
         let mut writer = PartWriter {
             files: Arc::clone(&self.files),
-            indexed: Indexed::new(path.with_extension("index")),
+            indexed: SegmentIndexState::new(path.with_extension("index")),
             path,
             file: None,
             memory: Vec::new(),
@@ -114,7 +114,7 @@ pub struct PartWriter {
     /// The bytes of the next batch's header that have arrived so far.
     header: Vec<u8>,
     offsets: Option<Range<Offset>>,
-    indexed: Indexed,
+    indexed: SegmentIndexState,
     empty_pairs: EmptyPairs,
     /// Whether every batch header so far has the batch's maximum timestamp.
     has_times: bool,
@@ -211,7 +211,8 @@ impl PartWriter {
 impl Drop for PartWriter {
     fn drop(&mut self) {
         if self.file.is_some() {
-            let _ = removal::remove_records(self.files.disk().as_ref(), &self.path, Evidence::HeldByTier);
+            let _ =
+                removal::remove_records(self.files.disk().as_ref(), &self.path, DeletionReason::HeldByTier);
         }
     }
 }
@@ -237,7 +238,8 @@ impl CachedPart {
     /// Removes the part's file. Existing slices stay readable. Waits for the disk.
     pub fn remove(&self) {
         if self.is_on_disk {
-            let _ = removal::remove_records(self.segment.disk(), self.segment.path(), Evidence::HeldByTier);
+            let _ =
+                removal::remove_records(self.segment.disk(), self.segment.path(), DeletionReason::HeldByTier);
         }
     }
 

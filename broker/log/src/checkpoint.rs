@@ -12,9 +12,9 @@ use loggos_storage::journal::Lsn;
 use serde::{Deserialize, Serialize};
 
 use crate::LogId;
-use crate::compaction::Progress;
-use crate::integrity::Integrity;
-use crate::producers::{FileId, InlineProducer};
+use crate::compaction::CompactionProgress;
+use crate::integrity::KnownCorruption;
+use crate::producers::{InlineProducer, ProducerFileId};
 
 pub(super) const FILE: &str = "checkpoint";
 pub(super) const TEMPORARY_FILE: &str = "checkpoint.new";
@@ -38,12 +38,12 @@ pub(super) struct Checkpoint {
     #[serde(with = "hex_lsn")]
     pub lsn: Lsn,
     /// Must stay the last field: `write` streams the records in before the closing brackets.
-    pub logs: Vec<LogRecord>,
+    pub logs: Vec<LogCheckpoint>,
 }
 
 /// The field that the checkpoints of all versions have, for recognising a newer format.
 #[derive(Deserialize)]
-struct Versioned {
+struct CheckpointVersion {
     version: u32,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct NewerVersion;
 
 /// One log's state in a checkpoint. All records below `end` are durable in the log's segments.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct LogRecord {
+pub(super) struct LogCheckpoint {
     pub topic: String,
     pub topic_id: String,
     pub partition: PartitionId,
@@ -68,8 +68,8 @@ pub(super) struct LogRecord {
     /// The active segment's base offset. `active_len` is that segment's length up to offset `end`.
     pub active: Offset,
     pub active_len: u64,
-    #[serde(default, skip_serializing_if = "Progress::is_initial")]
-    pub compaction: Progress,
+    #[serde(default, skip_serializing_if = "CompactionProgress::is_initial")]
+    pub compaction: CompactionProgress,
     /// For each segment: the base offset, the first timestamp and the maximum timestamp.
     pub times: Vec<(Offset, Option<Timestamp>, Timestamp)>,
     /// The segments whose timestamps an older version took from the batch headers alone, and whose records
@@ -84,12 +84,12 @@ pub(super) struct LogRecord {
     /// offset is `end`.
     #[serde(default)]
     pub exact_epochs_from: Option<Offset>,
-    #[serde(default, skip_serializing_if = "Integrity::is_sound")]
-    pub integrity: Integrity,
+    #[serde(default, skip_serializing_if = "KnownCorruption::is_sound")]
+    pub integrity: KnownCorruption,
     /// The producer state, unless it is in a snapshot.
     pub producers: Vec<(ProducerId, InlineProducer)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub producer_snapshot: Option<FileId>,
+    pub producer_snapshot: Option<ProducerFileId>,
     /// The producer state lacks the batches before this offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub producers_from: Option<Offset>,
@@ -102,7 +102,7 @@ pub(super) struct LogRecord {
     pub acks_one_end: Option<Offset>,
 }
 
-impl LogRecord {
+impl LogCheckpoint {
     /// The first and the maximum timestamp of the segment that covers `offsets`, and whether those come from
     /// the records. Compaction may have merged several segments into that segment since this checkpoint.
     pub(super) fn times_of(&self, offsets: Range<Offset>) -> (Option<Timestamp>, Timestamp, bool) {
@@ -154,7 +154,7 @@ impl Checkpoint {
         disk: &dyn Disk,
         dir: &Path,
         lsn: Lsn,
-        logs: impl IntoIterator<Item = &'a LogRecord>,
+        logs: impl IntoIterator<Item = &'a LogCheckpoint>,
     ) -> io::Result<()> {
         let version = if disk.exists(&dir.join(SHARED_FILE))? { SHARED_VERSION } else { VERSION };
         let temporary = dir.join(TEMPORARY_FILE);
@@ -174,7 +174,10 @@ impl Checkpoint {
                 }
                 // Replay begins at `lsn`, so an earlier `since` excludes no entry and is left out.
                 if log.since <= lsn && !is_unset(&log.since) {
-                    serde_json::to_writer(&mut text, &LogRecord { since: Lsn::default(), ..log.clone() })?;
+                    serde_json::to_writer(
+                        &mut text,
+                        &LogCheckpoint { since: Lsn::default(), ..log.clone() },
+                    )?;
                 } else {
                     serde_json::to_writer(&mut text, log)?;
                 }
@@ -247,7 +250,7 @@ impl Checkpoint {
             Ok(checkpoint) if (VERSION..=SHARED_VERSION).contains(&checkpoint.version) => {
                 Ok(Some(checkpoint))
             }
-            _ if serde_json::from_slice::<Versioned>(text)?.version > SHARED_VERSION => {
+            _ if serde_json::from_slice::<CheckpointVersion>(text)?.version > SHARED_VERSION => {
                 Err(io::Error::other(NewerVersion))
             }
             _ => Err(corrupt()),

@@ -15,7 +15,7 @@ const BUDGETED_STEP_BYTES: usize = 1 << 20;
 
 /// The result of verifying the next batch in a range of a file.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum Checked {
+pub(super) enum BatchCheck {
     Intact(BatchHeader),
     Corrupt,
     /// The range has no further whole batch.
@@ -23,7 +23,7 @@ pub(super) enum Checked {
 }
 
 /// Verifies the batches in a range of a file, one batch at a time.
-pub(super) struct Checksums<'a> {
+pub(super) struct ChecksumVerifier<'a> {
     file: &'a dyn DiskFile,
     path: &'a Path,
     left: Range<u64>,
@@ -31,7 +31,7 @@ pub(super) struct Checksums<'a> {
     buffered: Range<u64>,
 }
 
-impl<'a> Checksums<'a> {
+impl<'a> ChecksumVerifier<'a> {
     /// Verifies `range`, which must start at a batch boundary.
     pub(super) fn new(file: &'a dyn DiskFile, path: &'a Path, range: Range<u64>) -> Self {
         let step_bytes =
@@ -40,18 +40,18 @@ impl<'a> Checksums<'a> {
         Self { file, path, buffered: range.start..range.start, left: range, buffer }
     }
 
-    pub(super) fn next_batch(&mut self) -> io::Result<Checked> {
+    pub(super) fn next_batch(&mut self) -> io::Result<BatchCheck> {
         let start = self.left.start;
         let header = match BatchHeader::decode(self.bytes_from(start, HEADER_LEN)?) {
             Ok(header) => header,
-            Err(BatchError::Cut { .. }) => return Ok(Checked::End),
-            Err(_) => return Ok(Checked::Corrupt),
+            Err(BatchError::Cut { .. }) => return Ok(BatchCheck::End),
+            Err(_) => return Ok(BatchCheck::Corrupt),
         };
 
         let mut at = start + CRC_START as u64;
         let end = start + header.total_len() as u64;
         if end > self.left.end {
-            return Ok(Checked::End);
+            return Ok(BatchCheck::End);
         }
 
         let mut crc = crc_fast::Digest::new(crc_fast::CrcAlgorithm::Crc32Iscsi);
@@ -63,7 +63,7 @@ impl<'a> Checksums<'a> {
         }
 
         self.left.start = end;
-        Ok(if crc.finalize() as u32 == header.crc { Checked::Intact(header) } else { Checked::Corrupt })
+        Ok(if crc.finalize() as u32 == header.crc { BatchCheck::Intact(header) } else { BatchCheck::Corrupt })
     }
 
     /// At least `len` bytes from `position` on, unless the range ends first. Unreadable bytes are returned as
@@ -126,16 +126,16 @@ mod tests {
                 _ => {}
             }
             file.write_all_at(&[IoSlice::new(&bytes)], 9).expect("written");
-            let mut checksums = Checksums::new(file.as_ref(), &path, 9..9 + bytes.len() as u64);
+            let mut checksums = ChecksumVerifier::new(file.as_ref(), &path, 9..9 + bytes.len() as u64);
             let mut scan = batch::scan(&bytes);
             loop {
                 let expected = match scan.next() {
-                    Some(Ok(view)) if view.check_crc().is_ok() => Checked::Intact(view.header),
-                    Some(_) => Checked::Corrupt,
-                    None => Checked::End,
+                    Some(Ok(view)) if view.check_crc().is_ok() => BatchCheck::Intact(view.header),
+                    Some(_) => BatchCheck::Corrupt,
+                    None => BatchCheck::End,
                 };
                 assert_eq!(checksums.next_batch().expect("read"), expected, "seed {seed}");
-                if !matches!(expected, Checked::Intact(_)) {
+                if !matches!(expected, BatchCheck::Intact(_)) {
                     break;
                 }
             }

@@ -12,13 +12,13 @@ use loggos_storage::journal::{self, AppendListener, AppendMark, Entries, Journal
 use loggos_storage::reserve::Reserve;
 use loggos_sync::{Instant, Mutex};
 
-use crate::activity::Activity;
-use crate::entry::{HeldBatches, Replica, Written};
+use crate::activity::MaintenanceSignal;
+use crate::entry::{HeldBatches, ReplicaIncarnation, UnjournalledBatch};
 use crate::journal_erasure::JournalErasure;
-use crate::keeping::Keeping;
+use crate::keeping::StrayTracker;
 use crate::sync_pool::SyncPool;
-use crate::throughput::Throughput;
-use crate::{Core, Log, LogDirOptions, LogError, ProducerGrowth};
+use crate::throughput::DiskThroughput;
+use crate::{Log, LogCore, LogDirOptions, LogError, ProducerGrowth};
 
 loggos_metrics::declare! {
     FLUSHED_BYTES_TOTAL: Counter(Bytes) = "loggos_flushed_bytes_total",
@@ -49,7 +49,7 @@ pub enum JournalMode {
 }
 
 /// Makes the appends of all logs in a log directory durable, and holds the write state that those logs share.
-pub(super) struct Commit {
+pub(super) struct GroupCommitter {
     /// The log directory.
     path: PathBuf,
     pub is_inline: bool,
@@ -59,10 +59,10 @@ pub(super) struct Commit {
     syncs: Arc<SyncPool>,
     /// The backlog from which a log bypasses the journal.
     pub bypass_threshold: usize,
-    pub throughput: Arc<Throughput>,
+    pub throughput: Arc<DiskThroughput>,
     pub producer_growth: Arc<ProducerGrowth>,
     pub erasure: JournalErasure,
-    pub keeping: Keeping,
+    pub keeping: StrayTracker,
     /// The replay fence: recovery never applies a journal entry before this position to the segments.
     fence: Mutex<Lsn>,
     /// Bytes that have bypassed the journal since the last checkpoint.
@@ -81,15 +81,15 @@ pub(super) struct Commit {
     /// Whether a log's replication stands still until a checkpoint.
     wants_urgent_checkpoint: AtomicBool,
     /// The logs that need a repair. A log may stay listed for a while after its repair.
-    pub to_repair: Mutex<BTreeSet<Replica>>,
-    pub activity: Activity,
+    pub to_repair: Mutex<BTreeSet<ReplicaIncarnation>>,
+    pub activity: MaintenanceSignal,
 }
 
 /// Tells producers' connections whether a log directory can take more appends, and lets them wait until it
 /// can.
-pub struct Backpressure(pub(super) Arc<Commit>);
+pub struct AppendBackpressure(pub(super) Arc<GroupCommitter>);
 
-impl Backpressure {
+impl AppendBackpressure {
     /// The most bytes of requests that a connection may have in flight. A faster disk needs more.
     #[inline]
     pub fn connection_bytes_max(&self) -> usize {
@@ -121,7 +121,7 @@ impl Backpressure {
     }
 }
 
-impl Commit {
+impl GroupCommitter {
     pub(super) fn new(
         path: &Path,
         journal: Journal,
@@ -152,7 +152,7 @@ impl Commit {
             throughput,
             producer_growth: Arc::default(),
             erasure: JournalErasure::default(),
-            keeping: Keeping::default(),
+            keeping: StrayTracker::default(),
             fence: Mutex::new(fence),
             bypassed: AtomicUsize::new(0),
             journalled_total: FLUSHED_BYTES_TOTAL.with([("route", "journal")]),
@@ -164,7 +164,7 @@ impl Commit {
             wants_checkpoint: AtomicBool::new(false),
             wants_urgent_checkpoint: AtomicBool::new(false),
             to_repair: Mutex::default(),
-            activity: Activity::default(),
+            activity: MaintenanceSignal::default(),
         })
     }
 
@@ -232,7 +232,7 @@ impl Commit {
     }
 
     /// Copies batches into the journal. The batches count as flushed when the journal's write returns.
-    pub(super) fn journal_batches(&self, core: &Arc<Core>, batches: HeldBatches) {
+    pub(super) fn journal_batches(&self, core: &Arc<LogCore>, batches: HeldBatches) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.journalled_total.increment(bytes as u64);
         self.throughput.counts.journalled.add(bytes as u64);
@@ -246,7 +246,7 @@ impl Commit {
 
     /// Journals references to batches that are already durable in their segments. The batches count as
     /// flushed when the journal's write returns.
-    pub(super) fn journal_references(&self, core: &Arc<Core>, batches: HeldBatches) {
+    pub(super) fn journal_references(&self, core: &Arc<LogCore>, batches: HeldBatches) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.bypassed_total.increment(bytes as u64);
         self.throughput.counts.bypassed.add(bytes as u64);
@@ -261,7 +261,7 @@ impl Commit {
     ///
     /// Only the last piece advances the flushed end, which acknowledges the records. The journal reports an
     /// append as durable only when all earlier ones are, so the other pieces are durable by then.
-    fn append(&self, core: &Arc<Core>, mut entries: Entries, end: Offset, backlog: usize) {
+    fn append(&self, core: &Arc<LogCore>, mut entries: Entries, end: Offset, backlog: usize) {
         assert!(!entries.is_empty(), "the flushed end advances only with a journal entry");
         debug_assert!(backlog > 0, "the backlog shows whether a log has entries in the queue");
         debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
@@ -364,19 +364,19 @@ impl Commit {
     }
 }
 
-impl Drop for Commit {
+impl Drop for GroupCommitter {
     fn drop(&mut self) {
         self.close();
     }
 }
 
 /// Feeds the journal's writes to the metrics and to a new throughput measurement, which is returned.
-fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) -> Arc<Throughput> {
+fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) -> Arc<DiskThroughput> {
     let is_measured = options.bypass_bytes.is_none() && !options.inline;
     let throughput = Arc::new(if is_measured {
-        Throughput::new(is_journal_shared, options.window_bytes_max)
+        DiskThroughput::new(is_journal_shared, options.window_bytes_max)
     } else {
-        Throughput::assumed(options.is_bandwidth_scarce)
+        DiskThroughput::assumed(options.is_bandwidth_scarce)
     });
 
     let sizes = JOURNAL_ENTRIES.handle();
@@ -393,7 +393,7 @@ fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) 
 }
 
 /// The offset after the last of these batches, and their total size in bytes.
-fn extent(batches: &[Written]) -> Option<(Offset, usize)> {
+fn extent(batches: &[UnjournalledBatch]) -> Option<(Offset, usize)> {
     Some((
         batches.last()?.batch.header.next_offset(),
         batches.iter().map(|written| written.batch.len()).sum(),

@@ -28,9 +28,9 @@ static MEMORY_BYTES: AtomicUsize = AtomicUsize::new(0);
 
 /// A share of [`MEMORY_BYTES_MAX`].
 #[derive(Debug)]
-struct Reservation(usize);
+struct DirectReadMemory(usize);
 
-impl Reservation {
+impl DirectReadMemory {
     fn new(bytes: usize) -> Option<Self> {
         let add = |used: usize| used.checked_add(bytes).filter(|sum| *sum <= MEMORY_BYTES_MAX);
         MEMORY_BYTES.try_update(Ordering::Relaxed, Ordering::Relaxed, add).ok()?;
@@ -38,19 +38,19 @@ impl Reservation {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for DirectReadMemory {
     fn drop(&mut self) {
         MEMORY_BYTES.fetch_sub(self.0, Ordering::Relaxed);
     }
 }
 
 /// The buffer of a direct read, which keeps its memory reserved until the bytes are dropped.
-struct Filled {
+struct DirectReadBuffer {
     buffer: Buffer,
-    _reservation: Reservation,
+    _reservation: DirectReadMemory,
 }
 
-impl AsRef<[u8]> for Filled {
+impl AsRef<[u8]> for DirectReadBuffer {
     fn as_ref(&self) -> &[u8] {
         &self.buffer
     }
@@ -58,12 +58,12 @@ impl AsRef<[u8]> for Filled {
 
 /// A read-ahead by direct I/O, whose memory is reserved.
 #[derive(Debug)]
-pub struct DirectRead(LogSlice, Reservation);
+pub struct DirectRead(LogSlice, DirectReadMemory);
 
 /// Verified batches from a direct read, kept for the next fetch's slice, which begins with the first of these
 /// batches.
 #[derive(Debug)]
-pub struct Prefetched {
+pub struct PrefetchedBatches {
     slice: LogSlice,
     bytes: Bytes,
     /// How often the segment had been truncated before the read.
@@ -103,12 +103,12 @@ impl DirectRead {
 
     /// A direct read of the slice's bytes, if memory is available.
     pub fn of(slice: &LogSlice) -> Option<Self> {
-        Reservation::new(slice.len).map(|memory| Self(slice.clone(), memory))
+        DirectReadMemory::new(slice.len).map(|memory| Self(slice.clone(), memory))
     }
 
     /// Performs the read, and waits for the disk. If the read fails, for example without support for direct
     /// I/O, the bytes are read into the page cache instead.
-    pub fn run(self) -> Option<Prefetched> {
+    pub fn run(self) -> Option<PrefetchedBatches> {
         let fallback = ReadAhead(self.0.clone());
         let prefetched = self.read();
         if prefetched.is_none() {
@@ -117,7 +117,7 @@ impl DirectRead {
         prefetched
     }
 
-    fn read(self) -> Option<Prefetched> {
+    fn read(self) -> Option<PrefetchedBatches> {
         let Self(LogSlice { segment, log, position, len, upto, .. }, reservation) = self;
         let log = log.upgrade()?;
         let truncations = segment.index.lock().truncations;
@@ -155,15 +155,16 @@ impl DirectRead {
             end += view.bytes.len();
         }
 
-        let bytes = Bytes::from_owner(Filled { buffer, _reservation: reservation }).slice(start..end);
-        (end > start).then_some(Prefetched { slice, bytes, truncations })
+        let bytes =
+            Bytes::from_owner(DirectReadBuffer { buffer, _reservation: reservation }).slice(start..end);
+        (end > start).then_some(PrefetchedBatches { slice, bytes, truncations })
     }
 }
 
 impl LogSlice {
     /// Takes the slice's bytes from a direct read, if that read was for this position and is still current.
     /// The slice then ends no later than the prefetched bytes.
-    pub fn adopt(&mut self, Prefetched { slice, bytes, truncations }: Prefetched) {
+    pub fn adopt(&mut self, PrefetchedBatches { slice, bytes, truncations }: PrefetchedBatches) {
         if Arc::ptr_eq(&self.segment, &slice.segment)
             && self.position == slice.position
             && self.segment.index.lock().truncations == truncations

@@ -3,11 +3,11 @@
 use std::io;
 use std::sync::Arc;
 
-use crate::evidence::Evidence;
-use crate::segment::{Scanner, Segment};
+use crate::evidence::DeletionReason;
+use crate::segment::{Segment, SegmentScanner};
 use crate::{Log, LogError};
 
-impl Evidence {
+impl DeletionReason {
     /// The reason to delete `duplicate` if the `kept` log holds all its batches, as after an interrupted move
     /// between log directories. Neither log may take appends meanwhile. Waits for the disks.
     ///
@@ -47,8 +47,8 @@ fn segments_with_records(log: &Log) -> Vec<Arc<Segment>> {
 }
 
 fn have_equal_headers(one: &Segment, other: &Segment) -> io::Result<bool> {
-    let mut ours = Scanner::new(one, one.len());
-    let mut theirs = Scanner::new(other, other.len());
+    let mut ours = SegmentScanner::new(one, one.len());
+    let mut theirs = SegmentScanner::new(other, other.len());
     let mut position = 0;
     while position < one.len() {
         let Some(header) = ours.header_at(position)? else { return Ok(false) };

@@ -31,7 +31,7 @@ const FRAGMENT: u8 = 7;
 
 /// A change to a log, as one journal entry records it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Change {
+pub(super) enum LogChange {
     /// A batch was written at this position.
     Append {
         segment: Offset,
@@ -73,7 +73,7 @@ pub(super) enum Change {
 
 /// A batch that was appended to a segment, and is yet to be journalled.
 #[derive(Debug)]
-pub(super) struct Written {
+pub(super) struct UnjournalledBatch {
     pub segment: Offset,
     pub position: u64,
     pub batch: Batch,
@@ -82,9 +82,9 @@ pub(super) struct Written {
 }
 
 /// The batches of a log that wait for a flush. Usually each is flushed by itself, and needs no allocation.
-pub(super) type HeldBatches = SmallVec<Written, 1>;
+pub(super) type HeldBatches = SmallVec<UnjournalledBatch, 1>;
 
-impl Written {
+impl UnjournalledBatch {
     /// Adds the entries from which replay can restore the batch, none with a body above `body_max` bytes.
     pub(super) fn copy_into(self, entries: &mut journal::Entries, id: &LogId, body_max: usize) {
         let payload = &self.batch.payload;
@@ -98,7 +98,7 @@ impl Written {
         for bytes in [header].into_iter().chain(payload.chunks(body_max).map(|part| payload.slice_ref(part)))
         {
             let len = bytes.len() as u64;
-            entries.push(change(id, &Change::Fragment { segment: self.segment, position, bytes }));
+            entries.push(change(id, &LogChange::Fragment { segment: self.segment, position, bytes }));
             position += len;
         }
 
@@ -116,7 +116,7 @@ impl Written {
             return self.into_append(id);
         }
         let Self { segment, position, batch, time } = self;
-        change(id, &Change::Reference { segment, position, header: batch.header, time })
+        change(id, &LogChange::Reference { segment, position, header: batch.header, time })
     }
 
     fn into_append(self, id: &LogId) -> journal::Entry {
@@ -126,30 +126,30 @@ impl Written {
     }
 }
 
-pub(super) fn change(id: &LogId, change: &Change) -> journal::Entry {
+pub(super) fn change(id: &LogId, change: &LogChange) -> journal::Entry {
     let (kind, offset, body) = match change {
-        Change::Append { segment, position, batch } => {
+        LogChange::Append { segment, position, batch } => {
             return journal::Entry { head: head(APPEND, id, segment.raw(), *position), body: batch.clone() };
         }
-        Change::Fragment { segment, position, bytes } => {
+        LogChange::Fragment { segment, position, bytes } => {
             return journal::Entry {
                 head: head(FRAGMENT, id, segment.raw(), *position),
                 body: bytes.clone(),
             };
         }
-        Change::Reference { segment, position, header, time } => {
+        LogChange::Reference { segment, position, header, time } => {
             let mut head = head(REFERENCE, id, segment.raw(), *position);
             head.extend_from_slice_copy(&header.encode());
             head.extend_from_slice_copy(&time.raw().to_be_bytes());
             return journal::Entry { head, body: Bytes::new() };
         }
-        Change::Truncate { end, segment, position } => {
+        LogChange::Truncate { end, segment, position } => {
             let body = Bytes::copy_from_slice(&end.raw().to_be_bytes());
             return journal::Entry { head: head(TRUNCATE, id, segment.raw(), *position), body };
         }
-        Change::LogStart(offset) => (LOG_START, offset.raw(), Bytes::new()),
-        Change::Create(topic) => (CREATE, 0, Bytes::from(topic.clone())),
-        Change::Delete => (DELETE, 0, Bytes::new()),
+        LogChange::LogStart(offset) => (LOG_START, offset.raw(), Bytes::new()),
+        LogChange::Create(topic) => (CREATE, 0, Bytes::from(topic.clone())),
+        LogChange::Delete => (DELETE, 0, Bytes::new()),
     };
     journal::Entry { head: head(kind, id, offset, 0), body }
 }
@@ -170,14 +170,14 @@ fn head(kind: u8, id: &LogId, a: i64, b: u64) -> journal::EntryHead {
 
 /// Identifies one incarnation of a partition's replica, in journal entries and in the log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub(super) struct Replica {
+pub(super) struct ReplicaIncarnation {
     pub topic_id: TopicId,
     pub partition: PartitionId,
     /// Distinguishes replicas of the same partition over time.
     pub incarnation: u64,
 }
 
-impl Replica {
+impl ReplicaIncarnation {
     /// All incarnations of a topic partition.
     pub(super) const fn all_of(topic_id: TopicId, partition: PartitionId) -> std::ops::RangeInclusive<Self> {
         Self { topic_id, partition, incarnation: 0 }..=Self { topic_id, partition, incarnation: u64::MAX }
@@ -190,7 +190,7 @@ pub(super) fn is_newer(bytes: &[u8]) -> bool {
 }
 
 /// Decodes a journal entry. Returns `None` for bytes that no version of Loggos writes.
-pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
+pub(super) fn decode(bytes: &Bytes) -> Option<(ReplicaIncarnation, LogChange)> {
     let mut head = &bytes[..];
     let kind = head.try_get_u8().ok()?;
     let topic_id = TopicId::from_bytes(head.try_get_array().ok()?);
@@ -201,24 +201,24 @@ pub(super) fn decode(bytes: &Bytes) -> Option<(Replica, Change)> {
     let rest = bytes.slice(HEAD..);
 
     let change = match kind {
-        APPEND => Change::Append { segment: a, position: b, batch: rest },
-        FRAGMENT => Change::Fragment { segment: a, position: b, bytes: rest },
+        APPEND => LogChange::Append { segment: a, position: b, batch: rest },
+        FRAGMENT => LogChange::Fragment { segment: a, position: b, bytes: rest },
         REFERENCE => {
             let (header, time) = rest.split_last_chunk()?;
             let header = BatchHeader::decode(header).ok()?;
             let time = Timestamp::new(i64::from_be_bytes(*time));
-            Change::Reference { segment: a, position: b, header, time }
+            LogChange::Reference { segment: a, position: b, header, time }
         }
         TRUNCATE => {
             let end = Offset::new(i64::from_be_bytes(rest.as_ref().try_into().ok()?));
-            Change::Truncate { end, segment: a, position: b }
+            LogChange::Truncate { end, segment: a, position: b }
         }
-        LOG_START => Change::LogStart(a),
-        CREATE => Change::Create(String::from_utf8(rest.to_vec()).ok()?),
-        DELETE => Change::Delete,
+        LOG_START => LogChange::LogStart(a),
+        CREATE => LogChange::Create(String::from_utf8(rest.to_vec()).ok()?),
+        DELETE => LogChange::Delete,
         _ => return None,
     };
-    Some((Replica { topic_id, partition, incarnation }, change))
+    Some((ReplicaIncarnation { topic_id, partition, incarnation }, change))
 }
 
 #[cfg(test)]
@@ -242,13 +242,13 @@ mod tests {
         builder.push(&RecordView { key: None, value: None, headers: &[], timestamp: Timestamp::new(8) });
         let header = builder.build().header;
         let changes = [
-            Change::Append { segment: Offset::new(5), position: 77, batch: Bytes::from_static(b"batch") },
-            Change::Truncate { end: Offset::new(4), segment: Offset::new(2), position: 90 },
-            Change::Fragment { segment: Offset::new(5), position: 78, bytes: Bytes::from_static(b"at") },
-            Change::Reference { segment: Offset::new(5), position: 77, header, time: Timestamp::new(8) },
-            Change::LogStart(Offset::new(2)),
-            Change::Create("orders".to_owned()),
-            Change::Delete,
+            LogChange::Append { segment: Offset::new(5), position: 77, batch: Bytes::from_static(b"batch") },
+            LogChange::Truncate { end: Offset::new(4), segment: Offset::new(2), position: 90 },
+            LogChange::Fragment { segment: Offset::new(5), position: 78, bytes: Bytes::from_static(b"at") },
+            LogChange::Reference { segment: Offset::new(5), position: 77, header, time: Timestamp::new(8) },
+            LogChange::LogStart(Offset::new(2)),
+            LogChange::Create("orders".to_owned()),
+            LogChange::Delete,
         ];
         for expected in changes {
             let entry = change(&id(), &expected);

@@ -9,14 +9,14 @@ use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 /// A log's leader epochs with their start offsets. Both epochs and offsets strictly increase.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Epochs {
+pub struct LeaderEpochCache {
     starts: Vec<(LeaderEpoch, Offset)>,
     /// From this offset on, each batch has exactly the epoch that `starts` gives. Earlier batches can have a
     /// lower epoch after a restore of the registry, and a hole can hide where an epoch began.
     exact_from: Offset,
 }
 
-impl Epochs {
+impl LeaderEpochCache {
     /// Builds the cache from a checkpoint's pairs. Pairs that are out of order are dropped.
     pub fn new(pairs: impl IntoIterator<Item = (LeaderEpoch, Offset)>) -> Self {
         let mut epochs = Self::default();
@@ -141,8 +141,10 @@ impl Epochs {
 mod tests {
     use super::*;
 
-    fn epochs(pairs: &[(i32, i64)]) -> Epochs {
-        Epochs::new(pairs.iter().map(|(epoch, start)| (LeaderEpoch::new(*epoch), Offset::new(*start))))
+    fn epochs(pairs: &[(i32, i64)]) -> LeaderEpochCache {
+        LeaderEpochCache::new(
+            pairs.iter().map(|(epoch, start)| (LeaderEpoch::new(*epoch), Offset::new(*start))),
+        )
     }
 
     #[test]

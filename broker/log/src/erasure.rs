@@ -7,15 +7,15 @@ use std::sync::atomic::Ordering;
 use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::Offset;
 
-use crate::compaction::Output;
-use crate::segment::{Scanner, Segment};
+use crate::compaction::CleanedSegmentWriter;
+use crate::segment::{Segment, SegmentScanner};
 use crate::segment_list::scan_error;
-use crate::{Cleaner, LogError};
+use crate::{LogCleaner, LogError};
 
 /// The throttle is called once per this many bytes.
 const THROTTLED_BYTES: u64 = 256 << 10;
 
-impl Cleaner<'_> {
+impl LogCleaner<'_> {
     /// Rewrites the first segment without the records before the log start offset. `throttle` gets the size
     /// of each read. Returns false if the call has to be repeated, for example after the checkpoint that it
     /// requests. Waits for the disk.
@@ -76,11 +76,11 @@ impl Cleaner<'_> {
         segment: &Segment,
         kept: Range<Offset>,
         throttle: &mut dyn FnMut(usize),
-    ) -> Result<Output, LogError> {
+    ) -> Result<CleanedSegmentWriter, LogError> {
         let failed = |error| LogError::io("erase deleted records from", segment.path(), error);
-        let mut output = Output::create(self.log, segment.base).map_err(failed)?;
+        let mut output = CleanedSegmentWriter::create(self.log, segment.base).map_err(failed)?;
 
-        let mut scanner = Scanner::new(segment, segment.len());
+        let mut scanner = SegmentScanner::new(segment, segment.len());
         let mut position = 0;
         let mut next = segment.base;
         while next < kept.end {

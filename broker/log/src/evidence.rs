@@ -1,7 +1,7 @@
 //! The reasons for which records may be deleted. Every deletion of a file with records must name a reason.
 //!
-//! Only the code that has checked a fact constructs the matching [`Evidence`]. Other crates can't name a
-//! variant, and get a value from a function that does the check. Within this crate, `tidy` lists the files
+//! Only the code that has checked a fact constructs the matching [`DeletionReason`]. Other crates can't name
+//! a variant, and get a value from a function that does the check. Within this crate, `tidy` lists the files
 //! that may name each variant.
 //!
 //! These facts don't justify a deletion: absence from the registry or from a checkpoint, a directory's name,
@@ -15,7 +15,7 @@ use crate::{Log, LogId, Stray};
 
 /// A checked fact that makes it safe to delete records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Evidence {
+pub enum DeletionReason {
     /// A user has deleted the records' topic.
     #[non_exhaustive]
     TopicDeleted,
@@ -61,7 +61,7 @@ pub enum Evidence {
 
 /// A replica's removal from a partition's assignment, which its broker has observed without a reconnect in
 /// between.
-pub struct Unassignment<'a> {
+pub struct ReplicaUnassignment<'a> {
     pub broker: BrokerId,
     /// The replica's high watermark, if it was being served.
     pub high_watermark: Option<Offset>,
@@ -69,7 +69,7 @@ pub struct Unassignment<'a> {
     pub isr: &'a [BrokerId],
 }
 
-impl Evidence {
+impl DeletionReason {
     /// The reason to delete a log or a stray, if `deletion` is that of the same topic id.
     pub fn of_deletion(log: &LogId, deletion: Deletion) -> Option<Self> {
         (deletion.topic_id() == log.topic_id).then_some(Self::TopicDeleted)
@@ -80,7 +80,7 @@ impl Evidence {
     /// A reassignment removes a replica from the assignment and the ISR at once, and only when the other
     /// replicas are in sync. Those replicas then have all committed records of the leader's history. The log
     /// shares that history if it has been the leader, or a leader has confirmed its records.
-    pub fn of_reassignment(log: &Log, after: &Unassignment<'_>) -> Option<Self> {
+    pub fn of_reassignment(log: &Log, after: &ReplicaUnassignment<'_>) -> Option<Self> {
         let is_left_to_others = !after.isr.is_empty() && !after.isr.contains(&after.broker);
         let is_confirmed = after.high_watermark.is_some_and(|confirmed| confirmed > log.log_start());
         (is_left_to_others && (is_confirmed || log.size() == 0)).then_some(Self::Reassigned)

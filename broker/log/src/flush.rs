@@ -21,10 +21,10 @@ use loggos_storage::journal::Lsn;
 use loggos_sync::Instant;
 
 use crate::backlog_credit::{BACKLOGGED_FROM, BacklogCredit};
-use crate::entry::{HeldBatches, Written};
+use crate::entry::{HeldBatches, UnjournalledBatch};
 use crate::policy::FlushPolicy;
 use crate::segment::{Segment, WriteMode};
-use crate::{Log, LogError, Recorded, TopicConfig};
+use crate::{CapturedLogState, Log, LogError, TopicConfig};
 
 /// A log with more unflushed bytes than this starts a flush, whatever `flush.messages` and `flush.ms` say.
 const HELD_BYTES_MAX: usize = 4 << 20;
@@ -42,7 +42,7 @@ pub(super) const BUFFER_LIFETIME: Duration = Duration::from_millis(100);
 
 /// A log's appended batches that have not been handed to the journal yet, and the state of their flush.
 #[derive(Debug, Default)]
-pub(super) struct Unflushed {
+pub(super) struct UnflushedBatches {
     held: HeldBatches,
     bytes: usize,
     /// The number of records for which no flush was requested yet. `since` is when the first of them was
@@ -83,7 +83,7 @@ enum SegmentSync {
     Running(usize),
 }
 
-impl Unflushed {
+impl UnflushedBatches {
     pub(super) fn new(reset_at: Lsn) -> Self {
         Self { reset_at, ..Self::default() }
     }
@@ -176,7 +176,7 @@ impl Unflushed {
     }
 
     /// Keeps an appended batch until its flush.
-    pub(super) fn hold(&mut self, log: &Log, written: Written, config: &TopicConfig) {
+    pub(super) fn hold(&mut self, log: &Log, written: UnjournalledBatch, config: &TopicConfig) {
         let header = &written.batch.header;
         debug_assert!(self.gap <= Some(header.base_offset), "held batches follow a gap");
         if config.never_flushes() && log.exposes_appended(config) {
@@ -496,7 +496,7 @@ impl Log {
     }
 
     /// Notes that a checkpoint has become durable.
-    pub(super) fn checkpointed(&self, recorded: &Recorded) {
+    pub(super) fn checkpointed(&self, recorded: &CapturedLogState) {
         let mut writer = self.writer.lock();
         writer.awaits_checkpoint = false;
 

@@ -56,7 +56,7 @@ pub(super) struct NotCached;
 
 /// A segment's sparse index. The older entries are in its file, and the newest are only in memory.
 #[derive(Debug)]
-pub(super) struct Index {
+pub(super) struct SegmentIndex {
     path: PathBuf,
     /// How many entries the index file holds. The file is opened for each use, and never kept open.
     stored: usize,
@@ -67,7 +67,7 @@ pub(super) struct Index {
     tail: Vec<IndexEntry>,
 }
 
-impl Index {
+impl SegmentIndex {
     /// An empty index, whose file is created when there is something to store.
     pub(super) const fn new(path: PathBuf) -> Self {
         Self { path, stored: 0, sealed: false, checked: false, tail: Vec::new() }
@@ -130,7 +130,7 @@ impl Index {
         self.search_file(|bytes, position| file.read_exact_at(bytes, position), before)
     }
 
-    /// As [`Index::last_where`], without waiting for the disk.
+    /// As [`SegmentIndex::last_where`], without waiting for the disk.
     pub(super) fn last_where_if_cached(
         &self,
         disk: &dyn Disk,

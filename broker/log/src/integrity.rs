@@ -2,9 +2,9 @@
 //!
 //! | State | Means | Ends with |
 //! |---|---|---|
-//! | Reported | A read or a check failed in a segment | `Repairer::survey`, which finds the holes, or that there are none |
-//! | Hole | These offsets are missing; the log around them is served | A reread that finds them intact, `Repairer::repair`, a truncation or retention |
-//! | Suspect | The journal or the checkpoint was corrupt, so the log may be shorter than it was | `Repairer::trust` |
+//! | Reported | A read or a check failed in a segment | `LogRepairer::survey`, which finds the holes, or that there are none |
+//! | Hole | These offsets are missing; the log around them is served | A reread that finds them intact, `LogRepairer::repair`, a truncation or retention |
+//! | Suspect | The journal or the checkpoint was corrupt, so the log may be shorter than it was | `LogRepairer::trust` |
 //!
 //! The checkpoint stores all three.
 
@@ -19,17 +19,17 @@ use loggos_protocol::ids::Offset;
 use loggos_sync::{Mutex, MutexGuard};
 use serde::{Deserialize, Serialize};
 
-use crate::commit::Commit;
+use crate::commit::GroupCommitter;
 use crate::segment::{Hole, Segment, is_corruption};
-use crate::segment_list::Segments;
-use crate::{Core, LogError, LogId};
+use crate::segment_list::LogSegments;
+use crate::{LogCore, LogError, LogId};
 use schedule::RereadSchedule;
 
 /// The known corruption of one log, as the checkpoint stores it. No other lock is taken while this state is
 /// locked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(super) struct Integrity {
+pub(super) struct KnownCorruption {
     /// An offset in each segment that has to be scanned for holes.
     pub reported: BTreeSet<Offset>,
     /// The base offsets of the segments in which a scan has found holes.
@@ -42,7 +42,7 @@ pub(super) struct Integrity {
     pub is_producer_state_partial: bool,
 }
 
-impl Integrity {
+impl KnownCorruption {
     pub(super) fn is_sound(&self) -> bool {
         *self == Self::default()
     }
@@ -55,10 +55,10 @@ impl Integrity {
 
 /// Collects the reports of corruption in one log, and requests its repair.
 pub struct LogIntegrity {
-    core: Arc<Core>,
-    segments: Arc<Segments>,
-    commit: Arc<Commit>,
-    known: Mutex<Integrity>,
+    core: Arc<LogCore>,
+    segments: Arc<LogSegments>,
+    commit: Arc<GroupCommitter>,
+    known: Mutex<KnownCorruption>,
     /// Held during a scan for holes, so that readers that hit the same corruption share one scan.
     pub(super) surveying: Mutex<()>,
     /// When to reread each segment that has holes, by base offset. No other lock is taken while this lock is
@@ -67,7 +67,11 @@ pub struct LogIntegrity {
 }
 
 impl LogIntegrity {
-    pub(super) fn new(core: &Arc<Core>, segments: &Arc<Segments>, commit: &Arc<Commit>) -> Self {
+    pub(super) fn new(
+        core: &Arc<LogCore>,
+        segments: &Arc<LogSegments>,
+        commit: &Arc<GroupCommitter>,
+    ) -> Self {
         let core = Arc::clone(core);
         let segments = Arc::clone(segments);
         let commit = Arc::clone(commit);
@@ -82,7 +86,7 @@ impl LogIntegrity {
     }
 
     #[inline]
-    pub(super) fn lock(&self) -> MutexGuard<'_, Integrity> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, KnownCorruption> {
         self.known.lock()
     }
 

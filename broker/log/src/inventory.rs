@@ -16,13 +16,13 @@ use loggos_storage::disk::{Disk, OpenMode};
 use loggos_storage::journal::{Journal, JournalError, JournalOptions, Lsn, Replayed};
 use serde::{Deserialize, Serialize};
 
-use crate::checkpoint::{Checkpoint, LogRecord};
-use crate::entry::{self, Change, Replica};
-use crate::epochs::Epochs;
+use crate::checkpoint::{Checkpoint, LogCheckpoint};
+use crate::entry::{self, LogChange, ReplicaIncarnation};
+use crate::epochs::LeaderEpochCache;
 use crate::open_files::OpenFiles;
 use crate::recovery::SUSPECT_FILE;
 use crate::replica_dir::{self, ReplicaFile};
-use crate::segment::{LOG_SUFFIX, Scanner, Segment, is_corruption};
+use crate::segment::{LOG_SUFFIX, Segment, SegmentScanner, is_corruption};
 use crate::{LogError, producer_store, replay_fence, swap};
 
 /// The registry allocates producer ids below this value. Higher ids are drawn at random by their producers.
@@ -35,7 +35,7 @@ const OPEN_FILES_MAX: usize = 16;
 
 /// The replicas in a stopped broker's log directory.
 #[derive(Debug, Default)]
-pub struct Inventory {
+pub struct LogDirInventory {
     pub replicas: Vec<FoundReplica>,
     /// The directories that have records, but no file that gives their topic id.
     pub unidentified: Vec<PathBuf>,
@@ -68,7 +68,11 @@ pub struct FoundReplica {
 ///
 /// # Errors
 /// `JournalMissing`, `NewerFormat`, and `Io`, with `WouldBlock` inside if a process holds the directory.
-pub fn read(disk: &Arc<dyn Disk>, log_dir: &Path, journal_dir: Option<&Path>) -> Result<Inventory, LogError> {
+pub fn read(
+    disk: &Arc<dyn Disk>,
+    log_dir: &Path,
+    journal_dir: Option<&Path>,
+) -> Result<LogDirInventory, LogError> {
     let failed = |error: io::Error| LogError::io("read", log_dir, error);
     let _lock = disk.lock(&log_dir.join("lock")).map_err(|error| LogError::io("lock", log_dir, error))?;
 
@@ -95,7 +99,7 @@ pub fn read(disk: &Arc<dyn Disk>, log_dir: &Path, journal_dir: Option<&Path>) ->
         None => None,
     };
     let was_suspect = disk.exists(&log_dir.join(SUSPECT_FILE)).map_err(failed)?;
-    let mut reader = Reader {
+    let mut reader = InventoryReader {
         files: OpenFiles::new(Arc::clone(disk), log_dir, OPEN_FILES_MAX),
         log_dir,
         logs: BTreeMap::new(),
@@ -118,7 +122,7 @@ pub fn read(disk: &Arc<dyn Disk>, log_dir: &Path, journal_dir: Option<&Path>) ->
 
 /// The fields of a journal link that locate a journal below `--journal-dir`.
 #[derive(Deserialize)]
-struct Link {
+struct JournalLinkTarget {
     journal_dir: PathBuf,
     id: u64,
 }
@@ -143,7 +147,7 @@ fn find_journal(
     let file = disk.open(&path, OpenMode { read_only: true, ..OpenMode::default() }).map_err(failed)?;
     let mut bytes = vec![0; file.len().map_err(failed)?.min(LINK_BYTES_MAX) as usize];
     file.read_exact_at(&mut bytes, 0).map_err(failed)?;
-    let Ok(link) = serde_json::from_slice::<Link>(&bytes) else {
+    let Ok(link) = serde_json::from_slice::<JournalLinkTarget>(&bytes) else {
         return Err(LogError::Corrupt { path, position: 0 });
     };
 
@@ -157,22 +161,22 @@ fn find_journal(
 }
 
 /// Collects the replicas of a stopped log directory from its checkpoint, journal and segments.
-struct Reader<'a> {
+struct InventoryReader<'a> {
     files: Arc<OpenFiles>,
     log_dir: &'a Path,
     /// The replicas that are not below `stray/`.
-    logs: BTreeMap<Replica, Tracked>,
+    logs: BTreeMap<ReplicaIncarnation, TrackedReplica>,
     unidentified: Vec<PathBuf>,
     /// Whether the checkpoint or journal entries may be lost.
     is_suspect: bool,
 }
 
-impl Reader<'_> {
+impl InventoryReader<'_> {
     fn disk(&self) -> &dyn Disk {
         self.files.disk().as_ref()
     }
 
-    fn add_described(&mut self, records: Vec<LogRecord>) -> Result<(), LogError> {
+    fn add_described(&mut self, records: Vec<LogCheckpoint>) -> Result<(), LogError> {
         // A crash may have come between a move to the strays and the next checkpoint.
         let moved = replica_dir::moved_to_strays(self.disk(), self.log_dir);
         for record in records {
@@ -182,7 +186,7 @@ impl Reader<'_> {
             }
 
             let dir = replica_dir::path_of(self.log_dir, &record.topic, record.partition);
-            let mut log = Tracked::new(id.replica(), &record.topic, dir);
+            let mut log = TrackedReplica::new(id.replica(), &record.topic, dir);
             log.load(self.disk(), record)?;
             self.logs.insert(id.replica(), log);
         }
@@ -208,7 +212,10 @@ impl Reader<'_> {
     }
 
     /// Reads the replica in `dir` from its files alone. `None` if the directory doesn't hold a replica.
-    fn read_directory(&mut self, dir: PathBuf) -> Result<Option<(Replica, Tracked)>, LogError> {
+    fn read_directory(
+        &mut self,
+        dir: PathBuf,
+    ) -> Result<Option<(ReplicaIncarnation, TrackedReplica)>, LogError> {
         if replica_dir::is_marked_deleted(self.disk(), &dir) {
             return Ok(None);
         }
@@ -232,7 +239,7 @@ impl Reader<'_> {
             return Ok(None);
         }
 
-        let mut log = Tracked::new(replica, &identity.topic, dir);
+        let mut log = TrackedReplica::new(replica, &identity.topic, dir);
         log.scan_last_segment(&self.files).map_err(|error| LogError::io("scan", &log.dir, error))?;
         Ok(Some((replica, log)))
     }
@@ -270,14 +277,15 @@ impl Reader<'_> {
     }
 
     /// Applies an entry of the group that ends at `lsn`.
-    fn apply(&mut self, replica: Replica, change: Change, lsn: Lsn) {
+    fn apply(&mut self, replica: ReplicaIncarnation, change: LogChange, lsn: Lsn) {
         match change {
-            Change::Create(topic) => {
+            LogChange::Create(topic) => {
                 let dir = replica_dir::path_of(self.log_dir, &topic, replica.partition);
-                let log = self.logs.entry(replica).or_insert_with(|| Tracked::new(replica, &topic, dir));
+                let log =
+                    self.logs.entry(replica).or_insert_with(|| TrackedReplica::new(replica, &topic, dir));
                 log.found.is_stray = false;
             }
-            Change::Delete => {
+            LogChange::Delete => {
                 self.logs.remove(&replica);
             }
             change => {
@@ -290,7 +298,7 @@ impl Reader<'_> {
         }
     }
 
-    fn finish(mut self) -> Result<Inventory, LogError> {
+    fn finish(mut self) -> Result<LogDirInventory, LogError> {
         let mut replicas = Vec::new();
         for mut log in std::mem::take(&mut self.logs).into_values() {
             log.found.is_corrupt |= self.is_suspect;
@@ -304,23 +312,23 @@ impl Reader<'_> {
                 replicas.push(FoundReplica { is_stray: true, ..log.finish() });
             }
         }
-        Ok(Inventory { replicas, unidentified: self.unidentified })
+        Ok(LogDirInventory { replicas, unidentified: self.unidentified })
     }
 }
 
 /// A replica whose log end is being followed through the checkpoint, the journal and the segments.
-struct Tracked {
+struct TrackedReplica {
     found: FoundReplica,
     dir: PathBuf,
-    epochs: Epochs,
+    epochs: LeaderEpochCache,
     /// The segment and position of `found.end`.
     location: (Offset, u64),
     /// The journal entries up to this position are applied already.
     since: Lsn,
 }
 
-impl Tracked {
-    fn new(replica: Replica, topic: &str, dir: PathBuf) -> Self {
+impl TrackedReplica {
+    fn new(replica: ReplicaIncarnation, topic: &str, dir: PathBuf) -> Self {
         let found = FoundReplica {
             topic: TopicName::new(topic),
             topic_id: replica.topic_id.to_string(),
@@ -335,18 +343,24 @@ impl Tracked {
             is_corrupt: false,
             is_compacted: false,
         };
-        Self { found, dir, epochs: Epochs::default(), location: (Offset::ZERO, 0), since: Lsn::default() }
+        Self {
+            found,
+            dir,
+            epochs: LeaderEpochCache::default(),
+            location: (Offset::ZERO, 0),
+            since: Lsn::default(),
+        }
     }
 
     /// Takes the state that a checkpoint has recorded.
-    fn load(&mut self, disk: &dyn Disk, record: LogRecord) -> Result<(), LogError> {
+    fn load(&mut self, disk: &dyn Disk, record: LogCheckpoint) -> Result<(), LogError> {
         self.found.start = record.start;
         self.found.end = record.end;
         self.found.is_corrupt = !record.integrity.is_sound();
         self.found.is_compacted = record.compaction.first_dirty > Offset::ZERO;
         self.location = (record.active, record.active_len);
         self.since = record.since;
-        self.epochs = Epochs::new(record.epochs);
+        self.epochs = LeaderEpochCache::new(record.epochs);
         self.found.highest_epoch = self.epochs.latest().unwrap_or(LeaderEpoch::NONE);
 
         for (id, _) in &record.producers {
@@ -371,23 +385,25 @@ impl Tracked {
         Ok(())
     }
 
-    fn apply(&mut self, change: Change) {
+    fn apply(&mut self, change: LogChange) {
         match change {
-            Change::Append { segment, position, batch } => match BatchHeader::decode(&batch) {
+            LogChange::Append { segment, position, batch } => match BatchHeader::decode(&batch) {
                 Ok(header) if header.next_offset() > self.found.end => self.note(&header, segment, position),
                 Ok(_) => {}
                 Err(_) => self.found.is_corrupt = true,
             },
-            Change::Reference { segment, position, header, .. } if header.next_offset() > self.found.end => {
+            LogChange::Reference { segment, position, header, .. }
+                if header.next_offset() > self.found.end =>
+            {
                 self.note(&header, segment, position);
             }
-            Change::Truncate { end, segment, position } if end <= self.found.end => {
+            LogChange::Truncate { end, segment, position } if end <= self.found.end => {
                 self.found.start = self.found.start.min(end);
                 self.found.end = end;
                 self.location = (segment, position);
                 self.epochs.truncate(end);
             }
-            Change::LogStart(offset) => {
+            LogChange::LogStart(offset) => {
                 self.found.start = self.found.start.max(offset);
                 if offset > self.found.end {
                     self.found.end = offset;
@@ -457,7 +473,7 @@ impl Tracked {
             }
 
             let segment = Segment::bare(files, &self.dir, base, len);
-            let mut scanner = Scanner::new(&segment, len);
+            let mut scanner = SegmentScanner::new(&segment, len);
             while self.location.1 < len {
                 let position = self.location.1;
                 let next = if skips_corruption {
@@ -491,7 +507,7 @@ mod tests {
     use loggos_protocol::ids::{Timestamp, TopicId};
 
     use super::*;
-    use crate::{Evidence, Log, LogDir, LogDirOptions, TopicConfig};
+    use crate::{DeletionReason, Log, LogDir, LogDirOptions, TopicConfig};
 
     const LOG_DIR: &str = "/data";
 
@@ -539,7 +555,7 @@ mod tests {
             dir.checkpoint().expect("written");
             append(&old, 4);
             append(&create(&dir, 2, "new"), 0);
-            dir.delete(&[create(&dir, 3, "deleted")], Evidence::TopicDeleted).expect("deleted");
+            dir.delete(&[create(&dir, 3, "deleted")], DeletionReason::TopicDeleted).expect("deleted");
 
             let disk = disk.after_crash(seed, Faults::default());
             let files = disk.files();

@@ -15,14 +15,14 @@ const BLOCKED_MAX: usize = 128;
 /// Counts the threads that wait for one log directory's disk, so that callers can keep a hung disk from
 /// taking more threads.
 #[derive(Default)]
-pub struct Isolation {
+pub struct DiskBulkhead {
     is_enabled: AtomicBool,
     is_hung: AtomicBool,
     writers: AtomicUsize,
     blocked: AtomicUsize,
 }
 
-impl Isolation {
+impl DiskBulkhead {
     pub fn enable(&self) {
         self.is_enabled.store(true, Ordering::Relaxed);
     }
@@ -55,22 +55,22 @@ impl Isolation {
         self.blocked.load(Ordering::Relaxed) >= BLOCKED_MAX
     }
 
-    pub(super) fn count_blocked(&self) -> Option<Counted<'_>> {
-        self.is_enabled().then(|| Counted::new(&self.blocked))
+    pub(super) fn count_blocked(&self) -> Option<CallCountGuard<'_>> {
+        self.is_enabled().then(|| CallCountGuard::new(&self.blocked))
     }
 }
 
 /// Counts a call as in progress until the call returns or panics.
-pub(super) struct Counted<'a>(&'a AtomicUsize);
+pub(super) struct CallCountGuard<'a>(&'a AtomicUsize);
 
-impl<'a> Counted<'a> {
+impl<'a> CallCountGuard<'a> {
     fn new(calls: &'a AtomicUsize) -> Self {
         calls.fetch_add(1, Ordering::Relaxed);
         Self(calls)
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for CallCountGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
@@ -79,7 +79,7 @@ impl Drop for Counted<'_> {
 impl Log {
     /// The hung-disk isolation of this log's directory.
     #[inline]
-    pub fn isolation(&self) -> &Isolation {
+    pub fn isolation(&self) -> &DiskBulkhead {
         &self.core.files.isolation
     }
 
@@ -92,7 +92,7 @@ impl Log {
             return write();
         }
 
-        let _writing = Counted::new(&isolation.writers);
+        let _writing = CallCountGuard::new(&isolation.writers);
         self.core.files.blocking(write)
     }
 
@@ -107,7 +107,7 @@ impl Log {
 }
 
 impl LogSlice {
-    /// Runs a read of this slice's file, which counts towards [`Isolation::is_saturated`].
+    /// Runs a read of this slice's file, which counts towards [`DiskBulkhead::is_saturated`].
     pub fn read_isolated<T>(&self, read: impl FnOnce() -> T) -> T {
         self.segment.blocking(read)
     }
@@ -119,7 +119,7 @@ mod tests {
 
     #[test]
     fn only_one_of_several_directories_is_saturated_and_only_until_a_call_returns() {
-        let isolation = Isolation::default();
+        let isolation = DiskBulkhead::default();
         assert!(isolation.count_blocked().is_none());
 
         isolation.enable();

@@ -13,12 +13,12 @@ pub(super) struct JournalErasure(Arc<Mutex<ErasureProgress>>);
 #[derive(Default)]
 struct ErasureProgress {
     is_requested: bool,
-    step: Step,
+    step: ErasureStep,
 }
 
 /// How far the running erasure of the journal has come.
 #[derive(Clone, Copy, Default)]
-enum Step {
+enum ErasureStep {
     #[default]
     Idle,
     Moving,
@@ -36,18 +36,18 @@ impl JournalErasure {
     pub(super) fn begin(&self, journal: &Journal) -> bool {
         {
             let mut state = self.0.lock();
-            if !matches!(*state, ErasureProgress { is_requested: true, step: Step::Idle }) {
+            if !matches!(*state, ErasureProgress { is_requested: true, step: ErasureStep::Idle }) {
                 return false;
             }
-            *state = ErasureProgress { is_requested: false, step: Step::Moving };
+            *state = ErasureProgress { is_requested: false, step: ErasureStep::Moving };
         }
 
         let shared = Arc::clone(&self.0);
         journal.erase(move |moved| {
             let mut state = shared.lock();
-            debug_assert!(matches!(state.step, Step::Moving), "one erasure runs at a time");
+            debug_assert!(matches!(state.step, ErasureStep::Moving), "one erasure runs at a time");
             state.is_requested |= moved.is_none();
-            state.step = moved.map_or(Step::Idle, Step::Moved);
+            state.step = moved.map_or(ErasureStep::Idle, ErasureStep::Moved);
         });
         true
     }
@@ -55,12 +55,12 @@ impl JournalErasure {
     /// Ends an erasure whose old journal files are released. Returns whether the erasure still waits for a
     /// checkpoint.
     pub(super) fn finish(&self, journal: &Journal) -> bool {
-        let Step::Moved(end) = self.0.lock().step else { return false };
+        let ErasureStep::Moved(end) = self.0.lock().step else { return false };
         if journal.released() < end {
             return true;
         }
 
-        self.0.lock().step = Step::Idle;
+        self.0.lock().step = ErasureStep::Idle;
         // Any journal write removes the released files, so an empty append is enough.
         let _ = journal.append(Vec::new(), Box::new(drop));
         false

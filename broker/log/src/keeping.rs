@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 /// The broker incarnation in which records became strays, and whether an outdated registry was the cause.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Origin {
+pub struct StrayOrigin {
     /// The broker's incarnation. Empty if the incarnation is unknown, or the records were not a replica's
     /// current copy.
     pub incarnation: String,
@@ -19,14 +19,14 @@ pub struct Origin {
 
 /// Gives new strays their origin, and tells a listener when strays or truncated copies change.
 #[derive(Default)]
-pub(crate) struct Keeping {
-    pub origin: Mutex<Origin>,
+pub(crate) struct StrayTracker {
+    pub origin: Mutex<StrayOrigin>,
     pub listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
     /// The truncated copies that were created or removed since the listener last looked.
     pub changed_truncations: Mutex<Vec<PathBuf>>,
 }
 
-impl Keeping {
+impl StrayTracker {
     pub(crate) fn announce_truncation(&self, path: PathBuf) {
         if let Some(listener) = self.listener.get() {
             self.changed_truncations.lock().push(path);

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `lib`, `log_core` | [`Log`]; the offsets, configs and health that its parts share |
 //! | `writer`, `flush`, `backlog_credit` | appends, and the route by which they are flushed |
-//! | `segment_list`, `tail` | [`Segments`]; the positions of the last batches |
+//! | `segment_list`, `tail` | [`LogSegments`]; the positions of the last batches |
 //! | `sync_pool` | the threads that sync appends which bypass the journal |
 //! | `round_pacing` | when the next round of those syncs may begin |
 //! | `throughput`, `scarcity` | what the disk sustains, and whether it lacks bandwidth or operations |
@@ -111,47 +111,47 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId,
 use loggos_storage::contention::Device;
 
 pub use cached_part::{CachedPart, PartFiles, PartWriter};
-pub use commit::{Backpressure, JournalMode};
-pub use compaction::{Cleaned, Cleaner, CleanerResources, CleaningBounds, Compaction};
+pub use commit::{AppendBackpressure, JournalMode};
+pub use compaction::{CleanerResources, CleanerStats, CleaningBounds, LogCleaner, LogCompaction};
 pub use dir::{
-    Comparison, CompleteCopy, DiskStatus, FutureLog, JournalGrowth, LeaderRead, LogDir, LogDirOptions,
-    OddJournal, ScrubPosition,
+    CompleteCopy, DiskStatus, FutureLog, JournalGrowth, LeaderRead, LogDir, LogDirOptions, MismatchedJournal,
+    ScrubPosition, StrayComparison,
 };
-pub use direct_read::{DirectRead, Prefetched};
-pub use epochs::Epochs;
+pub use direct_read::{DirectRead, PrefetchedBatches};
+pub use epochs::LeaderEpochCache;
 pub use error::LogError;
-pub use evidence::{Evidence, Unassignment};
+pub use evidence::{DeletionReason, ReplicaUnassignment};
 pub use integrity::LogIntegrity;
-pub use isolation::Isolation;
-pub use keeping::Origin;
+pub use isolation::DiskBulkhead;
+pub use keeping::StrayOrigin;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
 pub use open_files::RunBlocking;
 pub use policy::LocalRetention;
-pub use producer_limit::{ProducerCensus, ProducerGrowth, ReplicaProgress, limit_producers};
+pub use producer_limit::{ProducerEvictionStats, ProducerGrowth, ReplicaProgress, limit_producers};
 pub use producer_store::ProducerStore;
 pub use producers::precedes;
 pub use producers::{
-    AbortedTransaction, BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction,
-    ProducerState, Producers, SequenceError, Verdict,
+    AbortedTransaction, BatchMetadata, LastMarker, MarkerCheck, MarkerSource, OpenTransaction, ProducerState,
+    ProducerStateManager, SequenceCheck, SequenceError,
 };
 pub use reader::{LogSlice, ReadAhead};
 pub use removal::remove_metadata;
-pub use repair::{Repairer, Supply};
-pub use retention::Retention;
-pub use scrub::Scrubbed;
-pub use segment_list::Segments;
+pub use repair::{BatchSupplier, LogRepairer};
+pub use retention::LogRetention;
+pub use scrub::ScrubResult;
+pub use segment_list::LogSegments;
 pub use stray::{EPOCH_GAP, Stray, StrayKind};
-pub use survey::Uncertain;
+pub use survey::UncertainRecords;
 pub use times::TimedOffset;
 
-use checkpoint::LogRecord;
-use commit::Commit;
-use entry::Replica;
-use flush::Unflushed;
-use log_core::Core;
+use checkpoint::LogCheckpoint;
+use commit::GroupCommitter;
+use entry::ReplicaIncarnation;
+use flush::UnflushedBatches;
+use log_core::LogCore;
 use open_files::OpenFiles;
 use room::CheckpointLock;
-use writer::Writer;
+use writer::LogWriter;
 
 /// The file in which a broker records its last start and clean stop on a log directory (the directory's
 /// *age*). Without this file, the directory's age is unknown.
@@ -168,8 +168,12 @@ pub struct LogId {
 }
 
 impl LogId {
-    fn replica(&self) -> Replica {
-        Replica { topic_id: self.topic_id, partition: self.partition, incarnation: self.incarnation }
+    fn replica(&self) -> ReplicaIncarnation {
+        ReplicaIncarnation {
+            topic_id: self.topic_id,
+            partition: self.partition,
+            incarnation: self.incarnation,
+        }
     }
 }
 
@@ -190,7 +194,7 @@ pub trait LogListener: Send + Sync {
 
 /// The offsets that a batch got from the leader's append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Appended {
+pub struct LogAppendInfo {
     pub base_offset: Offset,
     /// The offset after the batch's last record. The batch is durable once the flushed end reaches this
     /// offset.
@@ -201,30 +205,30 @@ pub struct Appended {
 
 /// A log's state as a checkpoint captured it.
 #[derive(Clone)]
-struct Recorded {
-    record: LogRecord,
+struct CapturedLogState {
+    record: LogCheckpoint,
     /// The log's change counter at the time of the capture.
     changes: u64,
 }
 
-impl Recorded {
+impl CapturedLogState {
     /// Identifies this state. If the version differs from that in the last checkpoint, the log's state has to
     /// be written again.
-    const fn version(&self) -> (u64, Option<producers::FileId>) {
+    const fn version(&self) -> (u64, Option<producers::ProducerFileId>) {
         (self.changes, self.record.producer_snapshot)
     }
 }
 
 /// A partition's log, which appends, reads and truncates record batches. Each component has its own state and
-/// locks. [`Retention`], [`Cleaner`] and [`Repairer`] are the jobs that change several components.
+/// locks. [`LogRetention`], [`LogCleaner`] and [`LogRepairer`] are the jobs that change several components.
 pub struct Log {
-    core: Arc<Core>,
-    commit: Arc<Commit>,
+    core: Arc<LogCore>,
+    commit: Arc<GroupCommitter>,
     me: Weak<Self>,
-    writer: CheckpointLock<Writer>,
-    segments: Arc<Segments>,
+    writer: CheckpointLock<LogWriter>,
+    segments: Arc<LogSegments>,
     producers: ProducerStore,
-    compaction: Compaction,
+    compaction: LogCompaction,
     integrity: LogIntegrity,
     /// How many more appended bytes go through the page cache instead of direct I/O, because the log was
     /// fetched from recently.
@@ -237,26 +241,26 @@ impl Log {
         id: LogId,
         dir: PathBuf,
         files: Arc<OpenFiles>,
-        commit: Arc<Commit>,
+        commit: Arc<GroupCommitter>,
         config: Arc<TopicConfig>,
     ) -> Arc<Self> {
-        let core = Arc::new(Core::new(id, dir, files, config));
-        let segments = Arc::new(Segments::new(&core, &commit));
+        let core = Arc::new(LogCore::new(id, dir, files, config));
+        let segments = Arc::new(LogSegments::new(&core, &commit));
         // The log's creation and all its truncations are durable by now, so none of those journal entries
         // lies after this position.
         let reset_at = commit.journal().durable_end();
         core.is_reset_in_journal.store(!commit.is_checkpointed(reset_at), Ordering::Release);
-        let unflushed = Unflushed::new(reset_at);
+        let unflushed = UnflushedBatches::new(reset_at);
         Arc::new_cyclic(|me| Self {
             me: me.clone(),
-            writer: CheckpointLock::new(Writer {
-                epochs: Epochs::default(),
+            writer: CheckpointLock::new(LogWriter {
+                epochs: LeaderEpochCache::default(),
                 unflushed,
                 changes: 0,
                 awaits_checkpoint: false,
             }),
             producers: ProducerStore::new(&core, &commit),
-            compaction: Compaction::new(&core, &segments),
+            compaction: LogCompaction::new(&core, &segments),
             integrity: LogIntegrity::new(&core, &segments, &commit),
             cache_credit: AtomicUsize::new(0),
             core,
@@ -266,12 +270,12 @@ impl Log {
     }
 
     #[inline]
-    pub fn segments(&self) -> &Segments {
+    pub fn segments(&self) -> &LogSegments {
         &self.segments
     }
 
     #[inline]
-    pub fn compaction(&self) -> &Compaction {
+    pub fn compaction(&self) -> &LogCompaction {
         &self.compaction
     }
 
@@ -285,16 +289,16 @@ impl Log {
         &self.producers
     }
 
-    pub const fn cleaner(&self) -> Cleaner<'_> {
-        Cleaner { log: self }
+    pub const fn cleaner(&self) -> LogCleaner<'_> {
+        LogCleaner { log: self }
     }
 
-    pub const fn retention(&self) -> Retention<'_> {
-        Retention { log: self }
+    pub const fn retention(&self) -> LogRetention<'_> {
+        LogRetention { log: self }
     }
 
-    pub const fn repairer(&self) -> Repairer<'_> {
-        Repairer { log: self }
+    pub const fn repairer(&self) -> LogRepairer<'_> {
+        LogRepairer { log: self }
     }
 
     #[inline]
@@ -412,7 +416,7 @@ impl Log {
     }
 
     /// Appends a producer's batch as the leader of `epoch`: assigns the batch's offsets and leader epoch, and
-    /// writes the batch. The batch is durable when [`LogListener::flushed`] reaches [`Appended::end`].
+    /// writes the batch. The batch is durable when [`LogListener::flushed`] reaches [`LogAppendInfo::end`].
     ///
     /// # Errors
     /// `Sequence`, `OffsetNotGiven`, `NotNext`, `Full`, `Closed`, and errors that take the directory offline.
@@ -421,16 +425,16 @@ impl Log {
         batch: Batch,
         epoch: LeaderEpoch,
         now: Timestamp,
-    ) -> Result<Appended, LogError> {
+    ) -> Result<LogAppendInfo, LogError> {
         let mut writer = self.writer.lock();
         let config = self.config();
         self.core.check()?;
 
         if batch.header.has_producer()
-            && let Verdict::Duplicate(known) = self.producers.lock().check(&batch.header)?
+            && let SequenceCheck::Duplicate(known) = self.producers.lock().check(&batch.header)?
         {
             let end = known.last_offset.next();
-            return Ok(Appended { base_offset: known.base_offset, end, duplicate: true });
+            return Ok(LogAppendInfo { base_offset: known.base_offset, end, duplicate: true });
         }
 
         let next = self.log_end();
@@ -463,12 +467,12 @@ impl Log {
     }
 
     /// Locks the writer for a caller that may be a network thread.
-    fn inspect_writer(&self) -> room::CheckpointGuard<'_, Writer> {
+    fn inspect_writer(&self) -> room::CheckpointGuard<'_, LogWriter> {
         self.lock_isolated(|| self.writer.try_lock(), || self.writer.lock())
     }
 
     /// A copy of the leader epochs, for checks that wait for the disk.
-    fn epochs(&self) -> Epochs {
+    fn epochs(&self) -> LeaderEpochCache {
         self.writer.lock().epochs.clone()
     }
 

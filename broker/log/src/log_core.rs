@@ -17,7 +17,7 @@ use crate::{LogError, LogId, LogListener, TopicConfig};
 
 /// The state of a log that is read without the writer's lock. Invariant: log start offset <= flushed end <=
 /// log end offset.
-pub(super) struct Core {
+pub(super) struct LogCore {
     pub(super) id: LogId,
     pub(super) dir: PathBuf,
     pub(super) files: Arc<OpenFiles>,
@@ -39,7 +39,7 @@ pub(super) struct Core {
     lacks_directory: AtomicBool,
 }
 
-impl Core {
+impl LogCore {
     pub(super) fn new(id: LogId, dir: PathBuf, files: Arc<OpenFiles>, config: Arc<TopicConfig>) -> Self {
         Self {
             id,
@@ -202,7 +202,7 @@ impl Core {
     }
 }
 
-impl AppendListener for Core {
+impl AppendListener for LogCore {
     fn durable(&self, mark: AppendMark) {
         let backlog = self.journal_backlog.fetch_sub(mark.bytes, Ordering::Relaxed);
         assert!(backlog >= mark.bytes, "journalled bytes leave the backlog once");

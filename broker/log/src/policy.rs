@@ -42,7 +42,7 @@ impl FlushPolicy for TopicConfig {
 
 /// A segment's size and timestamps, from which rolling, retention and compaction are decided.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct SegmentFacts {
+pub(super) struct SegmentSummary {
     pub base: Offset,
     /// The segment's length in bytes.
     pub len: u64,
@@ -57,7 +57,7 @@ pub(super) struct SegmentFacts {
     pub changed: Timestamp,
 }
 
-impl SegmentFacts {
+impl SegmentSummary {
     /// The timestamp that retention uses. If no record has a timestamp, that is the time of the last append.
     pub(super) fn newest(&self) -> Option<Timestamp> {
         self.max_timestamp.map(|max| if max.raw() >= 0 { max } else { self.changed })
@@ -65,7 +65,7 @@ impl SegmentFacts {
 }
 
 /// Whether the active segment is to be closed before `batch` is appended.
-pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicConfig) -> bool {
+pub(super) fn must_roll(active: SegmentSummary, batch: RollParams, config: &TopicConfig) -> bool {
     if active.len == 0 {
         return false;
     }
@@ -85,7 +85,7 @@ pub(super) fn must_roll(active: SegmentFacts, batch: BatchFacts, config: &TopicC
 
 /// The properties of a batch that decide whether the active segment must roll.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct BatchFacts {
+pub(super) struct RollParams {
     /// The batch's length in bytes.
     pub len: u64,
     pub last_offset: Offset,
@@ -98,10 +98,10 @@ pub(super) struct BatchFacts {
 /// How many of the oldest segments have expired. The active segment, which is the last, counts only if it is
 /// not empty. An empty segment then replaces it.
 ///
-/// The active segment's end offset is unknown here, so `Retention::expired_before` compares that offset with
-/// `upto`.
+/// The active segment's end offset is unknown here, so `LogRetention::expired_before` compares that offset
+/// with `upto`.
 pub(super) fn expired(
-    segments: &[SegmentFacts],
+    segments: &[SegmentSummary],
     upto: Offset,
     config: &TopicConfig,
     now: Timestamp,
@@ -165,7 +165,7 @@ impl LocalRetention {
 
     /// Whether to roll the active segment, so that the local limits hold whatever `segment.bytes` is.
     /// Replicas roll at different offsets, so a follower's active segment may begin before its log `start`.
-    pub(super) fn must_roll(&self, active: &SegmentFacts, start: Offset, now: Timestamp) -> bool {
+    pub(super) fn must_roll(&self, active: &SegmentSummary, start: Offset, now: Timestamp) -> bool {
         let age = now.raw().saturating_sub(active.begun.raw());
         let is_old = self.ms.is_some_and(|limit| age > limit) || active.base < start;
         let is_large = self.bytes.is_some_and(|limit| active.len > (limit / 4).max(EVICTED_MIN.0));
@@ -175,7 +175,7 @@ impl LocalRetention {
     /// The end of the closed segments before `upto` that exceed a limit, if there are any.
     pub(super) fn evictable_before(
         &self,
-        segments: &[SegmentFacts],
+        segments: &[SegmentSummary],
         upto: Offset,
         now: Timestamp,
     ) -> Option<Offset> {
@@ -204,8 +204,8 @@ impl LocalRetention {
 mod tests {
     use super::*;
 
-    fn segments(lens_and_times: &[(u64, i64)]) -> Vec<SegmentFacts> {
-        let facts = |(index, (len, time)): (usize, &(u64, i64))| SegmentFacts {
+    fn segments(lens_and_times: &[(u64, i64)]) -> Vec<SegmentSummary> {
+        let facts = |(index, (len, time)): (usize, &(u64, i64))| SegmentSummary {
             base: Offset::new(index as i64 * 10),
             len: *len,
             first_timestamp: Some(Timestamp::new(*time)).filter(|time| time.raw() >= 0),
@@ -250,7 +250,7 @@ mod tests {
         assert_eq!(expired(&timeless, ALL, &config, Timestamp::new(1121)), 2);
         timeless[0].max_timestamp = None;
         assert_eq!(expired(&timeless, ALL, &config, Timestamp::new(9999)), 0, "what isn't known yet stays");
-        let batch = |timestamp, now| BatchFacts {
+        let batch = |timestamp, now| RollParams {
             len: 1,
             last_offset: Offset::new(11),
             timestamp: Timestamp::new(timestamp),
@@ -269,7 +269,7 @@ mod tests {
     fn a_segment_is_closed_when_the_next_batch_would_not_fit_or_it_is_old() {
         let config = TopicConfig { segment_bytes: 100, segment_ms: 50, ..TopicConfig::default() };
         let active = segments(&[(90, 10)])[0];
-        let batch = |len, timestamp| BatchFacts {
+        let batch = |len, timestamp| RollParams {
             len,
             last_offset: Offset::new(5),
             timestamp: Timestamp::new(timestamp),

@@ -53,7 +53,7 @@ impl ProducerGrowth {
 
 /// The outcome of [`limit_producers`].
 #[derive(Debug, Default)]
-pub struct ProducerCensus {
+pub struct ProducerEvictionStats {
     pub remaining: usize,
     pub evicted: usize,
     /// Whether an evicted producer may still retry.
@@ -70,7 +70,7 @@ pub struct ReplicaProgress {
 /// A producer state's order of eviction. Recent states and other states are ranked separately, and the
 /// greater rank is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct Rank {
+struct EvictionRank {
     /// Whether the producer may still retry.
     is_recent: bool,
     /// Whether the state is recent and its producer has written only once. Most such producers have already
@@ -83,7 +83,7 @@ struct Rank {
     log: u32,
 }
 
-impl Rank {
+impl EvictionRank {
     /// The rank of `state`, or `None` if the state must not be evicted.
     fn of(state: &ProducerState, log: usize, replica: ReplicaProgress, now: Timestamp) -> Option<Self> {
         let idle_ms = now.raw().saturating_sub(state.seen.raw());
@@ -111,14 +111,18 @@ impl Rank {
 }
 
 /// Evicts the states beyond `limit` from `logs`.
-pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: Timestamp) -> ProducerCensus {
+pub fn limit_producers(
+    logs: &[(Arc<Log>, ReplicaProgress)],
+    limit: usize,
+    now: Timestamp,
+) -> ProducerEvictionStats {
     let remaining = logs.iter().map(|(log, _)| log.producers().count()).sum();
-    let mut census = ProducerCensus { remaining, ..ProducerCensus::default() };
+    let mut census = ProducerEvictionStats { remaining, ..ProducerEvictionStats::default() };
     if remaining <= limit {
         return census;
     }
 
-    let rank = |state: &ProducerState, index: usize| Rank::of(state, index, logs[index].1, now);
+    let rank = |state: &ProducerState, index: usize| EvictionRank::of(state, index, logs[index].1, now);
     let mut others = Vec::new();
     let mut recent = Vec::with_capacity(remaining);
     for (index, (log, _)) in logs.iter().enumerate() {
@@ -135,7 +139,8 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
         return census;
     }
 
-    let is_excess = |rank: &Rank| cutoffs[usize::from(rank.is_recent)].is_some_and(|cutoff| *rank >= cutoff);
+    let is_excess =
+        |rank: &EvictionRank| cutoffs[usize::from(rank.is_recent)].is_some_and(|cutoff| *rank >= cutoff);
     for (index, (log, _)) in logs.iter().enumerate() {
         let mut writer = log.writer.lock();
         let evicted = log.producers.lock().remove_where(|state| {
@@ -150,7 +155,7 @@ pub fn limit_producers(logs: &[(Arc<Log>, ReplicaProgress)], limit: usize, now: 
         }
         census.evicted += evicted;
     }
-    ProducerCensus { remaining: remaining.saturating_sub(census.evicted), ..census }
+    ProducerEvictionStats { remaining: remaining.saturating_sub(census.evicted), ..census }
 }
 
 #[cfg(test)]
@@ -163,7 +168,7 @@ mod tests {
         let rank = |is_in_sync, idle_ms| {
             let state = ProducerState { seen: Timestamp::new(0), ..ProducerState::default() };
             let replica = ReplicaProgress { high_watermark: Offset::new(1), is_in_sync };
-            Rank::of(&state, 0, replica, Timestamp::new(idle_ms)).expect("it may be evicted")
+            EvictionRank::of(&state, 0, replica, Timestamp::new(idle_ms)).expect("it may be evicted")
         };
         assert!(rank(true, RETRY_MS - 1).is_recent && !rank(true, RETRY_MS).is_recent);
         assert!(!rank(false, 0).is_recent && rank(false, 0) < rank(true, RETRY_MS + 1));
@@ -173,7 +178,7 @@ mod tests {
     fn an_open_transaction_and_a_fresh_or_unreplicated_marker_stay() {
         let rank = |state: &ProducerState, high_watermark, now| {
             let replica = ReplicaProgress { high_watermark: Offset::new(high_watermark), is_in_sync: true };
-            Rank::of(state, 0, replica, Timestamp::new(now))
+            EvictionRank::of(state, 0, replica, Timestamp::new(now))
         };
         let offset = Offset::new(5);
         let seen = Timestamp::new(0);

@@ -19,15 +19,17 @@ use loggos_storage::disk::{Disk, OpenMode};
 use loggos_sync::{Mutex, MutexGuard};
 use memmap2::MmapMut;
 
-use crate::commit::Commit;
+use crate::commit::GroupCommitter;
 use crate::file_names::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
-use crate::producers::{self, AbortedTransaction, FileId, InlineProducer, ProducerState, Producers};
+use crate::producers::{
+    self, AbortedTransaction, InlineProducer, ProducerFileId, ProducerState, ProducerStateManager,
+};
 use crate::removal::remove_metadata;
 use crate::segment::{Segment, is_corruption};
-use crate::{Core, LogError};
+use crate::{LogCore, LogError};
 
 /// A log's producer state as a checkpoint records it: either inline, or as the id of a snapshot file.
-pub(super) type Stored = (Vec<(ProducerId, InlineProducer)>, Option<FileId>);
+pub(super) type StoredProducers = (Vec<(ProducerId, InlineProducer)>, Option<ProducerFileId>);
 
 /// A snapshot of at least this size waits for its write in a separate memory mapping, outside the heap.
 const MAPPED_BYTES_MIN: usize = 1 << 20;
@@ -48,11 +50,11 @@ fn outside_heap(snapshot: Vec<u8>) -> Bytes {
 #[derive(Default)]
 struct ProducerFiles {
     last_number: u64,
-    snapshot: Option<FileId>,
+    snapshot: Option<ProducerFileId>,
     /// The snapshot's content until it is durable.
     unwritten: Option<Bytes>,
     /// The index files that the snapshot names.
-    aborted: Vec<FileId>,
+    aborted: Vec<ProducerFileId>,
     /// The start offset of the aborted index in the snapshot. `durable_aborted_start` is the same for the
     /// last completed checkpoint.
     aborted_start: Offset,
@@ -60,16 +62,16 @@ struct ProducerFiles {
 }
 
 impl ProducerFiles {
-    fn new(snapshot: Option<FileId>) -> Self {
+    fn new(snapshot: Option<ProducerFileId>) -> Self {
         Self { last_number: snapshot.map_or(0, |file| file.number), snapshot, ..Self::default() }
     }
 
-    fn next_id(&mut self, content: &[u8]) -> FileId {
+    fn next_id(&mut self, content: &[u8]) -> ProducerFileId {
         self.last_number += 1;
-        FileId { number: self.last_number, crc: crc32fast::hash(content) }
+        ProducerFileId { number: self.last_number, crc: crc32fast::hash(content) }
     }
 
-    fn record(&mut self, producers: &mut Producers) -> Stored {
+    fn record(&mut self, producers: &mut ProducerStateManager) -> StoredProducers {
         let index = producers.aborted_index();
         self.aborted = index.files.iter().map(|file| file.id).collect();
         self.aborted_start = index.start;
@@ -113,17 +115,17 @@ impl ProducerFiles {
 /// A log's producer state and its files. The state has its own lock, apart from the writer's, so that readers
 /// never wait for the disk.
 pub struct ProducerStore {
-    core: Arc<Core>,
-    commit: Arc<Commit>,
+    core: Arc<LogCore>,
+    commit: Arc<GroupCommitter>,
     /// No other lock is taken while this lock is held.
-    state: Mutex<Producers>,
+    state: Mutex<ProducerStateManager>,
     /// The state lacks the batches before this offset. Changed under the writer's lock.
     from: AtomicI64,
     files: Mutex<ProducerFiles>,
 }
 
 impl ProducerStore {
-    pub(super) fn new(core: &Arc<Core>, commit: &Arc<Commit>) -> Self {
+    pub(super) fn new(core: &Arc<LogCore>, commit: &Arc<GroupCommitter>) -> Self {
         Self {
             core: Arc::clone(core),
             commit: Arc::clone(commit),
@@ -133,17 +135,22 @@ impl ProducerStore {
         }
     }
 
-    pub(super) fn restore(&self, producers: Producers, from: Offset, snapshot: Option<FileId>) {
+    pub(super) fn restore(
+        &self,
+        producers: ProducerStateManager,
+        from: Offset,
+        snapshot: Option<ProducerFileId>,
+    ) {
         self.replace(producers, from);
         *self.files.lock() = ProducerFiles::new(snapshot);
     }
 
     #[inline]
-    pub(super) fn lock(&self) -> MutexGuard<'_, Producers> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, ProducerStateManager> {
         self.state.lock()
     }
 
-    pub(super) fn record(&self) -> Stored {
+    pub(super) fn record(&self) -> StoredProducers {
         self.files.lock().record(&mut self.lock())
     }
 
@@ -154,12 +161,12 @@ impl ProducerStore {
 
     pub(super) fn restart_at(&self, offset: Offset) {
         self.files.lock().truncate(offset);
-        self.replace(Producers::default(), offset);
+        self.replace(ProducerStateManager::default(), offset);
     }
 
     /// Fills in the missing early producer state from `other`, which covers the batches before `end`. Returns
     /// false if this state lacks nothing, or `end` doesn't reach the offset at which this state began.
-    pub(super) fn inherit(&self, other: &Producers, end: Offset) -> bool {
+    pub(super) fn inherit(&self, other: &ProducerStateManager, end: Offset) -> bool {
         let Some(from) = self.producers_from().filter(|from| *from <= end) else { return false };
         self.lock().inherit(other, from);
         self.from.store(0, Ordering::Release);
@@ -179,7 +186,7 @@ impl ProducerStore {
         }
     }
 
-    pub(super) fn replace(&self, producers: Producers, from: Offset) {
+    pub(super) fn replace(&self, producers: ProducerStateManager, from: Offset) {
         self.from.store(from.raw(), Ordering::Release);
         *self.lock() = producers;
     }
@@ -202,13 +209,13 @@ impl ProducerStore {
         self.lock().states().map(|(id, state)| (*id, state.clone())).collect()
     }
 
-    /// See [`Producers::replicated`].
+    /// See [`ProducerStateManager::replicated`].
     #[inline]
     pub fn replicated(&self, high_watermark: Offset) {
         self.lock().replicated(high_watermark);
     }
 
-    /// See [`Producers::last_stable_offset`]; never before the log start.
+    /// See [`ProducerStateManager::last_stable_offset`]; never before the log start.
     #[inline]
     pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         self.lock().last_stable_offset(high_watermark).max(self.core.start())
@@ -279,7 +286,7 @@ impl ProducerStore {
         Ok(())
     }
 
-    pub(super) fn unwritten_snapshot(&self) -> Option<(FileId, Bytes)> {
+    pub(super) fn unwritten_snapshot(&self) -> Option<(ProducerFileId, Bytes)> {
         let files = self.files.lock();
         files.snapshot.zip(files.unwritten.clone())
     }
@@ -315,7 +322,7 @@ impl ProducerStore {
     }
 
     /// Reads a file of the aborted index. If the file is lost, the next checkpoint rebuilds the index.
-    pub(super) fn read_aborted_file(&self, id: FileId) -> Result<Vec<AbortedTransaction>, LogError> {
+    pub(super) fn read_aborted_file(&self, id: ProducerFileId) -> Result<Vec<AbortedTransaction>, LogError> {
         let path = self.core.dir.join(file_name(id, ABORTED_SUFFIX));
         let content = read_file(self.core.disk(), &path, id)?;
         if let Some(entries) = content.as_deref().and_then(producers::decode_aborted) {
@@ -331,7 +338,7 @@ impl ProducerStore {
     }
 
     /// Writes the producer state's files to a future log's directory, and returns the snapshot's id.
-    pub(super) fn copy_to(&self, disk: &dyn Disk, dir: &Path) -> Result<FileId, LogError> {
+    pub(super) fn copy_to(&self, disk: &dyn Disk, dir: &Path) -> Result<ProducerFileId, LogError> {
         let write = |id, suffix, content: &[u8]| {
             let path = dir.join(file_name(id, suffix));
             write_file(disk, &path, content).map_err(|error| LogError::io("write", &path, error))
@@ -365,7 +372,11 @@ fn write_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Writes the files of a new log, without a sync.
-pub(super) fn create(disk: &dyn Disk, dir: &Path, producers: &mut Producers) -> io::Result<Stored> {
+pub(super) fn create(
+    disk: &dyn Disk,
+    dir: &Path,
+    producers: &mut ProducerStateManager,
+) -> io::Result<StoredProducers> {
     let write = |name: String, content: &[u8]| {
         let file = disk.open(&dir.join(name), OpenMode { create: true, ..OpenMode::default() })?;
         file.write_all_at(&[IoSlice::new(content)], 0)
@@ -390,10 +401,14 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path, producers: &mut Producers) -> 
 
 /// Loads the snapshot that a checkpoint names. If the file is lost, the returned state is marked as needing a
 /// rebuild.
-pub(super) fn load(disk: &dyn Disk, dir: &Path, id: FileId) -> Result<Producers, LogError> {
+pub(super) fn load(
+    disk: &dyn Disk,
+    dir: &Path,
+    id: ProducerFileId,
+) -> Result<ProducerStateManager, LogError> {
     let content = read_file(disk, &dir.join(file_name(id, SNAPSHOT_SUFFIX)), id)?;
-    Ok(content.as_deref().and_then(Producers::from_snapshot).unwrap_or_else(|| {
-        let mut lost = Producers::default();
+    Ok(content.as_deref().and_then(ProducerStateManager::from_snapshot).unwrap_or_else(|| {
+        let mut lost = ProducerStateManager::default();
         lost.invalidate();
         lost
     }))
@@ -406,12 +421,12 @@ pub(super) fn rebuild(
     start: Offset,
     now: Timestamp,
     corrupt: &mut Vec<Offset>,
-) -> Result<Producers, LogError> {
+) -> Result<ProducerStateManager, LogError> {
     if let Some(dir) = segments.first().and_then(|segment| segment.path().parent()) {
         tracing::warn!(dir = %dir.display(), "a file of producer state is lost, or a replicated marker was truncated; rebuilding the state from the segments");
     }
 
-    let mut producers = Producers::default();
+    let mut producers = ProducerStateManager::default();
     for segment in segments {
         let mut read = Ok(());
         let mut is_intact = segment.holes().is_empty();
@@ -436,12 +451,12 @@ pub(super) fn rebuild(
     Ok(producers)
 }
 
-fn file_name(id: FileId, suffix: &str) -> String {
+fn file_name(id: ProducerFileId, suffix: &str) -> String {
     format!("{:020}{suffix}", id.number)
 }
 
 /// A file's content; `None` if it is missing or corrupt.
-fn read_file(disk: &dyn Disk, path: &Path, id: FileId) -> Result<Option<Vec<u8>>, LogError> {
+fn read_file(disk: &dyn Disk, path: &Path, id: ProducerFileId) -> Result<Option<Vec<u8>>, LogError> {
     let read = disk.open(path, OpenMode { read_only: true, ..OpenMode::default() }).and_then(|file| {
         let mut content = vec![0; file.len()? as usize];
         file.read_exact_at(&mut content, 0).map(|()| content)

@@ -16,7 +16,7 @@ use loggos_protocol::kafka::fetch_response::Records;
 use loggos_storage::contention::{Bulk, STEP_BYTES};
 use loggos_storage::disk::DiskFile;
 
-use crate::checksums::{Checked, Checksums};
+use crate::checksums::{BatchCheck, ChecksumVerifier};
 use crate::read_positions::{BatchLocation, LayoutVersion, batch_after};
 use crate::segment::Segment;
 use crate::segment::{BatchPosition, EmptyPairs};
@@ -136,8 +136,9 @@ impl LogSlice {
         Ok(bytes.into())
     }
 
-    /// Moves the slice's bytes from the segment's write buffer to the page cache, where `sendfile` finds them.
-    /// After an error the bytes can still be read, and the log's next append or checkpoint reports the error.
+    /// Moves the slice's bytes from the segment's write buffer to the page cache, where `sendfile` finds
+    /// them. After an error the bytes can still be read, and the log's next append or checkpoint reports the
+    /// error.
     pub fn write_buffered(&self) {
         let _ = self.segment.write_buffer_before(self.position + self.len as u64);
     }
@@ -328,7 +329,7 @@ impl LogSlice {
         let log = self.log.upgrade().ok_or(LogError::Closed)?;
         let epochs = log.epochs();
         let range = self.position..self.position + self.len as u64;
-        let mut checksums = Checksums::new(self.file.as_ref(), self.segment.path(), range);
+        let mut checksums = ChecksumVerifier::new(self.file.as_ref(), self.segment.path(), range);
 
         let mut intact = 0;
         let mut next = self.base;
@@ -336,14 +337,14 @@ impl LogSlice {
         let is_corrupt = loop {
             let checked = checksums.next_batch().map_err(|error| LogError::io("read", self.path(), error));
             match checked.inspect_err(|error| log.integrity.report(error))? {
-                Checked::Intact(header)
+                BatchCheck::Intact(header)
                     if epochs.admits(&header) && self.segment.follows(next, header.base_offset) =>
                 {
                     empty_pairs.note(&BatchPosition { position: self.position + intact as u64, header });
                     intact += header.total_len();
                     next = header.next_offset();
                 }
-                checked => break checked != Checked::End,
+                checked => break checked != BatchCheck::End,
             }
         };
 

@@ -1,16 +1,16 @@
-//! The only module through which a broker deletes files. Deleting records requires an [`Evidence`], which is
-//! logged. `tidy` forbids other removals in the broker.
+//! The only module through which a broker deletes files. Deleting records requires a [`DeletionReason`],
+//! which is logged. `tidy` forbids other removals in the broker.
 
 use std::io;
 use std::path::Path;
 
 use loggos_storage::disk::{DirEntry, Disk};
 
-pub(crate) use crate::evidence::Evidence;
+pub(crate) use crate::evidence::DeletionReason;
 use crate::file_names::{self, LOG_SUFFIX, is_description};
 
 /// Removes a file that may have records. A missing file is not an error.
-pub(crate) fn remove_records(disk: &dyn Disk, path: &Path, evidence: Evidence) -> io::Result<()> {
+pub(crate) fn remove_records(disk: &dyn Disk, path: &Path, evidence: DeletionReason) -> io::Result<()> {
     tracing::debug!(path = %path.display(), ?evidence, "removing a file of records");
     unless_absent(disk.remove_file(path))
 }
@@ -24,7 +24,7 @@ pub fn remove_metadata(disk: &dyn Disk, path: &Path) -> io::Result<()> {
 
 /// Removes the directory of a replica, or of a copy of a replica. Files that Loggos didn't create stay, and
 /// the directory then stays too.
-pub(crate) fn remove_replica(disk: &dyn Disk, dir: &Path, evidence: Evidence) -> io::Result<()> {
+pub(crate) fn remove_replica(disk: &dyn Disk, dir: &Path, evidence: DeletionReason) -> io::Result<()> {
     tracing::debug!(dir = %dir.display(), ?evidence, "removing a directory of records");
     let entries = match disk.list_measuring(dir, |_| false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -51,7 +51,7 @@ pub(crate) fn remove_own_directory(
     disk: &dyn Disk,
     dir: &Path,
     is_ours: fn(&str) -> bool,
-    evidence: Evidence,
+    evidence: DeletionReason,
 ) -> io::Result<()> {
     let entries = match disk.list_measuring(dir, |_| false) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
@@ -70,7 +70,7 @@ pub(crate) fn remove_own_directory(
 /// Removes an import's staging directory. That is safe, because the directory has only copies of Kafka's
 /// files, and hard links to them.
 pub(crate) fn remove_unfinished_import(disk: &dyn Disk, staging: &Path) -> io::Result<()> {
-    tracing::debug!(dir = %staging.display(), evidence = ?Evidence::UnfinishedCopy, "removing an import");
+    tracing::debug!(dir = %staging.display(), evidence = ?DeletionReason::UnfinishedCopy, "removing an import");
     disk.remove_dir_all(staging)
 }
 
@@ -104,7 +104,7 @@ mod tests {
             std::fs::write(dir.join(name), "bytes").expect("a file");
         }
 
-        remove_replica(&FsDisk, &dir, Evidence::TopicDeleted).expect("removed");
+        remove_replica(&FsDisk, &dir, DeletionReason::TopicDeleted).expect("removed");
         assert!(ours.iter().all(|name| !dir.join(name).exists()));
         assert!(theirs.iter().all(|name| dir.join(name).exists()));
     }

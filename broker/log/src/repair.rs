@@ -10,10 +10,10 @@ use bytes::BytesMut;
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN, LENGTH_PREFIX, MAGIC, Marker};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use crate::compaction::Output;
-use crate::segment::{Hole, Scanner, Segment};
+use crate::compaction::CleanedSegmentWriter;
+use crate::segment::{Hole, Segment, SegmentScanner};
 use crate::{Log, LogDir, LogError, aside};
-use reread::Reread;
+use reread::RereadResult;
 
 /// A hole larger than this is not tried as a single batch with a corrupt header.
 const RESTAMPED_BYTES_MAX: u64 = 128 << 20;
@@ -21,22 +21,27 @@ const RESTAMPED_BYTES_MAX: u64 = 128 << 20;
 const MAGIC_POSITION: usize = 16;
 
 /// A source of batches for a hole. Returns batches from the start of the given offset range on, as
-/// [`Repairer::matching_prefix`] or [`Repairer::placeholders`] produce them, or no batches if none are
+/// [`LogRepairer::matching_prefix`] or [`LogRepairer::placeholders`] produce them, or no batches if none are
 /// available.
-pub type Supply<'a> = dyn FnMut(Range<Offset>) -> Vec<Batch> + 'a;
+pub type BatchSupplier<'a> = dyn FnMut(Range<Offset>) -> Vec<Batch> + 'a;
 
 /// Finds the corruption in one log, and repairs it.
-pub struct Repairer<'a> {
+pub struct LogRepairer<'a> {
     pub(super) log: &'a Log,
 }
 
-impl Repairer<'_> {
+impl LogRepairer<'_> {
     /// Rereads the holes if a reread is due, and fills them as far as `supply` can. Returns whether a segment
     /// was rewritten. Appends and reads continue meanwhile. Waits for the disk.
     ///
     /// # Errors
     /// Disk errors, and `Closed` after a truncation. The log stays usable.
-    pub fn repair(&self, dir: &LogDir, now: Timestamp, supply: &mut Supply<'_>) -> Result<bool, LogError> {
+    pub fn repair(
+        &self,
+        dir: &LogDir,
+        now: Timestamp,
+        supply: &mut BatchSupplier<'_>,
+    ) -> Result<bool, LogError> {
         self.log.core.check()?;
 
         let mut has_rewritten = false;
@@ -44,7 +49,7 @@ impl Repairer<'_> {
             let reread = self.reread_if_due(&segment, now)?;
             match reread {
                 // The reread has found intact batches, so the next scan will update the segment's holes.
-                Some(Reread::Intact) => continue,
+                Some(RereadResult::Intact) => continue,
                 // The disk may still return these bytes, which would abort a rewrite. So a rewrite is tried
                 // only as often as the rereads.
                 None if self.awaits_disk(&segment) => continue,
@@ -144,7 +149,7 @@ impl Repairer<'_> {
             return None;
         }
 
-        let mut scanner = Scanner::without_retries(segment, hole.bytes.end);
+        let mut scanner = SegmentScanner::without_retries(segment, hole.bytes.end);
         let payload_at = hole.bytes.start + HEADER_LEN as u64;
         let mut head = BytesMut::from(scanner.bytes(hole.bytes.start, HEADER_LEN).ok()??);
         head[size_of::<i64>()..LENGTH_PREFIX]
@@ -172,7 +177,7 @@ impl Repairer<'_> {
         dir: &LogDir,
         segment: &Arc<Segment>,
         now: Timestamp,
-        supply: &mut Supply<'_>,
+        supply: &mut BatchSupplier<'_>,
     ) -> Result<bool, LogError> {
         let log = self.log;
         // A compaction pass holds `rewriting`, and ends early once it is cancelled.
@@ -189,8 +194,8 @@ impl Repairer<'_> {
 
         let config = log.config();
         let failed = |error| LogError::io("repair", segment.path(), error);
-        let mut output = Output::create(log, segment.base).map_err(failed)?;
-        let mut scanner = Scanner::new(segment, segment.len());
+        let mut output = CleanedSegmentWriter::create(log, segment.base).map_err(failed)?;
+        let mut scanner = SegmentScanner::new(segment, segment.len());
         let mut position = 0;
         let mut expected = segment.base;
         let mut holes = segment.holes().into_iter().peekable();

@@ -10,9 +10,9 @@ use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_unreadable};
 use serde::{Deserialize, Serialize};
 
 use crate::LogId;
-use crate::entry::Replica;
+use crate::entry::ReplicaIncarnation;
 use crate::file_names::{DELETED_FILE, REPLICA_FILE, has_records};
-use crate::removal::{self, Evidence, is_replica_file};
+use crate::removal::{self, DeletionReason, is_replica_file};
 
 const DELETED_SUFFIX: &str = ".deleted";
 /// The suffix for a foreign file or directory that occupied a replica's path.
@@ -51,9 +51,9 @@ impl ReplicaFile {
     }
 
     /// The replica that owns the directory.
-    pub(super) fn replica(&self) -> Option<Replica> {
+    pub(super) fn replica(&self) -> Option<ReplicaIncarnation> {
         let topic_id = TopicId::parse(&self.topic_id)?;
-        Some(Replica { topic_id, partition: self.partition, incarnation: self.incarnation })
+        Some(ReplicaIncarnation { topic_id, partition: self.partition, incarnation: self.incarnation })
     }
 
     pub(super) fn log_id(&self) -> Option<LogId> {
@@ -62,7 +62,7 @@ impl ReplicaFile {
             return None;
         }
 
-        let Replica { topic_id, partition, incarnation } = self.replica()?;
+        let ReplicaIncarnation { topic_id, partition, incarnation } = self.replica()?;
         Some(LogId { topic_id, topic: TopicName::new(self.topic.as_str()), partition, incarnation })
     }
 }
@@ -163,7 +163,7 @@ pub(super) fn is_marked_deleted(disk: &dyn Disk, path: &Path) -> bool {
 
 /// Marks a directory as deleted and removes it. Files that can't be removed yet, as on NFS while they are
 /// open, are left to the next start. The replica's path is free in any case.
-pub(super) fn remove(disk: &dyn Disk, path: &Path, evidence: Evidence) -> io::Result<()> {
+pub(super) fn remove(disk: &dyn Disk, path: &Path, evidence: DeletionReason) -> io::Result<()> {
     if let Some(renamed) = mark_deleted(disk, path)?
         && let Err(error) = removal::remove_replica(disk, &renamed, evidence)
     {
@@ -182,7 +182,7 @@ pub(super) fn clear(
     disk: &dyn Disk,
     path: &Path,
     now: Timestamp,
-    in_use: impl Fn(&Replica) -> bool,
+    in_use: impl Fn(&ReplicaIncarnation) -> bool,
 ) -> io::Result<Option<PathBuf>> {
     if !disk.exists(path)? {
         return Ok(None);
@@ -202,7 +202,7 @@ pub(super) fn clear(
     }
 
     if disk.list(path).is_ok_and(|entries| entries.iter().all(is_replica_file)) {
-        remove(disk, path, Evidence::Empty)?;
+        remove(disk, path, DeletionReason::Empty)?;
     } else {
         let aside = move_aside(disk, path)?;
         tracing::warn!(path = %path.display(), aside = %aside.display(), "foreign files occupied a replica's path; moved them aside");
@@ -292,7 +292,7 @@ pub(super) fn strays(disk: &dyn Disk, log_dir: &Path) -> Vec<PathBuf> {
 }
 
 /// The stray replicas whose former paths in the log directory are vacant.
-pub(super) fn moved_to_strays(disk: &dyn Disk, log_dir: &Path) -> BTreeSet<Replica> {
+pub(super) fn moved_to_strays(disk: &dyn Disk, log_dir: &Path) -> BTreeSet<ReplicaIncarnation> {
     let moved = strays(disk, log_dir).into_iter().filter_map(|stray| {
         if disk.exists(&log_dir.join(stray.file_name()?)).ok()? {
             return None;

@@ -9,21 +9,21 @@ use std::sync::Arc;
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::journal::{Claim, Order};
 
-use crate::entry::{self, Change};
+use crate::entry::{self, LogChange};
 use crate::policy::LocalRetention;
-use crate::room::Room;
-use crate::{Log, LogError, TopicConfig, Writer, policy};
+use crate::room::JournalReservation;
+use crate::{Log, LogError, LogWriter, TopicConfig, policy};
 
 /// The most log start offsets in one journal write. This bounds the write's size, and the number of logs that
 /// are locked during the write.
 const STARTS_PER_WRITE: usize = 512;
 
 /// Deletes a log's oldest records, and expires its idle producers.
-pub struct Retention<'a> {
+pub struct LogRetention<'a> {
     pub(super) log: &'a Log,
 }
 
-impl Retention<'_> {
+impl LogRetention<'_> {
     /// Moves the log start to `offset`. Waits for the disk.
     ///
     /// # Errors
@@ -70,7 +70,7 @@ impl Retention<'_> {
         }
     }
 
-    /// The end of the segments that [`Retention::expire`] would delete under `config`, if there are any.
+    /// The end of the segments that [`LogRetention::expire`] would delete under `config`, if there are any.
     /// Waits for the disk.
     ///
     /// # Errors
@@ -157,7 +157,7 @@ impl Retention<'_> {
     }
 }
 
-impl Writer {
+impl LogWriter {
     /// Prepares a move of the log start to `offset`. Returns whether `offset` is above the current start.
     fn prepare_start(&mut self, log: &Log, offset: Offset) -> Result<bool, LogError> {
         log.core.check()?;
@@ -182,7 +182,7 @@ impl Writer {
 }
 
 impl Log {
-    /// [`Retention::delete_records_before`] for logs of one directory, which share their journal writes.
+    /// [`LogRetention::delete_records_before`] for logs of one directory, which share their journal writes.
     pub fn move_starts(starts: &[(&Self, Offset)]) -> Vec<Result<(), LogError>> {
         let mut results = Vec::with_capacity(starts.len());
         while let Some((first, _)) = starts.get(results.len()) {
@@ -206,7 +206,7 @@ impl Log {
     /// Moves the start offsets of a prefix of `starts` with one journal write. Returns for each of those logs
     /// whether its start moved.
     fn move_some_starts(
-        room: &Room<'_>,
+        room: &JournalReservation<'_>,
         starts: &[(&Self, Offset)],
     ) -> Result<Vec<Result<bool, LogError>>, LogError> {
         let (first, _) = starts[0];
@@ -228,7 +228,7 @@ impl Log {
                 if offset > log.flushed_end() && log.core.order_after_entries() == Order::Last {
                     order = Order::Last;
                 }
-                entries.push(entry::change(&log.core.id, &Change::LogStart(offset)));
+                entries.push(entry::change(&log.core.id, &LogChange::LogStart(offset)));
                 moving.push((writer, log, offset));
             }
             results.push(moves);

@@ -16,9 +16,9 @@
 //!
 //! Only a checkpoint waits for one log's `writer` while it holds another log's `writer`.
 //!
-//! Two things prevent the deadlock. A change can only be written through a [`Room`], and a full journal
-//! refuses the change instead of blocking. The wait for space is in [`Commit::with_room`], which asserts that
-//! its thread holds no [`CheckpointLock`].
+//! Two things prevent the deadlock. A change can only be written through a [`JournalReservation`], and a full
+//! journal refuses the change instead of blocking. The wait for space is in [`GroupCommitter::with_room`],
+//! which asserts that its thread holds no [`CheckpointLock`].
 
 use std::cell::Cell;
 use std::ops::{Deref, DerefMut};
@@ -28,7 +28,7 @@ use loggos_storage::journal::{Claim, Entry, JournalError, Lsn, Order};
 use loggos_sync::{Instant, Mutex, MutexGuard};
 
 use crate::LogError;
-use crate::commit::Commit;
+use crate::commit::GroupCommitter;
 
 /// How long a change waits for journal space. The caller has other partitions to serve, and retries later.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -94,16 +94,16 @@ impl<T> DerefMut for CheckpointGuard<'_, T> {
 }
 
 /// The permission to write changes to the journal. It is obtained before any lock is taken.
-pub(super) struct Room<'a> {
-    commit: &'a Commit,
+pub(super) struct JournalReservation<'a> {
+    commit: &'a GroupCommitter,
     claim: Claim,
 }
 
-impl Room<'_> {
+impl JournalReservation<'_> {
     /// Journals the entries as one change, and waits until they are durable.
     ///
     /// # Errors
-    /// `NoRoom`, which the caller passes on to [`Commit::with_room`], and the journal's failure.
+    /// `NoRoom`, which the caller passes on to [`GroupCommitter::with_room`], and the journal's failure.
     pub(super) fn write(&self, entries: Vec<Entry>, order: Order) -> Result<Lsn, LogError> {
         if let Some(failure) = self.commit.failure() {
             return Err(failure);
@@ -113,7 +113,7 @@ impl Room<'_> {
     }
 }
 
-impl Commit {
+impl GroupCommitter {
     /// Runs `change`, which takes its locks and writes to the journal. If the journal is full, `change`
     /// returns and so releases its locks, and runs again when a checkpoint has freed space.
     ///
@@ -122,7 +122,7 @@ impl Commit {
     pub(super) fn with_room<T>(
         &self,
         claim: Claim,
-        mut change: impl FnMut(&Room<'_>) -> Result<T, LogError>,
+        mut change: impl FnMut(&JournalReservation<'_>) -> Result<T, LogError>,
     ) -> Result<T, LogError> {
         debug_assert_eq!(LOCKS_HELD.get(), 0, "room is taken before the locks that a checkpoint needs");
         let deadline = Instant::now() + TIMEOUT;
@@ -131,7 +131,7 @@ impl Commit {
             // Read before the attempt, so that space which is released during the attempt ends the wait at
             // once.
             let released = self.journal().released();
-            match change(&Room { commit: self, claim }) {
+            match change(&JournalReservation { commit: self, claim }) {
                 Err(LogError::Journal(JournalError::NoRoom)) => {}
                 result => return result,
             }
@@ -151,7 +151,7 @@ impl Commit {
     /// # Errors
     /// `Full` if the disk has no space for that, and the journal's failure.
     pub(super) fn drain_journal(&self) -> Result<(), LogError> {
-        let room = Room { commit: self, claim: Claim::Unbounded };
+        let room = JournalReservation { commit: self, claim: Claim::Unbounded };
         match room.write(Vec::new(), Order::Last) {
             Err(LogError::Journal(JournalError::NoRoom)) => Err(self.full_error()),
             // An inline journal closes when a full disk refuses even an overwrite.

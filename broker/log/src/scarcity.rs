@@ -28,7 +28,7 @@ const BACKOFF_MAX: Duration = Duration::from_secs(120);
 
 /// The bytes that a log directory has written in one period, by route.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Sample {
+pub(super) struct ThroughputSample {
     pub period: Duration,
     pub journalled: u64,
     /// The part of `journalled` that came from logs whose backlog was worth a sync of its own.
@@ -41,7 +41,7 @@ pub(super) struct Sample {
     pub congested: Duration,
 }
 
-impl Sample {
+impl ThroughputSample {
     /// The bytes of records per second that the disk could keep up. Each copy of a journalled byte counts as
     /// half, so that writeback which lags or catches up doesn't distort the rate.
     fn rate(&self) -> f64 {
@@ -58,9 +58,9 @@ impl Sample {
 /// Decides from throughput samples whether a disk's bandwidth is the bottleneck, so that logs should bypass
 /// the journal.
 #[derive(Debug, Default)]
-pub(super) struct Scarcity {
+pub(super) struct BottleneckDetector {
     /// The running trial of the bypass. `None` while I/O operations count as the bottleneck.
-    trial: Option<Trial>,
+    trial: Option<BypassTrial>,
     /// The length of the last pause between trials. `pause` is the time that remains of that pause.
     backoff: Duration,
     pause: Duration,
@@ -68,7 +68,7 @@ pub(super) struct Scarcity {
 
 /// A period in which backlogged logs bypass the journal, to measure whether that is faster.
 #[derive(Debug, Default)]
-struct Trial {
+struct BypassTrial {
     /// The rate through the journal before the trial. `best_rate` is the highest rate during the trial.
     journal_rate: f64,
     best_rate: f64,
@@ -76,7 +76,7 @@ struct Trial {
     age: Duration,
 }
 
-impl Trial {
+impl BypassTrial {
     /// An estimate of the disk's bandwidth, of which the journal route gets half. The journal's measured rate
     /// may have been lower, while the journal was preparing new files.
     fn bandwidth(&self) -> f64 {
@@ -84,12 +84,12 @@ impl Trial {
     }
 }
 
-impl Scarcity {
+impl BottleneckDetector {
     pub(super) const fn is_bandwidth_scarce(&self) -> bool {
         self.trial.is_some()
     }
 
-    pub(super) fn observe(&mut self, sample: &Sample) {
+    pub(super) fn observe(&mut self, sample: &ThroughputSample) {
         self.pause = self.pause.saturating_sub(sample.period);
 
         // An idle sample describes a burst that is over. Such a sample begins no trial, and ends a running
@@ -105,7 +105,7 @@ impl Scarcity {
         let rate = sample.rate();
         let Some(trial) = &mut self.trial else {
             if self.pause.is_zero() && sample.is_worth_a_trial() {
-                self.trial = Some(Trial { journal_rate: rate, ..Trial::default() });
+                self.trial = Some(BypassTrial { journal_rate: rate, ..BypassTrial::default() });
             }
             return;
         };
@@ -150,13 +150,13 @@ mod tests {
 
     /// Runs the load for an hour. Returns the MB per period, and the share of periods that bypassed the
     /// journal.
-    fn run(scarcity: &mut Scarcity, load: &Load) -> (f64, f64) {
+    fn run(scarcity: &mut BottleneckDetector, load: &Load) -> (f64, f64) {
         const PERIODS: u32 = 7200;
         let mut bytes = 0;
         let mut written_once = 0;
 
         for _ in 0..PERIODS {
-            let mut sample = Sample { period: PERIOD, ..Sample::default() };
+            let mut sample = ThroughputSample { period: PERIOD, ..ThroughputSample::default() };
             if scarcity.is_bandwidth_scarce() {
                 sample.bypassed = load.offered.min(load.by_syncs) * MB;
                 written_once += 1;
@@ -179,7 +179,7 @@ mod tests {
         fn the_better_route_is_found_after_each_change(
             loads in prop::collection::vec((1..300u64, 1..100u64, 1..200u64), 1..4),
         ) {
-            let mut scarcity = Scarcity::default();
+            let mut scarcity = BottleneckDetector::default();
             for (offered, by_journal, by_syncs) in loads {
                 let (rate, written_once) = run(&mut scarcity, &Load { offered, by_journal, by_syncs });
 
@@ -195,25 +195,31 @@ mod tests {
     #[test]
     fn a_trial_without_a_gain_waits_for_other_disks_but_not_for_long() {
         let load = Load { offered: 100, by_journal: 30, by_syncs: 30 };
-        let (_, written_once) = run(&mut Scarcity::default(), &load);
+        let (_, written_once) = run(&mut BottleneckDetector::default(), &load);
         let least = GAIN_DUE_AFTER.div_duration_f64(BACKOFF_MAX);
         assert!((least..0.1).contains(&written_once), "{written_once}");
     }
 
     /// A sample in which the journal has held producers back all the time.
-    fn congested(period: Duration) -> Sample {
-        Sample { period, journalled: 30 * MB, backlogged: 30 * MB, congested: period, ..Sample::default() }
+    fn congested(period: Duration) -> ThroughputSample {
+        ThroughputSample {
+            period,
+            journalled: 30 * MB,
+            backlogged: 30 * MB,
+            congested: period,
+            ..ThroughputSample::default()
+        }
     }
 
     #[test]
     fn a_trial_ends_with_its_burst_and_the_next_burst_gets_one_at_once() {
-        let mut scarcity = Scarcity::default();
+        let mut scarcity = BottleneckDetector::default();
         for burst in 0..10 {
             scarcity.observe(&congested(PERIOD));
             assert!(scarcity.is_bandwidth_scarce(), "burst {burst}");
 
             let period = Duration::from_secs(3);
-            scarcity.observe(&Sample { period, bypassed: 30 * MB, ..Sample::default() });
+            scarcity.observe(&ThroughputSample { period, bypassed: 30 * MB, ..ThroughputSample::default() });
             assert!(!scarcity.is_bandwidth_scarce(), "burst {burst}");
         }
     }
@@ -221,19 +227,24 @@ mod tests {
     #[test]
     fn a_burst_that_is_over_begins_no_trial() {
         // The times of overlapping writes add up, so a short burst can be congested for seconds.
-        let mut scarcity = Scarcity::default();
+        let mut scarcity = BottleneckDetector::default();
         scarcity.observe(&congested(Duration::from_secs(3)));
         assert!(!scarcity.is_bandwidth_scarce());
     }
 
     #[test]
     fn writeback_that_lags_does_not_flatter_the_journal() {
-        let mut scarcity = Scarcity::default();
-        let empty = Sample { period: PERIOD, ..Sample::default() };
-        scarcity.observe(&Sample { journalled: 62 * MB, backlogged: 62 * MB, congested: PERIOD, ..empty });
+        let mut scarcity = BottleneckDetector::default();
+        let empty = ThroughputSample { period: PERIOD, ..ThroughputSample::default() };
+        scarcity.observe(&ThroughputSample {
+            journalled: 62 * MB,
+            backlogged: 62 * MB,
+            congested: PERIOD,
+            ..empty
+        });
 
         for _ in 0..MISSES_MAX {
-            scarcity.observe(&Sample { bypassed: 25 * MB, written_back: 31 * MB, ..empty });
+            scarcity.observe(&ThroughputSample { bypassed: 25 * MB, written_back: 31 * MB, ..empty });
         }
         assert!(scarcity.is_bandwidth_scarce());
     }

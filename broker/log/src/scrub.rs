@@ -11,7 +11,7 @@ use loggos_storage::buffer::Buffer;
 use loggos_storage::contention;
 use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode, is_unreadable};
 
-use crate::{LogError, LogSlice, Repairer};
+use crate::{LogError, LogRepairer, LogSlice};
 
 /// A batch larger than this is verified through the page cache, in steps, because its length field may be
 /// corrupt.
@@ -19,7 +19,7 @@ const BATCH_BYTES_MAX: u64 = 8 << 20;
 
 /// The result of scrubbing one piece of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Scrubbed {
+pub enum ScrubResult {
     /// The piece is intact, and the next piece begins at offset `next`.
     Intact {
         next: Offset,
@@ -28,31 +28,31 @@ pub enum Scrubbed {
     },
     /// The scrub has reached the log's flushed end.
     End,
-    /// The batch that contains this offset is corrupt or missing. After [`Repairer::survey`], the scrub skips
-    /// that batch.
+    /// The batch that contains this offset is corrupt or missing. After [`LogRepairer::survey`], the scrub
+    /// skips that batch.
     Corrupt(Offset),
 }
 
-impl Repairer<'_> {
+impl LogRepairer<'_> {
     /// Reads and verifies up to `max_bytes` of flushed batches from offset `from` on, but at least one batch.
     /// Waits for the disk.
     ///
     /// # Errors
     /// Disk errors, and `OutOfRange`.
-    pub fn scrub(&self, from: Offset, max_bytes: usize) -> Result<Scrubbed, LogError> {
+    pub fn scrub(&self, from: Offset, max_bytes: usize) -> Result<ScrubResult, LogError> {
         let from = from.max(self.log.log_start());
         let checked = self
             .log
             .read(from, self.log.flushed_end(), (max_bytes, true))
-            .and_then(|slice| slice.map_or(Ok(Scrubbed::End), |slice| self.scrub_slice(slice)));
+            .and_then(|slice| slice.map_or(Ok(ScrubResult::End), |slice| self.scrub_slice(slice)));
         match checked {
-            Err(LogError::Missing { next, .. }) => Ok(Scrubbed::Intact { next, bytes: 0 }),
-            Err(LogError::Corrupt { .. }) => Ok(Scrubbed::Corrupt(from)),
+            Err(LogError::Missing { next, .. }) => Ok(ScrubResult::Intact { next, bytes: 0 }),
+            Err(LogError::Corrupt { .. }) => Ok(ScrubResult::Corrupt(from)),
             checked => checked,
         }
     }
 
-    fn scrub_slice(&self, mut slice: LogSlice) -> Result<Scrubbed, LogError> {
+    fn scrub_slice(&self, mut slice: LogSlice) -> Result<ScrubResult, LogError> {
         let mut corrupt_from = None;
         if let Some((buffer, stored)) = read_directly(&mut slice) {
             let stored = &buffer[stored];
@@ -62,7 +62,7 @@ impl Repairer<'_> {
                 Err(error) => matches!(error, BatchError::Cut { .. }),
             };
             if bytes > 0 && is_rest_partial && stored.len() == slice.len {
-                return Ok(Scrubbed::Intact { next, bytes });
+                return Ok(ScrubResult::Intact { next, bytes });
             }
             corrupt_from = Some(slice.position + bytes as u64);
         }
@@ -76,7 +76,7 @@ impl Repairer<'_> {
         {
             self.rewrite_from_cache(&slice, from)?;
         }
-        Ok(Scrubbed::Intact { next, bytes })
+        Ok(ScrubResult::Intact { next, bytes })
     }
 
     /// Finds the intact batches at the start of a slice's `stored` bytes. Returns the offset after those
@@ -198,7 +198,7 @@ mod tests {
                 let mut at = Offset::ZERO;
                 loop {
                     match log.repairer().scrub(at, 1 << 20).expect("read") {
-                        Scrubbed::Intact { next, .. } => at = next,
+                        ScrubResult::Intact { next, .. } => at = next,
                         last => break last,
                     }
                 }
@@ -211,11 +211,11 @@ mod tests {
             // the disk.
             fs::rename(&path, &cache).expect("renamed");
             fs::write(&path, &corrupt).expect("written");
-            assert_eq!(pass(), Scrubbed::End);
+            assert_eq!(pass(), ScrubResult::End);
             assert!(fs::read(&path).expect("a segment") == intact && dir.logs_to_repair().is_empty());
 
             [path, cache].iter().for_each(|path| fs::write(path, &corrupt).expect("written"));
-            assert_eq!(pass(), Scrubbed::Corrupt(Offset::new(2)));
+            assert_eq!(pass(), ScrubResult::Corrupt(Offset::new(2)));
             assert_eq!([dir.logs_to_repair().len(), dir.logs_to_repair().len()], [1, 1]);
         }
     }

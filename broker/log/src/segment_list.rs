@@ -9,28 +9,28 @@ use std::sync::atomic::Ordering;
 use loggos_protocol::ids::Offset;
 use loggos_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
-use crate::commit::Commit;
-use crate::policy::{BatchFacts, SegmentFacts};
+use crate::commit::GroupCommitter;
+use crate::policy::{RollParams, SegmentSummary};
 use crate::read_positions::{BatchLocation, LayoutVersion, ReadableEnd};
-use crate::removal::Evidence;
+use crate::removal::DeletionReason;
 use crate::segment::{Hole, Segment, is_corruption};
-use crate::tail::Tail;
-use crate::{Core, LogError, TopicConfig, policy, swap};
+use crate::tail::BatchPositionCache;
+use crate::{LogCore, LogError, TopicConfig, policy, swap};
 
 /// A log's segments, in order of their base offsets. Lock order: the log's writer, `swap`, `list`, `tail`.
-pub struct Segments {
-    pub(super) core: Arc<Core>,
-    commit: Arc<Commit>,
+pub struct LogSegments {
+    pub(super) core: Arc<LogCore>,
+    commit: Arc<GroupCommitter>,
     /// The last segment is the active segment.
     list: RwLock<Vec<Arc<Segment>>>,
-    pub(super) tail: Mutex<Tail>,
+    pub(super) tail: Mutex<BatchPositionCache>,
     /// Locked while segment files are replaced. The value is a swap that was committed, but failed to
     /// complete.
-    swap: Mutex<Option<Swap>>,
+    swap: Mutex<Option<SegmentSwap>>,
 }
 
 /// Consecutive segments, and the compacted or repaired segment that replaces them.
-pub(super) struct Swap {
+pub(super) struct SegmentSwap {
     pub old: Vec<Arc<Segment>>,
     pub new: Arc<Segment>,
     pub offsets: Range<Offset>,
@@ -45,8 +45,8 @@ pub(super) struct TruncationPoint {
     pub position: u64,
 }
 
-impl Segments {
-    pub(super) fn new(core: &Arc<Core>, commit: &Arc<Commit>) -> Self {
+impl LogSegments {
+    pub(super) fn new(core: &Arc<LogCore>, commit: &Arc<GroupCommitter>) -> Self {
         Self {
             core: Arc::clone(core),
             commit: Arc::clone(commit),
@@ -112,7 +112,7 @@ impl Segments {
         Ok(())
     }
 
-    pub(super) fn facts(&self) -> Vec<SegmentFacts> {
+    pub(super) fn facts(&self) -> Vec<SegmentSummary> {
         self.read().iter().map(|segment| segment.facts()).collect()
     }
 
@@ -152,7 +152,7 @@ impl Segments {
     /// The segment to which a batch is appended: the active segment, or a new segment if a roll is due.
     pub(super) fn segment_for(
         &self,
-        batch: BatchFacts,
+        batch: RollParams,
         base: Offset,
         config: &TopicConfig,
     ) -> Result<Arc<Segment>, LogError> {
@@ -176,7 +176,7 @@ impl Segments {
         // Removing an empty segment loses no record. A truncation or restart has left this segment with
         // another base offset.
         if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
-            let _ = empty.remove(Evidence::Empty);
+            let _ = empty.remove(DeletionReason::Empty);
         }
         segments.retain(|known| known.base != base);
         debug_assert!(segments.last().is_none_or(|last| last.base < base), "base offsets ascend");
@@ -205,7 +205,7 @@ impl Segments {
 
         for segment in gone {
             segment
-                .remove(Evidence::BeforeLogStart)
+                .remove(DeletionReason::BeforeLogStart)
                 .map_err(|error| LogError::io("remove", segment.path(), error))?;
         }
         Ok(())
@@ -218,7 +218,8 @@ impl Segments {
         let interval = self.core.index_interval();
         let mut segments = self.list.write();
         while let Some(gone) = segments.pop_if(|other| other.base > segment) {
-            gone.remove(Evidence::Truncated).map_err(|error| LogError::io("remove", gone.path(), error))?;
+            gone.remove(DeletionReason::Truncated)
+                .map_err(|error| LogError::io("remove", gone.path(), error))?;
         }
 
         if let Some(active) = segments.last() {
@@ -236,7 +237,7 @@ impl Segments {
 
     /// Locks the segment files against swaps until the guard is dropped. Waits for a swap in progress, and
     /// first completes a swap that failed halfway.
-    pub(super) fn lock_files(&self) -> Result<MutexGuard<'_, Option<Swap>>, LogError> {
+    pub(super) fn lock_files(&self) -> Result<MutexGuard<'_, Option<SegmentSwap>>, LogError> {
         let mut pending = self.swap.lock();
         if let Some(swap) = pending.as_ref()
             && !self.core.is_closed()
@@ -248,12 +249,12 @@ impl Segments {
     }
 
     /// Replaces the segments of `swap` by the durable file `cleaned`. `pending` is the guard of
-    /// [`Segments::lock_files`].
+    /// [`LogSegments::lock_files`].
     pub(super) fn replace(
         &self,
-        pending: &mut Option<Swap>,
+        pending: &mut Option<SegmentSwap>,
         cleaned: &Path,
-        swap: Swap,
+        swap: SegmentSwap,
     ) -> Result<(), LogError> {
         assert_eq!(swap.old[0].base, swap.offsets.start, "a swap begins with its first segment");
         assert_eq!(swap.new.base, swap.offsets.start, "a replacement keeps the base offset");
@@ -280,7 +281,7 @@ impl Segments {
         Ok(())
     }
 
-    fn complete_swap(&self, swap: &Swap) -> Result<(), LogError> {
+    fn complete_swap(&self, swap: &SegmentSwap) -> Result<(), LogError> {
         swap::complete(self.core.disk(), &self.core.dir, &swap.offsets)
             .map_err(|error| LogError::io("replace segments in", &self.core.dir, error))?;
         if let Err(error) = swap.new.seal() {

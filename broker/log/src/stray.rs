@@ -1,5 +1,5 @@
-//! Strays: records that belong to no log, but that there is no [reason](crate::Evidence) to delete. Strays
-//! never expire.
+//! Strays: records that belong to no log, but that there is no [reason](crate::DeletionReason) to delete.
+//! Strays never expire.
 //!
 //! ```text
 //! stray/<time>/<topic>-<partition>/                a replica that the registry doesn't assign here
@@ -7,7 +7,7 @@
 //! <topic>-<partition>/                             a replica that an operator has put here
 //! ```
 //!
-//! Each stray has a `replica.json`. Strays that this version has created also have a [`Note`].
+//! Each stray has a `replica.json`. Strays that this version has created also have a [`StrayMetadata`].
 
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
@@ -17,9 +17,9 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 
-use crate::checkpoint::LogRecord;
+use crate::checkpoint::LogCheckpoint;
 use crate::file_names::STRAY_FILE;
-use crate::keeping::Origin;
+use crate::keeping::StrayOrigin;
 use crate::replica_dir::{self, ReplicaFile};
 use crate::{Log, LogId};
 
@@ -45,7 +45,7 @@ pub struct Stray {
     pub bytes: u64,
     /// When the records became a stray, or were found.
     pub since: Timestamp,
-    pub origin: Origin,
+    pub origin: StrayOrigin,
     /// Whether the stray holds truncated records that may have been acknowledged to producers.
     pub is_acknowledged: bool,
     /// A stray replica's last leader epoch and log end offset, if its `stray.json` has them.
@@ -91,7 +91,8 @@ impl Stray {
             return None;
         }
 
-        let Note { origin, is_acknowledged, record } = Note::read(disk, &path).unwrap_or_default();
+        let StrayMetadata { origin, is_acknowledged, record } =
+            StrayMetadata::read(disk, &path).unwrap_or_default();
         let end = record.map(|record| (record.epochs.last().map(|(epoch, _)| *epoch), record.end));
         Some(Self {
             path,
@@ -111,18 +112,18 @@ impl Stray {
 /// The content of `stray.json`: a line of JSON, and a line with the checksum. The origin is the only way for
 /// a starting broker to know that a registry which has returned still counts on the stray.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(crate) struct Note {
-    pub origin: Origin,
+pub(crate) struct StrayMetadata {
+    pub origin: StrayOrigin,
     /// Whether the records may have been acknowledged to producers, as in [`Stray`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_acknowledged: bool,
     /// A stray replica's last state in the checkpoint. The state includes what the batches don't show, such
     /// as the log start offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub record: Option<LogRecord>,
+    pub record: Option<LogCheckpoint>,
 }
 
-impl Note {
+impl StrayMetadata {
     /// Writes the note durably. The caller syncs `dir`.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let json = serde_json::to_string(self)?;

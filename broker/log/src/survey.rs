@@ -11,13 +11,13 @@ use std::sync::Arc;
 use loggos_protocol::ids::{Offset, Timestamp};
 
 use crate::integrity::log_holes;
-use crate::segment::{Scanner, Segment};
-use crate::{LogError, Repairer};
+use crate::segment::{Segment, SegmentScanner};
+use crate::{LogError, LogRepairer};
 
 /// The records that a suspect log must discard before the usual comparison of leader epochs can find where it
 /// diverges from its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Uncertain {
+pub enum UncertainRecords {
     Nothing,
     /// The records from this offset on, because the journal may have lost a truncation among them.
     From(Offset),
@@ -25,7 +25,7 @@ pub enum Uncertain {
     Start,
 }
 
-impl Repairer<'_> {
+impl LogRepairer<'_> {
     /// Scans the segments that were reported as corrupt, and records their holes. Waits for the disk.
     ///
     /// # Errors
@@ -69,7 +69,8 @@ impl Repairer<'_> {
 
         // The broker keeps its leaderships until all scans have ended, so a scan doesn't wait to retry a
         // failed read.
-        let holes = Scanner::without_retries(&segment, len).find_holes(end, |header| epochs.admits(header));
+        let holes =
+            SegmentScanner::without_retries(&segment, len).find_holes(end, |header| epochs.admits(header));
         if segment.lost_from().is_some() {
             return Err(LogError::Full { path: segment.path().to_owned() });
         }
@@ -119,7 +120,7 @@ impl Repairer<'_> {
 
     /// The records of a suspect log that can't be compared with a leader's log whose start offset is
     /// `leader_start`.
-    pub fn uncertain(&self, leader_start: Offset) -> Uncertain {
+    pub fn uncertain(&self, leader_start: Offset) -> UncertainRecords {
         let log = self.log;
         let integrity = log.integrity.lock().clone();
         let start = log.log_start();
@@ -129,17 +130,17 @@ impl Repairer<'_> {
         // real.
         let starts_with_segment = log.segments.read().first().is_none_or(|first| first.base >= start);
         if integrity.is_start_unknown && leader_start < start && starts_with_segment {
-            return Uncertain::Start;
+            return UncertainRecords::Start;
         }
         if log.compaction.is_truncated_into_cleaned() {
-            return Uncertain::From(start);
+            return UncertainRecords::From(start);
         }
 
         // A leader writes each offset only once, so a lost truncation can only mix up records of different
         // leader epochs.
         match integrity.certain_end.map(|end| end.max(start)).filter(|end| *end < log.log_end()) {
-            Some(end) if !log.writer.lock().epochs.is_one_epoch_from(end) => Uncertain::From(end),
-            _ => Uncertain::Nothing,
+            Some(end) if !log.writer.lock().epochs.is_one_epoch_from(end) => UncertainRecords::From(end),
+            _ => UncertainRecords::Nothing,
         }
     }
 

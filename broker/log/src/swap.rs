@@ -14,7 +14,7 @@ use loggos_storage::disk::{DirEntry, Disk};
 
 pub(super) use crate::file_names::CLEANED_SUFFIX;
 use crate::file_names::{COPY_EXTENSION, SWAP_SUFFIX};
-use crate::removal::{self, Evidence};
+use crate::removal::{self, DeletionReason};
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, file_name};
 
 /// The path of the `.swap` file for these offsets. Renaming a file to this path commits the swap.
@@ -45,7 +45,7 @@ pub(super) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> 
         for entry in disk.list(dir)? {
             let base = base_of(&entry.name, LOG_SUFFIX).or_else(|| base_of(&entry.name, INDEX_SUFFIX));
             if base.is_some_and(|base| offsets.contains(&base)) {
-                removal::remove_records(disk, &dir.join(entry.name), Evidence::Compacted)?;
+                removal::remove_records(disk, &dir.join(entry.name), DeletionReason::Compacted)?;
             }
         }
 
@@ -63,7 +63,7 @@ pub(super) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> 
     for entry in entries.iter().filter(|entry| !entry.is_dir) {
         let copy_of = entry.name.strip_suffix(COPY_EXTENSION).and_then(|name| base_of(name, "."));
         if base_of(&entry.name, CLEANED_SUFFIX).or(copy_of).is_some() {
-            removal::remove_records(disk, &dir.join(&entry.name), Evidence::UnfinishedCopy)?;
+            removal::remove_records(disk, &dir.join(&entry.name), DeletionReason::UnfinishedCopy)?;
         } else if let Some(offsets) = offsets_of(&entry.name) {
             complete(disk, dir, &offsets)?;
             has_swapped = true;

@@ -23,7 +23,7 @@ use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
 use crate::parallel::WAITING_STACK_BYTES;
 use crate::round_pacing::RoundPacing;
-use crate::throughput::Throughput;
+use crate::throughput::DiskThroughput;
 use crate::{Log, LogError};
 
 loggos_metrics::declare! {
@@ -41,11 +41,11 @@ const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;
 const BACKLOG_WINDOWS_MAX: usize = 2;
 
 /// A log whose segment sync has returned, with the result, but whose references are not journalled yet.
-type Synced = (Arc<Log>, Result<(), LogError>);
+type SyncedLog = (Arc<Log>, Result<(), LogError>);
 
 /// Syncs the segments of queued logs on its own threads. Each log is in the queue at most once.
 pub(super) struct SyncPool {
-    throughput: Arc<Throughput>,
+    throughput: Arc<DiskThroughput>,
     is_inline: bool,
     state: Mutex<SyncQueue>,
     requested: Condvar,
@@ -56,7 +56,7 @@ pub(super) struct SyncPool {
 #[derive(Default)]
 struct SyncQueue {
     queue: VecDeque<Arc<Log>>,
-    round: Option<Round>,
+    round: Option<SyncRound>,
     pacing: RoundPacing,
     /// Whether a thread is waiting for the time at which the next round may begin.
     has_timer: bool,
@@ -67,7 +67,7 @@ struct SyncQueue {
     begun: u64,
     running: BTreeSet<u64>,
     /// In an inline pool: the sync whose second half the next step runs.
-    unfinished: Option<Synced>,
+    unfinished: Option<SyncedLog>,
     /// The producers that wait for capacity. Dropping a sender wakes its producer.
     capacity_waiters: Vec<oneshot::Sender<()>>,
     is_closed: bool,
@@ -75,7 +75,7 @@ struct SyncQueue {
 
 /// The logs that are synced together in one round, by the stage that each log has reached.
 #[derive(Default)]
-struct Round {
+struct SyncRound {
     size: usize,
     /// While the device throttles bulk writes: the logs that have yet to be written out. `written` has the
     /// logs that are done.
@@ -83,15 +83,15 @@ struct Round {
     written: Vec<Arc<Log>>,
     /// The logs whose sync may begin. `synced` has the logs whose sync has returned.
     ready: Vec<Arc<Log>>,
-    synced: Vec<Synced>,
+    synced: Vec<SyncedLog>,
 }
 
 /// The held lock on the pool's queue.
-type Locked<'a> = MutexGuard<'a, SyncQueue>;
+type SyncQueueGuard<'a> = MutexGuard<'a, SyncQueue>;
 
 impl SyncPool {
     /// An inline pool has no threads, and is driven by [`SyncPool::step`].
-    pub(super) fn start(throughput: Arc<Throughput>, is_inline: bool) -> io::Result<Arc<Self>> {
+    pub(super) fn start(throughput: Arc<DiskThroughput>, is_inline: bool) -> io::Result<Arc<Self>> {
         let pool = Arc::new(Self {
             throughput,
             is_inline,
@@ -173,7 +173,7 @@ impl SyncPool {
         }
     }
 
-    fn sync_alone(&self, state: &mut Locked<'_>) {
+    fn sync_alone(&self, state: &mut SyncQueueGuard<'_>) {
         let Some(log) = state.queue.pop_front() else { return };
         // Wake another thread, because logs that were queued during a round have woken none.
         if !state.queue.is_empty() {
@@ -183,7 +183,7 @@ impl SyncPool {
     }
 
     /// Waits until the next round may begin, and begins the round with all logs that are queued by then.
-    fn begin_round(self: &Arc<Self>, state: &mut Locked<'_>) {
+    fn begin_round(self: &Arc<Self>, state: &mut SyncQueueGuard<'_>) {
         let backlog = self.backlog.load(Ordering::Acquire);
         if let Some(due) = state.pacing.delayed_until(state.queue.len(), backlog, Instant::now()) {
             state.has_timer = true;
@@ -194,12 +194,12 @@ impl SyncPool {
 
         let logs: Vec<_> = state.queue.drain(..).collect();
         let size = logs.len();
-        state.round = Some(Round { size, ..Round::default() });
+        state.round = Some(SyncRound { size, ..SyncRound::default() });
 
         // Start all logs' writes before the first sync. That sync's file system commit then also covers the
         // other files' new lengths.
         let round = if logs.first().is_some_and(|log| log.device().limits(Bulk::Write)) {
-            Round { size, unwritten: logs, ..Round::default() }
+            SyncRound { size, unwritten: logs, ..SyncRound::default() }
         } else {
             for log in &logs {
                 watched(state, || {
@@ -208,7 +208,7 @@ impl SyncPool {
                     }
                 });
             }
-            Round { size, ready: logs, ..Round::default() }
+            SyncRound { size, ready: logs, ..SyncRound::default() }
         };
 
         state.round = Some(round);
@@ -217,7 +217,7 @@ impl SyncPool {
     }
 
     /// Writes out one log of the round. The thread that finishes the last log lets all syncs begin.
-    fn write_out_in_round(&self, state: &mut Locked<'_>, log: Arc<Log>) {
+    fn write_out_in_round(&self, state: &mut SyncQueueGuard<'_>, log: Arc<Log>) {
         watched(state, || {
             let began = Instant::now();
             log.write_out_held_ahead();
@@ -233,7 +233,7 @@ impl SyncPool {
     }
 
     /// Syncs one log of the round. The thread that finishes the last log journals the references of all logs.
-    fn sync_in_round(&self, state: &mut Locked<'_>, log: Arc<Log>) {
+    fn sync_in_round(&self, state: &mut SyncQueueGuard<'_>, log: Arc<Log>) {
         let result = watched(state, || self.timed_sync(&log));
         let round = state.round.as_mut().expect("a round lasts until all its syncs have returned");
         round.synced.push((log, result));
@@ -334,7 +334,7 @@ impl SyncPool {
 }
 
 /// Runs `operation` without the pool's lock, and lists the operation for [`SyncPool::waits_at`] meanwhile.
-fn watched<T>(state: &mut Locked<'_>, operation: impl FnOnce() -> T) -> T {
+fn watched<T>(state: &mut SyncQueueGuard<'_>, operation: impl FnOnce() -> T) -> T {
     state.begun += 1;
     let number = state.begun;
     state.running.insert(number);

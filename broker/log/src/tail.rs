@@ -16,14 +16,14 @@ const TAIL_BATCHES: usize = 128;
 /// The cached batches have no gaps and reach to the log end: the writer pushes a batch before it publishes
 /// the new end offset, and a truncation clears the cache.
 #[derive(Debug, Default)]
-pub(super) struct Tail {
+pub(super) struct BatchPositionCache {
     batches: VecDeque<BatchLocation>,
     /// Where readers will continue. Every change that outdates a position in `batches` invalidates these
     /// positions too.
     pub readers: ReadPositions,
 }
 
-impl Tail {
+impl BatchPositionCache {
     pub(super) fn push(&mut self, header: &BatchHeader, segment: Offset, position: u64) {
         debug_assert!(
             self.batches.back().is_none_or(|last| last.next == header.base_offset),

@@ -10,7 +10,7 @@ use loggos_storage::journal::WriteReport;
 use loggos_storage::sizing::{WINDOW_BYTES_MIN, largest_window_bytes};
 use loggos_sync::{Instant, Mutex};
 
-use crate::scarcity::{Sample, Scarcity};
+use crate::scarcity::{BottleneckDetector, ThroughputSample};
 
 /// A sample lasts this long, or has this many bytes, so that it outlasts the burst that a throttled volume
 /// lets through.
@@ -29,23 +29,23 @@ const WINDOW_MILLIS: u64 = 64;
 
 /// The measured throughput of a log directory's disk.
 #[derive(Default)]
-pub(super) struct Throughput {
+pub(super) struct DiskThroughput {
     /// Whether the journal is on the same disk as the segments, and so shares their bandwidth.
     is_journal_shared: bool,
     window_bytes_max: usize,
-    pub counts: Counts,
+    pub counts: WrittenByteCounts,
     /// The time spent in segment syncs during the current sample, in microseconds.
     sync_micros: AtomicU64,
-    history: Mutex<History>,
+    history: Mutex<ThroughputHistory>,
     /// The highest recent rate, in bytes per second. The disk's bandwidth is at least this high.
     bandwidth: AtomicU64,
-    /// A copy of the result of [`Scarcity`], for readers that take no lock.
+    /// A copy of the result of [`BottleneckDetector`], for readers that take no lock.
     is_bandwidth_scarce: AtomicBool,
 }
 
-/// The bytes written by each route since the last [`Sample`].
+/// The bytes written by each route since the last [`ThroughputSample`].
 #[derive(Default)]
-pub(super) struct Counts {
+pub(super) struct WrittenByteCounts {
     pub journalled: ByteCount,
     pub backlogged: ByteCount,
     pub written_back: ByteCount,
@@ -68,14 +68,14 @@ impl ByteCount {
 
 /// The state that the measurement carries from one sample to the next.
 #[derive(Default)]
-struct History {
+struct ThroughputHistory {
     sample_began: Option<Instant>,
     congested: Duration,
     bandwidth_age: Duration,
-    scarcity: Scarcity,
+    scarcity: BottleneckDetector,
 }
 
-impl Throughput {
+impl DiskThroughput {
     pub(super) fn new(is_journal_shared: bool, window_bytes_max: usize) -> Self {
         Self { is_journal_shared, window_bytes_max, ..Self::default() }
     }
@@ -149,7 +149,7 @@ impl Throughput {
     }
 
     /// Ends the current sample, if it is long enough.
-    fn take_sample(&self, history: &mut History, now: Instant) -> Option<Sample> {
+    fn take_sample(&self, history: &mut ThroughputHistory, now: Instant) -> Option<ThroughputSample> {
         let period = now.duration_since(*history.sample_began.get_or_insert(now));
         let has_enough_bytes = self.counts.bypassed.0.load(Ordering::Relaxed) >= SAMPLE_BYTES;
         let period_min = if has_enough_bytes { SAMPLE_PERIOD / 10 } else { SAMPLE_PERIOD };
@@ -158,7 +158,7 @@ impl Throughput {
         }
 
         history.sample_began = Some(now);
-        Some(Sample {
+        Some(ThroughputSample {
             period,
             journalled: self.counts.journalled.take(),
             backlogged: self.counts.backlogged.take(),
@@ -176,7 +176,7 @@ mod tests {
     /// Whether a second of back-to-back journal writes, all for backlogged logs, begins a trial.
     fn begins_a_trial(took: Duration, is_full: bool) -> bool {
         const WRITE_BYTES: u64 = 1 << 20;
-        let throughput = Throughput::new(true, usize::MAX);
+        let throughput = DiskThroughput::new(true, usize::MAX);
         let began = Instant::now();
         let writes = (2 * SAMPLE_PERIOD).div_duration_f64(took) as u32;
 

@@ -12,7 +12,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use crate::LogError;
 use crate::segment::BatchPosition;
 use crate::segment::Segment;
-use crate::segment_list::{Segments, scan_error};
+use crate::segment_list::{LogSegments, scan_error};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimedOffset {
@@ -22,7 +22,7 @@ pub struct TimedOffset {
     pub leader_epoch: LeaderEpoch,
 }
 
-impl Segments {
+impl LogSegments {
     /// The first record below offset `upto` whose timestamp is at or after `time`. Waits for the disk.
     ///
     /// # Errors

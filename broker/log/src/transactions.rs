@@ -6,12 +6,12 @@ use std::ops::Deref;
 use loggos_protocol::batch::Marker;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 
-use crate::producers::{AbortedTransaction, MarkerSource, MarkerVerdict, Producers};
-use crate::{Appended, Log, LogError, LogSlice};
+use crate::producers::{AbortedTransaction, MarkerCheck, MarkerSource, ProducerStateManager};
+use crate::{Log, LogAppendInfo, LogError, LogSlice};
 
 impl Log {
-    /// Appends a transaction marker as the leader of `epoch`. For a duplicate marker, [`Appended::end`] is
-    /// the offset after the original marker.
+    /// Appends a transaction marker as the leader of `epoch`. For a duplicate marker, [`LogAppendInfo::end`]
+    /// is the offset after the original marker.
     ///
     /// # Errors
     /// As [`Log::append_as_leader`].
@@ -21,7 +21,7 @@ impl Log {
         source: MarkerSource,
         epoch: LeaderEpoch,
         now: Timestamp,
-    ) -> Result<Appended, LogError> {
+    ) -> Result<LogAppendInfo, LogError> {
         let config = self.config();
         let mut writer = self.writer.lock();
         self.core.check()?;
@@ -31,10 +31,10 @@ impl Log {
         // In a topic whose producers bring their own offsets, a needless marker would take the offset of
         // their next record.
         let is_needless = config.offsets_given() && state.is_none_or(|state| state.transaction.is_none());
-        if producers.check_marker(marker, source)? == MarkerVerdict::Duplicate || is_needless {
+        if producers.check_marker(marker, source)? == MarkerCheck::Duplicate || is_needless {
             let base_offset =
                 state.and_then(|state| state.last_marker).map_or(Offset::new(-1), |last| last.offset);
-            return Ok(Appended { base_offset, end: base_offset.next(), duplicate: true });
+            return Ok(LogAppendInfo { base_offset, end: base_offset.next(), duplicate: true });
         }
         drop(producers);
 
@@ -43,7 +43,7 @@ impl Log {
 
     /// Locks the producer state. Appends and reads wait while the returned guard is held.
     #[inline]
-    pub fn producers(&self) -> impl Deref<Target = Producers> + '_ {
+    pub fn producers(&self) -> impl Deref<Target = ProducerStateManager> + '_ {
         self.producers.lock()
     }
 
@@ -97,7 +97,9 @@ impl Log {
     /// the offset at which this log's state began. A crash before the next checkpoint undoes the change.
     /// Returns false if `copy` can't be decoded.
     pub fn inherit_producers(&self, copy: Option<&[u8]>, end: Offset) -> bool {
-        let Some(other) = copy.map_or(Some(Producers::default()), Producers::from_snapshot) else {
+        let Some(other) =
+            copy.map_or(Some(ProducerStateManager::default()), ProducerStateManager::from_snapshot)
+        else {
             return false;
         };
 

@@ -5,19 +5,24 @@
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Claim;
 
-use crate::entry::{self, Change};
-use crate::epochs::Epochs;
-use crate::room::Room;
+use crate::entry::{self, LogChange};
+use crate::epochs::LeaderEpochCache;
+use crate::room::JournalReservation;
 use crate::segment_list::TruncationPoint;
-use crate::{Log, LogError, Writer};
+use crate::{Log, LogError, LogWriter};
 
-impl Writer {
+impl LogWriter {
     /// Removes the records from `point` on.
     ///
     /// The truncation is durable in the journal, after the log's earlier entries, before a record is
     /// removed. So a replay after a crash repeats it, and no removed record comes back. If the journal
     /// refuses the entry, the log keeps all its records.
-    fn truncate_at(&mut self, log: &Log, room: &Room<'_>, point: TruncationPoint) -> Result<(), LogError> {
+    fn truncate_at(
+        &mut self,
+        log: &Log,
+        room: &JournalReservation<'_>,
+        point: TruncationPoint,
+    ) -> Result<(), LogError> {
         let TruncationPoint { end, segment, position } = point;
         assert!(
             segment <= end && end <= log.log_end(),
@@ -33,7 +38,7 @@ impl Writer {
             kept.unshare().map_err(|error| LogError::io("copy", kept.path(), error))?;
         }
 
-        let entry = entry::change(&log.core.id, &Change::Truncate { end, segment, position });
+        let entry = entry::change(&log.core.id, &LogChange::Truncate { end, segment, position });
         let lsn = room.write(vec![entry], log.core.order_after_entries())?;
 
         self.unflushed.reset(log, lsn, end);
@@ -62,7 +67,7 @@ impl Log {
         self.commit.with_room(Claim::Reserve, |room| self.try_truncate_to(room, offset))
     }
 
-    fn try_truncate_to(&self, room: &Room<'_>, offset: Offset) -> Result<(), LogError> {
+    fn try_truncate_to(&self, room: &JournalReservation<'_>, offset: Offset) -> Result<(), LogError> {
         let mut writer = self.writer.lock();
         self.core.check()?;
 
@@ -100,7 +105,7 @@ impl Log {
 
     /// Each journalled change here leaves a valid empty log, so the whole call can be repeated after the
     /// journal refuses any change.
-    fn try_restart_at(&self, room: &Room<'_>, offset: Offset) -> Result<(), LogError> {
+    fn try_restart_at(&self, room: &JournalReservation<'_>, offset: Offset) -> Result<(), LogError> {
         self.try_truncate_to(room, self.log_start())?;
 
         let mut writer = self.writer.lock();
@@ -114,13 +119,13 @@ impl Log {
             writer.truncate_at(self, room, TruncationPoint { end: offset, segment: first, position: 0 })?;
         }
 
-        let entry = entry::change(&self.core.id, &Change::LogStart(offset));
+        let entry = entry::change(&self.core.id, &LogChange::LogStart(offset));
         let lsn = room.write(vec![entry], self.core.order_after_entries())?;
 
         debug_assert!(self.log_start() <= offset, "replay never lowers the log start without a truncation");
         writer.unflushed.reset(self, lsn, offset);
         self.core.reset(offset..offset);
-        writer.epochs = Epochs::default();
+        writer.epochs = LeaderEpochCache::default();
         self.segments.tail.lock().clear();
         self.producers.restart_at(offset);
         writer.changes += 1;

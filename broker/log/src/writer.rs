@@ -1,21 +1,21 @@
-//! Appends batches to a log. Every append, truncation and move of the log start offset holds the [`Writer`]'s
-//! lock.
+//! Appends batches to a log. Every append, truncation and move of the log start offset holds the
+//! [`LogWriter`]'s lock.
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Timestamp};
 
-use crate::checkpoint::LogRecord;
-use crate::entry::Written;
-use crate::epochs::Epochs;
-use crate::flush::Unflushed;
-use crate::policy::BatchFacts;
-use crate::segment::Piece;
-use crate::{Appended, Log, LogError, Recorded, TopicConfig, producer_store};
+use crate::checkpoint::LogCheckpoint;
+use crate::entry::UnjournalledBatch;
+use crate::epochs::LeaderEpochCache;
+use crate::flush::UnflushedBatches;
+use crate::policy::RollParams;
+use crate::segment::BatchToAppend;
+use crate::{CapturedLogState, Log, LogAppendInfo, LogError, TopicConfig, producer_store};
 
 /// The state that appends and truncations change: the leader epochs, and the batches that wait for a flush.
-pub(super) struct Writer {
-    pub epochs: Epochs,
-    pub unflushed: Unflushed,
+pub(super) struct LogWriter {
+    pub epochs: LeaderEpochCache,
+    pub unflushed: UnflushedBatches,
     /// Counts changes to the state that a checkpoint stores, so that a checkpoint can skip an unchanged log.
     pub changes: u64,
     /// Whether a full disk has postponed the checkpoint that completes the log's recovery. The log end offset
@@ -25,12 +25,12 @@ pub(super) struct Writer {
 
 /// Where an appended batch comes from: a producer, or the leader by replication.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Origin {
+enum AppendOrigin {
     Producer,
     Leader,
 }
 
-impl Writer {
+impl LogWriter {
     /// Refuses appends and truncations while the log awaits its checkpoint.
     pub(super) fn check_recorded(&self, log: &Log) -> Result<(), LogError> {
         if self.awaits_checkpoint { Err(log.commit.full_error()) } else { Ok(()) }
@@ -44,15 +44,15 @@ impl Writer {
         epoch: LeaderEpoch,
         config: &TopicConfig,
         now: Timestamp,
-    ) -> Result<Appended, LogError> {
+    ) -> Result<LogAppendInfo, LogError> {
         batch.header.base_offset = log.log_end();
         batch.header.leader_epoch = epoch;
 
         self.unflushed.plan_append(log, batch.len(), config, now);
-        self.write(log, &batch, Origin::Producer, config, now)?;
+        self.write(log, &batch, AppendOrigin::Producer, config, now)?;
         self.unflushed.flush_if_due(log, config);
 
-        Ok(Appended {
+        Ok(LogAppendInfo {
             base_offset: batch.header.base_offset,
             end: batch.header.next_offset(),
             duplicate: false,
@@ -80,20 +80,20 @@ impl Writer {
             && let Some(rest) = batch.starting_at(expected)
         {
             debug_assert_eq!(rest.header.next_offset(), batch.header.next_offset(), "a batch keeps its end");
-            return self.write(log, &rest, Origin::Leader, config, now);
+            return self.write(log, &rest, AppendOrigin::Leader, config, now);
         }
 
         if found != expected {
             return Err(LogError::Gap { expected, found });
         }
-        self.write(log, batch, Origin::Leader, config, now)
+        self.write(log, batch, AppendOrigin::Leader, config, now)
     }
 
     fn write(
         &mut self,
         log: &Log,
         batch: &Batch,
-        origin: Origin,
+        origin: AppendOrigin,
         config: &TopicConfig,
         now: Timestamp,
     ) -> Result<(), LogError> {
@@ -108,20 +108,24 @@ impl Writer {
 
         // Validation fills in the maximum timestamp of a producer's batch, but a leader of an older version
         // replicates headers without that field. A batch with undecodable records has no timestamp.
-        let time = if header.has_max_timestamp() || origin == Origin::Producer {
+        let time = if header.has_max_timestamp() || origin == AppendOrigin::Producer {
             header.max_timestamp
         } else {
             batch.greatest_time().unwrap_or(Timestamp::NONE)
         };
 
         let last_offset = header.last_offset();
-        let facts = BatchFacts { len: batch.len() as u64, last_offset, timestamp: time, now };
+        let facts = RollParams { len: batch.len() as u64, last_offset, timestamp: time, now };
         let failed = |error: &LogError| log.note_failure(error);
         let segment = log.segments.segment_for(facts, header.base_offset, config).inspect_err(failed)?;
         debug_assert!(segment.base <= header.base_offset, "a batch lies within its segment");
 
-        let piece =
-            Piece { batch, time, mode: self.unflushed.write_mode, segment_bytes: config.segment_bytes };
+        let piece = BatchToAppend {
+            batch,
+            time,
+            mode: self.unflushed.write_mode,
+            segment_bytes: config.segment_bytes,
+        };
         let appended = segment.append(piece, now, config.index_interval_bytes);
         let position =
             appended.map_err(|error| LogError::io("append to", segment.path(), error)).inspect_err(failed)?;
@@ -130,13 +134,13 @@ impl Writer {
         log.producers.appended(batch, now);
         // Offset gaps that a mirror wrote are the same in every replica, so only replicated gaps count as the
         // leader's compaction. Otherwise a follower that is joining the ISR would empty its log.
-        if header.is_sparse() && origin == Origin::Leader {
+        if header.is_sparse() && origin == AppendOrigin::Leader {
             log.compaction.copied_sparse(header.next_offset());
         }
         self.changes += 1;
 
         log.segments.tail.lock().push(header, segment.base, position);
-        let written = Written { segment: segment.base, position, batch: batch.clone(), time };
+        let written = UnjournalledBatch { segment: segment.base, position, batch: batch.clone(), time };
         self.unflushed.hold(log, written, config);
         // The log end offset advances last, because readers don't take the writer's lock, and expect to find
         // every batch below that offset.
@@ -146,16 +150,16 @@ impl Writer {
 
     /// Captures the log's state for a checkpoint. The caller must sync all records below the captured end
     /// offset.
-    pub(super) fn record(&self, log: &Log) -> Recorded {
-        Recorded { record: self.describe(log, log.producers.record()), changes: self.changes }
+    pub(super) fn record(&self, log: &Log) -> CapturedLogState {
+        CapturedLogState { record: self.describe(log, log.producers.record()), changes: self.changes }
     }
 
     /// The log's state as a checkpoint stores it, with the given form of the producer state.
     pub(super) fn describe(
         &self,
         log: &Log,
-        (producers, producer_snapshot): producer_store::Stored,
-    ) -> LogRecord {
+        (producers, producer_snapshot): producer_store::StoredProducers,
+    ) -> LogCheckpoint {
         debug_assert!(log.log_start() <= log.flushed_end(), "deleted records count as flushed");
         debug_assert!(log.flushed_end() <= log.log_end(), "a truncation lowers the flushed end");
 
@@ -167,7 +171,7 @@ impl Writer {
         debug_assert!(facts.is_sorted_by_key(|facts| facts.base), "segments are ordered by offset");
 
         let id = &log.core.id;
-        let record = LogRecord {
+        let record = LogCheckpoint {
             topic: id.topic.as_str().to_owned(),
             topic_id: id.topic_id.to_string(),
             partition: id.partition,

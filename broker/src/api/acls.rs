@@ -18,10 +18,10 @@ use loggos_protocol::kafka::messages::{
     DescribeAclsResponse,
 };
 
-use super::audit::{Audited, numbered_failures};
-use super::guard::{Check, Verdict};
+use super::audit::{AuditedRequest, numbered_failures};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::WithError;
-use super::{Context, RequestContext, invalid_request, names};
+use super::{BrokerContext, RequestContext, invalid_request, names};
 use crate::controller::AdminError;
 use crate::security::AclChange;
 use crate::security::authorizer::why_ineffective;
@@ -78,15 +78,15 @@ fn described(acls: &[Acl]) -> DescribeAclsResource {
 
 pub(super) fn guard_create(
     request: &CreateAclsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<CreateAclsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<CreateAclsResponse> {
     check.whole(Alter, Resource::CLUSTER, |denial| {
         let failed = AclCreationResult::failed(denial);
         CreateAclsResponse::default().with_results(vec![failed; request.creations.len()])
     })
 }
 
-impl Audited for CreateAclsRequest {
+impl AuditedRequest for CreateAclsRequest {
     fn actions(&self) -> Vec<String> {
         let acls = self.creations.iter().map(acl_of);
         acls.map(|acl| acl.map_or_else(|error| error.to_string(), |acl| format!("create ACL: {acl}")))
@@ -118,15 +118,15 @@ pub(super) async fn create(context: &RequestContext, request: CreateAclsRequest)
 
 pub(super) fn guard_delete(
     request: &DeleteAclsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DeleteAclsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DeleteAclsResponse> {
     check.whole(Alter, Resource::CLUSTER, |denial| {
         let failed = DeleteAclsFilterResult::failed(denial);
         DeleteAclsResponse::default().with_filter_results(vec![failed; request.filters.len()])
     })
 }
 
-impl Audited for DeleteAclsRequest {
+impl AuditedRequest for DeleteAclsRequest {
     fn actions(&self) -> Vec<String> {
         let filters = self.filters.iter().map(filter_of);
         filters
@@ -185,7 +185,7 @@ fn deleted(Acl { pattern, entry }: &Acl) -> DeleteAclsMatchingAcl {
         .with_permission_type(entry.permission.code())
 }
 
-fn select(context: &Context, filter: &DeleteAclsFilter) -> Result<Vec<Acl>, AdminError> {
+fn select(context: &BrokerContext, filter: &DeleteAclsFilter) -> Result<Vec<Acl>, AdminError> {
     let filter = filter_of(filter).map_err(invalid_request)?;
     Ok(context.security.store.state().authorizer.acls(&filter))
 }

@@ -7,9 +7,9 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{AddOffsetsToTxnRequest, AddOffsetsToTxnResponse};
 
 use super::RequestContext;
-use super::guard::{Check, Denial, Verdict};
+use super::guard::{AuthorizationResult, Denial, RequestAuthorizer};
 use super::results::WithError;
-use crate::transaction::machine::Operation;
+use crate::transaction::machine::TransactionOperation;
 use crate::transaction::{Participant, Producer, is_valid_name};
 
 /// The first request version whose clients know the error `PRODUCER_FENCED`.
@@ -17,9 +17,9 @@ const FENCED: i16 = 2;
 
 pub(super) fn guard(
     request: &AddOffsetsToTxnRequest,
-    check: &mut Check<'_>,
-) -> Verdict<AddOffsetsToTxnResponse> {
-    Verdict::of(deny_offsets(check, &request.transactional_id, &request.group_id))
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<AddOffsetsToTxnResponse> {
+    AuthorizationResult::of(deny_offsets(check, &request.transactional_id, &request.group_id))
 }
 
 pub(super) async fn handle(
@@ -31,11 +31,14 @@ pub(super) async fn handle(
     }
 
     let producer = Producer::new(request.producer_id.0, request.producer_epoch);
-    let add = Operation::Add(producer, vec![Participant::Group(GroupId::new(request.group_id.as_str()))]);
+    let add = TransactionOperation::Add(
+        producer,
+        vec![Participant::Group(GroupId::new(request.group_id.as_str()))],
+    );
     let added = context.call_transaction_coordinator(&request.transactional_id, add, FENCED).await;
     AddOffsetsToTxnResponse::from_result(added)
 }
 
-pub(super) fn deny_offsets(check: &mut Check<'_>, id: &str, group: &str) -> Option<Denial> {
+pub(super) fn deny_offsets(check: &mut RequestAuthorizer<'_>, id: &str, group: &str) -> Option<Denial> {
     check.deny(Write, Resource::transactional_id(id)).or_else(|| check.deny(Read, Resource::group(group)))
 }

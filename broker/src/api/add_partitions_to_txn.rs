@@ -17,11 +17,11 @@ use loggos_protocol::kafka::messages::add_partitions_to_txn_response::{
 };
 use loggos_protocol::kafka::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
 
-use super::guard::{Check, Verdict};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::WithPartitions;
-use super::{Context, RequestContext};
+use super::{BrokerContext, RequestContext};
 use crate::offsets_topic;
-use crate::transaction::machine::{Operation, Request};
+use crate::transaction::machine::{TransactionOperation, TransactionRequest};
 use crate::transaction::{Participant, Producer, is_valid_name};
 
 /// The first request version whose clients know the error `PRODUCER_FENCED`.
@@ -35,8 +35,8 @@ const BROKER_WAIT: Duration = Duration::from_millis(10);
 /// Partitions are added all or none, so one denied topic fails the whole request.
 pub(super) fn guard(
     request: &AddPartitionsToTxnRequest,
-    check: &mut Check<'_>,
-) -> Verdict<AddPartitionsToTxnResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<AddPartitionsToTxnResponse> {
     let response = AddPartitionsToTxnResponse::default();
     if check.version >= BROKERS {
         return check.whole(ClusterAction, Resource::CLUSTER, |denial| response.with_error_code(denial.code));
@@ -47,14 +47,14 @@ pub(super) fn guard(
     let denials: Vec<_> =
         topics.iter().map(|topic| whole.clone().or_else(|| check.deny_topic(Write, &topic.name))).collect();
     if whole.is_none() && denials.iter().all(Option::is_none) {
-        return Verdict::Pass;
+        return AuthorizationResult::Pass;
     }
 
     let results = topics.iter().zip(denials).map(|(topic, denial)| {
         let error = denial.unwrap_or_else(|| ErrorCode::OPERATION_NOT_ATTEMPTED.into());
         AddPartitionsToTxnTopicResult::denied(&topic.name, &topic.partitions, &error)
     });
-    Verdict::Deny(response.with_results_by_topic_v3_and_below(results.collect()))
+    AuthorizationResult::Deny(response.with_results_by_topic_v3_and_below(results.collect()))
 }
 
 pub(super) async fn handle(
@@ -80,20 +80,23 @@ pub(super) async fn handle(
         let producer = Producer::new(request.v3_and_below_producer_id.0, request.v3_and_below_producer_epoch);
         let count = added.len();
         let id = &request.v3_and_below_transactional_id;
-        let result = context.call_transaction_coordinator(id, Operation::Add(producer, added), FENCED).await;
+        let result = context
+            .call_transaction_coordinator(id, TransactionOperation::Add(producer, added), FENCED)
+            .await;
         vec![result.err().unwrap_or_default(); count]
     };
     AddPartitionsToTxnResponse::default().with_results_by_topic_v3_and_below(results(topics, codes))
 }
 
 async fn for_broker(
-    context: &Context,
+    context: &BrokerContext,
     requested: &AddPartitionsToTxnTransaction,
 ) -> AddPartitionsToTxnResult {
     let id = TransactionalId::new(requested.transactional_id.as_str());
     let producer = Producer::new(requested.producer_id.0, requested.producer_epoch);
     let run = |operation| {
-        let request = Request { id: id.clone(), operation, connection: None, max_wait: BROKER_WAIT };
+        let request =
+            TransactionRequest { id: id.clone(), operation, connection: None, max_wait: BROKER_WAIT };
         async move { context.transactions.request(request).await.err().unwrap_or_default() }
     };
 
@@ -102,9 +105,9 @@ async fn for_broker(
     let codes = match check_exist(context, &named) {
         Some(codes) => codes,
         None if requested.verify_only => {
-            join_all(named.into_iter().map(|one| run(Operation::Verify(producer, one)))).await
+            join_all(named.into_iter().map(|one| run(TransactionOperation::Verify(producer, one)))).await
         }
-        None => vec![run(Operation::Add(producer, named)).await; count],
+        None => vec![run(TransactionOperation::Add(producer, named)).await; count],
     };
 
     AddPartitionsToTxnResult::default()
@@ -117,7 +120,7 @@ fn participants(topics: &[AddPartitionsToTxnTopic], parse: fn(&str, i32) -> Part
 }
 
 /// If any participant doesn't exist, returns an error code for each participant. Otherwise returns `None`.
-fn check_exist(context: &Context, participants: &[Participant]) -> Option<Vec<ErrorCode>> {
+fn check_exist(context: &BrokerContext, participants: &[Participant]) -> Option<Vec<ErrorCode>> {
     let view = context.metadata.view();
     let exists = |participant: &Participant| match participant {
         Participant::Partition(topic, id) => {

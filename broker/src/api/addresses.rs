@@ -19,7 +19,7 @@ use loggos_protocol::kafka::{StrBytes, messages};
 use loggos_protocol::registry::endpoints::Endpoint;
 use loggos_trust::verifier::ServerCertificate;
 
-use super::{Context, names};
+use super::{BrokerContext, names};
 use crate::listeners::ListenerSpec;
 use crate::metadata::BrokerView;
 
@@ -33,14 +33,14 @@ pub struct LocalEndpoint {
 
 /// A broker's id, address and rack, as a response advertises them to one client.
 #[derive(Clone)]
-pub(super) struct Advertised {
+pub(super) struct AdvertisedBroker {
     pub id: messages::BrokerId,
     pub host: StrBytes,
     pub port: i32,
     pub rack: Option<StrBytes>,
 }
 
-impl Context {
+impl BrokerContext {
     /// Whether this broker has never known of another server. The answer changes at most once, so that the
     /// broker's advertised address doesn't change whenever other servers stop and start.
     fn is_alone(&self) -> bool {
@@ -114,7 +114,7 @@ impl Context {
         client: LocalEndpoint,
         id: BrokerId,
         broker: &BrokerView,
-    ) -> Option<Advertised> {
+    ) -> Option<AdvertisedBroker> {
         let listener = self.listeners.get(client.listener)?;
         // During a migration to named listeners, the default listener's clients fall back to a plaintext one.
         let plain = || {
@@ -127,7 +127,7 @@ impl Context {
 
         let own = if id == self.me { self.local_address(client) } else { None };
         let (host, port) = own.unwrap_or_else(|| (endpoint.host.clone(), endpoint.port));
-        Some(Advertised {
+        Some(AdvertisedBroker {
             id: names::broker(id),
             host: StrBytes::from_string(host),
             port: port.into(),

@@ -6,24 +6,24 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_request as incre
 use loggos_protocol::kafka::messages::{AlterConfigsRequest, AlterConfigsResponse};
 
 use super::RequestContext;
-use super::audit::{Audited, failure};
-use super::guard::{Check, Verdict, take_denied};
+use super::audit::{AuditedRequest, failure};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::incremental_alter_configs::{actions, changes, deny, entity};
 use super::results::{ApiError, WithError};
 use crate::config::Configs;
 use crate::config::keys::topic::loggos_protected;
-use crate::tier_tasks::SharedSafeguard;
+use crate::tier_tasks::SharedPreDeletionSnapshot;
 
 pub(super) fn guard(
     request: &mut AlterConfigsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<AlterConfigsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<AlterConfigsResponse> {
     let denied =
         take_denied(&mut request.resources, |one| Some(result_for(one, Err(deny(check, &as_sets(one))?))));
-    Verdict::append(denied, |response| &mut response.responses)
+    AuthorizationResult::append(denied, |response| &mut response.responses)
 }
 
-impl Audited for AlterConfigsRequest {
+impl AuditedRequest for AlterConfigsRequest {
     fn actions(&self) -> Vec<String> {
         if self.validate_only {
             return Vec::new();
@@ -39,7 +39,7 @@ impl Audited for AlterConfigsRequest {
 
 pub(super) async fn handle(context: &RequestContext, request: AlterConfigsRequest) -> AlterConfigsResponse {
     let all = Vec::from_iter(request.resources.iter().map(as_sets));
-    let safeguard = SharedSafeguard::new();
+    let safeguard = SharedPreDeletionSnapshot::new();
     let mut responses = Vec::new();
     for (resource, sets) in request.resources.iter().zip(&all) {
         let replaced = async {

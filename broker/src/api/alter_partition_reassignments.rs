@@ -16,13 +16,13 @@ use loggos_protocol::kafka::messages::{
 use loggos_protocol::tiering::Tagged;
 use tokio::time::Instant;
 
-use super::audit::{Audited, failure, topic_failures};
+use super::audit::{AuditedRequest, failure, topic_failures};
 use super::results::{WithError, WithPartitions};
 use super::{RequestContext, admin_timeout, invalid_request, names};
-use crate::controller::{AdminError, Target, Terms};
-use crate::metadata::{PartitionView, View};
+use crate::controller::{AdminError, ReassignmentOptions, ReassignmentTarget};
+use crate::metadata::{ClusterView, PartitionView};
 
-impl Audited for AlterPartitionReassignmentsRequest {
+impl AuditedRequest for AlterPartitionReassignmentsRequest {
     fn actions(&self) -> Vec<String> {
         let partitions = self
             .topics
@@ -88,23 +88,23 @@ fn balancer_request(request: &AlterPartitionReassignmentsRequest) -> Result<Opti
 async fn serve_balancer_request(
     context: &RequestContext,
     request: &AlterPartitionReassignmentsRequest,
-) -> Result<Terms, AdminError> {
+) -> Result<ReassignmentOptions, AdminError> {
     match balancer_request(request)? {
         None => {}
         Some(Request::SetState { broker, state }) => context.balancer.set_state(broker, state).await?,
         Some(Request::BalanceOnce) => context.balancer.set_balance_requested(true).await?,
         Some(Request::EndBalanceOnce) => context.balancer.set_balance_requested(false).await?,
         Some(Request::Reassign { pin, throttle, sets_factor }) => {
-            return Ok(Terms { pin: Some(pin), throttle, sets_factor });
+            return Ok(ReassignmentOptions { pin: Some(pin), throttle, sets_factor });
         }
     }
-    Ok(Terms::default())
+    Ok(ReassignmentOptions::default())
 }
 
 async fn reassign(
     context: &RequestContext,
     request: &AlterPartitionReassignmentsRequest,
-    terms: Terms,
+    terms: ReassignmentOptions,
 ) -> AlterPartitionReassignmentsResponse {
     let may_resize = context.version() == 0 || request.allow_replication_factor_change;
     let mut responses = Vec::with_capacity(request.topics.len());
@@ -118,10 +118,11 @@ async fn reassign(
         }
 
         let done = |id: &PartitionId| results.get(id).is_some_and(Result::is_ok);
-        let moved: Vec<(PartitionId, Target)> = targets.into_iter().filter(|(id, _)| done(id)).collect();
+        let moved: Vec<(PartitionId, ReassignmentTarget)> =
+            targets.into_iter().filter(|(id, _)| done(id)).collect();
         if !moved.is_empty() {
             // The next request to this broker must see the reassignment.
-            let is_applied = |view: &View| is_applied(view, &name, &moved);
+            let is_applied = |view: &ClusterView| is_applied(view, &name, &moved);
             context.wait_for_view(deadline.saturating_duration_since(Instant::now()), is_applied).await;
         }
 
@@ -141,16 +142,16 @@ type Results = BTreeMap<PartitionId, Result<(), AdminError>>;
 
 /// Splits the request into valid targets and immediate errors.
 fn targets(
-    view: &View,
+    view: &ClusterView,
     topic: &ReassignableTopic,
     name: &TopicName,
     may_resize: bool,
-) -> (BTreeMap<PartitionId, Target>, Results) {
+) -> (BTreeMap<PartitionId, ReassignmentTarget>, Results) {
     let mut targets = BTreeMap::new();
     let mut errors = BTreeMap::new();
     for partition in &topic.partitions {
         let id = PartitionId::new(partition.partition_index);
-        let target: Target = partition
+        let target: ReassignmentTarget = partition
             .replicas
             .as_ref()
             .map(|replicas| replicas.iter().map(|broker| BrokerId::new(broker.0)).collect());
@@ -170,7 +171,7 @@ fn targets(
     (targets, errors)
 }
 
-fn is_applied(view: &View, name: &TopicName, moved: &[(PartitionId, Target)]) -> bool {
+fn is_applied(view: &ClusterView, name: &TopicName, moved: &[(PartitionId, ReassignmentTarget)]) -> bool {
     let Some(topic) = view.topics.get(name) else { return true };
     moved.iter().all(|(id, target)| match (topic.partitions.get(id), target) {
         (Some(partition), Some(target)) => partition.target() == *target,

@@ -9,20 +9,20 @@ use loggos_protocol::kafka::messages::alter_replica_log_dirs_response::AlterRepl
 use loggos_protocol::kafka::messages::{AlterReplicaLogDirsRequest, AlterReplicaLogDirsResponse};
 use loggos_protocol::kafka::strays::TAG as STRAYS_TAG;
 
-use super::audit::{Audited, topic_failures};
-use super::guard::{Check, Verdict};
-use super::replicas::Topic;
+use super::audit::{AuditedRequest, topic_failures};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
+use super::replicas::RequestedTopicRef;
 use super::results::WithPartitions;
 use super::{RequestContext, names, strays};
-use crate::log_dirs::{Directory, is_named};
+use crate::log_dirs::{OnlineDirectory, is_named};
 
 /// Kafka's limit on topic names. No preferred log directory is remembered for a longer name.
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 pub(super) fn guard(
     request: &AlterReplicaLogDirsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<AlterReplicaLogDirsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<AlterReplicaLogDirsResponse> {
     check.whole(Alter, Resource::CLUSTER, |denial| {
         let topics = request.dirs.iter().flat_map(|dir| &dir.topics);
         let topics = topics
@@ -36,7 +36,7 @@ pub(super) fn guard(
     })
 }
 
-impl Audited for AlterReplicaLogDirsRequest {
+impl AuditedRequest for AlterReplicaLogDirsRequest {
     fn actions(&self) -> Vec<String> {
         let topics = self.dirs.iter().flat_map(|dir| &dir.topics);
         let drops = self.unknown_tagged_fields.get(&STRAYS_TAG).map(strays::actions).unwrap_or_default();
@@ -85,7 +85,7 @@ fn request_moves(
     AlterReplicaLogDirsResponse::default().with_results(results)
 }
 
-fn find<'a>(context: &'a RequestContext, name: &str) -> Result<&'a Directory, ErrorCode> {
+fn find<'a>(context: &'a RequestContext, name: &str) -> Result<&'a OnlineDirectory, ErrorCode> {
     let dirs = context.table.dirs();
     match dirs.open.iter().find(|dir| is_named(dir.name.as_ref(), name)) {
         Some(dir) if dir.failure().is_none() => Ok(dir),
@@ -100,10 +100,10 @@ fn request_move(
     context: &RequestContext,
     topic: &TopicName,
     id: PartitionId,
-    target: &Directory,
+    target: &OnlineDirectory,
 ) -> Result<(), ErrorCode> {
     let table = &context.table;
-    let replica = context.replica(Topic::Name(topic), id);
+    let replica = context.replica(RequestedTopicRef::Name(topic), id);
     // Naming the directory that the replica is already in cancels its move, and is allowed even if that
     // directory is cordoned.
     let stays = replica.as_ref().is_ok_and(|partition| target.owns(partition.log()));

@@ -12,18 +12,18 @@ use loggos_protocol::kafka::messages::alter_share_group_offsets_response::{
 };
 use loggos_protocol::kafka::messages::{AlterShareGroupOffsetsRequest, AlterShareGroupOffsetsResponse};
 
-use super::audit::{Audited, failure, topic_failures};
-use super::guard::{Check, Verdict, take_denied};
+use super::audit::{AuditedRequest, failure, topic_failures};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::results::{WithError, WithPartitions};
 use super::{RequestContext, invalid_request, names};
 use crate::controller::AdminError;
 
 pub(super) fn guard(
     request: &mut AlterShareGroupOffsetsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<AlterShareGroupOffsetsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<AlterShareGroupOffsetsResponse> {
     if let Some(denial) = check.deny(Read, Resource::group(&request.group_id)) {
-        return Verdict::Deny(AlterShareGroupOffsetsResponse::failed(denial));
+        return AuthorizationResult::Deny(AlterShareGroupOffsetsResponse::failed(denial));
     }
 
     let denied = take_denied(&mut request.topics, |topic| {
@@ -33,10 +33,10 @@ pub(super) fn guard(
             topic.partitions.iter().map(|one| failed.clone().with_partition_index(one.partition_index));
         Some(TopicResult::new(&topic.topic_name, partitions))
     });
-    Verdict::append(denied, |response| &mut response.responses)
+    AuthorizationResult::append(denied, |response| &mut response.responses)
 }
 
-impl Audited for AlterShareGroupOffsetsRequest {
+impl AuditedRequest for AlterShareGroupOffsetsRequest {
     fn actions(&self) -> Vec<String> {
         let group = self.group_id.as_str();
         let topics = self.topics.iter();

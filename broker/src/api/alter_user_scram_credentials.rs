@@ -13,8 +13,8 @@ use loggos_protocol::kafka::messages::{AlterUserScramCredentialsRequest, AlterUs
 use loggos_protocol::quota::ClientEntity;
 use loggos_trust::sasl::scram::{Credential, Hash, ITERATIONS};
 
-use super::audit::{Audited, failure};
-use super::guard::{Check, Verdict};
+use super::audit::{AuditedRequest, failure};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::WithError;
 use super::{RequestContext, names};
 use crate::authentication::{NAME_BYTES_MAX, credential_in, revoke_certificates};
@@ -34,8 +34,8 @@ type Changes = BTreeMap<Hash, Option<Credential>>;
 
 pub(super) fn guard(
     request: &AlterUserScramCredentialsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<AlterUserScramCredentialsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<AlterUserScramCredentialsResponse> {
     check.whole(Alter, Resource::CLUSTER, |denial| {
         let failed = AlterUserScramCredentialsResult::failed(denial);
         let deleted = request.deletions.iter().map(|deletion| &deletion.name);
@@ -46,7 +46,7 @@ pub(super) fn guard(
     })
 }
 
-impl Audited for AlterUserScramCredentialsRequest {
+impl AuditedRequest for AlterUserScramCredentialsRequest {
     fn actions(&self) -> Vec<String> {
         let deleted = self.deletions.iter().map(|one| format!("delete a credential of user {}", one.name));
         deleted

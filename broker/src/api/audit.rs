@@ -7,7 +7,7 @@ use super::results::WithPartitions;
 use crate::config::{is_sensitive, keys};
 
 /// A request that the audit log records.
-pub(super) trait Audited: KafkaRequest {
+pub(super) trait AuditedRequest: KafkaRequest {
     /// A line for each requested change; empty if the request has `validate_only`.
     fn actions(&self) -> Vec<String>;
 

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use loggos_protocol::kafka::ErrorCode;
 use tracing::level_filters::LevelFilter;
 
-use super::{Context, invalid_request};
+use super::{BrokerContext, invalid_request};
 use crate::config::change::Change;
 use crate::controller::AdminError;
 
@@ -52,7 +52,7 @@ fn target_of(logger: &str) -> &str {
     if logger == ROOT { "" } else { logger }
 }
 
-fn levels_of(context: &Context, broker: &str) -> Result<LogLevels, AdminError> {
+fn levels_of(context: &BrokerContext, broker: &str) -> Result<LogLevels, AdminError> {
     let me = context.me;
     if broker.parse() != Ok(me.raw()) {
         return Err(invalid_request(format!(
@@ -64,7 +64,7 @@ fn levels_of(context: &Context, broker: &str) -> Result<LogLevels, AdminError> {
 
 /// The level of each logger, by logger name.
 pub(super) fn describe(
-    context: &Context,
+    context: &BrokerContext,
     broker: &str,
 ) -> Result<BTreeMap<String, &'static str>, AdminError> {
     let levels = (levels_of(context, broker)?.get)(&LOGGERS.map(target_of));
@@ -77,7 +77,7 @@ pub(super) fn describe(
 
 /// Changes log levels. If any change is invalid, none is applied.
 pub(super) fn alter(
-    context: &Context,
+    context: &BrokerContext,
     broker: &str,
     changes: &[(&str, Change<'_>)],
     validate_only: bool,

@@ -11,17 +11,17 @@ use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, Request, encode_response};
 
 use super::entry_limit::EntryLimit;
-use super::guard::{Amendment, Check, Verdict};
+use super::guard::{AuthorizationResult, RequestAuthorizer, ResponseAmendment};
 use super::{
-    Connection, Context, ConvertedResponse, Handled, Lease, RequestContext, Source, dispatch, leader_change,
-    throttling,
+    ApiConnection, BrokerContext, ConvertedResponse, MemoryLease, RequestContext, RequestSource,
+    ServedRequest, dispatch, leader_change, throttling,
 };
 use crate::delegation;
 use crate::log::LogSlice;
-use crate::log_dirs::PartitionKey;
+use crate::log_dirs::ReplicaKey;
 use crate::partition::Partition;
-use crate::security::audit::{Event, EventKind, Transitions};
-use crate::security::{Access, Enforcement, Principal, Throttle};
+use crate::security::audit::{AuditEvent, AuditedChanges, EventKind};
+use crate::security::{ClientAccess, ConnectionThrottle, Enforcement, Principal};
 
 /// The API keys that get a response even though a required login is missing. ApiVersions is served, and the
 /// others get an authorization error. Any other key closes the connection.
@@ -29,17 +29,17 @@ const BEFORE_LOGIN: [ApiKey; 4] =
     [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::InitProducerId];
 
 /// The second phase of a request: a future that waits, for example for the disk, and yields the response.
-pub type PendingOutcome = Pin<Box<dyn Future<Output = Outcome> + Send>>;
+pub type PendingResponse = Pin<Box<dyn Future<Output = ResponseAction> + Send>>;
 
 /// What a handler returns from a request's first phase: a finished response, or a future of the response.
-pub enum Progress {
-    Complete(Outcome),
-    Pending(PendingOutcome),
+pub enum HandlerResult {
+    Complete(ResponseAction),
+    Pending(PendingResponse),
 }
 
 /// What the connection does to answer a request.
 #[derive(Debug)]
-pub enum Outcome {
+pub enum ResponseAction {
     Frame(Bytes),
     /// Send a Fetch response whose records are slices of segment files.
     Reply(Vec<Part<LogSlice>>),
@@ -51,7 +51,7 @@ pub enum Outcome {
     Close(String),
 }
 
-impl Outcome {
+impl ResponseAction {
     fn of(frame: Result<Bytes, WireError>) -> Self {
         match frame {
             Ok(bytes) => Self::Frame(bytes),
@@ -60,14 +60,14 @@ impl Outcome {
     }
 }
 
-impl Progress {
-    pub(super) fn pending(work: impl Future<Output = Outcome> + Send + 'static) -> Self {
+impl HandlerResult {
+    pub(super) fn pending(work: impl Future<Output = ResponseAction> + Send + 'static) -> Self {
         Self::Pending(Box::pin(work))
     }
 
     /// Holds `room`, a share of the request memory budget, until the response is ready.
     #[inline]
-    pub(crate) fn holding(self, room: Option<Lease>) -> Self {
+    pub(crate) fn holding(self, room: Option<MemoryLease>) -> Self {
         match (self, room) {
             (Self::Pending(pending), Some(room)) => Self::pending(pending.inspect(|_| drop(room))),
             (progress, _) => progress,
@@ -79,17 +79,17 @@ impl Progress {
 /// waits only for a client quota, a leader change, a check of records, memory for a request with very many
 /// entries, or a refresh of the ACLs before a denial.
 pub async fn begin(
-    broker: &Arc<Context>,
-    connection: &Arc<Connection>,
+    broker: &Arc<BrokerContext>,
+    connection: &Arc<ApiConnection>,
     request: Request,
-    source: Source,
+    source: RequestSource,
     permit: &mut Option<Permit>,
-) -> Progress {
+) -> HandlerResult {
     let security = &broker.security;
     let header = &request.header;
     let (identity, address) =
         delegation::sender(connection.identity(), connection.peer, header.client_id.as_deref());
-    let access = Access::new(security, identity, address, header.client_id.clone());
+    let access = ClientAccess::new(security, identity, address, header.client_id.clone());
     broker.facts.clients.count(&connection.client, connection.peer.ip(), header);
 
     // A request gets at most two attempts, not counting retries after a move between log directories or after
@@ -97,11 +97,11 @@ pub async fn begin(
     // final.
     let mut is_final = access.lacks_login();
     if is_final && !BEFORE_LOGIN.contains(&header.key()) {
-        return Progress::Complete(Outcome::Close("the client has not logged in".to_owned()));
+        return HandlerResult::Complete(ResponseAction::Close("the client has not logged in".to_owned()));
     }
 
     // ApiVersions is exempt, because clients send it before they log in.
-    let mut throttle = Throttle::default();
+    let mut throttle = ConnectionThrottle::default();
     if header.key() != ApiKey::ApiVersions {
         access.report_if_insecure();
         throttle = security.quotas.throttle(&connection.throttle, access.principal(), access.client_id());
@@ -111,8 +111,8 @@ pub async fn begin(
     }
 
     let mut limit = match source {
-        Source::Client => EntryLimit::of(broker, &access, &request),
-        Source::Converter => EntryLimit::None,
+        RequestSource::Client => EntryLimit::of(broker, &access, &request),
+        RequestSource::Converter => EntryLimit::None,
     };
     let context = RequestContext {
         broker: Arc::clone(broker),
@@ -125,19 +125,20 @@ pub async fn begin(
     };
 
     loop {
-        let call = Call { context: &context, request: &request, entries_max: limit.entries(), is_final };
+        let call =
+            RequestAttempt { context: &context, request: &request, entries_max: limit.entries(), is_final };
         match throttling::timed(&context.throttle, || dispatch(&call)) {
             Ok(progress) => {
                 let progress = throttling::timed_progress(context.throttle, progress);
                 return connection.order.schedule(header.key(), progress).holding(limit.into_room());
             }
-            Err(EarlyExit::Complete(outcome)) => return Progress::Complete(outcome),
+            Err(EarlyExit::Complete(outcome)) => return HandlerResult::Complete(outcome),
             Err(EarlyExit::Paused(rest)) => {
                 return throttling::timed_progress(context.throttle, rest.await).holding(limit.into_room());
             }
             Err(EarlyExit::TooManyEntries) => match Box::pin(limit.raise(&request)).await {
                 Ok(()) => continue,
-                Err(refusal) => return Progress::Complete(Outcome::Close(refusal.to_string())),
+                Err(refusal) => return HandlerResult::Complete(ResponseAction::Close(refusal.to_string())),
             },
             Err(EarlyExit::RefreshAcls) => Box::pin(security.store.refresh()).await,
             Err(EarlyExit::MayLead(partitions)) => Box::pin(leader_change::wait(broker, partitions)).await,
@@ -157,18 +158,18 @@ pub(super) enum EarlyExit {
     /// This broker may just have been elected leader of these partitions, so wait for the metadata and retry.
     MayLead(Vec<Arc<Partition>>),
     /// This partition is switching to another log directory, so retry after the switch.
-    Moving(PartitionKey),
+    Moving(ReplicaKey),
     /// The request exceeds its [`EntryLimit`], so retry with a higher limit if the client may have one.
     TooManyEntries,
     /// A Produce request must wait before it appends. The future finishes the first phase, and the
     /// connection's later requests wait for it.
-    Paused(Pin<Box<dyn Future<Output = Progress> + Send>>),
-    Complete(Outcome),
+    Paused(Pin<Box<dyn Future<Output = HandlerResult> + Send>>),
+    Complete(ResponseAction),
 }
 
-/// One attempt to handle a request. A handler gets the body only through [`Call::admit`], which authorizes
-/// it.
-pub(super) struct Call<'a> {
+/// One attempt to handle a request. A handler gets the body only through [`RequestAttempt::admit`], which
+/// authorizes it.
+pub(super) struct RequestAttempt<'a> {
     pub context: &'a RequestContext,
     request: &'a Request,
     /// The most partitions or other entries that the request may have in this attempt.
@@ -177,19 +178,19 @@ pub(super) struct Call<'a> {
     pub is_final: bool,
 }
 
-impl<'a> Call<'a> {
+impl<'a> RequestAttempt<'a> {
     /// Decodes the body, and returns it without the entries that the client is not authorized for.
     ///
     /// This function is compiled once per API key, so code that doesn't depend on `T` belongs in another
     /// function.
-    pub(super) fn admit<T: Handled>(&self) -> Result<(T, Responder<T>), EarlyExit> {
+    pub(super) fn admit<T: ServedRequest>(&self) -> Result<(T, ResponseFinisher<T>), EarlyExit> {
         let mut body: T =
             self.request.decode_within(self.entries_max).map_err(|error| self.unreadable(error))?;
         if body.entries() > self.entries_max {
             return Err(EarlyExit::TooManyEntries);
         }
 
-        let mut responder = Responder { amendment: None, change: None };
+        let mut responder = ResponseFinisher { amendment: None, change: None };
         let is_audited = T::IS_AUDITED && self.audits_change() && !body.actions().is_empty();
 
         let mut reasons = Vec::new();
@@ -197,9 +198,9 @@ impl<'a> Call<'a> {
             let verdict = body.guard(&mut check);
             reasons = self.report(check)?;
             match verdict {
-                Verdict::Pass => {}
-                Verdict::Amend(amendment) => responder.amendment = Some(amendment),
-                Verdict::Deny(response) => {
+                AuthorizationResult::Pass => {}
+                AuthorizationResult::Amend(amendment) => responder.amendment = Some(amendment),
+                AuthorizationResult::Deny(response) => {
                     return Err(EarlyExit::Complete(responder.reply(self.context, response)));
                 }
             }
@@ -211,11 +212,12 @@ impl<'a> Call<'a> {
         Ok((body, responder))
     }
 
-    /// Like [`Call::admit`], for a handler that parses the body itself. `read` gets a [`Check`] unless
-    /// authorization is off. `read` must have no side effects, because it runs again after a denial.
+    /// Like [`RequestAttempt::admit`], for a handler that parses the body itself. `read` gets a
+    /// [`RequestAuthorizer`] unless authorization is off. `read` must have no side effects, because it runs
+    /// again after a denial.
     pub(super) fn admit_in_place<T>(
         &self,
-        read: impl FnOnce(&Request, Option<&mut Check<'_>>) -> Result<T, WireError>,
+        read: impl FnOnce(&Request, Option<&mut RequestAuthorizer<'_>>) -> Result<T, WireError>,
     ) -> Result<T, EarlyExit> {
         let mut check = self.check(false);
         let body = read(self.request, check.as_mut()).map_err(|error| self.unreadable(error))?;
@@ -229,11 +231,11 @@ impl<'a> Call<'a> {
     fn unreadable(&self, error: WireError) -> EarlyExit {
         match error {
             WireError::TooManyElements { .. } if self.entries_max < usize::MAX => EarlyExit::TooManyEntries,
-            error => EarlyExit::Complete(Outcome::of(Err(error))),
+            error => EarlyExit::Complete(ResponseAction::of(Err(error))),
         }
     }
 
-    pub(super) fn handler_context(&self, transitions: Option<Transitions>) -> RequestContext {
+    pub(super) fn handler_context(&self, transitions: Option<AuditedChanges>) -> RequestContext {
         RequestContext { transitions, ..self.context.clone() }
     }
 
@@ -245,8 +247,8 @@ impl<'a> Call<'a> {
         !is_routine && self.context.security.audit.records(EventKind::Change)
     }
 
-    fn check(&self, is_audited: bool) -> Option<Check<'a>> {
-        (self.context.access.enforcement() != Enforcement::Off).then(|| Check {
+    fn check(&self, is_audited: bool) -> Option<RequestAuthorizer<'a>> {
+        (self.context.access.enforcement() != Enforcement::Off).then(|| RequestAuthorizer {
             context: self.context,
             access: &self.context.access,
             version: self.context.header.version,
@@ -257,7 +259,10 @@ impl<'a> Call<'a> {
 
     /// Logs the authorization decisions, unless the request will be retried with fresh ACLs. Returns the
     /// reasons why its operations were allowed.
-    fn report(&self, Check { denials, grants, .. }: Check<'_>) -> Result<Vec<String>, EarlyExit> {
+    fn report(
+        &self,
+        RequestAuthorizer { denials, grants, .. }: RequestAuthorizer<'_>,
+    ) -> Result<Vec<String>, EarlyExit> {
         if !denials.is_empty() && !self.is_final && self.context.access.enforcement() == Enforcement::On {
             return Err(EarlyExit::RefreshAcls);
         }
@@ -270,65 +275,65 @@ impl<'a> Call<'a> {
         Ok(reasons)
     }
 
-    /// The audit event for `actions`, whose outcome is unknown until [`PendingChange::finish`].
+    /// The audit event for `actions`, whose outcome is unknown until [`PendingAuditEvent::finish`].
     pub(super) fn pending_change(
         &self,
         actions: Vec<String>,
         reasons: Vec<String>,
-    ) -> Option<Box<PendingChange>> {
+    ) -> Option<Box<PendingAuditEvent>> {
         if actions.is_empty() {
             return None;
         }
 
         let errors = vec!["outcome unknown: the connection closed".to_owned()];
-        let event = Event {
+        let event = AuditEvent {
             actions,
             reasons,
             errors,
             ..self.context.access.event(EventKind::Change, self.context.header.api.name)
         };
-        Some(Box::new(PendingChange {
+        Some(Box::new(PendingAuditEvent {
             access: self.context.access.clone(),
             event,
-            transitions: Transitions::default(),
+            transitions: AuditedChanges::default(),
         }))
     }
 }
 
 /// The audit event of a change in progress. The event is recorded on drop, so a client can't evade the audit
 /// log by disconnecting.
-pub(super) struct PendingChange {
-    access: Access,
-    event: Event,
-    transitions: Transitions,
+pub(super) struct PendingAuditEvent {
+    access: ClientAccess,
+    event: AuditEvent,
+    transitions: AuditedChanges,
 }
 
-impl PendingChange {
+impl PendingAuditEvent {
     /// Records the change in the audit log, with the errors of the parts that failed.
     pub(super) fn finish(mut self, errors: Vec<String>) {
         self.event.errors = errors;
     }
 }
 
-impl Drop for PendingChange {
+impl Drop for PendingAuditEvent {
     fn drop(&mut self) {
-        self.access.audit(Event { changes: self.transitions.take(), ..self.event.clone() });
+        self.access.audit(AuditEvent { changes: self.transitions.take(), ..self.event.clone() });
     }
 }
 
 /// Finishes a handler's response: audits the change, adds the denied entries and the throttle time, and
 /// encodes.
-pub(super) struct Responder<T: Handled> {
-    amendment: Option<Amendment<T::Response>>,
-    change: Option<Box<PendingChange>>,
+pub(super) struct ResponseFinisher<T: ServedRequest> {
+    amendment: Option<ResponseAmendment<T::Response>>,
+    change: Option<Box<PendingAuditEvent>>,
 }
 
-impl<T: Handled> Responder<T> {
-    pub(super) fn transitions(&self) -> Option<Transitions> {
+impl<T: ServedRequest> ResponseFinisher<T> {
+    pub(super) fn transitions(&self) -> Option<AuditedChanges> {
         self.change.as_ref().map(|change| change.transitions.clone())
     }
 
-    pub(super) fn reply(self, context: &RequestContext, mut response: T::Response) -> Outcome {
+    pub(super) fn reply(self, context: &RequestContext, mut response: T::Response) -> ResponseAction {
         if let Some(change) = self.change {
             change.finish(T::errors(&response));
         }
@@ -336,6 +341,6 @@ impl<T: Handled> Responder<T> {
             amendment(&mut response, &context.access);
         }
         T::set_throttle_time(&mut response, throttling::time_ms(&context.throttle, &context.header));
-        Outcome::of(encode_response(&context.header, &response))
+        ResponseAction::of(encode_response(&context.header, &response))
     }
 }

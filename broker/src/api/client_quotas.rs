@@ -17,8 +17,8 @@ use loggos_protocol::quota::{
     CLIENT_ID, ClientEntity, EntityName, IP, InvalidEntity, QuotaType, Throttled, USER,
 };
 
-use super::audit::{Audited, numbered_failures};
-use super::guard::{Check, Verdict};
+use super::audit::{AuditedRequest, numbered_failures};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::{ApiError, WithError};
 use super::{RequestContext, invalid_request, names};
 use crate::config::Configs;
@@ -112,15 +112,15 @@ fn selects(request: &DescribeClientQuotasRequest, entity: &ClientEntity) -> bool
 
 pub(super) fn guard_alter(
     request: &AlterClientQuotasRequest,
-    check: &mut Check<'_>,
-) -> Verdict<AlterClientQuotasResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<AlterClientQuotasResponse> {
     check.whole(AlterConfigs, Resource::CLUSTER, |denial| {
         let entries = request.entries.iter().map(|entry| result_for(entry, Err(denial.clone())));
         AlterClientQuotasResponse::default().with_entries(entries.collect())
     })
 }
 
-impl Audited for AlterClientQuotasRequest {
+impl AuditedRequest for AlterClientQuotasRequest {
     fn actions(&self) -> Vec<String> {
         if self.validate_only {
             return Vec::new();

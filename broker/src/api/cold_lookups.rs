@@ -7,10 +7,10 @@ use std::time::Duration;
 use loggos_protocol::kafka::ErrorCode;
 use tokio::time::{Instant, timeout};
 
-use super::Context;
-use super::replicas::Absent;
+use super::BrokerContext;
+use super::replicas::MissingReplica;
 use crate::partition::Partition;
-use crate::partition::remote_log::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, RemoteReadError};
 use crate::partition::waiters::FetchWatch;
 
 /// A request gives up once no lookup has finished for this long, because the connection's later responses
@@ -23,9 +23,9 @@ const POLL: Duration = Duration::from_millis(250);
 /// Returns the results in the order of `lookups`. A lookup that tiered storage doesn't serve in time gets a
 /// retriable error, and its downloads continue in the background.
 pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
-    context: &Context,
-    lookups: Vec<(Result<Arc<Partition>, Absent>, R)>,
-    look_up: impl Fn(&ColdReads, &Arc<Partition>, &R) -> Result<T, Unready> + Copy + Send + 'static,
+    context: &BrokerContext,
+    lookups: Vec<(Result<Arc<Partition>, MissingReplica>, R)>,
+    look_up: impl Fn(&ColdReads, &Arc<Partition>, &R) -> Result<T, RemoteReadError> + Copy + Send + 'static,
 ) -> Vec<Result<T, ErrorCode>> {
     let mut results = Vec::new();
     let mut pending = Vec::new();
@@ -51,8 +51,8 @@ pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
             pending.retain(|(at, partition, requested)| {
                 let result = match look_up(&cold, partition, requested) {
                     Ok(found) => Ok(found),
-                    Err(Unready::Failed(code)) => Err(code),
-                    Err(Unready::Pending) => return true,
+                    Err(RemoteReadError::Failed(code)) => Err(code),
+                    Err(RemoteReadError::Pending) => return true,
                 };
                 ended.push((*at, result));
                 false

@@ -13,26 +13,26 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::LocalEndpoint;
 use super::departed::KnownSilences;
-use super::fetch_backlog::Backlog;
-use super::fetch_overtaking::Overtaking;
+use super::fetch_backlog::ConsumerBacklog;
+use super::fetch_overtaking::FetchInterrupter;
 use super::fetch_pipeline::FetchPipeline;
 use super::fetch_session_cache::FetchSessions;
 use super::request_order::RequestOrder;
-use crate::facts::clients::Client;
+use crate::facts::clients::ConnectionStats;
 use crate::group::ClientConnection;
 use crate::partition::ProducerOrder;
-use crate::security::{Identity, Throttle};
-use crate::share_delivery::{Session, SessionGuard};
+use crate::security::{ClientIdentity, ConnectionThrottle};
+use crate::share_delivery::{ShareSession, ShareSessionGuard};
 
 /// The API's state for one client connection. The socket itself belongs to `server`.
-pub struct Connection {
+pub struct ApiConnection {
     pub(super) peer: SocketAddr,
     pub(super) local: LocalEndpoint,
     /// Whether the client is still connected, and so still waits for responses.
     pub(super) presence: ClientConnection,
-    identity: Mutex<Arc<Identity>>,
-    pub(super) throttle: Mutex<Throttle>,
-    pub(super) client: Arc<Client>,
+    identity: Mutex<Arc<ClientIdentity>>,
+    pub(super) throttle: Mutex<ConnectionThrottle>,
+    pub(super) client: Arc<ConnectionStats>,
     pub(super) knows_silent: KnownSilences,
     /// Whether this broker, being cut off from the cluster, has sent a response that should make the client
     /// switch to another broker.
@@ -43,19 +43,19 @@ pub struct Connection {
     pub(crate) producer_order: Arc<ProducerOrder>,
     pub(super) fetch_sessions: FetchSessions,
     pub(super) fetch_pipeline: FetchPipeline,
-    pub(crate) overtaking: Overtaking,
-    pub(super) backlog: Backlog,
+    pub(crate) overtaking: FetchInterrupter,
+    pub(super) backlog: ConsumerBacklog,
     timer: Mutex<Option<Pin<Box<Sleep>>>>,
-    share_sessions: Mutex<Vec<SessionGuard>>,
+    share_sessions: Mutex<Vec<ShareSessionGuard>>,
 }
 
-impl Drop for Connection {
+impl Drop for ApiConnection {
     fn drop(&mut self) {
         self.hang_up();
     }
 }
 
-impl Connection {
+impl ApiConnection {
     pub fn new(peer: SocketAddr, local: LocalEndpoint, round_trip: Option<Duration>) -> Self {
         Self {
             peer,
@@ -71,19 +71,19 @@ impl Connection {
             producer_order: Arc::default(),
             fetch_sessions: FetchSessions::default(),
             fetch_pipeline: FetchPipeline::default(),
-            overtaking: Overtaking::default(),
-            backlog: Backlog::new(round_trip),
+            overtaking: FetchInterrupter::default(),
+            backlog: ConsumerBacklog::new(round_trip),
             timer: Mutex::default(),
             share_sessions: Mutex::default(),
         }
     }
 
-    pub fn identity(&self) -> Arc<Identity> {
+    pub fn identity(&self) -> Arc<ClientIdentity> {
         Arc::clone(&self.identity.lock())
     }
 
     /// Sets the identity for the requests that begin from now on.
-    pub fn set_identity(&self, identity: Identity) {
+    pub fn set_identity(&self, identity: ClientIdentity) {
         self.client.set_user(identity.principal.to_string());
         *self.identity.lock() = Arc::new(identity);
     }
@@ -115,7 +115,7 @@ impl Connection {
     }
 
     /// Makes a share session end with this connection.
-    pub(super) fn keep_share_session(&self, guard: SessionGuard) -> Arc<Session> {
+    pub(super) fn keep_share_session(&self, guard: ShareSessionGuard) -> Arc<ShareSession> {
         let session = Arc::clone(&guard.session);
         let mut guards = self.share_sessions.lock();
         guards.retain(|known| !known.session.has_ended());

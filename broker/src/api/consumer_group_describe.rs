@@ -5,25 +5,25 @@ use loggos_protocol::kafka::messages::consumer_group_describe_response::{
 };
 use loggos_protocol::kafka::messages::{self, ConsumerGroupDescribeRequest, ConsumerGroupDescribeResponse};
 
-use super::group_describe::{self, Description, describe_all};
-use super::guard::{Check, Verdict};
+use super::group_describe::{self, GroupDescribeEntry, describe_all};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::{RequestContext, names, operations};
-use crate::group::assignor::{PartitionSet, Topics};
+use crate::group::assignor::{AssignableTopics, TopicIdPartitionSet};
 use crate::group::consumer::member::ConsumerMember;
 use crate::group::consumer::state::ConsumerState;
-use crate::group::machine::Machine;
+use crate::group::machine::GroupStateMachine;
 
 /// The first version with the member type.
 const MEMBER_TYPES: i16 = 1;
 
 pub(super) fn guard(
     request: &mut ConsumerGroupDescribeRequest,
-    check: &mut Check<'_>,
-) -> Verdict<ConsumerGroupDescribeResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ConsumerGroupDescribeResponse> {
     group_describe::guard(&mut request.group_ids, check, |response| &mut response.groups)
 }
 
-impl Description for DescribedGroup {
+impl GroupDescribeEntry for DescribedGroup {
     const KIND: &str = "consumer";
 
     fn id_and_operations(&mut self) -> (&mut messages::GroupId, &mut i32) {
@@ -43,7 +43,7 @@ pub(super) async fn handle(
     let authorized = operations::if_requested(request.include_authorized_operations, operations::GROUP);
     let blank = DescribedGroup::default().with_authorized_operations(authorized);
     let groups = describe_all(context, request.group_ids, &blank, |machine| match machine {
-        Machine::Consumer(state) => Some(describe(blank.clone(), &state, context.version())),
+        GroupStateMachine::Consumer(state) => Some(describe(blank.clone(), &state, context.version())),
         _ => None,
     });
     ConsumerGroupDescribeResponse::default().with_groups(groups.await)
@@ -80,7 +80,7 @@ fn describe_member(state: &ConsumerState, member: &ConsumerMember, version: i16)
     described.with_member_type(i8::from(member.classic.is_none()))
 }
 
-fn assignment(held: &PartitionSet, topics: &Topics) -> Assignment {
+fn assignment(held: &TopicIdPartitionSet, topics: &AssignableTopics) -> Assignment {
     let assigned = names::by_topic(held).into_iter().filter_map(|(id, partitions)| {
         let name = names::wire_topic(topics.name(id)?);
         let topic = TopicPartitions::default().with_topic_id(id.raw()).with_topic_name(name);

@@ -12,13 +12,13 @@ use loggos_protocol::kafka::messages::{ConsumerGroupHeartbeatRequest, ConsumerGr
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use loggos_registry::clock;
 
-use super::guard::{Check, Verdict};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::WithError;
 use super::{RequestContext, names};
-use crate::group::assignor::PartitionSet;
+use crate::group::assignor::TopicIdPartitionSet;
 use crate::group::consumer::state::whole_name_regex;
 use crate::group::event::{
-    ConsumerHeartbeat, Event, HeartbeatReply, JOINING, LEAVING_STATIC, Reply, TopicFilter,
+    ConsumerHeartbeat, GroupEvent, GroupReply, HeartbeatReply, JOINING, LEAVING_STATIC, TopicFilter,
 };
 use crate::offsets_topic;
 use crate::security::Enforcement;
@@ -30,10 +30,10 @@ const OWN_IDS: i16 = 1;
 /// group matches it only against topics that the member may describe.
 pub(super) fn guard(
     request: &ConsumerGroupHeartbeatRequest,
-    check: &mut Check<'_>,
-) -> Verdict<ConsumerGroupHeartbeatResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ConsumerGroupHeartbeatResponse> {
     let topics = request.subscribed_topic_names.iter().flatten().map(|topic| topic.as_str());
-    Verdict::of(check.deny_member(&request.group_id, topics))
+    AuthorizationResult::of(check.deny_member(&request.group_id, topics))
 }
 
 pub(super) async fn handle(
@@ -56,15 +56,15 @@ pub(super) async fn handle(
     let heartbeat = heartbeat(request, context);
     let reply = context
         .groups
-        .request(&group, &context.user(), |waiting| Event::ConsumerHeartbeat(heartbeat, waiting))
+        .request(&group, &context.user(), |waiting| GroupEvent::ConsumerHeartbeat(heartbeat, waiting))
         .await;
     let error = match reply {
-        Ok(Reply::ConsumerHeartbeat(Ok(reply))) => return success(reply),
-        Ok(Reply::ConsumerHeartbeat(Err((code, message)))) => {
+        Ok(GroupReply::ConsumerHeartbeat(Ok(reply))) => return success(reply),
+        Ok(GroupReply::ConsumerHeartbeat(Err((code, message)))) => {
             context.log_error(code, format_args!("a member of group {:?} ({message})", group.as_str()));
             (code, message)
         }
-        Ok(Reply::NotUpgraded(why)) => {
+        Ok(GroupReply::NotUpgraded(why)) => {
             let message = format!("Cannot upgrade classic group {group} to consumer group because {why}");
             context.log_error_with(
                 ErrorCode::GROUP_ID_NOT_FOUND,
@@ -144,7 +144,7 @@ fn heartbeat(request: ConsumerGroupHeartbeatRequest, context: &RequestContext) -
             let id = TopicId::new(topic.topic_id);
             topic.partitions.into_iter().map(move |partition| (id, PartitionId::new(partition)))
         });
-        each.collect::<PartitionSet>()
+        each.collect::<TopicIdPartitionSet>()
     });
     let timeout = u64::try_from(request.rebalance_timeout_ms).ok();
 

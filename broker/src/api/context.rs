@@ -12,29 +12,29 @@ use loggos_protocol::tiering::Undo;
 use loggos_registry::Registry;
 use tokio::sync::Notify;
 
-use super::{Connection, ConsumerSessions, DepartedBrokers, FarFollowers, invalid_request};
+use super::{ApiConnection, ConsumerSessions, DepartedBrokers, FarFollowers, invalid_request};
 use crate::balancer::Balancer;
 use crate::config::{ConfigValue, Configs, keys, layers};
-use crate::controller::{Admin, AdminError, Entity};
+use crate::controller::{Admin, AdminError, ConfigEntity};
 use crate::dialer::Dialer;
 use crate::facts::Collector;
-use crate::group::ownership::table::Groups;
-use crate::group::{Client, User};
+use crate::group::ownership::table::GroupCoordinator;
+use crate::group::{CommittingClient, GroupCreator};
 use crate::listeners::ListenerSpec;
 use crate::metadata::Metadata;
 use crate::offsets_topic::{self, OffsetsTopic};
-use crate::partition::{Partition, Table};
-use crate::security::audit::Transitions;
-use crate::security::{Access, Security, Throttle};
-use crate::share_delivery::Shares;
-use crate::tier_tasks::{Reporter, SharedSafeguard, Tier, disabling};
-use crate::transaction::Transactions;
+use crate::partition::{Partition, ReplicaManager};
+use crate::security::audit::AuditedChanges;
+use crate::security::{ClientAccess, ConnectionThrottle, Security};
+use crate::share_delivery::SharePartitionManager;
+use crate::tier_tasks::{RemoteLogManager, SharedPreDeletionSnapshot, TierStatusReporter, disabling};
+use crate::transaction::TransactionCoordinator;
 
 /// How long a config change waits for this broker to apply it.
 const CONFIGS_DEADLINE: Duration = Duration::from_secs(5);
 
 /// The broker's components and shared state, which every request handler can use.
-pub struct Context {
+pub struct BrokerContext {
     pub me: BrokerId,
     pub trust: loggos_trust::Trust,
     pub metadata: Metadata,
@@ -48,15 +48,15 @@ pub struct Context {
     pub admin: Admin,
     pub balancer: Arc<Balancer>,
     pub security: Arc<Security>,
-    pub table: Arc<Table>,
-    pub tier: Arc<Tier>,
-    pub tier_reporter: Reporter,
+    pub table: Arc<ReplicaManager>,
+    pub tier: Arc<RemoteLogManager>,
+    pub tier_reporter: TierStatusReporter,
     pub facts: Arc<Collector>,
-    pub groups: Arc<Groups>,
-    pub shares: Arc<Shares>,
+    pub groups: Arc<GroupCoordinator>,
+    pub shares: Arc<SharePartitionManager>,
     pub(crate) offsets_topic: Arc<OffsetsTopic>,
-    pub transactions: Arc<Transactions>,
-    pub(crate) validation: Arc<super::Validation>,
+    pub transactions: Arc<TransactionCoordinator>,
+    pub(crate) validation: Arc<super::ValidationPool>,
     pub listeners: Vec<ListenerSpec>,
     /// Whether this broker has known of another server since it started.
     pub(crate) is_clustered: AtomicBool,
@@ -64,7 +64,7 @@ pub struct Context {
     pub log_levels: Option<super::LogLevels>,
 }
 
-impl Context {
+impl BrokerContext {
     pub(super) fn has_rack(&self) -> bool {
         self.metadata.view().brokers.get(&self.me).is_some_and(|broker| broker.rack.is_some())
     }
@@ -96,7 +96,7 @@ impl Context {
     pub(super) async fn wait_for_view(
         &self,
         deadline: Duration,
-        condition: impl Fn(&crate::metadata::View) -> bool,
+        condition: impl Fn(&crate::metadata::ClusterView) -> bool,
     ) -> bool {
         let Some(view) = self.metadata.wait_for(deadline, condition).await else { return false };
         let mut applied = self.table.applied();
@@ -110,13 +110,13 @@ impl Context {
     /// tiered records, returns the snapshot from which they can be restored.
     pub(super) async fn change_configs(
         &self,
-        entity: &Entity,
+        entity: &ConfigEntity,
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
         deleted: &[&str],
         validate_only: bool,
-        safeguard: &SharedSafeguard,
+        safeguard: &SharedPreDeletionSnapshot,
     ) -> Result<Option<Undo>, AdminError> {
-        let topic = if let Entity::Topic(name) = entity {
+        let topic = if let ConfigEntity::Topic(name) = entity {
             self.metadata.view().topics.get(name).cloned()
         } else {
             None
@@ -126,18 +126,18 @@ impl Context {
         // This closure has no side effects, so it is also used to predict the new configs for the snapshot
         // that is taken before the change.
         let change = |mut before: Configs| match entity {
-            Entity::Broker(Some(id)) if *id == self.me => {
+            ConfigEntity::Broker(Some(id)) if *id == self.me => {
                 let after = change(before.clone())?;
                 self.check_cordoned_dirs(&before, &after)?;
                 Ok(after)
             }
-            Entity::Broker(_) => change(before),
-            Entity::Group(_) => {
+            ConfigEntity::Broker(_) => change(before),
+            ConfigEntity::Group(_) => {
                 let after = change(before.clone())?;
                 super::group_configs::check(self, &before, &after)?;
                 Ok(after)
             }
-            Entity::Topic(name) => {
+            ConfigEntity::Topic(name) => {
                 // Configs that Loggos has stored for the topic by itself survive a change of the overrides.
                 // To delete such a config, first mark it as an override.
                 let own = layers::overrides(&before);
@@ -152,7 +152,7 @@ impl Context {
             }
         };
 
-        if let Entity::Group(group) = entity
+        if let ConfigEntity::Group(group) = entity
             && super::group_configs::sets_pause(self, group, change)
         {
             super::group_configs::check_pausable(self, group).await?;
@@ -168,7 +168,7 @@ impl Context {
         }
 
         if let Some(after) = self.admin.change_configs(entity, change, validate_only).await? {
-            if matches!(entity, Entity::Broker(_)) {
+            if matches!(entity, ConfigEntity::Broker(_)) {
                 for key in after.keys().filter_map(|name| keys::ignored_key(name)) {
                     tracing::warn!(config = key.name, why = key.doc, "a dynamic broker config has no effect");
                 }
@@ -205,30 +205,30 @@ impl Context {
 
 /// Whether a request comes straight from a client, or was converted from an old protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
+pub enum RequestSource {
     Client,
     /// The request was converted from an old version. The converter has already limited its entries, and
     /// charges the quota for a fetch's response itself.
     Converter,
 }
 
-/// Everything about a request except its body. It dereferences to the broker's [`Context`].
+/// Everything about a request except its body. It dereferences to the broker's [`BrokerContext`].
 #[derive(Clone)]
 pub(super) struct RequestContext {
-    pub broker: Arc<Context>,
-    pub connection: Arc<Connection>,
+    pub broker: Arc<BrokerContext>,
+    pub connection: Arc<ApiConnection>,
     pub header: RequestHeader,
-    pub source: Source,
-    pub access: Access,
-    pub throttle: Throttle,
+    pub source: RequestSource,
+    pub access: ClientAccess,
+    pub throttle: ConnectionThrottle,
     /// Collects the old and new values for the audit log; `None` unless the request is audited.
-    pub transitions: Option<Transitions>,
+    pub transitions: Option<AuditedChanges>,
 }
 
 impl Deref for RequestContext {
-    type Target = Context;
+    type Target = BrokerContext;
 
-    fn deref(&self) -> &Context {
+    fn deref(&self) -> &BrokerContext {
         &self.broker
     }
 }
@@ -244,16 +244,16 @@ impl RequestContext {
     }
 
     /// The user for whom the request creates groups and offsets.
-    pub(super) fn user(&self) -> User {
-        User::of(self.access.principal())
+    pub(super) fn user(&self) -> GroupCreator {
+        GroupCreator::of(self.access.principal())
     }
 
-    pub(super) fn committing_client(&self) -> Client {
-        Client { user: self.user(), connection: self.connection.presence.clone() }
+    pub(super) fn committing_client(&self) -> CommittingClient {
+        CommittingClient { user: self.user(), connection: self.connection.presence.clone() }
     }
 
     /// Collects the values that the handler changes, for the audit log.
-    pub(super) fn transitions(&self) -> Transitions {
+    pub(super) fn transitions(&self) -> AuditedChanges {
         self.transitions.clone().unwrap_or_default()
     }
 }

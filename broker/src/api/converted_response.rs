@@ -25,7 +25,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const STALL_CHECK: Duration = Duration::from_millis(50);
 
 /// Builds the same frame again. Yields `None` if the records can no longer be read.
-pub(super) type Rebuild = Box<dyn FnMut() -> BoxFuture<'static, Option<ChargedFrame>> + Send>;
+pub(super) type FrameRebuilder = Box<dyn FnMut() -> BoxFuture<'static, Option<ChargedFrame>> + Send>;
 
 /// Holds the frame; empty while the frame is dropped.
 type FrameSlot = Mutex<Option<ChargedFrame>>;
@@ -53,7 +53,7 @@ impl ChargedFrame {
 
 pub struct ConvertedResponse {
     slot: Arc<FrameSlot>,
-    rebuild: Rebuild,
+    rebuild: FrameRebuilder,
     len: usize,
     /// The checksum of the original frame, which a rebuilt frame must match. After an unclean election, the
     /// log may have different records of the same length.
@@ -63,7 +63,7 @@ pub struct ConvertedResponse {
 }
 
 impl ConvertedResponse {
-    pub(super) fn new(frame: ChargedFrame, rebuild: Rebuild) -> Self {
+    pub(super) fn new(frame: ChargedFrame, rebuild: FrameRebuilder) -> Self {
         let checksum = crc32fast::hash(&frame.frame);
         Self { len: frame.frame.len(), checksum, slot: watched(frame), rebuild, position: 0 }
     }
@@ -140,7 +140,7 @@ mod tests {
     use super::*;
 
     fn dropped_and_rebuilt_as(bytes: &'static [u8]) -> ConvertedResponse {
-        let rebuild: Rebuild =
+        let rebuild: FrameRebuilder =
             Box::new(move || std::future::ready(Some(ChargedFrame::new(Bytes::from_static(bytes)))).boxed());
         let response = ConvertedResponse::new(ChargedFrame::new(Bytes::from_static(b"first")), rebuild);
         *response.slot.lock() = None;

@@ -7,24 +7,24 @@ use loggos_protocol::kafka::messages::create_partitions_request::CreatePartition
 use loggos_protocol::kafka::messages::create_partitions_response::CreatePartitionsTopicResult;
 use loggos_protocol::kafka::messages::{CreatePartitionsRequest, CreatePartitionsResponse};
 
-use super::audit::{Audited, failure};
-use super::guard::{Check, Verdict, take_denied};
+use super::audit::{AuditedRequest, failure};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::results::WithError;
 use super::{RequestContext, admin_timeout, names};
 use crate::controller::AdminError;
 
 pub(super) fn guard(
     request: &mut CreatePartitionsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<CreatePartitionsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<CreatePartitionsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Alter, &topic.name)?;
         Some(CreatePartitionsTopicResult::failed(denial).with_name(topic.name.clone()))
     });
-    Verdict::append(denied, |response| &mut response.results)
+    AuthorizationResult::append(denied, |response| &mut response.results)
 }
 
-impl Audited for CreatePartitionsRequest {
+impl AuditedRequest for CreatePartitionsRequest {
     fn actions(&self) -> Vec<String> {
         if self.validate_only {
             return Vec::new();
@@ -75,7 +75,7 @@ pub(super) async fn handle(
     }
 
     if !grown.is_empty() {
-        let all = |view: &crate::metadata::View| {
+        let all = |view: &crate::metadata::ClusterView| {
             grown.iter().all(|(name, count)| {
                 view.topics.get(name).is_some_and(|topic| topic.partitions.len() >= *count)
             })

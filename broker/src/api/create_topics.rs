@@ -15,13 +15,13 @@ use loggos_protocol::tiering::{self, FORK_OF, ForkReport, Tagged};
 use loggos_registry::NewTopic;
 use tokio::time::Instant;
 
-use super::audit::{Audited, config_change, failure};
+use super::audit::{AuditedRequest, config_change, failure};
 use super::describe_configs::TOPIC;
-use super::guard::{Check, TOPIC_DENIED, Verdict, take_denied};
+use super::guard::{AuthorizationResult, RequestAuthorizer, TOPIC_DENIED, take_denied};
 use super::results::WithError;
-use super::{Context, RequestContext, admin_timeout, names};
+use super::{BrokerContext, RequestContext, admin_timeout, names};
 use crate::config::{Configs, TOPIC_KEYS};
-use crate::controller::{AdminError, Placement, TopicSpec};
+use crate::controller::{AdminError, TopicPlacement, TopicSpec};
 use crate::tier_tasks::Forker;
 
 /// The first version that returns the new topic's configs.
@@ -41,8 +41,8 @@ fn sources(topic: &CreatableTopic) -> impl Iterator<Item = &str> {
 
 pub(super) fn guard(
     request: &mut CreateTopicsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<CreateTopicsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<CreateTopicsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic_and_cluster(Create, &topic.name);
         let denial = denial.or_else(|| sources(topic).find_map(|source| check.deny_topic(Read, source)))?;
@@ -50,7 +50,7 @@ pub(super) fn guard(
     });
 
     let has_configs = check.version >= CONFIGS;
-    Verdict::amend(move |response: &mut CreateTopicsResponse, access| {
+    AuthorizationResult::amend(move |response: &mut CreateTopicsResponse, access| {
         for topic in &mut response.topics {
             if has_configs && !access.allows(DescribeConfigs, Resource::topic(&topic.name)) {
                 topic.configs = Some(Vec::new());
@@ -63,7 +63,7 @@ pub(super) fn guard(
     })
 }
 
-impl Audited for CreateTopicsRequest {
+impl AuditedRequest for CreateTopicsRequest {
     fn actions(&self) -> Vec<String> {
         if self.validate_only {
             return Vec::new();
@@ -114,7 +114,7 @@ pub(super) async fn handle(context: &RequestContext, request: CreateTopicsReques
         results.push(if context.version() >= CONFIGS { described } else { described.with_configs(None) });
     }
 
-    let all = |view: &crate::metadata::View| created.iter().all(|name| view.topics.contains_key(name));
+    let all = |view: &crate::metadata::ClusterView| created.iter().all(|name| view.topics.contains_key(name));
     if !created.is_empty() && !context.wait_for_view(admin_timeout(request.timeout_ms), all).await {
         for result in results.iter_mut().filter(|result| result.error_code == 0) {
             result.error_code = ErrorCode::REQUEST_TIMED_OUT.raw();
@@ -133,7 +133,7 @@ async fn create(
 ) -> Result<(NewTopic, Option<ForkReport>), AdminError> {
     let invalid = |message: &str| Err(AdminError::new(ErrorCode::INVALID_REQUEST, message));
     let placement = if topic.assignments.is_empty() {
-        Placement::Automatic { partitions: topic.num_partitions, factor: topic.replication_factor }
+        TopicPlacement::Automatic { partitions: topic.num_partitions, factor: topic.replication_factor }
     } else if topic.replication_factor != -1 {
         return invalid(
             "A manual partition assignment was specified, but replication factor was not set to -1.",
@@ -145,7 +145,7 @@ async fn create(
             let brokers = assigned.broker_ids.iter().map(|id| BrokerId::new(id.0)).collect();
             (PartitionId::new(assigned.partition_index), brokers)
         });
-        Placement::Explicit(assigned.collect())
+        TopicPlacement::Explicit(assigned.collect())
     };
 
     let mut configs = Configs::new();
@@ -164,7 +164,7 @@ async fn create(
     }
 
     let mut spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
-    let Context { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
+    let BrokerContext { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
     // A fork can bring back records from before its source's log start offset. That requires Delete or Alter
     // on the source, not only Read.
     let may_undelete = sources(topic).all(|source| {
@@ -196,7 +196,7 @@ async fn create(
 }
 
 fn described(
-    context: &Context,
+    context: &BrokerContext,
     requested: &CreatableTopic,
     result: Result<(NewTopic, Option<ForkReport>), AdminError>,
 ) -> CreatableTopicResult {

@@ -7,21 +7,21 @@ use loggos_protocol::kafka::messages::delete_groups_response::DeletableGroupResu
 use loggos_protocol::kafka::messages::{DeleteGroupsRequest, DeleteGroupsResponse};
 
 use super::RequestContext;
-use super::audit::{Audited, failure};
-use super::guard::{Check, Verdict, take_denied};
+use super::audit::{AuditedRequest, failure};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 
 pub(super) fn guard(
     request: &mut DeleteGroupsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DeleteGroupsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DeleteGroupsResponse> {
     let denied = take_denied(&mut request.groups_names, |group| {
         let code = check.deny(Delete, Resource::group(group))?.code;
         Some(DeletableGroupResult::default().with_group_id(group.clone()).with_error_code(code))
     });
-    Verdict::append(denied, |response| &mut response.results)
+    AuthorizationResult::append(denied, |response| &mut response.results)
 }
 
-impl Audited for DeleteGroupsRequest {
+impl AuditedRequest for DeleteGroupsRequest {
     fn actions(&self) -> Vec<String> {
         self.groups_names.iter().map(|group| format!("delete group {}", group.0)).collect()
     }

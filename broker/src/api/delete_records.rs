@@ -18,20 +18,20 @@ use loggos_tier::pins::REPARTITION;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
-use super::audit::{Audited, topic_failures};
-use super::guard::{Check, Verdict, take_denied};
-use super::replicas::Topic;
+use super::audit::{AuditedRequest, topic_failures};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
+use super::replicas::RequestedTopicRef;
 use super::results::WithPartitions;
-use super::{Context, RequestContext, admin_timeout, names};
+use super::{BrokerContext, RequestContext, admin_timeout, names};
 use crate::offsets_topic;
 use crate::partition::Partition;
-use crate::tier_tasks::{Safeguard, log_undo};
+use crate::tier_tasks::{PreDeletionSnapshot, log_undo};
 
 /// The interval between checks of the followers' log start offsets.
 const POLL: Duration = Duration::from_millis(10);
 
 /// A deletion that the leader has applied to its own log, and that the followers have yet to apply.
-struct Deleted {
+struct LeaderDeletion {
     partition: Arc<Partition>,
     /// The leader's new log start.
     start: Offset,
@@ -41,17 +41,17 @@ struct Deleted {
 
 pub(super) fn guard(
     request: &mut DeleteRecordsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DeleteRecordsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DeleteRecordsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Delete, &topic.name)?;
         let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
         Some(DeleteRecordsTopicResult::denied(&topic.name, indexes, &denial))
     });
-    Verdict::append(denied, |response| &mut response.topics)
+    AuthorizationResult::append(denied, |response| &mut response.topics)
 }
 
-impl Audited for DeleteRecordsRequest {
+impl AuditedRequest for DeleteRecordsRequest {
     fn actions(&self) -> Vec<String> {
         let mut actions = Vec::new();
         for topic in &self.topics {
@@ -81,7 +81,7 @@ pub(super) async fn handle(
     }
 
     let safeguard = if tiered.is_empty() {
-        Safeguard::default()
+        PreDeletionSnapshot::default()
     } else {
         // The snapshot gets only half the timeout: the deletion proceeds without a snapshot too, and needs
         // the other half.
@@ -120,11 +120,11 @@ pub(super) async fn handle(
 }
 
 /// Whether the request deletes tiered records of `topic`, which a snapshot should preserve for an undelete.
-fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
+fn needs_snapshot(context: &BrokerContext, topic: &DeleteRecordsTopic) -> bool {
     let name = names::topic(&topic.name);
     let deletes_tiered = |requested: &DeleteRecordsPartition| {
         let id = PartitionId::new(requested.partition_index);
-        let Ok(partition) = context.replica(Topic::Name(&name), id) else { return false };
+        let Ok(partition) = context.replica(RequestedTopicRef::Name(&name), id) else { return false };
         if !partition.remote.has_head() {
             return false;
         }
@@ -138,11 +138,11 @@ fn needs_snapshot(context: &Context, topic: &DeleteRecordsTopic) -> bool {
 
 /// Replaces the offset -1 by the current high watermark. Records that arrive during the wait for the snapshot
 /// may be missing from the snapshot, and so must not be deleted.
-fn fix_offsets(context: &Context, topic: &mut DeleteRecordsTopic) {
+fn fix_offsets(context: &BrokerContext, topic: &mut DeleteRecordsTopic) {
     let name = names::topic(&topic.name);
     for requested in &mut topic.partitions {
         let id = PartitionId::new(requested.partition_index);
-        if let Ok(partition) = context.replica(Topic::Name(&name), id)
+        if let Ok(partition) = context.replica(RequestedTopicRef::Name(&name), id)
             && let Ok(offset) = partition.retention.deletion_point(Offset::new(requested.offset))
         {
             requested.offset = offset.raw();
@@ -153,17 +153,18 @@ fn fix_offsets(context: &Context, topic: &mut DeleteRecordsTopic) {
 /// Deletes records on this broker and in tiered storage. This is safe because `deletion_point` accepts only a
 /// leader with a lease, and no offset beyond the high watermark.
 fn delete(
-    context: &Context,
+    context: &BrokerContext,
     topic: &DeleteRecordsTopic,
     requested: &DeleteRecordsPartition,
     undo: Undo,
-) -> Result<Deleted, ErrorCode> {
+) -> Result<LeaderDeletion, ErrorCode> {
     let name = names::topic(&topic.name);
     if name.as_str() == offsets_topic::TOPIC {
         return Err(ErrorCode::INVALID_TOPIC_EXCEPTION);
     }
 
-    let partition = context.replica(Topic::Name(&name), PartitionId::new(requested.partition_index))?;
+    let partition =
+        context.replica(RequestedTopicRef::Name(&name), PartitionId::new(requested.partition_index))?;
     let offset = partition.retention.deletion_point(Offset::new(requested.offset))?;
 
     // Advance the start in tiered storage first. Otherwise a later leader could serve the deleted records
@@ -179,12 +180,15 @@ fn delete(
     // client made this deletion.
     let head = partition.remote.head().filter(|head| head.deleted_end == Some(offset));
     let undo = is_tiered.then(|| Undo { snapshot: head.and_then(|head| head.deleted_after) });
-    Ok(Deleted { partition, start, undo })
+    Ok(LeaderDeletion { partition, start, undo })
 }
 
 /// Waits until the low watermark has reached the leader's log start.
-async fn replicated(deleted: Result<Deleted, ErrorCode>, deadline: Instant) -> Result<Offset, ErrorCode> {
-    let Deleted { partition, start, .. } = deleted?;
+async fn replicated(
+    deleted: Result<LeaderDeletion, ErrorCode>,
+    deadline: Instant,
+) -> Result<Offset, ErrorCode> {
+    let LeaderDeletion { partition, start, .. } = deleted?;
     loop {
         let low = partition.leader.low_watermark()?;
         if low >= start {

@@ -8,27 +8,27 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic as TopicResult;
 use loggos_protocol::kafka::messages::{DeleteShareGroupOffsetsRequest, DeleteShareGroupOffsetsResponse};
 
-use super::audit::{Audited, failure};
-use super::guard::{Check, Verdict, take_denied};
+use super::audit::{AuditedRequest, failure};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::results::WithError;
 use super::{RequestContext, names};
 
 pub(super) fn guard(
     request: &mut DeleteShareGroupOffsetsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DeleteShareGroupOffsetsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DeleteShareGroupOffsetsResponse> {
     if let Some(denial) = check.deny(Delete, Resource::group(&request.group_id)) {
-        return Verdict::Deny(DeleteShareGroupOffsetsResponse::failed(denial));
+        return AuthorizationResult::Deny(DeleteShareGroupOffsetsResponse::failed(denial));
     }
 
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Read, &topic.topic_name)?;
         Some(TopicResult::failed(denial).with_topic_name(topic.topic_name.clone()))
     });
-    Verdict::append(denied, |response| &mut response.responses)
+    AuthorizationResult::append(denied, |response| &mut response.responses)
 }
 
-impl Audited for DeleteShareGroupOffsetsRequest {
+impl AuditedRequest for DeleteShareGroupOffsetsRequest {
     fn actions(&self) -> Vec<String> {
         let group = self.group_id.as_str();
         let topics = self.topics.iter();

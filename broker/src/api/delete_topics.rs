@@ -8,8 +8,8 @@ use loggos_protocol::kafka::messages::delete_topics_response::DeletableTopicResu
 use loggos_protocol::kafka::messages::{self, DeleteTopicsRequest, DeleteTopicsResponse};
 use loggos_protocol::tiering::{self, Tagged};
 
-use super::audit::{Audited, failure};
-use super::guard::{Check, Denial, Verdict, take_denied};
+use super::audit::{AuditedRequest, failure};
+use super::guard::{AuthorizationResult, Denial, RequestAuthorizer, take_denied};
 use super::results::{ApiError, WithError};
 use super::{RequestContext, admin_timeout, names, no_topic};
 use crate::controller::{AdminError, schemas};
@@ -18,8 +18,8 @@ use crate::tier_tasks::{DeletionSnapshot, TierPeers, is_tiered};
 
 pub(super) fn guard(
     request: &mut DeleteTopicsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DeleteTopicsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DeleteTopicsResponse> {
     let mut denied = take_denied(&mut request.topic_names, |name| {
         Some(DeletableTopicResult::failed(deny_by_name(check, name)?).with_name(Some(name.clone())))
     });
@@ -35,19 +35,19 @@ pub(super) fn guard(
         };
         Some(DeletableTopicResult::failed(denial).with_name(topic.name.clone()).with_topic_id(topic.topic_id))
     }));
-    Verdict::append(denied, |response| &mut response.responses)
+    AuthorizationResult::append(denied, |response| &mut response.responses)
 }
 
 /// The error for deleting a topic by name without permission. A client that may describe the topic is told
 /// instead if the topic doesn't exist.
-fn deny_by_name(check: &mut Check<'_>, name: &messages::TopicName) -> Option<Denial> {
+fn deny_by_name(check: &mut RequestAuthorizer<'_>, name: &messages::TopicName) -> Option<Denial> {
     let denial = check.deny_topic_and_cluster(Delete, name)?;
     let is_missing = check.access.allows(Describe, Resource::topic(name))
         && offsets_topic::listed(&check.context.metadata.view(), &names::topic(name)).is_none();
     Some(if is_missing { ErrorCode::UNKNOWN_TOPIC_OR_PARTITION.into() } else { denial })
 }
 
-impl Audited for DeleteTopicsRequest {
+impl AuditedRequest for DeleteTopicsRequest {
     fn actions(&self) -> Vec<String> {
         let topics = self.topics.iter().map(|topic| name_or_id(topic.name.as_ref(), topic.topic_id));
         let names = self.topic_names.iter().map(|name| name.to_string());
@@ -120,7 +120,7 @@ pub(super) async fn handle(context: &RequestContext, request: DeleteTopicsReques
 
     if !deleted.is_empty() {
         let all_deleted =
-            |view: &crate::metadata::View| !deleted.iter().any(|name| view.topics.contains_key(name));
+            |view: &crate::metadata::ClusterView| !deleted.iter().any(|name| view.topics.contains_key(name));
         context.wait_for_view(admin_timeout(request.timeout_ms), all_deleted).await;
     }
     DeleteTopicsResponse::default().with_responses(results)

@@ -22,7 +22,7 @@ use loggos_protocol::kafka::messages::MetadataRequest;
 use parking_lot::Mutex;
 
 use crate::dialer::Dialer;
-use crate::metadata::{BrokerView, Metadata, View};
+use crate::metadata::{BrokerView, ClusterView, Metadata};
 
 /// How long a departed broker stays listed: librdkafka's default `metadata.max.age.ms`, after which an unused
 /// cache entry expires.
@@ -33,7 +33,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 /// Remembers the live and the recently departed brokers, and which departed brokers are silent.
 #[derive(Default)]
 pub struct DepartedBrokers {
-    known: Mutex<BTreeMap<BrokerId, Known>>,
+    known: Mutex<BTreeMap<BrokerId, KnownBroker>>,
     /// How many times any broker has gone silent.
     silences: AtomicU64,
 }
@@ -49,14 +49,14 @@ impl Default for KnownSilences {
 }
 
 /// A broker that is live, or has left the cluster recently.
-struct Known {
+struct KnownBroker {
     broker: BrokerView,
     /// When the broker left the cluster; `None` while it is live.
     left: Option<Instant>,
     is_silent: bool,
 }
 
-impl Known {
+impl KnownBroker {
     fn is_expired(&self, now: Instant) -> bool {
         self.left.is_some_and(|left| left + LISTED_FOR <= now)
     }
@@ -90,7 +90,7 @@ impl DepartedBrokers {
     }
 
     /// Records the brokers of `view`, and returns the brokers that have just left.
-    fn update(&self, view: &View, now: Instant) -> Vec<(BrokerId, BrokerView)> {
+    fn update(&self, view: &ClusterView, now: Instant) -> Vec<(BrokerId, BrokerView)> {
         let mut known = self.known.lock();
         known.retain(|_, one| !one.is_expired(now));
 
@@ -104,7 +104,7 @@ impl DepartedBrokers {
 
         for (id, broker) in &view.brokers {
             if known.get(id).is_none_or(|one| one.left.is_some() || one.broker != *broker) {
-                known.insert(*id, Known { broker: broker.clone(), left: None, is_silent: false });
+                known.insert(*id, KnownBroker { broker: broker.clone(), left: None, is_silent: false });
             }
         }
         left
@@ -143,7 +143,7 @@ impl DepartedBrokers {
 
     /// The recently departed brokers, each with whether it is silent. Omits a broker whose address a live
     /// broker has taken over.
-    pub(super) fn missing_from(&self, view: &View, now: Instant) -> Vec<(BrokerId, BrokerView, bool)> {
+    pub(super) fn missing_from(&self, view: &ClusterView, now: Instant) -> Vec<(BrokerId, BrokerView, bool)> {
         let is_replaced = |old: &BrokerView| {
             view.brokers.values().any(|live| (&live.host, live.port) == (&old.host, old.port))
         };

@@ -14,7 +14,7 @@ use loggos_protocol::kafka::messages::describe_cluster_response::DescribeCluster
 use loggos_protocol::kafka::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use loggos_protocol::tiering::{self, Tagged, TierQuery};
 
-use super::guard::{Check, Verdict, restrict};
+use super::guard::{AuthorizationResult, RequestAuthorizer, restrict};
 use super::results::WithError;
 use super::{RequestContext, admin_timeout, names, operations};
 use crate::facts::query::MayDescribe;
@@ -28,8 +28,8 @@ const BROKERS: i8 = 1;
 /// handler omits the statistics and schemas that the client may not describe.
 pub(super) fn guard(
     request: &DescribeClusterRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeClusterResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DescribeClusterResponse> {
     let query = tier_query(request).unwrap_or_default();
     let needed = [
         (query.upload || !query.fence.is_empty()).then_some(Operation::ClusterAction),
@@ -38,11 +38,11 @@ pub(super) fn guard(
     if let Some(denial) =
         needed.into_iter().flatten().find_map(|needed| check.deny(needed, Resource::CLUSTER))
     {
-        return Verdict::Deny(DescribeClusterResponse::failed(denial));
+        return AuthorizationResult::Deny(DescribeClusterResponse::failed(denial));
     }
 
     let is_inspection = request.unknown_tagged_fields.contains_key(&facts::EXTRA_TAG);
-    Verdict::amend(move |response: &mut DescribeClusterResponse, access| {
+    AuthorizationResult::amend(move |response: &mut DescribeClusterResponse, access| {
         let operations = &mut response.cluster_authorized_operations;
         restrict(operations, access, Resource::CLUSTER);
 

@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::describe_configs_response::{
 };
 use loggos_protocol::kafka::messages::{DescribeConfigsRequest, DescribeConfigsResponse};
 
-use super::guard::{Check, Verdict, take_denied};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::results::WithError;
 use super::{LocalEndpoint, RequestContext, broker_loggers, names, no_topic};
 use crate::config::{
@@ -39,8 +39,8 @@ const LOGGER_SOURCE: i8 = 6;
 
 pub(super) fn guard(
     request: &mut DescribeConfigsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeConfigsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DescribeConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
         let kind = resource.resource_type;
         let name = &resource.resource_name;
@@ -48,7 +48,7 @@ pub(super) fn guard(
         let result = DescribeConfigsResult::failed(denial);
         Some(result.with_resource_type(kind).with_resource_name(name.clone()))
     });
-    Verdict::append(denied, |response| &mut response.results)
+    AuthorizationResult::append(denied, |response| &mut response.results)
 }
 
 pub(super) async fn handle(

@@ -13,10 +13,10 @@ use loggos_protocol::kafka::messages::describe_groups_response::{DescribedGroup,
 use loggos_protocol::kafka::messages::{DescribeGroupsRequest, DescribeGroupsResponse};
 use loggos_protocol::tiering::Tagged;
 
-use super::guard::{Check, Verdict, restrict, take_denied};
+use super::guard::{AuthorizationResult, RequestAuthorizer, restrict, take_denied};
 use super::{RequestContext, names, operations};
-use crate::group::classic::state::{ClassicState, Phase};
-use crate::group::machine::Machine;
+use crate::group::classic::state::{ClassicPhase, ClassicState};
+use crate::group::machine::GroupStateMachine;
 
 /// The first version with `group_instance_id`.
 const STATIC_MEMBERS: i16 = 4;
@@ -25,13 +25,13 @@ const NOT_FOUND: i16 = 6;
 
 pub(super) fn guard(
     request: &mut DescribeGroupsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeGroupsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DescribeGroupsResponse> {
     let denied = take_denied(&mut request.groups, |group| {
         let code = check.deny(Describe, Resource::group(group))?.code;
         Some(DescribedGroup::default().with_group_id(group.clone()).with_error_code(code))
     });
-    Verdict::amend(move |response: &mut DescribeGroupsResponse, access| {
+    AuthorizationResult::amend(move |response: &mut DescribeGroupsResponse, access| {
         for group in &mut response.groups {
             restrict(&mut group.authorized_operations, access, Resource::group(&group.group_id));
         }
@@ -62,8 +62,10 @@ pub(super) async fn handle(
         let group = DescribedGroup::default().with_authorized_operations(authorized);
         let described = match context.groups.describe(&GroupId::new(id.0.as_str())).await {
             Ok(found) => match found.machine {
-                Machine::Classic(state) if found.exists => describe(group, &state, version),
-                Machine::Classic(_) => not_found(group, version, format!("Group {} not found.", id.0)),
+                GroupStateMachine::Classic(state) if found.exists => describe(group, &state, version),
+                GroupStateMachine::Classic(_) => {
+                    not_found(group, version, format!("Group {} not found.", id.0))
+                }
                 _ => not_found(group, version, format!("Group {} is not a classic group.", id.0)),
             },
             Err(code) => group.with_error_code(code.raw()),
@@ -101,7 +103,7 @@ fn not_found(group: DescribedGroup, version: i16, message: String) -> DescribedG
 }
 
 fn describe(group: DescribedGroup, state: &ClassicState, version: i16) -> DescribedGroup {
-    let is_stable = state.phase() == Phase::Stable;
+    let is_stable = state.phase() == ClassicPhase::Stable;
     let protocol = if is_stable { state.protocol().unwrap_or_default().to_owned() } else { String::new() };
     let members = state.members().map(|member| {
         let mut described = DescribedGroupMember::default()

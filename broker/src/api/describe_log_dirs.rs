@@ -17,9 +17,9 @@ use loggos_protocol::kafka::messages::describe_log_dirs_response::{
 use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use loggos_protocol::kafka::strays::TAG as STRAYS_TAG;
 
-use super::{Context, RequestContext, names, strays};
+use super::{BrokerContext, RequestContext, names, strays};
 use crate::log::Log;
-use crate::log_dirs::{Directory, name_of, severity};
+use crate::log_dirs::{OnlineDirectory, name_of, severity};
 
 /// The partitions that a request names; `None` for all.
 type Selection = Option<BTreeMap<TopicName, BTreeSet<PartitionId>>>;
@@ -90,7 +90,7 @@ fn selection_of(request: &DescribeLogDirsRequest) -> Selection {
 
 /// Moves the selected logs to the front of the deferred log recovery, because an election waits for their log
 /// end offsets.
-fn request_recovery(context: &Context, selection: &Selection) {
+fn request_recovery(context: &BrokerContext, selection: &Selection) {
     let view = context.table.view();
     for (name, ids) in selection.iter().flatten() {
         let Some(topic) = view.topics.get(name) else { continue };
@@ -102,7 +102,7 @@ fn request_recovery(context: &Context, selection: &Selection) {
 
 /// Reports the selected replicas that have no log as empty. A broker creates no log for a partition while the
 /// partition waits for the broker's former log directory to return.
-fn without_logs(context: &Context, selection: &Selection) -> Vec<DescribeLogDirsTopic> {
+fn without_logs(context: &BrokerContext, selection: &Selection) -> Vec<DescribeLogDirsTopic> {
     let view = context.table.view();
     let mut topics = Vec::new();
     for (name, ids) in selection.iter().flatten() {
@@ -130,10 +130,10 @@ fn without_logs(context: &Context, selection: &Selection) -> Vec<DescribeLogDirs
 }
 
 fn describe(
-    context: &Context,
+    context: &BrokerContext,
     request: &DescribeLogDirsRequest,
     selection: &Selection,
-    dir: &Directory,
+    dir: &OnlineDirectory,
 ) -> DescribeLogDirsResult {
     let is_requested = |name: &TopicName, partition: PartitionId| match selection {
         None => true,
@@ -219,7 +219,7 @@ fn end_of(log: &Log) -> LogEnd {
     end
 }
 
-fn missing_offsets(context: &Context) -> Vec<MissingOffsets> {
+fn missing_offsets(context: &BrokerContext) -> Vec<MissingOffsets> {
     let mut missing = Vec::new();
     for partition in context.table.responsive() {
         let holes = partition.log().integrity().holes().into_iter();

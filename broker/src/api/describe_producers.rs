@@ -6,8 +6,8 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::describe_producers_response::{self, PartitionResponse, TopicResponse};
 use loggos_protocol::kafka::messages::{DescribeProducersRequest, DescribeProducersResponse};
 
-use super::guard::{Check, Verdict, take_denied};
-use super::replicas::Topic;
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
+use super::replicas::RequestedTopicRef;
 use super::results::WithPartitions;
 use super::{RequestContext, names};
 use crate::log::ProducerState;
@@ -15,13 +15,13 @@ use crate::offsets_topic;
 
 pub(super) fn guard(
     request: &mut DescribeProducersRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeProducersResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DescribeProducersResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Read, &topic.name)?;
         Some(TopicResponse::denied(&topic.name, &topic.partition_indexes, &denial))
     });
-    Verdict::append(denied, |response| &mut response.topics)
+    AuthorizationResult::append(denied, |response| &mut response.topics)
 }
 
 pub(super) fn handle(
@@ -34,7 +34,7 @@ pub(super) fn handle(
         topic.partition_indexes.dedup();
         let partitions = topic.partition_indexes.iter().map(|index| {
             let response = PartitionResponse::default().with_partition_index(*index);
-            match context.replica(Topic::Name(&name), PartitionId::new(*index)) {
+            match context.replica(RequestedTopicRef::Name(&name), PartitionId::new(*index)) {
                 Ok(partition) => response.with_active_producers(
                     partition.log().producers().states().map(|(id, state)| describe(*id, state)).collect(),
                 ),

@@ -18,24 +18,24 @@ use loggos_protocol::kafka::messages::{
     self, DescribeShareGroupOffsetsRequest, DescribeShareGroupOffsetsResponse,
 };
 
-use super::guard::{Check, Verdict, take_denied};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::results::{WithError, WithPartitions};
 use crate::share_delivery::states;
 
 use super::{RequestContext, names};
 use crate::group::assignor::TopicIdPartition;
-use crate::group::event::Rejection;
+use crate::group::event::GroupRejection;
 use crate::group::ownership::table::code_of;
-use crate::metadata::View;
-use crate::transaction::Peers;
+use crate::metadata::ClusterView;
+use crate::transaction::BrokerConnectionPool;
 
 /// The first version with the lag.
 const LAG: i16 = 1;
 
 pub(super) fn guard(
     request: &mut DescribeShareGroupOffsetsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeShareGroupOffsetsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DescribeShareGroupOffsetsResponse> {
     let denied_groups = take_denied(&mut request.groups, |group| {
         let denial = check.deny(Describe, Resource::group(&group.group_id))?;
         Some(GroupResult::default().with_group_id(group.group_id.clone()).with_error(denial))
@@ -50,7 +50,7 @@ pub(super) fn guard(
         }));
     }
 
-    Verdict::amend(move |response: &mut DescribeShareGroupOffsetsResponse, access| {
+    AuthorizationResult::amend(move |response: &mut DescribeShareGroupOffsetsResponse, access| {
         // The handler returns the groups in the request's order.
         for (group, denied) in response.groups.iter_mut().zip(denied_topics) {
             // A request that names no topics returns all topics of the group, which were not authorized
@@ -66,7 +66,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: DescribeShareGroupOffsetsRequest,
 ) -> DescribeShareGroupOffsetsResponse {
-    let peers = Peers::new(context.dialer.clone(), context.metadata.clone());
+    let peers = BrokerConnectionPool::new(context.dialer.clone(), context.metadata.clone());
     let mut groups = Vec::with_capacity(request.groups.len());
     for group in request.groups {
         let result = GroupResult::default().with_group_id(group.group_id.clone());
@@ -80,9 +80,9 @@ pub(super) async fn handle(
 
 async fn describe(
     context: &RequestContext,
-    peers: &Peers,
+    peers: &BrokerConnectionPool,
     group: RequestedGroup,
-) -> Result<Vec<TopicResult>, Rejection> {
+) -> Result<Vec<TopicResult>, GroupRejection> {
     let mut paths = context.groups.share_partitions(&GroupId::new(group.group_id.as_str())).await?;
     let view = context.metadata.view();
     let topics = requested(group, &view, &paths);
@@ -130,7 +130,7 @@ async fn describe(
 /// registry.
 fn requested(
     group: RequestedGroup,
-    view: &View,
+    view: &ClusterView,
     paths: &BTreeMap<TopicIdPartition, String>,
 ) -> Vec<(messages::TopicName, TopicId, Vec<i32>)> {
     let Some(topics) = group.topics else {

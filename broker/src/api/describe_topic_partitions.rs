@@ -11,9 +11,9 @@ use loggos_protocol::kafka::messages::describe_topic_partitions_response::{
 };
 use loggos_protocol::kafka::messages::{DescribeTopicPartitionsRequest, DescribeTopicPartitionsResponse};
 
-use super::guard::{Check, Verdict, restrict};
+use super::guard::{AuthorizationResult, RequestAuthorizer, restrict};
 use super::{RequestContext, metadata, names, operations};
-use crate::metadata::{PartitionView, View};
+use crate::metadata::{ClusterView, PartitionView};
 use crate::offsets_topic;
 
 /// The most partitions in one response: Kafka's default for `max.request.partition.size.limit`.
@@ -23,12 +23,12 @@ const PAGE_MAX: i32 = 2000;
 /// become its cursor.
 pub(super) fn guard(
     request: &DescribeTopicPartitionsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeTopicPartitionsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DescribeTopicPartitionsResponse> {
     for topic in &request.topics {
         check.deny_topic(Describe, &topic.name);
     }
-    Verdict::amend(|response: &mut DescribeTopicPartitionsResponse, access| {
+    AuthorizationResult::amend(|response: &mut DescribeTopicPartitionsResponse, access| {
         for topic in &mut response.topics {
             let Some(name) = &topic.name else { continue };
             restrict(&mut topic.topic_authorized_operations, access, Resource::topic(name));
@@ -107,7 +107,7 @@ fn partition(
     topic: TopicId,
     id: PartitionId,
     found: &PartitionView,
-    view: &View,
+    view: &ClusterView,
 ) -> DescribeTopicPartitionsResponsePartition {
     let mut described = metadata::partition(topic, id, found, view);
     let is_offline = found.leader == BrokerId::NONE;

@@ -7,21 +7,21 @@ use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::messages::describe_transactions_response::{TopicData, TransactionState};
 use loggos_protocol::kafka::messages::{self, DescribeTransactionsRequest, DescribeTransactionsResponse};
 
-use super::guard::{Check, Verdict, take_denied};
-use super::{Context, RequestContext, names};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
+use super::{BrokerContext, RequestContext, names};
 
 /// How many transactional ids are looked up concurrently.
 const CONCURRENCY: usize = 256;
 
 pub(super) fn guard(
     request: &mut DescribeTransactionsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<DescribeTransactionsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<DescribeTransactionsResponse> {
     let denied = take_denied(&mut request.transactional_ids, |id| {
         let code = check.deny(Describe, Resource::transactional_id(id))?.code;
         Some(TransactionState::default().with_transactional_id(id.clone()).with_error_code(code))
     });
-    Verdict::amend(move |response: &mut DescribeTransactionsResponse, access| {
+    AuthorizationResult::amend(move |response: &mut DescribeTransactionsResponse, access| {
         for state in &mut response.transaction_states {
             state.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.topic)));
         }
@@ -38,7 +38,7 @@ pub(super) async fn handle(
         .with_transaction_states(states.buffered(CONCURRENCY).collect().await)
 }
 
-async fn describe(context: &Context, id: messages::TransactionalId) -> TransactionState {
+async fn describe(context: &BrokerContext, id: messages::TransactionalId) -> TransactionState {
     let found = context.transactions.describe(TransactionalId::new(id.as_str())).await;
     let state = TransactionState::default().with_transactional_id(id);
     let record = match found {

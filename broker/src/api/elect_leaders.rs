@@ -10,18 +10,21 @@ use loggos_protocol::kafka::messages::elect_leaders_response::{PartitionResult, 
 use loggos_protocol::kafka::messages::{ElectLeadersRequest, ElectLeadersResponse};
 use tokio::time::Instant;
 
-use super::audit::{Audited, failure, topic_failures};
-use super::guard::{Check, Verdict};
+use super::audit::{AuditedRequest, failure, topic_failures};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::{WithError, WithPartitions};
 use super::{RequestContext, admin_timeout, names};
 use crate::controller::TopicPartition;
-use crate::transaction::Peers;
+use crate::transaction::BrokerConnectionPool;
 
 /// Kafka's election types.
 const PREFERRED: i8 = 0;
 const UNCLEAN: i8 = 1;
 
-pub(super) fn guard(request: &ElectLeadersRequest, check: &mut Check<'_>) -> Verdict<ElectLeadersResponse> {
+pub(super) fn guard(
+    request: &ElectLeadersRequest,
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ElectLeadersResponse> {
     let has_code = check.version > 0;
     check.whole(Alter, Resource::CLUSTER, |denial| {
         let topics = request.topic_partitions.iter().flatten();
@@ -33,7 +36,7 @@ pub(super) fn guard(request: &ElectLeadersRequest, check: &mut Check<'_>) -> Ver
     })
 }
 
-impl Audited for ElectLeadersRequest {
+impl AuditedRequest for ElectLeadersRequest {
     fn actions(&self) -> Vec<String> {
         let kind = if self.election_type == 0 { "preferred" } else { "unclean" };
         let Some(topics) = &self.topic_partitions else {
@@ -66,7 +69,7 @@ pub(super) async fn handle(context: &RequestContext, request: ElectLeadersReques
         topic_partition.collect()
     });
     let deadline = Instant::now() + admin_timeout(request.timeout_ms);
-    let peers = Peers::new(context.dialer.clone(), context.metadata.clone());
+    let peers = BrokerConnectionPool::new(context.dialer.clone(), context.metadata.clone());
     let outcomes = context.admin.elect_leaders(requested.as_deref(), kind == UNCLEAN, &peers, deadline).await;
 
     let mut topics: BTreeMap<_, Vec<PartitionResult>> = BTreeMap::new();

@@ -3,7 +3,7 @@
 use loggos_protocol::kafka::messages::{self, EndTxnRequest, EndTxnResponse};
 
 use super::RequestContext;
-use crate::transaction::machine::{Operation, Protocol};
+use crate::transaction::machine::{TransactionOperation, TransactionVersion};
 use crate::transaction::{Outcome, Producer};
 
 /// The first request version whose clients know the error `PRODUCER_FENCED`.
@@ -12,12 +12,13 @@ const FENCED: i16 = 2;
 const BUMPS_EPOCH: i16 = 5;
 
 pub(super) async fn handle(context: &RequestContext, request: EndTxnRequest) -> EndTxnResponse {
-    let protocol = if context.version() >= BUMPS_EPOCH { Protocol::V2 } else { Protocol::V1 };
+    let protocol =
+        if context.version() >= BUMPS_EPOCH { TransactionVersion::V2 } else { TransactionVersion::V1 };
     let producer = Producer::new(request.producer_id.0, request.producer_epoch);
-    let end = Operation::End(producer, Outcome::of(request.committed), protocol);
+    let end = TransactionOperation::End(producer, Outcome::of(request.committed), protocol);
     let response = EndTxnResponse::default();
     match context.call_transaction_coordinator(&request.transactional_id, end, FENCED).await {
-        Ok(next) if protocol == Protocol::V2 => response
+        Ok(next) if protocol == TransactionVersion::V2 => response
             .with_producer_id(messages::ProducerId(next.id.raw()))
             .with_producer_epoch(next.epoch.raw()),
         Ok(_) => response,

@@ -3,7 +3,7 @@
 use loggos_protocol::kafka::messages;
 
 /// A request whose entries can be counted, to enforce the limit on entries.
-pub(super) trait Counted {
+pub(super) trait CountableRequest {
     fn entries(&self) -> usize;
 }
 
@@ -30,8 +30,8 @@ impl<T> List for Option<Vec<T>> {
     }
 }
 
-/// Implements [`Counted`] from the field paths of a request's arrays. An item with nested arrays counts as
-/// the number of its innermost items, but at least as 1.
+/// Implements [`CountableRequest`] from the field paths of a request's arrays. An item with nested arrays
+/// counts as the number of its innermost items, but at least as 1.
 macro_rules! counted {
     (@count $owner:ident . $list:ident) => {
         $owner.$list.items().len()
@@ -40,7 +40,7 @@ macro_rules! counted {
         $owner.$list.items().iter().map(|item| counted!(@count item $(. $inner)+).max(1)).sum::<usize>()
     };
     ($($request:ident: [$($($list:ident).+),*];)+) => {
-        $(impl Counted for messages::$request {
+        $(impl CountableRequest for messages::$request {
             fn entries(&self) -> usize {
                 let counts: &[usize] = &[$(counted!(@count self $(. $list)+)),*];
                 counts.iter().sum()

@@ -9,9 +9,9 @@
 use loggos_budget::{Budget, Lane};
 use loggos_protocol::kafka::{ApiKey, Request};
 
-use super::Context;
-use super::lease::Lease;
-use crate::security::{Access, Principal};
+use super::BrokerContext;
+use super::lease::MemoryLease;
+use crate::security::{ClientAccess, Principal};
 
 /// How often a request may name each partition of the cluster. A fetch can both add and forget partitions.
 const ENTRIES_PER_PARTITION: usize = 2;
@@ -39,12 +39,12 @@ pub(super) enum EntryLimit {
     /// Only the decoder's own bounds apply.
     None,
     WithoutRoom(usize),
-    WithRoom(usize, Lease),
+    WithRoom(usize, MemoryLease),
 }
 
 impl EntryLimit {
     #[inline]
-    pub(super) fn of(broker: &Context, access: &Access, request: &Request) -> Self {
+    pub(super) fn of(broker: &BrokerContext, access: &ClientAccess, request: &Request) -> Self {
         // An entry takes at least a byte, so a small request can't exceed the limit. Servers of the cluster
         // are exempt, because they may know of new partitions before this broker does.
         if request.body.len() <= SPARE_ENTRIES || *access.principal() == Principal::Server {
@@ -71,12 +71,12 @@ impl EntryLimit {
         let spare = if is_fetch { SPARE_FETCH_ENTRIES_WITH_ROOM } else { SPARE_ENTRIES_WITH_ROOM };
         let entries = (request.body.len() / ENTRY_WIRE_BYTES).min(spare);
         let permit = Budget::of_process().acquire(Lane::Entries, entries * ENTRY_COST_BYTES).await;
-        *self = Self::WithRoom(limit - SPARE_ENTRIES + spare, Lease::of(permit));
+        *self = Self::WithRoom(limit - SPARE_ENTRIES + spare, MemoryLease::of(permit));
         Ok(())
     }
 
     /// The memory that was reserved for the request's entries, if any.
-    pub(super) fn into_room(self) -> Option<Lease> {
+    pub(super) fn into_room(self) -> Option<MemoryLease> {
         match self {
             Self::None | Self::WithoutRoom(_) => None,
             Self::WithRoom(_, room) => Some(room),

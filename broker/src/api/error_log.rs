@@ -5,7 +5,7 @@ use std::fmt::Display;
 use loggos_protocol::kafka::ErrorCode;
 
 use super::RequestContext;
-use crate::rejection_log::{self, Kind, Reason};
+use crate::rejection_log::{self, ClientRejection, RejectionKind};
 
 /// The most characters of a description that are logged, because clients choose the names in it.
 const DESCRIPTION_MAX: usize = 600;
@@ -25,7 +25,7 @@ impl RequestContext {
         rejection_log::report(
             self.connection.peer,
             self.header.client_id.as_deref(),
-            &Reason::new(Kind::ErrorCode(code.raw()), what, remedy),
+            &ClientRejection::new(RejectionKind::ErrorCode(code.raw()), what, remedy),
         );
     }
 }

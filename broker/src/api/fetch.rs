@@ -8,19 +8,22 @@ use loggos_protocol::kafka::corruption::REPAIR_TAG;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 use tokio::time::Instant;
 
-use super::fetch_request::{DEBUGGING_REPLICA, Fetch};
+use super::fetch_request::{DEBUGGING_REPLICA, FetchContext};
 use super::fetch_session::TOPIC_IDS;
-use super::guard::{Check, Verdict};
-use super::{Call, EarlyExit, Progress, fetch_consumer, fetch_follower};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
+use super::{EarlyExit, HandlerResult, RequestAttempt, fetch_consumer, fetch_follower};
 use crate::partition::FetchOrigin;
-use crate::security::Throttle;
+use crate::security::ConnectionThrottle;
 
 /// Only logs denials. A fetch session outlives the request that names its topics, so authorization is
 /// enforced at each read.
-pub(super) fn guard(request: &FetchRequest, check: &mut Check<'_>) -> Verdict<FetchResponse> {
+pub(super) fn guard(
+    request: &FetchRequest,
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<FetchResponse> {
     if request.replica_id.0 >= 0 || request.replica_state.replica_id.0 >= 0 {
         check.deny(ClusterAction, Resource::CLUSTER);
-        return Verdict::Pass;
+        return AuthorizationResult::Pass;
     }
 
     for topic in &request.topics {
@@ -30,26 +33,26 @@ pub(super) fn guard(request: &FetchRequest, check: &mut Check<'_>) -> Verdict<Fe
             check.deny_topic(Read, name.as_str());
         }
     }
-    Verdict::Pass
+    AuthorizationResult::Pass
 }
 
-pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
     let arrived = Instant::now();
     let (body, _) = call.admit::<FetchRequest>()?;
     let mut context = call.context.clone();
     let origin = origin_of(&context.header, &body);
     if !origin.is_consumer() {
-        context.throttle = Throttle::default();
+        context.throttle = ConnectionThrottle::default();
     }
 
-    let fetch = Fetch { context, body, origin, arrived };
+    let fetch = FetchContext { context, body, origin, arrived };
     Ok(match origin {
         FetchOrigin::Follower(follower, _) => fetch_follower::begin(fetch, follower),
         _ => fetch_consumer::begin(fetch),
     })
 }
 
-/// Who the request claims to be from. `Fetch::session` refuses a client that poses as a broker.
+/// Who the request claims to be from. `FetchContext::session` refuses a client that poses as a broker.
 fn origin_of(header: &RequestHeader, body: &FetchRequest) -> FetchOrigin {
     // Version 15 moved the replica id into `replica_state`, and added the broker epoch (KIP-903).
     let (id, epoch) = if header.version >= 15 {

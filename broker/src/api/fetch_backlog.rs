@@ -11,9 +11,9 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::fetch_pacing::Pacer;
-use super::fetch_session::{PartitionKey, Session};
-use crate::log::{DirectRead, LogSlice, Prefetched, ReadAhead};
+use super::fetch_pacing::FetchPacer;
+use super::fetch_session::{CachedFetchSession, FetchPartitionKey};
+use crate::log::{DirectRead, LogSlice, PrefetchedBatches, ReadAhead};
 
 loggos_metrics::declare! {
     PACED_FETCHES: Counter(Count) = "loggos_broker_paced_fetches_total",
@@ -31,27 +31,27 @@ const READ_AHEADS: u32 = 2;
 const HOLD: Duration = Duration::from_secs(2);
 
 /// A read-ahead by direct I/O that is running, or has finished and waits for the consumer's next fetch.
-struct Pending {
+struct PendingDirectRead {
     fetched: oneshot::Sender<()>,
-    task: JoinHandle<Option<Prefetched>>,
+    task: JoinHandle<Option<PrefetchedBatches>>,
 }
 
 /// A connection's state for serving a consumer that is behind: pacing, partition rotation and read-aheads.
-pub(super) struct Backlog {
-    pacer: Mutex<Pacer>,
+pub(super) struct ConsumerBacklog {
+    pacer: Mutex<FetchPacer>,
     /// The partition that filled the last response, after which the next response starts. It is kept here
     /// because the consumer may have no fetch session.
-    filled_by: Mutex<Option<PartitionKey>>,
+    filled_by: Mutex<Option<FetchPartitionKey>>,
     /// Limits the concurrent read-aheads per device, so that a slow disk doesn't delay partitions on other
     /// disks.
     read_aheads: Mutex<BTreeMap<Option<u64>, Arc<Semaphore>>>,
-    direct_reads: Mutex<BTreeMap<PartitionKey, Pending>>,
+    direct_reads: Mutex<BTreeMap<FetchPartitionKey, PendingDirectRead>>,
 }
 
-impl Backlog {
+impl ConsumerBacklog {
     pub(super) fn new(round_trip: Option<Duration>) -> Self {
         Self {
-            pacer: Mutex::new(Pacer::new(round_trip)),
+            pacer: Mutex::new(FetchPacer::new(round_trip)),
             filled_by: Mutex::default(),
             read_aheads: Mutex::default(),
             direct_reads: Mutex::default(),
@@ -62,7 +62,7 @@ impl Backlog {
     /// `overtaken` completes. Returns the response size at which no further partition is added.
     pub(super) async fn begin(
         &self,
-        session: &mut Session,
+        session: &mut CachedFetchSession,
         max_bytes: usize,
         arrived: Instant,
         wait: Duration,
@@ -87,7 +87,7 @@ impl Backlog {
     }
 
     /// Records a response with `bytes` of records, for pacing and for the rotation of partitions.
-    pub(super) fn finish(&self, session: &mut Session, bytes: usize) {
+    pub(super) fn finish(&self, session: &mut CachedFetchSession, bytes: usize) {
         let filled_by = session.filled_by.take();
         match filled_by {
             Some(_) => self.pacer.lock().on_backlog(Instant::now().into_std(), bytes),
@@ -110,7 +110,7 @@ impl Backlog {
         }
     }
 
-    pub(super) fn begin_direct_read(&self, key: PartitionKey, read: DirectRead) {
+    pub(super) fn begin_direct_read(&self, key: FetchPartitionKey, read: DirectRead) {
         let (fetched, is_fetched) = oneshot::channel();
         let reading = loggos_scheduler::spawn_reading(read.device(), move || read.run());
         let task = tokio::spawn(async move {
@@ -120,12 +120,12 @@ impl Backlog {
 
         let mut reads = self.direct_reads.lock();
         reads.retain(|_, pending| !pending.task.is_finished());
-        reads.insert(key, Pending { fetched, task });
+        reads.insert(key, PendingDirectRead { fetched, task });
     }
 
     /// Waits for the partition's direct read-ahead, if one was started, and attaches the bytes to `slice`.
-    pub(super) async fn finish_direct_read(&self, key: &PartitionKey, slice: &mut LogSlice) {
-        let Some(Pending { fetched, task }) = self.direct_reads.lock().remove(key) else { return };
+    pub(super) async fn finish_direct_read(&self, key: &FetchPartitionKey, slice: &mut LogSlice) {
+        let Some(PendingDirectRead { fetched, task }) = self.direct_reads.lock().remove(key) else { return };
         if fetched.send(()).is_ok()
             && let Ok(Some(prefetched)) = task.await
         {
@@ -154,7 +154,7 @@ mod tests {
 
     #[test]
     fn a_hung_read_ahead_delays_only_its_own_device() {
-        let backlog = Backlog::new(None);
+        let backlog = ConsumerBacklog::new(None);
         let [hung, healthy] = [1, 2].map(Device::numbered);
         let _reading = backlog.permits(hung).try_acquire_owned().expect("a free permit");
 

@@ -8,13 +8,14 @@ use loggos_protocol::acl::Resource;
 use loggos_protocol::ids::TopicId;
 use loggos_protocol::quota::QuotaType;
 
-use super::fetch_overtaking::Position;
+use super::fetch_overtaking::FetchArrivalOrder;
 use super::fetch_read::{collect, look_up, verify_slices};
-use super::fetch_request::{Fetch, FetchError, count_traffic};
+use super::fetch_request::{FetchContext, FetchError, count_traffic};
 use super::fetch_result::keep_whole_batches;
-use super::fetch_session::Session;
+use super::fetch_session::CachedFetchSession;
 use super::{
-    Outcome, Progress, READ_COMMITTED, RequestContext, Source, fetch_redirect, stale_clients, throttling,
+    HandlerResult, READ_COMMITTED, RequestContext, RequestSource, ResponseAction, fetch_redirect,
+    stale_clients, throttling,
 };
 use crate::log::LogSlice;
 use crate::offsets_topic;
@@ -22,16 +23,16 @@ use crate::offsets_topic;
 /// The highest Fetch version of kafka-go's reader, which can't parse two empty batches in a row.
 const KAFKA_GO: i16 = 10;
 
-pub(super) fn begin(fetch: Fetch) -> Progress {
+pub(super) fn begin(fetch: FetchContext) -> HandlerResult {
     let position = fetch.context.connection.overtaking.position();
 
-    Progress::pending(async move {
+    HandlerResult::pending(async move {
         let outcome = handle(&fetch, position).await.unwrap_or_else(|error| fetch.fail(&error));
         throttling::stamp_fetch(&fetch.context.throttle, &fetch.context.header, outcome)
     })
 }
 
-async fn handle(fetch: &Fetch, position: Position) -> Result<Outcome, FetchError> {
+async fn handle(fetch: &FetchContext, position: FetchArrivalOrder) -> Result<ResponseAction, FetchError> {
     let context = &fetch.context;
     let arrived = fetch.arrived;
     let wait = fetch.max_wait();
@@ -77,7 +78,7 @@ async fn handle(fetch: &Fetch, position: Position) -> Result<Outcome, FetchError
 
     if has_quota {
         let bytes = keep_whole_batches(&session, &mut results);
-        if context.source == Source::Client {
+        if context.source == RequestSource::Client {
             throttle.charge(QuotaType::Fetch, bytes as f64);
         }
     } else if is_paced {
@@ -92,7 +93,7 @@ async fn handle(fetch: &Fetch, position: Position) -> Result<Outcome, FetchError
 }
 
 /// Whether the session has `__consumer_offsets`, and the client may read it.
-fn reads_offsets_topic(context: &RequestContext, session: &Session) -> bool {
+fn reads_offsets_topic(context: &RequestContext, session: &CachedFetchSession) -> bool {
     use offsets_topic::{ID, NAME, PARTITION, TOPIC};
     // A session names its topics either by name or by id, and its first key shows which.
     let key = match session.first() {

@@ -5,23 +5,23 @@ use std::collections::BTreeMap;
 use loggos_protocol::ids::BrokerId;
 use tokio::time::Instant;
 
-use super::fetch_read::{Limits, collect, verify_slices};
-use super::fetch_request::{Fetch, FetchError, count_traffic};
+use super::fetch_read::{FetchParams, collect, verify_slices};
+use super::fetch_request::{FetchContext, FetchError, count_traffic};
 use super::fetch_result::{FetchResult, keep_whole_batches};
-use super::fetch_session::{PartitionKey, Session};
-use super::{Outcome, Progress, RequestContext, fetch_pipeline, stale_clients};
+use super::fetch_session::{CachedFetchSession, FetchPartitionKey};
+use super::{HandlerResult, RequestContext, ResponseAction, fetch_pipeline, stale_clients};
 
 /// The most partitions with records in a response to a follower. The follower acknowledges nothing until it
 /// has written the whole response.
 const FOLLOWER_SLICES_MAX: usize = 1000;
 /// An idle follower sends about this many times fewer requests, so each of its requests runs this many rounds
-/// of `Session::recheck`.
+/// of `CachedFetchSession::recheck`.
 const IDLE_RECHECK_BATCHES: usize = 8;
 
-pub(super) fn begin(fetch: Fetch, follower: BrokerId) -> Progress {
+pub(super) fn begin(fetch: FetchContext, follower: BrokerId) -> HandlerResult {
     let arrival = fetch_pipeline::arrive(&fetch, follower);
 
-    Progress::pending(async move {
+    HandlerResult::pending(async move {
         let handled = match arrival {
             Ok(number) => handle(&fetch, follower, number).await,
             Err(code) => Err(FetchError::Refused(code)),
@@ -32,7 +32,7 @@ pub(super) fn begin(fetch: Fetch, follower: BrokerId) -> Progress {
 
 /// Builds the response once the connection's earlier fetches are answered. The request's flushed offsets and
 /// its confirmation of this leader were already applied on arrival.
-async fn handle(fetch: &Fetch, follower: BrokerId, number: u64) -> Result<Outcome, FetchError> {
+async fn handle(fetch: &FetchContext, follower: BrokerId, number: u64) -> Result<ResponseAction, FetchError> {
     let context = &fetch.context;
     let pipeline = &context.connection.fetch_pipeline;
     // The wait starts now, not on arrival. Otherwise all pipelined requests of a caught-up follower would
@@ -46,7 +46,7 @@ async fn handle(fetch: &Fetch, follower: BrokerId, number: u64) -> Result<Outcom
     }
 
     let max_bytes = pipeline.allowance(fetch.max_bytes());
-    let limits = Limits { enough_bytes: max_bytes, ..follower_limits(fetch, max_bytes) };
+    let limits = FetchParams { enough_bytes: max_bytes, ..follower_limits(fetch, max_bytes) };
     let mut results = if max_bytes == 0 {
         BTreeMap::new()
     } else {
@@ -68,11 +68,11 @@ async fn handle(fetch: &Fetch, follower: BrokerId, number: u64) -> Result<Outcom
 /// waiting until a partition changes or an empty response is due.
 async fn collect_pipelined(
     context: &RequestContext,
-    session: &mut Session,
-    limits: &Limits<'_>,
+    session: &mut CachedFetchSession,
+    limits: &FetchParams<'_>,
     deadline: Instant,
     number: u64,
-) -> BTreeMap<PartitionKey, FetchResult> {
+) -> BTreeMap<FetchPartitionKey, FetchResult> {
     let pipeline = &context.connection.fetch_pipeline;
     loop {
         let results = collect(context, session, limits, deadline, pipeline.overtaken(number)).await;
@@ -88,9 +88,9 @@ async fn collect_pipelined(
     }
 }
 
-fn follower_limits(fetch: &Fetch, max_bytes: usize) -> Limits<'_> {
+fn follower_limits(fetch: &FetchContext, max_bytes: usize) -> FetchParams<'_> {
     let limits = fetch.limits(max_bytes);
-    Limits {
+    FetchParams {
         max_slices: limits.max_slices.min(FOLLOWER_SLICES_MAX),
         // Followers need a new high watermark promptly only if they serve consumers, which requires racks.
         sends_high_watermark: fetch.context.has_rack(),

@@ -17,26 +17,26 @@ const INTERVAL_MIN: Duration = Duration::from_millis(50);
 
 /// A Fetch's position among a connection's requests: the number of non-Fetch requests received before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Position(u64);
+pub(super) struct FetchArrivalOrder(u64);
 
 /// Tracks a connection's non-Fetch requests, so that they can end the wait of an earlier Fetch.
 #[derive(Default)]
-pub(crate) struct Overtaking {
+pub(crate) struct FetchInterrupter {
     other_requests: AtomicU64,
     /// A single waker is enough, because a connection handles its fetches one after the other.
     waiting_fetch: AtomicWaker,
-    last: Mutex<Last>,
+    last: Mutex<LastInterruption>,
 }
 
 /// The last time that another request ended the wait of a Fetch.
 #[derive(Clone, Copy, Default)]
-struct Last {
+struct LastInterruption {
     /// Fetches before this position no longer wait.
-    before: Position,
+    before: FetchArrivalOrder,
     next_allowed_at: Option<Instant>,
 }
 
-impl Overtaking {
+impl FetchInterrupter {
     #[inline]
     pub(crate) fn note_request(&self, key: ApiKey) {
         if key != ApiKey::Fetch {
@@ -46,13 +46,13 @@ impl Overtaking {
     }
 
     /// The position of a Fetch that arrives now.
-    pub(super) fn position(&self) -> Position {
-        Position(self.other_requests.load(Ordering::Acquire))
+    pub(super) fn position(&self) -> FetchArrivalOrder {
+        FetchArrivalOrder(self.other_requests.load(Ordering::Acquire))
     }
 
     /// Completes when the Fetch at `position` should stop waiting, because another kind of request is queued
     /// behind it.
-    pub(super) async fn overtaken(&self, position: Position) {
+    pub(super) async fn overtaken(&self, position: FetchArrivalOrder) {
         let last = *self.last.lock();
         if position < last.before {
             return;
@@ -71,7 +71,7 @@ impl Overtaking {
             Box::pin(tokio::time::sleep_until(allowed_at)).await;
         }
         let next_allowed_at = Some(Instant::now() + INTERVAL_MIN);
-        *self.last.lock() = Last { before: self.position(), next_allowed_at };
+        *self.last.lock() = LastInterruption { before: self.position(), next_allowed_at };
     }
 }
 
@@ -83,7 +83,7 @@ mod tests {
 
     #[test]
     fn another_kind_of_request_ends_only_the_fetches_before_it() {
-        let overtaking = Overtaking::default();
+        let overtaking = FetchInterrupter::default();
         let earlier = overtaking.position();
         overtaking.note_request(ApiKey::Fetch);
         assert!(overtaking.overtaken(earlier).now_or_never().is_none());
@@ -101,7 +101,7 @@ mod tests {
     /// This time check can't be flaky: it asserts a lower bound, and load only makes the test slower.
     #[tokio::test]
     async fn waits_end_no_more_often_than_the_interval_allows() {
-        let overtaking = Overtaking::default();
+        let overtaking = FetchInterrupter::default();
         let began = Instant::now();
         for _ in 0..3 {
             let position = overtaking.position();

@@ -33,7 +33,7 @@ const SLACK: Duration = Duration::from_millis(5);
 
 /// Sizes and paces the Fetch responses of one consumer connection.
 #[derive(Debug)]
-pub(super) struct Pacer {
+pub(super) struct FetchPacer {
     round_trip: Duration,
     shortest_turnaround: Duration,
     turnarounds: u8,
@@ -60,7 +60,7 @@ struct Pace {
     unpaced: f64,
 }
 
-impl Pacer {
+impl FetchPacer {
     /// Without a known round trip, responses are never limited.
     pub(super) fn new(round_trip: Option<Duration>) -> Self {
         Self {
@@ -107,7 +107,7 @@ impl Pacer {
         (SMALL_BYTES * distance * distance).max(BYTES_PER_SECOND * self.round_trip.as_secs_f64()) as usize
     }
 
-    /// Notes a response that has reached [`Pacer::enough_bytes`].
+    /// Notes a response that has reached [`FetchPacer::enough_bytes`].
     pub(super) fn on_backlog(&mut self, now: Instant, bytes: usize) {
         let burst = self.burst.get_or_insert(Burst { first: now, last: now, bytes: 0, next_due: now });
         burst.last = now;
@@ -120,7 +120,7 @@ impl Pacer {
         }
     }
 
-    /// Records a response below [`Pacer::enough_bytes`], which means that the consumer has caught up.
+    /// Records a response below [`FetchPacer::enough_bytes`], which means that the consumer has caught up.
     pub(super) const fn on_caught_up(&mut self) {
         self.burst = None;
     }
@@ -183,7 +183,7 @@ mod tests {
 
     impl Consumer {
         /// The bytes that the simulated consumer processes in a minute.
-        fn bytes(self, mut pacer: Pacer) -> f64 {
+        fn bytes(self, mut pacer: FetchPacer) -> f64 {
             let began = Instant::now();
             let at = |seconds: f64| began + Duration::from_secs_f64(seconds);
             let mut now = 0.0;
@@ -224,7 +224,7 @@ mod tests {
 
         /// The ratio of the consumer's throughput with pacing to its throughput with unlimited responses.
         fn gain(self, tcp_round_trip: Duration) -> f64 {
-            self.bytes(Pacer::new(Some(tcp_round_trip))) / self.bytes(Pacer::new(None))
+            self.bytes(FetchPacer::new(Some(tcp_round_trip))) / self.bytes(FetchPacer::new(None))
         }
     }
 
@@ -234,7 +234,7 @@ mod tests {
             [(70e6, 50 * MIB), (90e6, 50 * MIB), (110e6, 50 * MIB), (50e6, 6 * MIB)]
         {
             let consumer = Consumer { processes, requested_bytes, ..QUEUEING };
-            let share = consumer.bytes(Pacer::new(Some(NEAR))) / 60.0 / processes;
+            let share = consumer.bytes(FetchPacer::new(Some(NEAR))) / 60.0 / processes;
             assert!(
                 share > 0.75 && consumer.gain(NEAR) > 1.4,
                 "{share}, {}: {consumer:?}",
@@ -276,7 +276,7 @@ mod tests {
 
     #[test]
     fn a_consumer_at_the_log_end_is_never_delayed() {
-        let mut pacer = Pacer::new(Some(NEAR));
+        let mut pacer = FetchPacer::new(Some(NEAR));
         let now = Instant::now();
         pacer.on_backlog(now, 10 * MIB);
         pacer.on_backlog(now + Duration::from_millis(100), 10 * MIB);

@@ -19,12 +19,12 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::RequestContext;
-use super::fetch_request::{Fetch, check_replica};
+use super::fetch_request::{FetchContext, check_replica};
 use super::fetch_result::{FetchResult, advance_cursors};
-use super::fetch_session::{PartitionKey, Session};
+use super::fetch_session::{CachedFetchSession, FetchPartitionKey};
 use crate::log::LogSlice;
 use crate::partition::arrival;
-use crate::partition::pipelining::{Header, Pipeline};
+use crate::partition::pipelining::{LeaderPipeline, PipelineHeader};
 
 /// The extra bytes that a producer's connection may have in flight while a follower has a long round trip,
 /// since acknowledgements then take longer.
@@ -52,19 +52,19 @@ impl FarFollowers {
 /// The state that the pipelined fetches of one connection share.
 #[derive(Default)]
 pub(super) struct FetchPipeline {
-    state: Mutex<Pipeline>,
+    state: Mutex<LeaderPipeline>,
     /// Signals a request that is urgent, or that ends the follower's idleness.
     wait_shortened: Notify,
 }
 
 /// The first phase of a follower's fetch, which applies its flushed offsets. Returns the request's sequence
 /// number on the connection.
-pub(super) fn arrive(fetch: &Fetch, follower: BrokerId) -> Result<u64, ErrorCode> {
-    let Fetch { context, body, origin, .. } = fetch;
+pub(super) fn arrive(fetch: &FetchContext, follower: BrokerId) -> Result<u64, ErrorCode> {
+    let FetchContext { context, body, origin, .. } = fetch;
     // Check the sender here too: the flushed offsets advance the high watermark, and are applied before
-    // `Fetch::session` does its check.
+    // `FetchContext::session` does its check.
     check_replica(context, *origin)?;
-    let header = Header::of(body).ok_or(ErrorCode::INVALID_REQUEST)?;
+    let header = PipelineHeader::of(body).ok_or(ErrorCode::INVALID_REQUEST)?;
 
     let number = context.connection.fetch_pipeline.arrive(context, follower, header);
     context.far_followers.set(follower, header.is_far);
@@ -74,7 +74,7 @@ pub(super) fn arrive(fetch: &Fetch, follower: BrokerId) -> Result<u64, ErrorCode
 }
 
 impl FetchPipeline {
-    fn arrive(&self, context: &RequestContext, follower: BrokerId, header: Header) -> u64 {
+    fn arrive(&self, context: &RequestContext, follower: BrokerId, header: PipelineHeader) -> u64 {
         let mut state = self.state.lock();
         let was_idle = state.is_idle();
         let number = arrival::note_request(&context.table, &mut state, follower, header);
@@ -124,7 +124,11 @@ impl FetchPipeline {
     }
 
     /// Counts a response against the allowance, and moves the session's cursors past it.
-    pub(super) fn respond(&self, session: &mut Session, results: &BTreeMap<PartitionKey, FetchResult>) {
+    pub(super) fn respond(
+        &self,
+        session: &mut CachedFetchSession,
+        results: &BTreeMap<FetchPartitionKey, FetchResult>,
+    ) {
         let slices = results.values().filter_map(|(result, _)| result.records.as_ref());
         self.state.lock().respond(slices.map(LogSlice::len).sum(), clock::moment());
 

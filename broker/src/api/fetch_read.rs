@@ -15,16 +15,18 @@ use loggos_protocol::kafka::fetch_response::FetchedPartition;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
-use super::fetch_backlog::Backlog;
+use super::fetch_backlog::ConsumerBacklog;
 use super::fetch_result::{
     FetchResult, has_more_than_offsets, offsets, result_of, select_for_response, without_records,
 };
-use super::fetch_session::{CachedPartition, FetchPartition, IdleOffsets, PartitionKey, Session, Token};
-use super::{Context, fetch_redirect};
+use super::fetch_session::{
+    CachedFetchSession, CachedPartition, FetchPartition, FetchPartitionKey, FetchSlotIndex, IdleOffsets,
+};
+use super::{BrokerContext, fetch_redirect};
 use crate::log::LogSlice;
 use crate::offsets_topic;
 use crate::partition::{self, FetchOrigin, Partition};
-use crate::security::Access;
+use crate::security::ClientAccess;
 
 /// A read that waits for tiered storage is repeated at this interval, which keeps its place in the download
 /// queue.
@@ -34,7 +36,7 @@ const COLD_POLL: Duration = Duration::from_secs(1);
 const COLD_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// The limits and options that decide what a Fetch response contains.
-pub(super) struct Limits<'a> {
+pub(super) struct FetchParams<'a> {
     /// The most partitions that may have records in the response.
     pub max_slices: usize,
     pub max_bytes: usize,
@@ -54,7 +56,7 @@ pub(super) struct Limits<'a> {
     pub avoids_empty_pairs: bool,
     /// Whether the client is throttled, and so gets no records.
     pub is_over_quota: bool,
-    pub access: &'a Access,
+    pub access: &'a ClientAccess,
 }
 
 /// What the read of one partition has found.
@@ -80,14 +82,14 @@ impl PartitionRead {
 
 /// The size of the records that a response has so far.
 #[derive(Default)]
-struct Size {
+struct FetchResponseSize {
     bytes: usize,
     slices: usize,
     /// Whether the read of any partition has waited for tiered storage.
     is_pending: bool,
 }
 
-impl Limits<'_> {
+impl FetchParams<'_> {
     /// Whether another partition with records fits into the response. Partitions that don't fit come first in
     /// the next response.
     const fn has_slot(&self, bytes: usize, slices: usize) -> bool {
@@ -96,11 +98,15 @@ impl Limits<'_> {
 }
 
 /// Binds a session's partition to the current local replica, if there is one.
-pub(super) fn look_up(context: &Context, session: &mut Session, requested: FetchPartition) -> Token {
+pub(super) fn look_up(
+    context: &BrokerContext,
+    session: &mut CachedFetchSession,
+    requested: FetchPartition,
+) -> FetchSlotIndex {
     session.set(requested, |requested| find_replica(context, requested))
 }
 
-pub(super) fn find_replica(context: &Context, requested: &FetchPartition) -> Option<Arc<Partition>> {
+pub(super) fn find_replica(context: &BrokerContext, requested: &FetchPartition) -> Option<Arc<Partition>> {
     context.replica(requested.topic(), requested.partition).ok()
 }
 
@@ -109,15 +115,15 @@ pub(super) fn find_replica(context: &Context, requested: &FetchPartition) -> Opt
 ///
 /// The results lack the [idle](CachedPartition::idle) partitions of a consumer's full response.
 pub(super) async fn collect(
-    context: &Context,
-    session: &mut Session,
-    limits: &Limits<'_>,
+    context: &BrokerContext,
+    session: &mut CachedFetchSession,
+    limits: &FetchParams<'_>,
     deadline: Instant,
     overtaken: impl Future<Output = ()>,
-) -> BTreeMap<PartitionKey, FetchResult> {
+) -> BTreeMap<FetchPartitionKey, FetchResult> {
     let mut overtaken = std::pin::pin!(overtaken);
-    let mut results: BTreeMap<PartitionKey, FetchResult> = BTreeMap::new();
-    let mut size = Size::default();
+    let mut results: BTreeMap<FetchPartitionKey, FetchResult> = BTreeMap::new();
+    let mut size = FetchResponseSize::default();
     let mut cold_deadline = None;
     loop {
         let must_respond = read_due(context, session, limits, &mut results, &mut size);
@@ -152,11 +158,11 @@ pub(super) async fn collect(
 
 /// Reads the due partitions once. Returns whether the response must be sent at once, as for an error.
 fn read_due(
-    context: &Context,
-    session: &mut Session,
-    limits: &Limits<'_>,
-    results: &mut BTreeMap<PartitionKey, FetchResult>,
-    Size { bytes, slices, is_pending }: &mut Size,
+    context: &BrokerContext,
+    session: &mut CachedFetchSession,
+    limits: &FetchParams<'_>,
+    results: &mut BTreeMap<FetchPartitionKey, FetchResult>,
+    FetchResponseSize { bytes, slices, is_pending }: &mut FetchResponseSize,
 ) -> bool {
     session.take_moved();
     let mut must_respond = false;
@@ -244,11 +250,11 @@ fn read_due(
 /// Reads a partition for a consumer. The response gets at least one batch, however large, unless the consumer
 /// is redirected to a replica in its rack.
 fn read_for_consumer(
-    context: &Context,
+    context: &BrokerContext,
     cached: &CachedPartition,
     left: usize,
     is_first: bool,
-    limits: &Limits<'_>,
+    limits: &FetchParams<'_>,
 ) -> PartitionRead {
     let mut read = read(context, cached, left, is_first && !limits.is_over_quota, limits);
     if let Some(rack) = limits.rack {
@@ -260,12 +266,12 @@ fn read_for_consumer(
 /// Reads a partition for a follower. While the response has room, each partition gets at least one batch, so
 /// that busy partitions can't keep the others out of sync.
 fn read_for_follower(
-    context: &Context,
+    context: &BrokerContext,
     cached: &CachedPartition,
     follower: BrokerId,
     left: usize,
     is_first: bool,
-    limits: &Limits<'_>,
+    limits: &FetchParams<'_>,
 ) -> PartitionRead {
     let is_throttled = cached
         .partition
@@ -286,11 +292,11 @@ fn read_for_follower(
 
 /// Reads one partition.
 fn read(
-    context: &Context,
+    context: &BrokerContext,
     cached: &CachedPartition,
     left: usize,
     at_least_one: bool,
-    limits: &Limits<'_>,
+    limits: &FetchParams<'_>,
 ) -> PartitionRead {
     let CachedPartition { partition, requested, .. } = cached;
     if !may_read(context, requested, partition.as_deref(), limits) {
@@ -326,12 +332,12 @@ fn read(
 
 /// Reads as the leader, or else as a follower that may serve this consumer.
 fn read_replica(
-    context: &Context,
+    context: &BrokerContext,
     partition: &Arc<Partition>,
     request: partition::ReadRequest,
     epoch: LeaderEpoch,
-    limits: &Limits<'_>,
-) -> Result<partition::Read, ErrorCode> {
+    limits: &FetchParams<'_>,
+) -> Result<partition::LogReadResult, ErrorCode> {
     let mut read = context.tier.cold().read(partition, request, epoch);
     // A former leader doesn't serve as a follower, because consumers with stale metadata would stay with it.
     // Neither does a follower of `__consumer_offsets`, which is written only while its leader sees readers.
@@ -352,7 +358,11 @@ fn read_replica(
 }
 
 /// Whether the fetch offset is below what the reader may see.
-fn is_behind(partition: &Partition, request: &partition::ReadRequest, read: &partition::Read) -> bool {
+fn is_behind(
+    partition: &Partition,
+    request: &partition::ReadRequest,
+    read: &partition::LogReadResult,
+) -> bool {
     let visible_end = match (request.origin.is_consumer(), request.read_committed) {
         (true, true) => read.last_stable_offset,
         (true, false) => read.high_watermark,
@@ -364,10 +374,10 @@ fn is_behind(partition: &Partition, request: &partition::ReadRequest, read: &par
 
 /// Authorizes one read, so that a revoked ACL also stops a session or a fetch that is waiting.
 fn may_read(
-    context: &Context,
+    context: &BrokerContext,
     requested: &FetchPartition,
     partition: Option<&Partition>,
-    limits: &Limits<'_>,
+    limits: &FetchParams<'_>,
 ) -> bool {
     let allows = |topic: &TopicName| limits.access.allows(Read, Resource::topic(topic.as_str()));
     match (limits.origin, partition) {
@@ -384,11 +394,11 @@ fn may_read(
 /// Verifies the response's record slices that are not known to be intact. For a consumer, also trims the
 /// slices and starts reading ahead after them.
 pub(super) async fn verify_slices(
-    context: &Context,
-    session: &Session,
-    limits: &Limits<'_>,
-    backlog: &Backlog,
-    results: &mut BTreeMap<PartitionKey, FetchResult>,
+    context: &BrokerContext,
+    session: &CachedFetchSession,
+    limits: &FetchParams<'_>,
+    backlog: &ConsumerBacklog,
+    results: &mut BTreeMap<FetchPartitionKey, FetchResult>,
 ) -> Result<(), JoinError> {
     let is_consumer = limits.origin.is_consumer();
     let is_ready = |(result, _): &mut FetchResult| {
@@ -435,9 +445,9 @@ pub(super) async fn verify_slices(
 /// Verifies a slice on a blocking thread. After a read error, first scans the log for corruption if that is
 /// due, and reads again.
 async fn verify_slice(
-    context: &Context,
+    context: &BrokerContext,
     cached: &CachedPartition,
-    limits: &Limits<'_>,
+    limits: &FetchParams<'_>,
     (result, transactions): &mut FetchResult,
 ) -> Result<(), JoinError> {
     let Some(partition) = &cached.partition else { return Ok(()) };

@@ -12,15 +12,15 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::FetchedPartition;
 use loggos_registry::clock;
 
-use super::Context;
+use super::BrokerContext;
 use super::fetch_result::FetchResult;
-use super::fetch_session::{CachedPartition, PartitionKey};
+use super::fetch_session::{CachedPartition, FetchPartitionKey};
 use crate::log::LogSlice;
 use crate::partition::fencing::CONFIRMATION_INTERVAL;
 
 /// Sets the preferred read replica in `result`, if a consumer in `rack` should continue at another broker.
 pub(super) fn redirect(
-    context: &Context,
+    context: &BrokerContext,
     cached: &CachedPartition,
     rack: &str,
     result: &mut FetchedPartition<LogSlice>,
@@ -49,7 +49,10 @@ fn known_leader(leader: Option<(BrokerId, LeaderEpoch)>, consumer_epoch: LeaderE
 /// Waits until each follower that `results` redirect to has fetched again, and withdraws the redirects to
 /// followers that have stopped. A dead or cut-off follower stays in the ISR for a while, and the consumer may
 /// have just come from that follower.
-pub(super) async fn confirm_followers(context: &Context, results: &mut BTreeMap<PartitionKey, FetchResult>) {
+pub(super) async fn confirm_followers(
+    context: &BrokerContext,
+    results: &mut BTreeMap<FetchPartitionKey, FetchResult>,
+) {
     let followers: BTreeSet<BrokerId> =
         results.values().filter_map(|(result, _)| follower_in(result)).collect();
     if followers.is_empty() {

@@ -11,12 +11,12 @@ use tokio::sync::OwnedMutexGuard;
 use tokio::task::JoinError;
 use tokio::time::Instant;
 
-use super::fetch_read::{Limits, find_replica};
+use super::fetch_read::{FetchParams, find_replica};
 use super::fetch_result::{FetchResult, encode_response};
-use super::fetch_session::{CachedPartition, PartitionKey, Session, is_full};
-use super::{Outcome, READ_COMMITTED, RequestContext, fetch_session_cache, leader_hints};
+use super::fetch_session::{CachedFetchSession, CachedPartition, FetchPartitionKey, is_full};
+use super::{READ_COMMITTED, RequestContext, ResponseAction, fetch_session_cache, leader_hints};
 use crate::partition::FetchOrigin;
-use crate::rejection_log::{self, Kind, Reason};
+use crate::rejection_log::{self, ClientRejection, RejectionKind};
 use crate::security::Principal;
 
 /// The replica id of a consumer that reads every replica to compare them (kafka-replica-verification).
@@ -39,16 +39,16 @@ pub(super) enum FetchError {
 }
 
 /// A decoded Fetch request with its context, from a consumer or a follower.
-pub(super) struct Fetch {
+pub(super) struct FetchContext {
     pub context: RequestContext,
     pub body: FetchRequest,
     pub origin: FetchOrigin,
     pub arrived: Instant,
 }
 
-impl Fetch {
+impl FetchContext {
     /// Finds or creates the request's session, and updates its partitions.
-    pub(super) async fn session(&self) -> Result<OwnedMutexGuard<Session>, FetchError> {
+    pub(super) async fn session(&self) -> Result<OwnedMutexGuard<CachedFetchSession>, FetchError> {
         let Self { context, body, origin, .. } = self;
         check_replica(context, *origin).map_err(FetchError::Refused)?;
 
@@ -68,8 +68,8 @@ impl Fetch {
     }
 
     /// The limits that consumers and followers have in common.
-    pub(super) fn limits(&self, max_bytes: usize) -> Limits<'_> {
-        Limits {
+    pub(super) fn limits(&self, max_bytes: usize) -> FetchParams<'_> {
+        FetchParams {
             max_slices: self.context.table.dir().open_files_limit().div_ceil(OPEN_FILES_SHARE),
             max_bytes,
             min_bytes: usize::try_from(self.body.min_bytes).unwrap_or(0).min(max_bytes.max(1)),
@@ -86,21 +86,25 @@ impl Fetch {
         }
     }
 
-    pub(super) fn respond(&self, session: &Session, results: BTreeMap<PartitionKey, FetchResult>) -> Outcome {
+    pub(super) fn respond(
+        &self,
+        session: &CachedFetchSession,
+        results: BTreeMap<FetchPartitionKey, FetchResult>,
+    ) -> ResponseAction {
         let leaders = results.values().filter_map(|(result, _)| Some(result.leader?.0));
         let endpoints = leader_hints::endpoints(&self.context, leaders, leader_hints::node_endpoint);
 
-        Outcome::Reply(encode_response(&self.context.header, &self.body, session, results, &endpoints))
+        ResponseAction::Reply(encode_response(&self.context.header, &self.body, session, results, &endpoints))
     }
 
     /// Responds with the error's code, or closes the connection if the response can't express it.
-    pub(super) fn fail(&self, error: &FetchError) -> Outcome {
+    pub(super) fn fail(&self, error: &FetchError) -> ResponseAction {
         let header = &self.context.header;
         match error {
             FetchError::Refused(code) if header.version >= TOP_LEVEL_ERROR => {
-                Outcome::Reply(FetchEncoder::new(header, *code, 0, 0).finish(&[]))
+                ResponseAction::Reply(FetchEncoder::new(header, *code, 0, 0).finish(&[]))
             }
-            FetchError::Refused(_) | FetchError::Interrupted(_) => Outcome::Close(error.to_string()),
+            FetchError::Refused(_) | FetchError::Interrupted(_) => ResponseAction::Close(error.to_string()),
         }
     }
 }
@@ -119,13 +123,19 @@ pub(super) fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Re
 
     let code = ErrorCode::CLUSTER_AUTHORIZATION_FAILED;
     let remedy = "only live brokers may; a consumer's replica id is -1";
-    let reason =
-        Reason::new(Kind::ErrorCode(code.raw()), format_args!("{code} for a fetch as replica {id}"), remedy);
+    let reason = ClientRejection::new(
+        RejectionKind::ErrorCode(code.raw()),
+        format_args!("{code} for a fetch as replica {id}"),
+        remedy,
+    );
     rejection_log::report(context.connection.peer, context.header.client_id.as_deref(), &reason);
     Err(code)
 }
 
-pub(super) fn count_traffic(session: &Session, results: &BTreeMap<PartitionKey, FetchResult>) {
+pub(super) fn count_traffic(
+    session: &CachedFetchSession,
+    results: &BTreeMap<FetchPartitionKey, FetchResult>,
+) {
     for (key, (result, _)) in results {
         if let Some(slice) = &result.records
             && let Some(CachedPartition { partition: Some(partition), .. }) = session.get(key)

@@ -1,6 +1,7 @@
 //! Turns the reads of a fetch session's partitions into a response.
 //!
-//! Nothing here needs a `Context` or an async runtime, so the cluster simulation can use this module too.
+//! Nothing here needs a `BrokerContext` or an async runtime, so the cluster simulation can use this module
+//! too.
 
 use std::collections::BTreeMap;
 
@@ -10,10 +11,10 @@ use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_response::NodeEndpoint;
 use loggos_protocol::kafka::{ErrorCode, RequestHeader};
 
-use super::fetch_session::{CachedPartition, IdleOffsets, PartitionKey, Session, is_full};
+use super::fetch_session::{CachedFetchSession, CachedPartition, FetchPartitionKey, IdleOffsets, is_full};
 use super::{READ_COMMITTED, leader_hints};
 use crate::log::LogSlice;
-use crate::partition::{Partition, Read, ReadRequest};
+use crate::partition::{LogReadResult, Partition, ReadRequest};
 
 pub type FetchResult = (FetchedPartition<LogSlice>, Transactions);
 
@@ -46,7 +47,7 @@ pub fn result_of(
     id: PartitionId,
     partition: &Partition,
     request: &ReadRequest,
-    read: Result<Read, ErrorCode>,
+    read: Result<LogReadResult, ErrorCode>,
     me: BrokerId,
 ) -> FetchResult {
     let (mut result, mut transactions) = without_records(id, ErrorCode::NONE);
@@ -99,8 +100,8 @@ pub(super) const fn offsets(result: &FetchedPartition<LogSlice>) -> (Offset, Off
 /// Keeps the results that the response includes, and notes their offsets as sent.
 #[inline]
 pub fn select_for_response(
-    session: &mut Session,
-    results: &mut BTreeMap<PartitionKey, FetchResult>,
+    session: &mut CachedFetchSession,
+    results: &mut BTreeMap<FetchPartitionKey, FetchResult>,
     is_full: bool,
 ) {
     if !is_full {
@@ -119,7 +120,10 @@ pub fn select_for_response(
 }
 
 /// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
-pub fn keep_whole_batches(session: &Session, results: &mut BTreeMap<PartitionKey, FetchResult>) -> usize {
+pub fn keep_whole_batches(
+    session: &CachedFetchSession,
+    results: &mut BTreeMap<FetchPartitionKey, FetchResult>,
+) -> usize {
     let mut bytes = 0;
     for (key, (result, _)) in results {
         let Some(slice) = &mut result.records else { continue };
@@ -133,7 +137,7 @@ pub fn keep_whole_batches(session: &Session, results: &mut BTreeMap<PartitionKey
 
 /// Moves the session's cursors past the records of a pipelined response, which are whole batches.
 #[inline]
-pub fn advance_cursors(session: &mut Session, results: &BTreeMap<PartitionKey, FetchResult>) {
+pub fn advance_cursors(session: &mut CachedFetchSession, results: &BTreeMap<FetchPartitionKey, FetchResult>) {
     for (key, (result, _)) in results {
         if let Some(slice) = &result.records
             && let Some(CachedPartition { partition: Some(partition), cursor, .. }) = session.get_mut(key)
@@ -153,8 +157,8 @@ pub fn advance_cursors(session: &mut Session, results: &BTreeMap<PartitionKey, F
 pub fn encode_response(
     header: &RequestHeader,
     body: &FetchRequest,
-    session: &Session,
-    mut results: BTreeMap<PartitionKey, FetchResult>,
+    session: &CachedFetchSession,
+    mut results: BTreeMap<FetchPartitionKey, FetchResult>,
     endpoints: &[NodeEndpoint],
 ) -> Vec<Part<LogSlice>> {
     // For a follower or an incremental fetch, list the partitions from `results`, because a follower's
@@ -182,6 +186,6 @@ pub fn encode_response(
     encoder.finish(endpoints)
 }
 
-fn is_same_topic((name, id, _): &PartitionKey, (other_name, other_id, _): &PartitionKey) -> bool {
+fn is_same_topic((name, id, _): &FetchPartitionKey, (other_name, other_id, _): &FetchPartitionKey) -> bool {
     id == other_id && name == other_name
 }

@@ -12,17 +12,17 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, 
 use loggos_protocol::kafka::messages::FetchRequest;
 
 use super::names;
-use super::replicas::Topic;
-use crate::partition::pipelining::Cursor;
+use super::replicas::RequestedTopicRef;
+use crate::partition::pipelining::FetchCursor;
 use crate::partition::waiters::FetchWatch;
 use crate::partition::{FetchOrigin, Partition, ReadRequest};
 use crate::planted::Bug;
 
 /// The first version that names topics by their ids.
 pub(super) const TOPIC_IDS: i16 = 13;
-/// How often a follower's last fetch offsets are applied again; see `Session::recheck`.
+/// How often a follower's last fetch offsets are applied again; see `CachedFetchSession::recheck`.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// The most partitions that one call of `Session::recheck` examines.
+/// The most partitions that one call of `CachedFetchSession::recheck` examines.
 const RECHECK_BATCH: usize = 500;
 /// The most partitions without a local replica that a consumer's session keeps between requests.
 const ABSENT_MAX: usize = 2_000;
@@ -43,19 +43,19 @@ pub struct FetchPartition {
 
 impl FetchPartition {
     /// The topic as the client names it.
-    pub(super) fn topic(&self) -> Topic<'_> {
-        if self.by_id { Topic::Id(self.topic_id) } else { Topic::Name(&self.topic) }
+    pub(super) fn topic(&self) -> RequestedTopicRef<'_> {
+        if self.by_id { RequestedTopicRef::Id(self.topic_id) } else { RequestedTopicRef::Name(&self.topic) }
     }
 }
 
 pub struct CachedPartition {
-    pub key: PartitionKey,
+    pub key: FetchPartitionKey,
     pub requested: FetchPartition,
     pub partition: Option<Arc<Partition>>,
     /// The high watermark and log start offset that were sent last.
     pub last_sent: Option<(Offset, Offset)>,
     /// The offset at which a pipelining follower gets its next records.
-    pub cursor: Cursor,
+    pub cursor: FetchCursor,
     /// The partition's offsets, if the last read was for a consumer's full fetch and found the consumer
     /// caught up.
     pub idle: Option<IdleOffsets>,
@@ -97,44 +97,44 @@ pub struct IdleOffsets {
 
 /// The index of a partition's slot in its fetch session, which also identifies the partition in
 /// notifications. Slots are reused, so a late notification may cause a needless read of another partition.
-pub type Token = u32;
+pub type FetchSlotIndex = u32;
 
 /// A partition's key, with the topic by name or by id as the client gave it.
-pub type PartitionKey = (TopicName, TopicId, PartitionId);
+pub type FetchPartitionKey = (TopicName, TopicId, PartitionId);
 
 /// A fetch session (KIP-227): the partitions that a client fetches, and which of them are due to be read. A
 /// sessionless fetch uses a session with id 0.
-pub struct Session {
+pub struct CachedFetchSession {
     pub id: i32,
     pub epoch: i32,
     slots: Vec<Option<CachedPartition>>,
-    free_slots: Vec<Token>,
-    tokens: BTreeMap<PartitionKey, Token>,
+    free_slots: Vec<FetchSlotIndex>,
+    tokens: BTreeMap<FetchPartitionKey, FetchSlotIndex>,
     /// The partitions of the last full request, in its order.
-    request_order: Vec<Token>,
+    request_order: Vec<FetchSlotIndex>,
     /// The slot after the most recently set slot. Clients repeat their order of partitions, so trying this
     /// slot first usually saves a look-up.
-    expected: Token,
+    expected: FetchSlotIndex,
     /// The partitions to read next. An entry counts only while its slot `is_due`.
-    due: Vec<Token>,
+    due: Vec<FetchSlotIndex>,
     /// Partitions that have records for the fetcher but didn't fit into a response, the longest waiting
     /// first.
-    deferred: VecDeque<Token>,
+    deferred: VecDeque<FetchSlotIndex>,
     /// The partition after which the next round of reads starts. The round wraps around.
-    round_after: Option<PartitionKey>,
+    round_after: Option<FetchPartitionKey>,
     /// The partition whose records made the current response large enough.
-    pub filled_by: Option<PartitionKey>,
+    pub filled_by: Option<FetchPartitionKey>,
     /// Partitions without a local replica.
-    absent: BTreeSet<PartitionKey>,
+    absent: BTreeSet<FetchPartitionKey>,
     pub watch: Arc<FetchWatch>,
     pub is_follower: bool,
     /// When the last recheck of all partitions ended.
     rechecked_at: Instant,
     /// Where the current recheck continues.
-    recheck_from: Bound<PartitionKey>,
+    recheck_from: Bound<FetchPartitionKey>,
 }
 
-impl Session {
+impl CachedFetchSession {
     pub fn new(id: i32) -> Self {
         Self {
             id,
@@ -156,24 +156,24 @@ impl Session {
         }
     }
 
-    pub fn slot(&self, token: Token) -> Option<&CachedPartition> {
+    pub fn slot(&self, token: FetchSlotIndex) -> Option<&CachedPartition> {
         self.slots.get(token as usize)?.as_ref()
     }
 
-    pub(super) fn slot_mut(&mut self, token: Token) -> Option<&mut CachedPartition> {
+    pub(super) fn slot_mut(&mut self, token: FetchSlotIndex) -> Option<&mut CachedPartition> {
         self.slots.get_mut(token as usize)?.as_mut()
     }
 
-    pub(super) fn get(&self, key: &PartitionKey) -> Option<&CachedPartition> {
+    pub(super) fn get(&self, key: &FetchPartitionKey) -> Option<&CachedPartition> {
         self.slot(*self.tokens.get(key)?)
     }
 
-    pub(super) fn get_mut(&mut self, key: &PartitionKey) -> Option<&mut CachedPartition> {
+    pub(super) fn get_mut(&mut self, key: &FetchPartitionKey) -> Option<&mut CachedPartition> {
         self.slot_mut(*self.tokens.get(key)?)
     }
 
     /// The partition with the lowest key.
-    pub(super) fn first(&self) -> Option<(&PartitionKey, Token)> {
+    pub(super) fn first(&self) -> Option<(&FetchPartitionKey, FetchSlotIndex)> {
         self.tokens.first_key_value().map(|(key, token)| (key, *token))
     }
 
@@ -219,7 +219,7 @@ impl Session {
         while self.next_deferred().is_some() {}
     }
 
-    /// Removes the partitions that were not set since [`Session::begin_full_request`].
+    /// Removes the partitions that were not set since [`CachedFetchSession::begin_full_request`].
     pub(super) fn end_full_request(&mut self) {
         self.request_order.clone_from(&self.due);
         if self.due.len() < self.partition_count() {
@@ -236,7 +236,7 @@ impl Session {
         &mut self,
         requested: FetchPartition,
         find_replica: impl FnOnce(&FetchPartition) -> Option<Arc<Partition>>,
-    ) -> Token {
+    ) -> FetchSlotIndex {
         let token = self.find_or_add(&requested);
         self.expected = token + 1;
         self.make_due(token);
@@ -266,14 +266,14 @@ impl Session {
         token
     }
 
-    fn find_or_add(&mut self, requested: &FetchPartition) -> Token {
+    fn find_or_add(&mut self, requested: &FetchPartition) -> FetchSlotIndex {
         if self.slot(self.expected).is_some_and(|cached| cached.requested == *requested) {
             return self.expected;
         }
 
         let key = (requested.topic.clone(), requested.topic_id, requested.partition);
         *self.tokens.entry(key).or_insert_with_key(|key| {
-            let token = self.free_slots.pop().unwrap_or(self.slots.len() as Token);
+            let token = self.free_slots.pop().unwrap_or(self.slots.len() as FetchSlotIndex);
             if token as usize == self.slots.len() {
                 self.slots.push(None);
             }
@@ -283,7 +283,7 @@ impl Session {
                 requested: requested.clone(),
                 partition: None,
                 last_sent: None,
-                cursor: Cursor::default(),
+                cursor: FetchCursor::default(),
                 idle: None,
                 is_due: false,
                 is_deferred: false,
@@ -292,7 +292,7 @@ impl Session {
         })
     }
 
-    pub(super) fn remove(&mut self, key: &PartitionKey) {
+    pub(super) fn remove(&mut self, key: &FetchPartitionKey) {
         let Some(token) = self.tokens.remove(key) else { return };
         self.absent.remove(key);
         self.free_slots.push(token);
@@ -301,7 +301,7 @@ impl Session {
         }
     }
 
-    pub(super) fn make_due(&mut self, token: Token) {
+    pub(super) fn make_due(&mut self, token: FetchSlotIndex) {
         if let Some(cached) = self.slot_mut(token)
             && !cached.is_due
         {
@@ -341,7 +341,7 @@ impl Session {
 
         let from = std::mem::replace(&mut self.recheck_from, Bound::Unbounded);
         let mut partitions = self.tokens.range((from, Bound::Unbounded));
-        let seems_to_lag = |token: &Token| {
+        let seems_to_lag = |token: &FetchSlotIndex| {
             let partition = self.slot(*token).and_then(|cached| cached.partition.as_ref());
             partition.is_none_or(|partition| !partition.leader.is_replicated_to(follower))
         };
@@ -364,7 +364,7 @@ impl Session {
 
     /// Makes the next round of reads start after partition `first`, so that one partition can't fill every
     /// response.
-    pub(super) fn served_first(&mut self, first: PartitionKey) {
+    pub(super) fn served_first(&mut self, first: FetchPartitionKey) {
         self.round_after = Some(first);
     }
 
@@ -378,14 +378,14 @@ impl Session {
     }
 
     /// Takes the due partitions, in the order of this round.
-    pub(super) fn take_due(&mut self) -> Vec<Token> {
+    pub(super) fn take_due(&mut self) -> Vec<FetchSlotIndex> {
         let mut due = std::mem::take(&mut self.due);
         due.retain(|token| self.slot_mut(*token).is_some_and(|cached| std::mem::take(&mut cached.is_due)));
 
         // Until a partition has been served, keep the request's order. Clients without a session rotate their
         // partitions themselves (KIP-74).
         if let Some(last) = &self.round_after {
-            let key = |token: &Token| self.slot(*token).map(|cached| &cached.key);
+            let key = |token: &FetchSlotIndex| self.slot(*token).map(|cached| &cached.key);
             due.sort_by_key(key);
             let served = due.partition_point(|token| key(token) <= Some(last));
             due.rotate_left(served);
@@ -394,7 +394,7 @@ impl Session {
     }
 
     /// Queues a partition for a later response.
-    pub(super) fn defer(&mut self, token: Token) {
+    pub(super) fn defer(&mut self, token: FetchSlotIndex) {
         if let Some(cached) = self.slot_mut(token)
             && !cached.is_deferred
         {
@@ -404,7 +404,7 @@ impl Session {
     }
 
     /// Defers partitions ahead of all others, because an oversized batch is sent only as a response's first.
-    pub(super) fn defer_first(&mut self, tokens: &[Token]) {
+    pub(super) fn defer_first(&mut self, tokens: &[FetchSlotIndex]) {
         let others = self.deferred.len();
         tokens.iter().for_each(|token| self.defer(*token));
         self.deferred.rotate_left(others);
@@ -416,7 +416,7 @@ impl Session {
         !self.deferred.is_empty()
     }
 
-    pub(super) fn next_deferred(&mut self) -> Option<Token> {
+    pub(super) fn next_deferred(&mut self) -> Option<FetchSlotIndex> {
         let token = self.deferred.pop_front()?;
         if let Some(cached) = self.slot_mut(token) {
             cached.is_deferred = false;
@@ -439,7 +439,7 @@ pub const fn is_full(body: &FetchRequest) -> bool {
 }
 
 /// Removes the partitions in the request's `forgotten_topics_data` from the session.
-fn forget_partitions(version: i16, body: &FetchRequest, session: &mut Session) {
+fn forget_partitions(version: i16, body: &FetchRequest, session: &mut CachedFetchSession) {
     for topic in &body.forgotten_topics_data {
         let (name, id) = if version >= TOPIC_IDS {
             (TopicName::new(""), TopicId::new(topic.topic_id))
@@ -456,7 +456,7 @@ fn forget_partitions(version: i16, body: &FetchRequest, session: &mut Session) {
 fn set_partitions(
     version: i16,
     body: &FetchRequest,
-    session: &mut Session,
+    session: &mut CachedFetchSession,
     find_replica: impl Fn(&FetchPartition) -> Option<Arc<Partition>> + Copy,
 ) {
     let by_id = version >= TOPIC_IDS;
@@ -493,11 +493,11 @@ mod tests {
 
     use super::*;
 
-    fn key(partition: i32) -> PartitionKey {
+    fn key(partition: i32) -> FetchPartitionKey {
         (TopicName::new("t"), TopicId::NONE, PartitionId::new(partition))
     }
 
-    fn set(session: &mut Session, partition: i32) {
+    fn set(session: &mut CachedFetchSession, partition: i32) {
         let requested = FetchPartition {
             topic: TopicName::new("t"),
             topic_id: TopicId::NONE,
@@ -512,7 +512,7 @@ mod tests {
         session.set(requested, |_| None);
     }
 
-    fn take_due(session: &mut Session) -> Vec<i32> {
+    fn take_due(session: &mut CachedFetchSession) -> Vec<i32> {
         let due = session.take_due();
         due.into_iter().map(|token| session.slot(token).unwrap().requested.partition.raw()).collect()
     }
@@ -522,7 +522,7 @@ mod tests {
         fn a_reused_session_has_exactly_the_partitions_of_its_last_request(
             requests in prop::collection::vec(prop::collection::vec(0..8i32, 0..10), 1..6)
         ) {
-            let mut session = Session::new(0);
+            let mut session = CachedFetchSession::new(0);
             for mut named in requests {
                 session.begin_full_request();
                 named.iter().for_each(|partition| set(&mut session, *partition));
@@ -547,7 +547,7 @@ mod tests {
 
     #[test]
     fn a_followers_partitions_are_rechecked_periodically() {
-        let mut session = Session::new(1);
+        let mut session = CachedFetchSession::new(1);
         let began = Instant::now();
         for partition in 0..=RECHECK_BATCH as i32 {
             set(&mut session, partition);
@@ -564,8 +564,8 @@ mod tests {
 
     #[test]
     fn each_partition_comes_first_in_turn() {
-        let mut session = Session::new(1);
-        let order = |session: &mut Session| {
+        let mut session = CachedFetchSession::new(1);
+        let order = |session: &mut CachedFetchSession| {
             (0..4).for_each(|partition| set(session, partition));
             let due = take_due(session);
             session.served_first(key(due[0]));

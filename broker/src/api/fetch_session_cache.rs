@@ -16,9 +16,9 @@ use tokio::runtime::Handle;
 use tokio::sync::OwnedMutexGuard;
 
 use super::RequestContext;
-use super::fetch_session::Session;
+use super::fetch_session::CachedFetchSession;
 use crate::partition::FetchOrigin;
-use crate::security::Identity;
+use crate::security::ClientIdentity;
 
 /// The most fetch sessions per connection. Ordinary clients use a single session.
 const SESSIONS_MAX: usize = 4;
@@ -34,9 +34,9 @@ const LINGERING_PARTITIONS_MAX: usize = 10_000;
 /// A request with fewer partitions is not worth an implicit session.
 const IMPLICIT_PARTITIONS_MIN: usize = 16;
 
-type SessionLock = tokio::sync::Mutex<Session>;
+type SessionLock = tokio::sync::Mutex<CachedFetchSession>;
 /// The sessions of closed connections with their partition counts, oldest first.
-type Lingering = Mutex<VecDeque<(usize, Arc<SessionLock>)>>;
+type LingeringSessions = Mutex<VecDeque<(usize, Arc<SessionLock>)>>;
 
 /// The sessions that one connection has used, oldest first.
 #[derive(Default)]
@@ -44,7 +44,7 @@ pub(super) struct FetchSessions {
     open: Mutex<Vec<(i32, Arc<SessionLock>)>>,
     /// The broker's queue of sessions that outlive their connections. The reference is weak, so that no
     /// session keeps a stopped broker's logs open.
-    lingering: OnceLock<Weak<Lingering>>,
+    lingering: OnceLock<Weak<LingeringSessions>>,
     implicit: Arc<Mutex<Option<ImplicitSession>>>,
 }
 
@@ -57,13 +57,13 @@ struct ImplicitSession {
 /// The sessions of all consumers, by id.
 #[derive(Default)]
 pub struct ConsumerSessions {
-    by_id: Mutex<HashMap<i32, Entry>>,
-    lingering: Arc<Lingering>,
+    by_id: Mutex<HashMap<i32, ConsumerSessionEntry>>,
+    lingering: Arc<LingeringSessions>,
 }
 
 /// A consumer's fetch session, with the identity that created it and so may continue it.
-struct Entry {
-    creator: Arc<Identity>,
+struct ConsumerSessionEntry {
+    creator: Arc<ClientIdentity>,
     session: Weak<SessionLock>,
 }
 
@@ -81,7 +81,10 @@ impl FetchSessions {
         let mut implicit = self.implicit.lock();
         let implicit = implicit.get_or_insert_with(|| {
             tokio::spawn(drop_when_unused(Arc::downgrade(&self.implicit)));
-            ImplicitSession { session: Arc::new(SessionLock::new(Session::new(0))), was_used: false }
+            ImplicitSession {
+                session: Arc::new(SessionLock::new(CachedFetchSession::new(0))),
+                was_used: false,
+            }
         });
         implicit.was_used = true;
         Arc::clone(&implicit.session)
@@ -112,7 +115,7 @@ impl Drop for FetchSessions {
     }
 }
 
-fn linger(lingering: &Arc<Lingering>, session: Arc<SessionLock>) {
+fn linger(lingering: &Arc<LingeringSessions>, session: Arc<SessionLock>) {
     // A locked session is in use on another connection.
     let size = session.try_lock().ok().filter(|idle| !idle.is_follower).map(|idle| idle.partition_count());
     let Some(size) = size else { return };
@@ -135,7 +138,7 @@ fn linger(lingering: &Arc<Lingering>, session: Arc<SessionLock>) {
 }
 
 impl ConsumerSessions {
-    fn insert(&self, id: i32, entry: Entry) {
+    fn insert(&self, id: i32, entry: ConsumerSessionEntry) {
         let mut all = self.by_id.lock();
         if all.len() == all.capacity() {
             // Pruning on every call would be quadratic in the number of consumers.
@@ -152,7 +155,7 @@ pub(super) async fn lock(
     context: &RequestContext,
     body: &FetchRequest,
     origin: FetchOrigin,
-) -> Result<OwnedMutexGuard<Session>, ErrorCode> {
+) -> Result<OwnedMutexGuard<CachedFetchSession>, ErrorCode> {
     let id = body.session_id;
     let epoch = body.session_epoch;
     let connection = &context.connection;
@@ -178,11 +181,12 @@ pub(super) async fn lock(
     }
 
     let id = if epoch == INITIAL_EPOCH { rand::random_range(1..i32::MAX) } else { 0 };
-    let session = Arc::new(SessionLock::new(Session::new(id)));
+    let session = Arc::new(SessionLock::new(CachedFetchSession::new(id)));
     if id != 0 {
         connection.fetch_sessions.keep(id, &session, &context.consumer_sessions);
         if origin.is_consumer() {
-            let entry = Entry { creator: connection.identity(), session: Arc::downgrade(&session) };
+            let entry =
+                ConsumerSessionEntry { creator: connection.identity(), session: Arc::downgrade(&session) };
             context.consumer_sessions.insert(id, entry);
         }
     }
@@ -197,8 +201,9 @@ fn find(context: &RequestContext, origin: FetchOrigin, id: i32) -> Option<Arc<Se
 
     // Only the creator's principal may continue a session, because a response would reveal the session's
     // topics.
-    let is_own =
-        |entry: &&Entry| origin.is_consumer() && entry.creator.principal == connection.identity().principal;
+    let is_own = |entry: &&ConsumerSessionEntry| {
+        origin.is_consumer() && entry.creator.principal == connection.identity().principal
+    };
     let session = context.consumer_sessions.by_id.lock().get(&id).filter(is_own)?.session.upgrade()?;
     connection.fetch_sessions.keep(id, &session, &context.consumer_sessions);
     Some(session)

@@ -11,12 +11,12 @@ use loggos_protocol::kafka::messages::find_coordinator_response::Coordinator;
 use loggos_protocol::kafka::messages::{FindCoordinatorRequest, FindCoordinatorResponse};
 use loggos_registry::clock;
 
-use super::guard::{Check, Verdict, take_denied};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::results::WithError;
-use super::{Context, RequestContext, names};
+use super::{BrokerContext, RequestContext, names};
 use crate::group::ownership::routing::coordinator_of;
-use crate::metadata::View;
-use crate::partition::fencing::Standing;
+use crate::metadata::ClusterView;
+use crate::partition::fencing::BrokerLeaseState;
 
 /// The first version with batched keys.
 const BATCHED: i16 = 4;
@@ -26,8 +26,8 @@ const TRANSACTION: i8 = 1;
 
 pub(super) fn guard(
     request: &mut FindCoordinatorRequest,
-    check: &mut Check<'_>,
-) -> Verdict<FindCoordinatorResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<FindCoordinatorResponse> {
     let key_type = request.key_type;
     let version = check.version;
     let mut deny = |key: &str| match key_type {
@@ -37,16 +37,16 @@ pub(super) fn guard(
     };
 
     if version < BATCHED {
-        let Some(denial) = deny(&request.key) else { return Verdict::Pass };
+        let Some(denial) = deny(&request.key) else { return AuthorizationResult::Pass };
         let not_found =
             FindCoordinatorResponse::default().with_node_id(names::broker(BrokerId::NONE)).with_port(-1);
-        return Verdict::Deny(not_found.with_error(denial));
+        return AuthorizationResult::Deny(not_found.with_error(denial));
     }
 
     let denied = take_denied(&mut request.coordinator_keys, |key| {
         deny(key).map(|denial| not_found(key).with_error(denial))
     });
-    Verdict::append(denied, |response| &mut response.coordinators)
+    AuthorizationResult::append(denied, |response| &mut response.coordinators)
 }
 
 pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) -> FindCoordinatorResponse {
@@ -73,9 +73,9 @@ pub(super) fn handle(context: &RequestContext, request: FindCoordinatorRequest) 
 /// The metadata as the rest of the cluster probably sees it. A broker that is cut off can't coordinate
 /// anything, but would name itself. So it removes itself, and thus names the brokers that take over once its
 /// session expires.
-fn view_of_cluster(context: &Context) -> Arc<View> {
+fn view_of_cluster(context: &BrokerContext) -> Arc<ClusterView> {
     let mut view = context.metadata.view();
-    let is_cut_off = matches!(context.table.fencing().standing(clock::moment()), Standing::CutOff(_));
+    let is_cut_off = matches!(context.table.fencing().standing(clock::moment()), BrokerLeaseState::CutOff(_));
     if is_cut_off && view.brokers.len() > 1 {
         Arc::make_mut(&mut view).brokers.remove(&context.me);
     }
@@ -97,7 +97,7 @@ fn not_found(key: &str) -> Coordinator {
         .with_port(-1)
 }
 
-fn find(context: &RequestContext, view: &View, key: &str, key_type: i8) -> Coordinator {
+fn find(context: &RequestContext, view: &ClusterView, key: &str, key_type: i8) -> Coordinator {
     let not_found = not_found(key);
     if let Some((code, reason)) = unsupported(key_type) {
         return not_found.with_error((code, reason));

@@ -4,8 +4,8 @@ use loggos_protocol::acl::Operation::{AlterConfigs, Write};
 use loggos_protocol::ids::{GroupId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 
-use super::Context;
-use super::guard::{Check, Denial};
+use super::BrokerContext;
+use super::guard::{Denial, RequestAuthorizer};
 use crate::config::{ConfigValue, Configs, GroupConfig, TopicConfig, keys};
 use crate::controller::AdminError;
 
@@ -15,7 +15,7 @@ const DEAD_LETTER_TOPIC: &str = keys::group::errors_deadletterqueue_topic_name.n
 /// rights. Naming a dead-letter topic requires Write on that topic. Holding back a topic's retention, or
 /// changing the bounds of that hold, requires AlterConfigs on the topic.
 pub(super) fn deny_topics<'a>(
-    check: &mut Check<'_>,
+    check: &mut RequestAuthorizer<'_>,
     group: &str,
     mut changes: impl Iterator<Item = (&'a str, Option<&'a str>)>,
 ) -> Option<Denial> {
@@ -40,7 +40,7 @@ pub(super) fn deny_topics<'a>(
 
 /// Whether a change of a group's configs would begin a pause, or move its end.
 pub(super) fn sets_pause(
-    context: &Context,
+    context: &BrokerContext,
     group: &GroupId,
     change: impl Fn(Configs) -> Result<Configs, AdminError>,
 ) -> bool {
@@ -53,12 +53,12 @@ pub(super) fn sets_pause(
 }
 
 /// Refuses to pause a group that would ignore the pause.
-pub(super) async fn check_pausable(context: &Context, group: &GroupId) -> Result<(), AdminError> {
+pub(super) async fn check_pausable(context: &BrokerContext, group: &GroupId) -> Result<(), AdminError> {
     let Some(obstacle) = context.groups.stored_pause_obstacle(group).await? else { return Ok(()) };
     Err(AdminError::new(ErrorCode::INVALID_CONFIG, format!("The group can't be paused: {obstacle}.")))
 }
 
-pub(super) fn check(context: &Context, before: &Configs, after: &Configs) -> Result<(), AdminError> {
+pub(super) fn check(context: &BrokerContext, before: &Configs, after: &Configs) -> Result<(), AdminError> {
     let broker = context.table.configs();
     GroupConfig::check(before, after, &broker)?;
 

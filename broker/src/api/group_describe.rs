@@ -7,13 +7,13 @@ use loggos_protocol::acl::Resource;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::{GroupId, TopicName};
 
-use super::Context;
-use super::guard::{Check, Verdict, restrict, take_denied};
+use super::BrokerContext;
+use super::guard::{AuthorizationResult, RequestAuthorizer, restrict, take_denied};
 use super::results::WithError;
-use crate::group::machine::Machine;
+use crate::group::machine::GroupStateMachine;
 
 /// A group's entry in the response to ConsumerGroupDescribe, ShareGroupDescribe or StreamsGroupDescribe.
-pub(super) trait Description: WithError + Clone + Send + Sync + 'static {
+pub(super) trait GroupDescribeEntry: WithError + Clone + Send + Sync + 'static {
     /// The group type, for error messages. `VERB` says in those messages what the group does with its topics.
     const KIND: &str;
     const VERB: &str = "reads";
@@ -31,14 +31,14 @@ pub(super) trait Description: WithError + Clone + Send + Sync + 'static {
 
 /// Authorizes a describe request. A client sees a group only if it may also describe all of the group's
 /// topics.
-pub(super) fn guard<R: 'static, G: Description>(
+pub(super) fn guard<R: 'static, G: GroupDescribeEntry>(
     ids: &mut Vec<GroupId>,
-    check: &mut Check<'_>,
+    check: &mut RequestAuthorizer<'_>,
     groups: fn(&mut R) -> &mut Vec<G>,
-) -> Verdict<R> {
+) -> AuthorizationResult<R> {
     let denied =
         take_denied(ids, |id| Some(G::failed(check.deny(Describe, Resource::group(id))?).named(id.clone())));
-    Verdict::amend(move |response: &mut R, access| {
+    AuthorizationResult::amend(move |response: &mut R, access| {
         for group in groups(response) {
             let is_visible = group.topics().all(|topic| access.allows(Describe, Resource::topic(topic)));
             let (id, operations) = group.id_and_operations();
@@ -54,11 +54,11 @@ pub(super) fn guard<R: 'static, G: Description>(
 
 /// Describes each group in `ids`. `describe` returns `None` for a group of another type. The entry for a
 /// failed group is a copy of `blank` with the error.
-pub(super) async fn describe_all<G: Description>(
-    context: &Context,
+pub(super) async fn describe_all<G: GroupDescribeEntry>(
+    context: &BrokerContext,
     ids: Vec<GroupId>,
     blank: &G,
-    describe: impl Fn(Machine) -> Option<G>,
+    describe: impl Fn(GroupStateMachine) -> Option<G>,
 ) -> Vec<G> {
     let mut groups = Vec::with_capacity(ids.len());
     let mut seen = BTreeSet::new();

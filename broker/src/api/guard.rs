@@ -9,10 +9,10 @@ use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::ids::{TopicId, TopicName};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use super::Context;
+use super::BrokerContext;
 use super::results::{ApiError, WithError};
 use crate::offsets_topic;
-use crate::security::{Access, Enforcement, Ruling};
+use crate::security::{AccessRuling, ClientAccess, Enforcement};
 
 pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw();
 
@@ -20,18 +20,18 @@ pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw()
 const RULINGS_MAX: usize = 100;
 
 /// A change that a guard makes to the handler's response, such as adding the errors of denied items.
-pub(super) type Amendment<R> = Box<dyn FnOnce(&mut R, &Access) + Send + Sync>;
+pub(super) type ResponseAmendment<R> = Box<dyn FnOnce(&mut R, &ClientAccess) + Send + Sync>;
 
 /// The result of authorizing a request whose response type is `R`.
-pub(super) enum Verdict<R> {
+pub(super) enum AuthorizationResult<R> {
     Pass,
     /// Handle what is left of the request, and change the response.
-    Amend(Amendment<R>),
+    Amend(ResponseAmendment<R>),
     /// Send this response instead of handling the request.
     Deny(R),
 }
 
-impl<R: 'static> Verdict<R> {
+impl<R: 'static> AuthorizationResult<R> {
     /// Denies the whole request, if there is a denial.
     pub(super) fn of(denial: Option<Denial>) -> Self
     where
@@ -40,7 +40,7 @@ impl<R: 'static> Verdict<R> {
         denial.map(R::failed).map_or(Self::Pass, Self::Deny)
     }
 
-    pub(super) fn amend(change: impl FnOnce(&mut R, &Access) + Send + Sync + 'static) -> Self {
+    pub(super) fn amend(change: impl FnOnce(&mut R, &ClientAccess) + Send + Sync + 'static) -> Self {
         Self::Amend(Box::new(change))
     }
 
@@ -80,7 +80,7 @@ pub(super) fn take_denied<T, D>(
 }
 
 /// Restricts a handler's `authorized_operations` to those of this client (KIP-430).
-pub(super) fn restrict(operations: &mut i32, access: &Access, resource: Resource<'_>) {
+pub(super) fn restrict(operations: &mut i32, access: &ClientAccess, resource: Resource<'_>) {
     for operation in resource.resource_type.operations() {
         let bit = 1 << operation.code();
         if *operations & bit != 0
@@ -92,16 +92,16 @@ pub(super) fn restrict(operations: &mut i32, access: &Access, resource: Resource
 }
 
 /// Authorizes the operations of one request, and collects the decisions for the logs.
-pub(super) struct Check<'a> {
-    pub context: &'a Context,
-    pub access: &'a Access,
+pub(super) struct RequestAuthorizer<'a> {
+    pub context: &'a BrokerContext,
+    pub access: &'a ClientAccess,
     pub version: i16,
-    pub denials: Vec<Ruling>,
+    pub denials: Vec<AccessRuling>,
     /// The allowed operations; `None` unless the audit log records them.
-    pub grants: Option<Vec<Ruling>>,
+    pub grants: Option<Vec<AccessRuling>>,
 }
 
-impl Check<'_> {
+impl RequestAuthorizer<'_> {
     /// Authorizes `operation` on `resource`, and returns the denial if it is not allowed. When ACLs are in
     /// dry-run mode, a denial is only recorded, and `None` is returned.
     pub(super) fn deny(&mut self, operation: Operation, resource: Resource<'_>) -> Option<Denial> {
@@ -120,7 +120,10 @@ impl Check<'_> {
             operation.word(),
             resource.to_string()
         );
-        Some(Denial { code: Ruling::code_for(resource).raw(), message: Some(StrBytes::from_string(message)) })
+        Some(Denial {
+            code: AccessRuling::code_for(resource).raw(),
+            message: Some(StrBytes::from_string(message)),
+        })
     }
 
     pub(super) fn deny_topic(&mut self, operation: Operation, topic: &str) -> Option<Denial> {
@@ -150,8 +153,10 @@ impl Check<'_> {
         operation: Operation,
         resource: Resource<'_>,
         denied_result: impl FnOnce(Denial) -> R,
-    ) -> Verdict<R> {
-        self.deny(operation, resource).map(denied_result).map_or(Verdict::Pass, Verdict::Deny)
+    ) -> AuthorizationResult<R> {
+        self.deny(operation, resource)
+            .map(denied_result)
+            .map_or(AuthorizationResult::Pass, AuthorizationResult::Deny)
     }
 
     pub(super) fn topic_name(&self, id: uuid::Uuid) -> Option<TopicName> {

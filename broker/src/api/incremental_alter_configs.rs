@@ -12,32 +12,32 @@ use loggos_protocol::kafka::messages::incremental_alter_configs_response::AlterC
 use loggos_protocol::kafka::messages::{IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse};
 use loggos_protocol::tiering::{self, Tagged, Undo};
 
-use super::audit::{Audited, config_change, failure};
+use super::audit::{AuditedRequest, config_change, failure};
 use super::describe_configs::{
     BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC, config_owner, protected_by, without_configs,
 };
-use super::guard::{Check, Denial, Verdict, take_denied};
+use super::guard::{AuthorizationResult, Denial, RequestAuthorizer, take_denied};
 use super::results::{ApiError, WithError};
-use super::{Context, RequestContext, group_configs, invalid_request};
+use super::{BrokerContext, RequestContext, group_configs, invalid_request};
 use crate::config::change::Change;
-use crate::controller::{AdminError, Entity};
+use crate::controller::{AdminError, ConfigEntity};
 use crate::group::ownership::table::GROUP_ID_MAX;
-use crate::tier_tasks::SharedSafeguard;
+use crate::tier_tasks::SharedPreDeletionSnapshot;
 
 /// The `config_operation` code of DELETE, the only operation that needs no value.
 const DELETE: i8 = 1;
 
 pub(super) fn guard(
     request: &mut IncrementalAlterConfigsRequest,
-    check: &mut Check<'_>,
-) -> Verdict<IncrementalAlterConfigsResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<IncrementalAlterConfigsResponse> {
     let denied = take_denied(&mut request.resources, |resource| {
         Some(result_for(resource, Err(deny(check, resource)?)))
     });
-    Verdict::append(denied, |response| &mut response.responses)
+    AuthorizationResult::append(denied, |response| &mut response.responses)
 }
 
-pub(super) fn deny(check: &mut Check<'_>, resource: &AlterConfigsResource) -> Option<Denial> {
+pub(super) fn deny(check: &mut RequestAuthorizer<'_>, resource: &AlterConfigsResource) -> Option<Denial> {
     let kind = resource.resource_type;
     let name = &resource.resource_name;
     if let Some(denial) = check.deny(AlterConfigs, protected_by(kind, name)) {
@@ -78,7 +78,7 @@ pub(super) fn actions(verb: &str, resource: &AlterConfigsResource) -> Vec<String
     resource.configs.iter().map(action).collect()
 }
 
-impl Audited for IncrementalAlterConfigsRequest {
+impl AuditedRequest for IncrementalAlterConfigsRequest {
     fn actions(&self) -> Vec<String> {
         if self.validate_only {
             return Vec::new();
@@ -96,7 +96,7 @@ pub(super) async fn handle(
     context: &RequestContext,
     request: IncrementalAlterConfigsRequest,
 ) -> IncrementalAlterConfigsResponse {
-    let safeguard = SharedSafeguard::new();
+    let safeguard = SharedPreDeletionSnapshot::new();
     let mut responses = Vec::with_capacity(request.resources.len());
     for resource in &request.resources {
         let altered = alter(context, &request, resource, &safeguard).await;
@@ -119,10 +119,10 @@ fn result_for(
 }
 
 async fn alter(
-    context: &Context,
+    context: &BrokerContext,
     request: &IncrementalAlterConfigsRequest,
     resource: &AlterConfigsResource,
-    safeguard: &SharedSafeguard,
+    safeguard: &SharedPreDeletionSnapshot,
 ) -> Result<Option<Undo>, AdminError> {
     let changes = changes(&request.resources, resource)?;
     let validate_only = request.validate_only;
@@ -181,7 +181,11 @@ pub(super) fn changes<'a>(
 }
 
 /// The topic, group or broker that a request names.
-pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> Result<Entity, AdminError> {
+pub(super) async fn entity(
+    context: &BrokerContext,
+    resource_type: i8,
+    name: &str,
+) -> Result<ConfigEntity, AdminError> {
     if resource_type == TOPIC {
         context.offsets_topic.create_if_named(name).await;
     }
@@ -192,7 +196,7 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
         TOPIC => {
             let topic = TopicName::new(name);
             if view.topics.contains_key(&topic) {
-                return Ok(Entity::Topic(topic));
+                return Ok(ConfigEntity::Topic(topic));
             }
             let message = format!("The topic '{name}' does not exist.");
             Err(AdminError::new(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, message))
@@ -201,9 +205,9 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
         GROUP if name.len() > GROUP_ID_MAX => Err(invalid_request("The group id is too long.")),
         GROUP => {
             context.admin.finalize_group_types().await?;
-            Ok(Entity::Group(GroupId::new(name)))
+            Ok(ConfigEntity::Group(GroupId::new(name)))
         }
-        BROKER if name.is_empty() => Ok(Entity::Broker(None)),
+        BROKER if name.is_empty() => Ok(ConfigEntity::Broker(None)),
         BROKER => {
             let integer = || invalid_request(format!("Node id must be an integer, but it is: {name}"));
             let id = BrokerId::new(name.parse().map_err(|_| integer())?);
@@ -211,7 +215,7 @@ pub(super) async fn entity(context: &Context, resource_type: i8, name: &str) -> 
             if !view.brokers.contains_key(&id) {
                 return Err(invalid_request(format!("There is no broker {name}.")));
             }
-            Ok(Entity::Broker(Some(id)))
+            Ok(ConfigEntity::Broker(Some(id)))
         }
         other => Err(invalid_request(without_configs(other))),
     }

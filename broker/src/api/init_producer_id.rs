@@ -10,25 +10,25 @@ use loggos_protocol::kafka::messages::{self, InitProducerIdRequest, InitProducer
 use loggos_registry::clock;
 
 use super::RequestContext;
-use super::guard::{Check, Denial, Verdict};
-use crate::partition::fencing::Standing;
+use super::guard::{AuthorizationResult, Denial, RequestAuthorizer};
+use crate::partition::fencing::BrokerLeaseState;
 use crate::transaction::Producer;
-use crate::transaction::machine::{Init, Operation};
+use crate::transaction::machine::{InitProducerParams, TransactionOperation};
 
 /// The first request version whose clients know the error `PRODUCER_FENCED`.
 const FENCED: i16 = 4;
 
 pub(super) fn guard(
     request: &InitProducerIdRequest,
-    check: &mut Check<'_>,
-) -> Verdict<InitProducerIdResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<InitProducerIdResponse> {
     let denied = |denial: Denial| {
         InitProducerIdResponse::default().with_error_code(denial.code).with_producer_epoch(-1)
     };
     match &request.transactional_id {
         Some(id) => check.whole(Write, Resource::transactional_id(id), denied),
         // As in Kafka, whoever may write to some topic needs no IdempotentWrite (KIP-679).
-        None if check.access.is_granted_any_topic(Write) => Verdict::Pass,
+        None if check.access.is_granted_any_topic(Write) => AuthorizationResult::Pass,
         None => check.whole(IdempotentWrite, Resource::CLUSTER, denied),
     }
 }
@@ -59,25 +59,26 @@ async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Resu
         return Err(context.log_transaction_error(id, ErrorCode::INVALID_TRANSACTION_TIMEOUT));
     }
 
-    let init = Init { timeout_ms, expected, may_create: context.transactions.has_capacity() };
-    context.call_transaction_coordinator(id, Operation::Init(init), FENCED).await
+    let init = InitProducerParams { timeout_ms, expected, may_create: context.transactions.has_capacity() };
+    context.call_transaction_coordinator(id, TransactionOperation::Init(init), FENCED).await
 }
 
 /// Allocates a new id for an idempotent producer. Even a producer that resets its sequence numbers gets a new
 /// id, so its old id needs no fencing.
 async fn idempotent(context: &RequestContext) -> Result<Producer, ErrorCode> {
     let allocation = context.admin.next_producer_id();
-    let allocated = if matches!(context.table.fencing().standing(clock::moment()), Standing::CutOff(_)) {
-        // A broker that is cut off hands out only the ids that it has already reserved. Waiting for the
-        // registry would block the client's Metadata requests on this connection.
-        let Some(allocated) = allocation.now_or_never() else {
-            context.connection.is_sent_away.store(true, Ordering::Relaxed);
-            return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+    let allocated =
+        if matches!(context.table.fencing().standing(clock::moment()), BrokerLeaseState::CutOff(_)) {
+            // A broker that is cut off hands out only the ids that it has already reserved. Waiting for the
+            // registry would block the client's Metadata requests on this connection.
+            let Some(allocated) = allocation.now_or_never() else {
+                context.connection.is_sent_away.store(true, Ordering::Relaxed);
+                return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
+            };
+            allocated
+        } else {
+            allocation.await
         };
-        allocated
-    } else {
-        allocation.await
-    };
 
     let id = allocated.map_err(|error| {
         tracing::warn!(%error, "can't allocate a producer id; the producer will retry");

@@ -9,7 +9,9 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use loggos_registry::clock;
 
 use super::{RequestContext, names};
-use crate::group::event::{Event, Join, Joined, MemberInfo, Protocol, Reply};
+use crate::group::event::{
+    GroupEvent, GroupReply, JoinGroupParams, JoinGroupResult, MemberInfo, MemberProtocol,
+};
 
 /// The first version whose new members must rejoin with the id that they are given.
 const MEMBER_ID_REQUIRED: i16 = 4;
@@ -31,10 +33,10 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
     let protocols = request
         .protocols
         .iter()
-        .map(|offered| Protocol { name: offered.name.to_string(), metadata: offered.metadata.clone() });
+        .map(|offered| MemberProtocol { name: offered.name.to_string(), metadata: offered.metadata.clone() });
     let new_member_id = MemberId::new(format!("{client_id}-{}", uuid::Uuid::new_v4()));
 
-    let join = Join {
+    let join = JoinGroupParams {
         member: member.clone(),
         new_member_id,
         info: MemberInfo {
@@ -51,13 +53,16 @@ pub(super) async fn handle(context: &RequestContext, request: JoinGroupRequest) 
         supports_skipping_assignment: version >= SKIP_ASSIGNMENT,
     };
 
-    let response =
-        match context.groups.request(&group, &context.user(), |waiting| Event::Join(join, waiting)).await {
-            Ok(Reply::Joined(joined)) => success(joined, version),
-            Ok(Reply::NotJoined(code, id)) => failure(code, id.or(member), version),
-            Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),
-            Err(code) => failure(code, member, version),
-        };
+    let response = match context
+        .groups
+        .request(&group, &context.user(), |waiting| GroupEvent::Join(join, waiting))
+        .await
+    {
+        Ok(GroupReply::Joined(joined)) => success(joined, version),
+        Ok(GroupReply::NotJoined(code, id)) => failure(code, id.or(member), version),
+        Ok(_) => failure(ErrorCode::UNKNOWN_SERVER_ERROR, member, version),
+        Err(code) => failure(code, member, version),
+    };
 
     let offered: Vec<&str> = request.protocols.iter().map(|offered| offered.name.as_str()).collect();
     let group = group.as_str();
@@ -85,7 +90,7 @@ fn failure(code: ErrorCode, member: Option<MemberId>, version: i16) -> JoinGroup
     }
 }
 
-fn success(joined: Joined, version: i16) -> JoinGroupResponse {
+fn success(joined: JoinGroupResult, version: i16) -> JoinGroupResponse {
     let members = joined.members.into_iter().map(|(id, instance, metadata)| {
         let member = JoinGroupResponseMember::default()
             .with_member_id(names::text(id.as_str()))

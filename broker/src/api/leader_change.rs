@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use loggos_registry::RegistryError;
 
-use super::Context;
+use super::BrokerContext;
 use crate::partition::Partition;
 
 /// The longest that a request is held.
@@ -23,7 +23,7 @@ pub(super) fn candidates<'a>(replicas: impl Iterator<Item = &'a Arc<Partition>>)
 }
 
 /// Waits until this broker leads all `candidates`, or the registry shows that it has not been elected.
-pub(super) async fn wait(context: &Context, candidates: Vec<Arc<Partition>>) {
+pub(super) async fn wait(context: &BrokerContext, candidates: Vec<Arc<Partition>>) {
     let mut applied = context.table.applied();
     let leading = async {
         for partition in candidates {
@@ -37,7 +37,7 @@ pub(super) async fn wait(context: &Context, candidates: Vec<Arc<Partition>>) {
     let _ = tokio::time::timeout(HOLD_MAX, leading).await;
 }
 
-async fn is_elected(context: &Context, partition: &Partition) -> Result<bool, RegistryError> {
+async fn is_elected(context: &BrokerContext, partition: &Partition) -> Result<bool, RegistryError> {
     context.registry.session().sync().await?;
     let states = context.registry.states(&[(partition.topic().clone(), partition.id())]).await?;
     Ok(states.iter().flatten().any(|stored| stored.state.leader == context.me))

@@ -6,7 +6,7 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch};
 use loggos_protocol::kafka::messages::fetch_response::NodeEndpoint;
 
 use super::RequestContext;
-use super::addresses::Advertised;
+use super::addresses::AdvertisedBroker;
 use crate::partition::Partition;
 
 /// The partition's leader and epoch, if the leader is another broker. This uses the replica's state, which
@@ -21,7 +21,7 @@ pub(super) fn successor(partition: &Partition, me: BrokerId) -> Option<(BrokerId
 pub(super) fn endpoints<E>(
     context: &RequestContext,
     successors: impl Iterator<Item = BrokerId>,
-    endpoint: impl Fn(Advertised) -> E,
+    endpoint: impl Fn(AdvertisedBroker) -> E,
 ) -> Vec<E> {
     let named: BTreeSet<BrokerId> = successors.collect();
     if named.is_empty() {
@@ -37,7 +37,7 @@ pub(super) fn endpoints<E>(
 }
 
 /// An endpoint in the layout that Fetch and Produce share.
-pub(super) fn node_endpoint(endpoint: Advertised) -> NodeEndpoint {
+pub(super) fn node_endpoint(endpoint: AdvertisedBroker) -> NodeEndpoint {
     NodeEndpoint::default()
         .with_node_id(endpoint.id)
         .with_host(endpoint.host)

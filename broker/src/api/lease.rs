@@ -11,11 +11,11 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Holds a memory permit until this value is dropped, but for at most [`TIMEOUT`].
 #[must_use]
-pub(crate) struct Lease {
+pub(crate) struct MemoryLease {
     _end: oneshot::Sender<()>,
 }
 
-impl Lease {
+impl MemoryLease {
     pub(crate) fn of(permit: Permit) -> Self {
         let (end, ended) = oneshot::channel();
         // The timeout runs in its own task, because a request isn't polled while its client leaves a response

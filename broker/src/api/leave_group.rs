@@ -6,7 +6,7 @@ use loggos_protocol::kafka::messages::leave_group_response::MemberResponse;
 use loggos_protocol::kafka::messages::{LeaveGroupRequest, LeaveGroupResponse};
 
 use super::{RequestContext, names};
-use crate::group::event::{Event, MemberIdentity, Reply};
+use crate::group::event::{GroupEvent, GroupReply, MemberIdentity};
 
 /// The first version with a list of members.
 const BATCHED: i16 = 3;
@@ -27,8 +27,9 @@ pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest)
     };
 
     let response = LeaveGroupResponse::default();
-    match context.groups.request(&group, &context.user(), |waiting| Event::Leave(leavers, waiting)).await {
-        Ok(Reply::Left(left)) if version >= BATCHED => {
+    match context.groups.request(&group, &context.user(), |waiting| GroupEvent::Leave(leavers, waiting)).await
+    {
+        Ok(GroupReply::Left(left)) if version >= BATCHED => {
             for member in &request.members {
                 if let Some(reason) = &member.reason {
                     context.groups.explain_departure(&group, &member.member_id, reason).await;
@@ -42,7 +43,7 @@ pub(super) async fn handle(context: &RequestContext, request: LeaveGroupRequest)
             });
             response.with_members(members.collect())
         }
-        Ok(Reply::Left(left)) => {
+        Ok(GroupReply::Left(left)) => {
             let code = left.first().map_or(ErrorCode::NONE, |(_, code)| *code);
             response.with_error_code(code.raw())
         }

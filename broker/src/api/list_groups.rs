@@ -7,7 +7,7 @@ use loggos_protocol::kafka::messages::{self, ListGroupsRequest, ListGroupsRespon
 
 use loggos_protocol::kafka::StrBytes;
 
-use super::guard::{Check, Verdict};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::{RequestContext, names};
 use crate::group::record::Kind;
 
@@ -15,11 +15,14 @@ use crate::group::record::Kind;
 const STATES: i16 = 4;
 const TYPES: i16 = 5;
 
-pub(super) fn guard(_: &ListGroupsRequest, check: &mut Check<'_>) -> Verdict<ListGroupsResponse> {
+pub(super) fn guard(
+    _: &ListGroupsRequest,
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ListGroupsResponse> {
     if check.access.allows(Describe, Resource::CLUSTER) {
-        return Verdict::Pass;
+        return AuthorizationResult::Pass;
     }
-    Verdict::amend(|response: &mut ListGroupsResponse, access| {
+    AuthorizationResult::amend(|response: &mut ListGroupsResponse, access| {
         response.groups.retain(|group| access.allows(Describe, Resource::group(&group.group_id)));
     })
 }

@@ -11,14 +11,14 @@ use loggos_protocol::kafka::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use loggos_registry::clock;
 
 use super::fetch_request::DEBUGGING_REPLICA;
-use super::guard::{Check, Verdict, take_denied};
-use super::replicas::Topic;
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
+use super::replicas::RequestedTopicRef;
 use super::results::WithPartitions;
 use super::{READ_COMMITTED, RequestContext, cold_lookups, names};
 use crate::log::TimedOffset;
 use crate::offsets_topic;
 use crate::partition::fencing::CONFIRMATION_INTERVAL;
-use crate::partition::remote_log::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, RemoteReadError};
 use crate::partition::{Leader, Partition};
 
 /// The first version with leader epochs.
@@ -37,13 +37,16 @@ const LATEST_TIERED: i64 = -5;
 /// The special timestamp that requests the earliest offset not yet in tiered storage (KIP-1023).
 const EARLIEST_PENDING_UPLOAD: i64 = -6;
 
-pub(super) fn guard(request: &mut ListOffsetsRequest, check: &mut Check<'_>) -> Verdict<ListOffsetsResponse> {
+pub(super) fn guard(
+    request: &mut ListOffsetsRequest,
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ListOffsetsResponse> {
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = check.deny_topic(Describe, &topic.name)?;
         let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
         Some(ListOffsetsTopicResponse::denied(&topic.name, indexes, &denial))
     });
-    Verdict::append(denied, |response| &mut response.topics)
+    AuthorizationResult::append(denied, |response| &mut response.topics)
 }
 
 pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest) -> ListOffsetsResponse {
@@ -61,7 +64,7 @@ pub(super) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     let mut lookups = Vec::new();
     for topic in &request.topics {
         let name = names::topic(&topic.name);
-        let replica = |index| context.replica(Topic::Name(&name), PartitionId::new(index));
+        let replica = |index| context.replica(RequestedTopicRef::Name(&name), PartitionId::new(index));
         lookups.extend(topic.partitions.iter().map(|one| (replica(one.partition_index), one.clone())));
     }
     let look_up = move |cold: &ColdReads, partition: &Arc<Partition>, requested: &ListOffsetsPartition| {
@@ -107,7 +110,7 @@ fn list(
     version: i16,
     read_committed: bool,
     accepts_follower: bool,
-) -> Result<Option<TimedOffset>, Unready> {
+) -> Result<Option<TimedOffset>, RemoteReadError> {
     // Each special timestamp exists only from a certain version on.
     if matches!(
         (requested.timestamp, version),

@@ -12,8 +12,8 @@ use loggos_protocol::kafka::messages::{self, ListTransactionsRequest, ListTransa
 use loggos_protocol::registry::transaction::TransactionRecord;
 use loggos_registry::clock;
 
-use super::guard::{Check, Verdict};
-use super::{Context, RequestContext, names};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
+use super::{BrokerContext, RequestContext, names};
 use crate::group::consumer::state::whole_name_regex;
 
 /// The transaction states that Kafka knows. Loggos never uses `Dead` or `PrepareEpochFence`.
@@ -28,8 +28,11 @@ const STATES: [&str; 8] = [
     "PrepareEpochFence",
 ];
 
-pub(super) fn guard(_: &ListTransactionsRequest, _: &mut Check<'_>) -> Verdict<ListTransactionsResponse> {
-    Verdict::amend(|response: &mut ListTransactionsResponse, access| {
+pub(super) fn guard(
+    _: &ListTransactionsRequest,
+    _: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ListTransactionsResponse> {
+    AuthorizationResult::amend(|response: &mut ListTransactionsResponse, access| {
         response
             .transaction_states
             .retain(|state| access.allows(Describe, Resource::transactional_id(&state.transactional_id)));
@@ -54,7 +57,7 @@ pub(super) async fn handle(
 }
 
 async fn list(
-    context: &Context,
+    context: &BrokerContext,
     request: &ListTransactionsRequest,
 ) -> Result<Vec<TransactionState>, ErrorCode> {
     let pattern = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty());

@@ -16,13 +16,13 @@ use loggos_protocol::kafka::messages::metadata_response::{
 use loggos_protocol::kafka::messages::{self, MetadataRequest, MetadataResponse};
 use loggos_protocol::kafka::{ErrorCode, PrivateTag};
 
-use super::guard::{Check, Denial, Verdict, restrict, take_denied};
-use super::{Context, RequestContext, departed, names, operations, stale_clients};
+use super::guard::{AuthorizationResult, Denial, RequestAuthorizer, restrict, take_denied};
+use super::{BrokerContext, RequestContext, departed, names, operations, stale_clients};
 use crate::config::Configs;
-use crate::controller::{Placement, TopicSpec};
-use crate::metadata::{BrokerView, PartitionView, TopicView, View};
+use crate::controller::{TopicPlacement, TopicSpec};
+use crate::metadata::{BrokerView, ClusterView, PartitionView, TopicView};
 use crate::offsets_topic;
-use crate::security::audit::{self, Event, EventKind};
+use crate::security::audit::{self, AuditEvent, EventKind};
 
 /// The first version in which a topic's name may be null.
 const NULL_NAMES: i16 = 12;
@@ -38,7 +38,10 @@ const CREATION_DEADLINE: Duration = Duration::from_secs(5);
 /// producers keep their records and retry, whereas they give up on an unknown topic.
 const THROTTLED: ErrorCode = ErrorCode::LEADER_NOT_AVAILABLE;
 
-pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Verdict<MetadataResponse> {
+pub(super) fn guard(
+    request: &mut MetadataRequest,
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<MetadataResponse> {
     let auto_creates = request.allow_auto_topic_creation;
     let denied = match &mut request.topics {
         Some(requested) => take_denied(requested, |topic| deny_topic(topic, auto_creates, check)),
@@ -51,7 +54,7 @@ pub(super) fn guard(request: &mut MetadataRequest, check: &mut Check<'_>) -> Ver
     // If every requested topic was denied, the handler of version 0 takes the empty list for "all topics", so
     // its topics must be dropped.
     let is_emptied = !denied.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
-    Verdict::amend(move |response: &mut MetadataResponse, access| {
+    AuthorizationResult::amend(move |response: &mut MetadataResponse, access| {
         response.topics.retain_mut(|topic| {
             let Some(name) = &topic.name else { return true };
             restrict(&mut topic.topic_authorized_operations, access, Resource::topic(name));
@@ -68,10 +71,10 @@ fn before_login(
     request: &mut MetadataRequest,
     me: messages::BrokerId,
     denied: Vec<MetadataResponseTopic>,
-) -> Verdict<MetadataResponse> {
+) -> AuthorizationResult<MetadataResponse> {
     // Replace the topics by one without a name or id, which costs the handler nothing in any version.
     request.topics = Some(vec![MetadataRequestTopic::default().with_name(None)]);
-    Verdict::amend(move |response: &mut MetadataResponse, _| {
+    AuthorizationResult::amend(move |response: &mut MetadataResponse, _| {
         let brokers = response
             .brokers
             .drain(..)
@@ -85,7 +88,7 @@ fn before_login(
 fn deny_topic(
     topic: &MetadataRequestTopic,
     auto_creates: bool,
-    check: &mut Check<'_>,
+    check: &mut RequestAuthorizer<'_>,
 ) -> Option<MetadataResponseTopic> {
     let failed = |denial: Denial| MetadataResponseTopic::default().with_error_code(denial.code);
     let name = if topic.topic_id.is_nil() { topic.name.as_ref() } else { None };
@@ -182,7 +185,7 @@ pub(super) async fn handle(context: &RequestContext, request: MetadataRequest) -
 }
 
 /// Marks the partitions whose replicas are the old and the new ones of a reassignment.
-fn mark_reassignments(response: &mut MetadataResponse, view: &View) {
+fn mark_reassignments(response: &mut MetadataResponse, view: &ClusterView) {
     response.unknown_tagged_fields.insert(REASSIGNING_TAG, Bytes::new());
 
     for topic in &mut response.topics {
@@ -203,7 +206,7 @@ async fn look_up(
     context: &RequestContext,
     topic: &MetadataRequestTopic,
     may_create: bool,
-    view: &mut Arc<View>,
+    view: &mut Arc<ClusterView>,
 ) -> MetadataResponseTopic {
     let id = TopicId::new(topic.topic_id);
     // A request by topic id may carry an empty name, as Java's client does.
@@ -227,7 +230,7 @@ async fn look_up(
         .map_or_else(|| absent(&name, if_absent), |topic| described(&topic, view))
 }
 
-fn is_auto_created(context: &Context, view: &View, name: &TopicName) -> bool {
+fn is_auto_created(context: &BrokerContext, view: &ClusterView, name: &TopicName) -> bool {
     offsets_topic::listed(view, name).is_none() && context.table.configs().auto_create_topics_enable
 }
 
@@ -276,7 +279,7 @@ async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
         return THROTTLED;
     }
 
-    let placement = Placement::Automatic { partitions: -1, factor: -1 };
+    let placement = TopicPlacement::Automatic { partitions: -1, factor: -1 };
     let spec = TopicSpec { name: name.clone(), placement, configs: Configs::new(), is_internal: false };
     let checked = context.admin.check_auto_created_topic(&spec).await;
     let is_new = checked.is_ok();
@@ -289,13 +292,14 @@ async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
         Ok(()) => {
             tracing::info!(topic = %name, "auto-created topic");
             let actions = vec![format!("create topic {name}")];
-            access.audit(Event { actions, ..access.event(EventKind::Change, "Metadata") });
+            access.audit(AuditEvent { actions, ..access.event(EventKind::Change, "Metadata") });
             context.wait_for_view(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
         }
         // A concurrent request has just created the topic. Wait for it too, because the client may act on
         // this response rather than the other.
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS && is_new => {
-            let is_seen = |view: &View| view.topics.contains_key(name) || view.deletions.contains(name);
+            let is_seen =
+                |view: &ClusterView| view.topics.contains_key(name) || view.deletions.contains(name);
             context.wait_for_view(CREATION_DEADLINE, is_seen).await;
         }
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS => {}
@@ -330,7 +334,7 @@ fn absent(name: &TopicName, code: ErrorCode) -> MetadataResponseTopic {
     MetadataResponseTopic::default().with_error_code(code.raw()).with_name(Some(names::wire_topic(name)))
 }
 
-fn described(topic: &TopicView, view: &View) -> MetadataResponseTopic {
+fn described(topic: &TopicView, view: &ClusterView) -> MetadataResponseTopic {
     let partitions = topic.partitions.iter().map(|(id, found)| partition(topic.id, *id, found, view));
     MetadataResponseTopic::default()
         .with_name(Some(names::wire_topic(&topic.name)))
@@ -344,7 +348,7 @@ pub(super) fn partition(
     topic: TopicId,
     id: PartitionId,
     partition: &PartitionView,
-    view: &View,
+    view: &ClusterView,
 ) -> MetadataResponsePartition {
     let has_leader = view.is_online(partition.leader, topic, id);
     let code = if has_leader { ErrorCode::NONE } else { ErrorCode::LEADER_NOT_AVAILABLE };

@@ -124,22 +124,22 @@ use crate::controller::AdminError;
 
 pub use addresses::LocalEndpoint;
 pub use broker_loggers::LogLevels;
-use call::{Call, EarlyExit};
-pub use call::{Outcome, PendingOutcome, Progress, begin};
-pub use connection::Connection;
+use call::{EarlyExit, RequestAttempt};
+pub use call::{HandlerResult, PendingResponse, ResponseAction, begin};
+pub use connection::ApiConnection;
 use context::RequestContext;
-pub use context::{Context, Source};
+pub use context::{BrokerContext, RequestSource};
 pub use converted_response::ConvertedResponse;
 pub use departed::DepartedBrokers;
 pub use fetch_pipeline::FarFollowers;
 pub use fetch_session_cache::ConsumerSessions;
-pub(crate) use lease::Lease;
+pub(crate) use lease::MemoryLease;
 pub use names::detached;
 pub use older::begin_older;
-pub(crate) use produce_checks::Validation;
-pub use schema_validation::{RecordCheck, SchemaValidator, Violation};
+pub(crate) use produce_checks::ValidationPool;
+pub use schema_validation::{RecordCheck, SchemaValidator, SchemaViolation};
 pub use stale_clients::must_reconnect;
-use table::Handled;
+use table::ServedRequest;
 pub use throttling::throttle_time;
 
 table::api_keys! {
@@ -229,7 +229,7 @@ fn admin_timeout(timeout_ms: i32) -> Duration {
 }
 
 /// Lets the transaction coordinator write this broker's markers without a connection.
-pub(crate) fn local_markers(context: Arc<Context>) -> crate::transaction::LocalMarkers {
+pub(crate) fn local_markers(context: Arc<BrokerContext>) -> crate::transaction::LocalMarkers {
     Arc::new(move |request| {
         let context = Arc::clone(&context);
         Box::pin(async move { write_txn_markers::handle(&context, request).await })

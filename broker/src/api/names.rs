@@ -4,7 +4,7 @@ use loggos_protocol::ids::{BrokerId, Generation, MemberId, TopicId, TopicName};
 use loggos_protocol::kafka::{StrBytes, messages};
 
 use crate::group::assignor::TopicIdPartition;
-use crate::group::event::Caller;
+use crate::group::event::CallingMember;
 
 pub(super) fn topic(name: &messages::TopicName) -> TopicName {
     TopicName::new(name.0.as_str())
@@ -30,10 +30,10 @@ pub(super) fn brokers(ids: &[BrokerId]) -> Vec<messages::BrokerId> {
     ids.iter().copied().map(broker).collect()
 }
 
-pub(super) fn caller(member: &str, instance: &Option<StrBytes>, generation: i32) -> Caller {
+pub(super) fn caller(member: &str, instance: &Option<StrBytes>, generation: i32) -> CallingMember {
     let member = MemberId::new(member);
     let generation = Generation::new(generation);
-    Caller { member, instance: instance.as_deref().map(str::to_owned), generation }
+    CallingMember { member, instance: instance.as_deref().map(str::to_owned), generation }
 }
 
 /// Groups sorted partitions by topic, as responses list them.

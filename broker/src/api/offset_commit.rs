@@ -14,11 +14,13 @@ use loggos_protocol::registry::group::OffsetRecord;
 use loggos_registry::clock;
 
 use super::audit::failure;
-use super::call::PendingChange;
-use super::guard::Check;
-use super::{Call, Context, EarlyExit, Outcome, Progress, RequestContext, throttling};
-use crate::group::Offsets;
-use crate::group::event::Caller;
+use super::call::PendingAuditEvent;
+use super::guard::RequestAuthorizer;
+use super::{
+    BrokerContext, EarlyExit, HandlerResult, RequestAttempt, RequestContext, ResponseAction, throttling,
+};
+use crate::group::OffsetsByPartition;
+use crate::group::event::CallingMember;
 use crate::metadata::TopicView;
 use crate::security::Enforcement;
 
@@ -27,7 +29,7 @@ const MEMBER_EPOCHS: i16 = 9;
 /// The most partitions in one line of the audit log, which truncates long lines.
 const OFFSETS_PER_ACTION: usize = 40;
 
-pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
     let (commit, is_any_allowed) = call.admit_in_place(|request, check| {
         let mut commit = read_commit(request, call.entries_max)?;
         let is_any_allowed = check.is_none_or(|check| authorize(&mut commit, check));
@@ -38,12 +40,12 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     }
 
     let change = if commit.reset.is_some() { audit_reset(call, &commit) } else { None };
-    Ok(Progress::pending(store(call.context.clone(), commit, change)))
+    Ok(HandlerResult::pending(store(call.context.clone(), commit, change)))
 }
 
 /// The audit event of a commit that a tool has marked as a reset. Consumers' commits are not audited.
 #[cold]
-fn audit_reset(call: &Call<'_>, commit: &Commit) -> Option<Box<PendingChange>> {
+fn audit_reset(call: &RequestAttempt<'_>, commit: &Commit) -> Option<Box<PendingAuditEvent>> {
     if !call.audits_change() {
         return None;
     }
@@ -78,7 +80,7 @@ fn failures(topics: &[CommitTopic]) -> Vec<String> {
 
 /// Authorizes the commit, and sets the error codes of denied partitions. Returns whether any topic is
 /// allowed.
-fn authorize(commit: &mut Commit, check: &mut Check<'_>) -> bool {
+fn authorize(commit: &mut Commit, check: &mut RequestAuthorizer<'_>) -> bool {
     let whole = check.deny(Read, Resource::group(commit.group.as_str()));
     let mut is_any_allowed = false;
     for topic in &mut commit.topics {
@@ -92,12 +94,16 @@ fn authorize(commit: &mut Commit, check: &mut Check<'_>) -> bool {
     is_any_allowed
 }
 
-async fn store(context: RequestContext, commit: Commit, change: Option<Box<PendingChange>>) -> Outcome {
+async fn store(
+    context: RequestContext,
+    commit: Commit,
+    change: Option<Box<PendingAuditEvent>>,
+) -> ResponseAction {
     // This future is first polled in request order, so the commit gets the right turn: see
     // `RequestOrder::schedule`.
     let turn = context.connection.order.take_turn();
     let Commit { group, generation, member, instance, mut topics, reset } = commit;
-    let caller = Caller { member, instance, generation };
+    let caller = CallingMember { member, instance, generation };
     let accepting = || {
         let offsets = valid_offsets(&context, &mut topics);
         let client = context.committing_client();
@@ -137,8 +143,8 @@ async fn store(context: RequestContext, commit: Commit, change: Option<Box<Pendi
     respond(&context, &topics)
 }
 
-fn respond(context: &RequestContext, topics: &[CommitTopic]) -> Outcome {
-    Outcome::Frame(encode_commit(
+fn respond(context: &RequestContext, topics: &[CommitTopic]) -> ResponseAction {
+    ResponseAction::Frame(encode_commit(
         &context.header,
         topics,
         throttling::time_ms(&context.throttle, &context.header),
@@ -147,10 +153,10 @@ fn respond(context: &RequestContext, topics: &[CommitTopic]) -> Outcome {
 
 /// Returns the offsets that are authorized and valid, and sets the error codes of the invalid offsets in
 /// `topics`.
-fn valid_offsets(context: &Context, topics: &mut [CommitTopic]) -> Offsets {
+fn valid_offsets(context: &BrokerContext, topics: &mut [CommitTopic]) -> OffsetsByPartition {
     let view = context.metadata.view();
     let metadata_max = context.table.configs().offset_metadata_max_bytes;
-    let mut offsets = Offsets::new();
+    let mut offsets = OffsetsByPartition::new();
     for CommitTopic { name, id, partitions } in topics {
         let found = view.topics.get(&*name).map(AsRef::as_ref);
         for (requested, code) in partitions.iter_mut().filter(|(_, code)| *code == ErrorCode::NONE) {
@@ -164,7 +170,7 @@ fn valid_offsets(context: &Context, topics: &mut [CommitTopic]) -> Offsets {
 }
 
 /// A validated offset of a commit, with the partition that it is for.
-pub(super) type Checked = ((TopicName, PartitionId), OffsetRecord);
+pub(super) type ValidatedOffset = ((TopicName, PartitionId), OffsetRecord);
 
 /// Validates one committed offset: the partition must exist, the topic id must be the one that the client has
 /// read from, and the metadata must not be too long.
@@ -173,7 +179,7 @@ pub(super) fn checked(
     topic_id: Option<&Bytes>,
     CommitOffset { partition, offset, leader_epoch, metadata }: &CommitOffset,
     metadata_max: usize,
-) -> Result<Checked, ErrorCode> {
+) -> Result<ValidatedOffset, ErrorCode> {
     if topic.is_some_and(|topic| !commit_topic_id::allows(topic_id, topic.id)) {
         return Err(ErrorCode::UNKNOWN_TOPIC_ID);
     }

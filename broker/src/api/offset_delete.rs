@@ -7,17 +7,17 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::offset_delete_response::OffsetDeleteResponseTopic;
 use loggos_protocol::kafka::messages::{OffsetDeleteRequest, OffsetDeleteResponse};
 
-use super::audit::{Audited, failure, topic_failures};
-use super::guard::{Check, Verdict, take_denied};
+use super::audit::{AuditedRequest, failure, topic_failures};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::results::WithPartitions;
 use super::{RequestContext, names};
 
 pub(super) fn guard(
     request: &mut OffsetDeleteRequest,
-    check: &mut Check<'_>,
-) -> Verdict<OffsetDeleteResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<OffsetDeleteResponse> {
     if let Some(denial) = check.deny(Delete, Resource::group(&request.group_id)) {
-        return Verdict::Deny(OffsetDeleteResponse::default().with_error_code(denial.code));
+        return AuthorizationResult::Deny(OffsetDeleteResponse::default().with_error_code(denial.code));
     }
 
     let denied = take_denied(&mut request.topics, |topic| {
@@ -25,10 +25,10 @@ pub(super) fn guard(
         let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
         Some(OffsetDeleteResponseTopic::denied(&topic.name, indexes, &denial))
     });
-    Verdict::append(denied, |response| &mut response.topics)
+    AuthorizationResult::append(denied, |response| &mut response.topics)
 }
 
-impl Audited for OffsetDeleteRequest {
+impl AuditedRequest for OffsetDeleteRequest {
     fn actions(&self) -> Vec<String> {
         let group = self.group_id.as_str();
         self.topics

@@ -14,7 +14,7 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes};
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_registry::Place;
 
-use super::guard::{Check, Verdict, take_denied};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
 use super::results::WithPartitions;
 use super::{RequestContext, names};
 use crate::transaction::FetchedOffsets;
@@ -27,11 +27,14 @@ const EPOCHS: i16 = 5;
 const BATCHED: i16 = 8;
 
 /// The topics and partition indexes whose committed offsets a request asks for.
-type Requested = Vec<(TopicName, Vec<i32>)>;
+type RequestedOffsets = Vec<(TopicName, Vec<i32>)>;
 
 /// Authorizes the group and the topics. A request that names no topics returns all of the group's topics, so
 /// the response is filtered too.
-pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
+pub(super) fn guard(
+    request: &mut OffsetFetchRequest,
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<OffsetFetchResponse> {
     if check.version >= BATCHED {
         return guard_batched(request, check);
     }
@@ -43,17 +46,20 @@ pub(super) fn guard(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> 
     });
     match whole {
         Some(denial) if check.version >= ERRORS => {
-            Verdict::Deny(OffsetFetchResponse::default().with_error_code(denial.code))
+            AuthorizationResult::Deny(OffsetFetchResponse::default().with_error_code(denial.code))
         }
-        Some(_) => Verdict::Deny(OffsetFetchResponse::default().with_topics(denied)),
-        None => Verdict::amend(move |response: &mut OffsetFetchResponse, access| {
+        Some(_) => AuthorizationResult::Deny(OffsetFetchResponse::default().with_topics(denied)),
+        None => AuthorizationResult::amend(move |response: &mut OffsetFetchResponse, access| {
             response.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.name)));
             response.topics.extend(denied);
         }),
     }
 }
 
-fn guard_batched(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Verdict<OffsetFetchResponse> {
+fn guard_batched(
+    request: &mut OffsetFetchRequest,
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<OffsetFetchResponse> {
     // Drop repeats now, because the denied topics below are matched with the handler's groups by position.
     drop_repeated_groups(request);
 
@@ -70,7 +76,7 @@ fn guard_batched(request: &mut OffsetFetchRequest, check: &mut Check<'_>) -> Ver
         }));
     }
 
-    Verdict::amend(move |response: &mut OffsetFetchResponse, access| {
+    AuthorizationResult::amend(move |response: &mut OffsetFetchResponse, access| {
         // The handler returns the groups in the request's order.
         for (group, denied) in response.groups.iter_mut().zip(denied_topics) {
             group.topics.retain(|topic| access.allows(Describe, Resource::topic(&topic.name)));
@@ -89,9 +95,9 @@ fn drop_repeated_groups(request: &mut OffsetFetchRequest) {
 
 /// Keeps only the first mention of each partition, since each mention would repeat the offset's metadata in
 /// the response.
-fn without_repeats(topics: impl Iterator<Item = (TopicName, Vec<i32>)>) -> Requested {
+fn without_repeats(topics: impl Iterator<Item = (TopicName, Vec<i32>)>) -> RequestedOffsets {
     let mut seen = BTreeSet::new();
-    let mut requested = Requested::new();
+    let mut requested = RequestedOffsets::new();
     for (name, mut partitions) in topics {
         partitions.retain(|id| seen.insert((name.clone(), *id)));
         requested.push((name, partitions));
@@ -139,7 +145,7 @@ async fn fetch(
     context: &RequestContext,
     group: &GroupId,
     caller: Option<(MemberId, Generation)>,
-    requested: Option<&Requested>,
+    requested: Option<&RequestedOffsets>,
     require_stable: bool,
 ) -> Result<FetchedOffsets, ErrorCode> {
     let member = caller.as_ref().map(|(member, _)| member.clone());
@@ -155,14 +161,14 @@ async fn fetch(
     Ok(offsets)
 }
 
-fn places(requested: &Requested) -> Vec<Place> {
+fn places(requested: &RequestedOffsets) -> Vec<Place> {
     let each = requested.iter();
     each.flat_map(|(topic, ids)| ids.iter().map(|id| (topic.clone(), PartitionId::new(*id)))).collect()
 }
 
 fn single_group(
     found: Result<FetchedOffsets, ErrorCode>,
-    requested: Option<Requested>,
+    requested: Option<RequestedOffsets>,
     version: i16,
 ) -> OffsetFetchResponse {
     let (offsets, code) = match found {
@@ -184,7 +190,10 @@ fn single_group(
     if version >= ERRORS { response.with_error_code(code.raw()) } else { response }
 }
 
-fn batched_topics(offsets: &FetchedOffsets, requested: Option<Requested>) -> Vec<OffsetFetchResponseTopics> {
+fn batched_topics(
+    offsets: &FetchedOffsets,
+    requested: Option<RequestedOffsets>,
+) -> Vec<OffsetFetchResponseTopics> {
     let topics = requested.unwrap_or_else(|| offsets.all()).into_iter().map(|(name, partitions)| {
         let partitions = partitions.into_iter().map(|id| {
             let found = offsets.get(&name, id);

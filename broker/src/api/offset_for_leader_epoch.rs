@@ -10,19 +10,19 @@ use loggos_protocol::kafka::messages::offset_for_leader_epoch_request::OffsetFor
 use loggos_protocol::kafka::messages::offset_for_leader_epoch_response::OffsetForLeaderTopicResult;
 use loggos_protocol::kafka::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 
-use super::guard::{Check, Verdict, take_denied};
-use super::replicas::Topic;
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
+use super::replicas::RequestedTopicRef;
 use super::results::WithPartitions;
 use super::{RequestContext, cold_lookups, names};
 use crate::partition::Partition;
-use crate::partition::remote_log::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, RemoteReadError};
 
 pub(super) fn guard(
     request: &mut OffsetForLeaderEpochRequest,
-    check: &mut Check<'_>,
-) -> Verdict<OffsetForLeaderEpochResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<OffsetForLeaderEpochResponse> {
     if check.access.is_granted(ClusterAction, Resource::CLUSTER) {
-        return Verdict::Pass;
+        return AuthorizationResult::Pass;
     }
 
     let denied = take_denied(&mut request.topics, |topic| {
@@ -30,7 +30,7 @@ pub(super) fn guard(
         let indexes = topic.partitions.iter().map(|requested| &requested.partition);
         Some(OffsetForLeaderTopicResult::denied(&topic.topic, indexes, &denial))
     });
-    Verdict::append(denied, |response| &mut response.topics)
+    AuthorizationResult::append(denied, |response| &mut response.topics)
 }
 
 pub(super) async fn handle(
@@ -40,7 +40,7 @@ pub(super) async fn handle(
     let mut lookups = Vec::new();
     for topic in &request.topics {
         let name = names::topic(&topic.topic);
-        let replica = |index| context.replica(Topic::Name(&name), PartitionId::new(index));
+        let replica = |index| context.replica(RequestedTopicRef::Name(&name), PartitionId::new(index));
         lookups.extend(topic.partitions.iter().map(|one| (replica(one.partition), one.clone())));
     }
     let mut ends = cold_lookups::run(context, lookups, end_of).await.into_iter();
@@ -63,7 +63,7 @@ fn end_of(
     cold: &ColdReads,
     partition: &Arc<Partition>,
     requested: &OffsetForLeaderPartition,
-) -> Result<Option<(LeaderEpoch, Offset)>, Unready> {
+) -> Result<Option<(LeaderEpoch, Offset)>, RemoteReadError> {
     // Check the epoch before the leadership, so that a follower also reports a wrong epoch as an epoch error.
     partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
     // This weaker check of leadership suffices, because a newer leader can't extend an epoch that has ended

@@ -18,14 +18,16 @@ use loggos_protocol::kafka::{ApiKey, Request};
 use loggos_protocol::quota::QuotaType;
 use loggos_registry::clock;
 
-use super::converted_response::{ChargedFrame, Rebuild, STEP_BYTES};
+use super::converted_response::{ChargedFrame, FrameRebuilder, STEP_BYTES};
 use super::entry_limit::{EntryLimit, TooManyEntries};
-use super::lease::Lease;
-use super::{Connection, Context, ConvertedResponse, Outcome, Progress, Source, throttling};
+use super::lease::MemoryLease;
+use super::{
+    ApiConnection, BrokerContext, ConvertedResponse, HandlerResult, RequestSource, ResponseAction, throttling,
+};
 use crate::delegation;
 use crate::log::LogSlice;
-use crate::rejection_log::{self, Kind, Reason};
-use crate::security::{Access, Enforcement, Throttle};
+use crate::rejection_log::{self, ClientRejection, RejectionKind};
+use crate::security::{ClientAccess, ConnectionThrottle, Enforcement};
 
 loggos_metrics::declare! {
     CONVERTED_REQUESTS_TOTAL: Counter(Count) = "loggos_converted_requests_total",
@@ -34,7 +36,7 @@ loggos_metrics::declare! {
 
 /// Why the connection must be closed.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+enum ConversionFailure {
     #[error(transparent)]
     Wire(#[from] WireError),
     #[error(transparent)]
@@ -45,19 +47,19 @@ enum Failure {
     LostThread,
 }
 
-impl From<Failure> for Outcome {
-    fn from(failure: Failure) -> Self {
+impl From<ConversionFailure> for ResponseAction {
+    fn from(failure: ConversionFailure) -> Self {
         Self::Close(failure.to_string())
     }
 }
 
 /// Like [`begin`](super::begin), for a request in an [old version](older::is_older).
 pub async fn begin_older(
-    broker: &Arc<Context>,
-    connection: &Arc<Connection>,
+    broker: &Arc<BrokerContext>,
+    connection: &Arc<ApiConnection>,
     request: Request,
     permit: &mut Option<Permit>,
-) -> Progress {
+) -> HandlerResult {
     let header = &request.header;
     let labels = [("api", header.api.name.to_owned()), ("version", header.version.to_string())];
     CONVERTED_REQUESTS_TOTAL.with(labels).increment(1);
@@ -72,7 +74,7 @@ pub async fn begin_older(
 
         // If `older::survey` has not counted the request's entries, the up-converted request must be limited
         // like a client's own.
-        let source = if partitions.is_some() { Source::Converter } else { Source::Client };
+        let source = if partitions.is_some() { RequestSource::Converter } else { RequestSource::Client };
         let progress = match request.header.key() {
             ApiKey::Fetch => converter.begin_fetch(&request)?,
             ApiKey::Produce => converter.begin_produce(request, permit).await?,
@@ -82,29 +84,33 @@ pub async fn begin_older(
                 converter.begin_upgraded(upgraded, downgrade, source, permit).await
             }
         };
-        Ok::<_, Failure>(progress.holding(limit.into_room()))
+        Ok::<_, ConversionFailure>(progress.holding(limit.into_room()))
     };
-    begin.await.unwrap_or_else(|failure| Progress::Complete(failure.into()))
+    begin.await.unwrap_or_else(|failure| HandlerResult::Complete(failure.into()))
 }
 
 #[derive(Clone)]
 struct Converter {
-    broker: Arc<Context>,
-    connection: Arc<Connection>,
-    access: Access,
-    throttle: Throttle,
+    broker: Arc<BrokerContext>,
+    connection: Arc<ApiConnection>,
+    access: ClientAccess,
+    throttle: ConnectionThrottle,
 }
 
 impl Converter {
     /// Fails if a required login is missing, so that nothing is decompressed for an unauthenticated client.
-    fn new(broker: &Arc<Context>, connection: &Arc<Connection>, request: &Request) -> Result<Self, Failure> {
+    fn new(
+        broker: &Arc<BrokerContext>,
+        connection: &Arc<ApiConnection>,
+        request: &Request,
+    ) -> Result<Self, ConversionFailure> {
         let security = &broker.security;
         let client_id = request.header.client_id.clone();
         let (identity, address) =
             delegation::sender(connection.identity(), connection.peer, client_id.as_deref());
-        let access = Access::new(security, identity, address, client_id);
+        let access = ClientAccess::new(security, identity, address, client_id);
         if access.lacks_login() {
-            return Err(Failure::NoLogin);
+            return Err(ConversionFailure::NoLogin);
         }
 
         let throttle = security.quotas.throttle(&connection.throttle, access.principal(), access.client_id());
@@ -117,7 +123,7 @@ impl Converter {
         &self,
         request: Request,
         permit: &mut Option<Permit>,
-    ) -> Result<Progress, Failure> {
+    ) -> Result<HandlerResult, ConversionFailure> {
         // A throttled client waits before its records are converted. The request's bytes are charged to the
         // quota below.
         throttling::admit(&self.throttle, &request.header, 0, permit).await;
@@ -140,13 +146,13 @@ impl Converter {
             let what = format_args!("{code} for a message set ({error})");
             let remedy =
                 "let it send valid sets that decompress to less than half of queued.max.request.bytes";
-            let reason = Reason::new(Kind::ErrorCode(code.raw()), what, remedy);
+            let reason = ClientRejection::new(RejectionKind::ErrorCode(code.raw()), what, remedy);
             rejection_log::report(self.connection.peer, upgraded.header.client_id.as_deref(), &reason);
         }
 
         // The quota is charged for the converted request's size. If the client sent more bytes than that,
         // charge the difference.
-        let progress = self.begin_upgraded(upgraded, downgrade, Source::Converter, permit).await;
+        let progress = self.begin_upgraded(upgraded, downgrade, RequestSource::Converter, permit).await;
         self.throttle.charge(QuotaType::Produce, sent_bytes.saturating_sub(upgraded_bytes) as f64);
         Ok(progress)
     }
@@ -176,20 +182,20 @@ impl Converter {
         &self,
         upgraded: Request,
         downgrade: Downgrade,
-        source: Source,
+        source: RequestSource,
         permit: &mut Option<Permit>,
-    ) -> Progress {
+    ) -> HandlerResult {
         match super::begin(&self.broker, &self.connection, upgraded, source, permit).await {
-            Progress::Complete(outcome) => Progress::Complete(downgraded(outcome, downgrade)),
-            Progress::Pending(pending) => {
-                Progress::pending(pending.map(move |outcome| downgraded(outcome, downgrade)))
+            HandlerResult::Complete(outcome) => HandlerResult::Complete(downgraded(outcome, downgrade)),
+            HandlerResult::Pending(pending) => {
+                HandlerResult::pending(pending.map(move |outcome| downgraded(outcome, downgrade)))
             }
         }
     }
 
     /// Begins an old Fetch. Later requests don't depend on a fetch, so all its reads happen in the second
     /// phase.
-    fn begin_fetch(self, request: &Request) -> Result<Progress, Failure> {
+    fn begin_fetch(self, request: &Request) -> Result<HandlerResult, ConversionFailure> {
         let mut fetch = OlderFetch::new(request, usize::from(rand::random::<u16>()))?;
         // Limit the response to one second of the quota, as for a current Fetch. A larger response could need
         // more than the maximum throttle time.
@@ -198,23 +204,29 @@ impl Converter {
         }
 
         let arrived = Instant::now();
-        Ok(Progress::pending(async move { self.fetch(fetch, arrived).await.unwrap_or_else(Outcome::from) }))
+        Ok(HandlerResult::pending(async move {
+            self.fetch(fetch, arrived).await.unwrap_or_else(ResponseAction::from)
+        }))
     }
 
-    async fn fetch(&self, mut fetch: OlderFetch, arrived: Instant) -> Result<Outcome, Failure> {
-        // The memory is held as an expiring `Lease`, because a hung disk must not block the consumers of
-        // other disks.
+    async fn fetch(
+        &self,
+        mut fetch: OlderFetch,
+        arrived: Instant,
+    ) -> Result<ResponseAction, ConversionFailure> {
+        // The memory is held as an expiring `MemoryLease`, because a hung disk must not block the consumers
+        // of other disks.
         let mut room = None;
         let mut sources = Vec::new();
         loop {
             let read = fetch.next_read(arrived.elapsed());
             let progress =
-                super::begin(&self.broker, &self.connection, read, Source::Converter, &mut None).await;
+                super::begin(&self.broker, &self.connection, read, RequestSource::Converter, &mut None).await;
             let outcome = match progress {
-                Progress::Complete(outcome) => outcome,
-                Progress::Pending(pending) => pending.await,
+                HandlerResult::Complete(outcome) => outcome,
+                HandlerResult::Pending(pending) => pending.await,
             };
-            let Outcome::Reply(parts) = outcome else { return Ok(outcome) };
+            let ResponseAction::Reply(parts) = outcome else { return Ok(outcome) };
 
             let slices = Vec::from_iter(parts.iter().filter_map(slice_of));
             let stored_bytes = slices.iter().map(LogSlice::len).sum::<usize>();
@@ -245,20 +257,20 @@ impl Converter {
         }
     }
 
-    fn respond(&self, fetch: OlderFetch, sources: Vec<LogSlice>) -> Outcome {
+    fn respond(&self, fetch: OlderFetch, sources: Vec<LogSlice>) -> ResponseAction {
         let message_bytes = fetch.message_bytes();
         self.throttle.charge(QuotaType::Fetch, message_bytes as f64);
 
         let (frame, recipe) = fetch.response(self.throttle.time_ms(QuotaType::Fetch));
         if message_bytes <= STEP_BYTES {
-            return Outcome::Frame(frame);
+            return ResponseAction::Frame(frame);
         }
 
         let converter = self.clone();
         let recipe = Arc::new(recipe);
-        let rebuild: Rebuild =
+        let rebuild: FrameRebuilder =
             Box::new(move || converter.clone().rebuild(Arc::clone(&recipe), sources.clone()).boxed());
-        Outcome::Converted(Box::new(ConvertedResponse::new(ChargedFrame::new(frame), rebuild)))
+        ResponseAction::Converted(Box::new(ConvertedResponse::new(ChargedFrame::new(frame), rebuild)))
     }
 
     async fn rebuild(self, recipe: Arc<Recipe>, sources: Vec<LogSlice>) -> Option<ChargedFrame> {
@@ -274,29 +286,33 @@ impl Converter {
     async fn on_pool<T: Send + 'static>(
         &self,
         work: impl FnOnce() -> T + Send + 'static,
-    ) -> Result<T, Failure> {
+    ) -> Result<T, ConversionFailure> {
         let throttle = self.throttle.clone();
         self.broker
             .validation
             .run(move || throttling::timed(&throttle, work))
             .await
-            .ok_or(Failure::LostThread)
+            .ok_or(ConversionFailure::LostThread)
     }
 }
 
-fn downgraded(outcome: Outcome, downgrade: Downgrade) -> Outcome {
-    let Outcome::Frame(frame) = outcome else { return outcome };
-    downgrade.response(&frame).map_or_else(|error| Failure::from(error).into(), Outcome::Frame)
+fn downgraded(outcome: ResponseAction, downgrade: Downgrade) -> ResponseAction {
+    let ResponseAction::Frame(frame) = outcome else { return outcome };
+    downgrade
+        .response(&frame)
+        .map_or_else(|error| ConversionFailure::from(error).into(), ResponseAction::Frame)
 }
 
-async fn acquire_room(bytes: usize) -> Lease {
-    Lease::of(Budget::of_process().acquire(Lane::Conversion, bytes).await)
+async fn acquire_room(bytes: usize) -> MemoryLease {
+    MemoryLease::of(Budget::of_process().acquire(Lane::Conversion, bytes).await)
 }
 
 /// Runs work that waits for the disk on a blocking thread, so that it doesn't occupy the small conversion
 /// pool.
-async fn off_pool<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(|_| Failure::LostThread)
+async fn off_pool<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, ConversionFailure> {
+    tokio::task::spawn_blocking(work).await.map_err(|_| ConversionFailure::LostThread)
 }
 
 fn slice_of(part: &Part<LogSlice>) -> Option<LogSlice> {

@@ -15,16 +15,18 @@ use loggos_protocol::kafka::produce_in_place::{ProduceReader, Target, Topic};
 use loggos_registry::clock;
 use tokio::time::Instant;
 
-use super::guard::{Check, Denial};
-use super::produce_checks::{Candidate, CheckStage, Checks, Requested, Unserved};
-use super::produce_response::{Accepted, Appended, respond};
-use super::produce_transaction::Transaction;
-use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_change, replicas};
+use super::guard::{Denial, RequestAuthorizer};
+use super::produce_checks::{AppendCandidate, CheckStage, ProduceChecks, ProducePartition, UnservedReason};
+use super::produce_response::{AcceptedBatch, ProducePartitionStatus, respond};
+use super::produce_transaction::ProduceTransaction;
+use super::{
+    EarlyExit, HandlerResult, RequestAttempt, RequestContext, ResponseAction, leader_change, replicas,
+};
 use crate::blocking::blocking_if;
 use crate::log::LogId;
-use crate::log_dirs::{Directory, PartitionKey};
+use crate::log_dirs::{OnlineDirectory, ReplicaKey};
 use crate::offsets_topic;
-use crate::partition::append_policy::{AppendPolicy, Rejection};
+use crate::partition::append_policy::{AppendPolicy, BatchRejection};
 use crate::partition::{Acks, Partition};
 
 /// The upper bound on `timeout_ms`.
@@ -34,14 +36,14 @@ const MAX_WAIT: Duration = Duration::from_secs(120);
 const INLINE_PARTITIONS: usize = 256;
 
 /// The parameters of a Produce request, which apply to all of its batches.
-struct Terms {
+struct ProduceParams {
     acks: Acks,
     timeout: Duration,
     /// The transaction, if the request has a transactional id. An error here fails every batch.
-    transaction: Result<Option<Transaction>, ErrorCode>,
+    transaction: Result<Option<ProduceTransaction>, ErrorCode>,
 }
 
-pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
     let context = call.context;
     let (terms, batches) = call.admit_in_place(|request, check| {
         read(context, ProduceReader::new(request, call.entries_max)?, check)
@@ -50,7 +52,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
         return Err(EarlyExit::Moving(partition));
     }
 
-    let mut checks = Checks::new(batches, clock::now());
+    let mut checks = ProduceChecks::new(batches, clock::now());
     let candidates = leader_change::candidates(checks.candidates().map(|batch| &batch.partition));
     if !candidates.is_empty() && !call.is_final {
         return Err(EarlyExit::MayLead(candidates));
@@ -65,7 +67,11 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
 }
 
 /// Finishes checking and appending for a request that must wait for slow checks or a backlogged disk.
-async fn check_and_append(context: RequestContext, terms: Terms, mut checks: Checks) -> Progress {
+async fn check_and_append(
+    context: RequestContext,
+    terms: ProduceParams,
+    mut checks: ProduceChecks,
+) -> HandlerResult {
     if checks.quick.has_decompressed_much() {
         tokio::task::yield_now().await;
     }
@@ -80,7 +86,9 @@ async fn check_and_append(context: RequestContext, terms: Terms, mut checks: Che
 
     if !checks.is_complete() {
         let Some(finished) = checks.finish(&context).await else {
-            return Progress::Complete(Outcome::Close("its records could not be checked".to_owned()));
+            return HandlerResult::Complete(ResponseAction::Close(
+                "its records could not be checked".to_owned(),
+            ));
         };
         checks = finished;
     }
@@ -96,7 +104,7 @@ async fn check_and_append(context: RequestContext, terms: Terms, mut checks: Che
 }
 
 /// A partition of the request whose producers are paused while its replica switches to another log directory.
-fn paused_partition(context: &RequestContext, batches: &[Requested]) -> Option<PartitionKey> {
+fn paused_partition(context: &RequestContext, batches: &[ProducePartition]) -> Option<ReplicaKey> {
     if !context.table.dirs().are_several() {
         return None;
     }
@@ -111,7 +119,7 @@ fn is_for(target: &Target, log: &LogId) -> bool {
     is_topic && target.partition == log.partition
 }
 
-fn is_delayed_by(dir: &Directory, checks: &Checks) -> bool {
+fn is_delayed_by(dir: &OnlineDirectory, checks: &ProduceChecks) -> bool {
     if dir.has_capacity() {
         return false;
     }
@@ -129,7 +137,7 @@ fn is_delayed_by(dir: &Directory, checks: &Checks) -> bool {
 
 /// Waits until the log directories that the request writes to have capacity. Batches for a directory that
 /// refuses the request fail with `KAFKA_STORAGE_ERROR`.
-async fn wait_for_disks(context: &RequestContext, checks: &mut Checks) {
+async fn wait_for_disks(context: &RequestContext, checks: &mut ProduceChecks) {
     let bytes = checks.record_bytes();
     for dir in &context.table.dirs().open {
         if !is_delayed_by(dir, checks) || dir.admit(bytes).await {
@@ -148,8 +156,8 @@ async fn wait_for_disks(context: &RequestContext, checks: &mut Checks) {
 fn read(
     context: &RequestContext,
     reader: ProduceReader<'_>,
-    mut check: Option<&mut Check<'_>>,
-) -> Result<(Terms, Vec<Requested>), WireError> {
+    mut check: Option<&mut RequestAuthorizer<'_>>,
+) -> Result<(ProduceParams, Vec<ProducePartition>), WireError> {
     let id = reader.transactional_id.filter(|id| !id.is_empty());
     let acks = Acks::from_wire(reader.acks);
     let timeout = Duration::from_millis(u64::try_from(reader.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
@@ -174,30 +182,30 @@ fn read(
     let batches = reader.read(of_topic, |(topic, local_id, denial), partition, records| {
         let find = |topic| {
             let found = local_id.and_then(|id| context.table.get_by_id(id, partition));
-            found.ok_or_else(|| Unserved::Absent(context.absent(topic, partition).code))
+            found.ok_or_else(|| UnservedReason::Absent(context.absent(topic, partition).code))
         };
         let replica = match (topic, denial) {
-            (_, Some(code)) => Err(Unserved::Denied(*code)),
-            (Topic::Name(name), None) => find(replicas::Topic::Name(name)),
-            (Topic::Id(id), None) => find(replicas::Topic::Id(*id)),
+            (_, Some(code)) => Err(UnservedReason::Denied(*code)),
+            (Topic::Name(name), None) => find(replicas::RequestedTopicRef::Name(name)),
+            (Topic::Id(id), None) => find(replicas::RequestedTopicRef::Id(*id)),
         };
-        let candidate = replica.map(|partition| Candidate {
+        let candidate = replica.map(|partition| AppendCandidate {
             policy: partition.appender.policy(),
             state: CheckStage::Unchecked,
             partition,
         });
-        Requested { target: Target { topic: topic.clone(), partition }, records, candidate }
+        ProducePartition { target: Target { topic: topic.clone(), partition }, records, candidate }
     })?;
 
     let transaction = match acks {
-        Some(_) => id.map(|id| Transaction::of(id, &batches, context.version())).transpose(),
+        Some(_) => id.map(|id| ProduceTransaction::of(id, &batches, context.version())).transpose(),
         None => Err(ErrorCode::INVALID_REQUIRED_ACKS),
     };
     // With invalid acks every batch fails. `All` only ensures that the errors get a response.
-    Ok((Terms { acks: acks.unwrap_or(Acks::All), timeout, transaction }, batches))
+    Ok((ProduceParams { acks: acks.unwrap_or(Acks::All), timeout, transaction }, batches))
 }
 
-fn deny(check: &mut Check<'_>, topic: Topic<&str>) -> Option<ErrorCode> {
+fn deny(check: &mut RequestAuthorizer<'_>, topic: Topic<&str>) -> Option<ErrorCode> {
     let denial = match topic {
         Topic::Name(name) => check.deny_topic(Write, name),
         Topic::Id(id) => match check.topic_name(id.raw()) {
@@ -208,8 +216,8 @@ fn deny(check: &mut Check<'_>, topic: Topic<&str>) -> Option<ErrorCode> {
     denial.map(|denial| ErrorCode::new(denial.code))
 }
 
-fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progress {
-    let appender = Appender { context, terms, now: checks.now };
+fn append_all(context: &RequestContext, terms: &ProduceParams, checks: ProduceChecks) -> HandlerResult {
+    let appender = ProduceAppender { context, terms, now: checks.now };
     // Appending consumes the batches, so their records are freed without waiting for the response.
     let mut appended = Vec::with_capacity(checks.batches.len());
     // Each append may open or create a file, and thousands of appends must not delay other connections. With
@@ -222,34 +230,39 @@ fn append_all(context: &RequestContext, terms: &Terms, checks: Checks) -> Progre
     if terms.acks == Acks::None {
         // Without a response, only closing the connection can report an error, as in Kafka.
         let failed = appended.iter().find_map(|done| done.result.as_ref().err());
-        return Progress::Complete(match failed {
-            Some(Rejection { code, .. }) => Outcome::Close(format!("an append with acks=0 failed: {code:?}")),
-            None => Outcome::NoResponse,
+        return HandlerResult::Complete(match failed {
+            Some(BatchRejection { code, .. }) => {
+                ResponseAction::Close(format!("an append with acks=0 failed: {code:?}"))
+            }
+            None => ResponseAction::NoResponse,
         });
     }
 
-    Progress::Pending(respond(context.clone(), appended, Instant::now() + terms.timeout))
+    HandlerResult::Pending(respond(context.clone(), appended, Instant::now() + terms.timeout))
 }
 
 /// Appends the checked batches of one Produce request to their partitions.
 #[derive(Clone, Copy)]
-struct Appender<'a> {
+struct ProduceAppender<'a> {
     context: &'a RequestContext,
-    terms: &'a Terms,
+    terms: &'a ProduceParams,
     now: Timestamp,
 }
 
-impl Appender<'_> {
-    fn take(&self, Requested { target, records, candidate }: Requested) -> Appended {
+impl ProduceAppender<'_> {
+    fn take(
+        &self,
+        ProducePartition { target, records, candidate }: ProducePartition,
+    ) -> ProducePartitionStatus {
         let (result, partition) = match candidate {
-            Ok(Candidate { partition, policy, state }) => {
+            Ok(AppendCandidate { partition, policy, state }) => {
                 (self.append(&target, &partition, &policy, state), Some(partition))
             }
-            Err(Unserved::Absent(code)) => (Err(self.reject_absent(&target, code)), None),
+            Err(UnservedReason::Absent(code)) => (Err(self.reject_absent(&target, code)), None),
             // The authorizer has reported the denial already.
-            Err(Unserved::Denied(code)) => {
+            Err(UnservedReason::Denied(code)) => {
                 self.note_refusal(&target, &records, code, None);
-                return Appended { target, result: Err(code.into()), partition: None };
+                return ProducePartitionStatus { target, result: Err(code.into()), partition: None };
             }
         };
 
@@ -257,7 +270,7 @@ impl Appender<'_> {
             self.note_refusal(&target, &records, rejection.code, partition.as_deref());
             self.log(rejection, partition.as_deref());
         }
-        Appended { target, result, partition }
+        ProducePartitionStatus { target, result, partition }
     }
 
     fn append(
@@ -266,7 +279,7 @@ impl Appender<'_> {
         partition: &Arc<Partition>,
         policy: &AppendPolicy,
         state: CheckStage,
-    ) -> Result<Accepted, Rejection> {
+    ) -> Result<AcceptedBatch, BatchRejection> {
         let Self { context, terms, now } = *self;
         let acks = self.terms.acks;
         let transaction = terms.transaction.as_ref().map_err(|code| *code)?.as_ref();
@@ -277,11 +290,11 @@ impl Appender<'_> {
         let bytes = batch.len();
 
         let accepted = if batch.header.is_transactional() {
-            let batch = Transaction::batch(transaction, context, target, partition, batch, acks)?;
-            Accepted::Transactional(partition.appender.append_transactional(batch))
+            let batch = ProduceTransaction::batch(transaction, context, target, partition, batch, acks)?;
+            AcceptedBatch::Transactional(partition.appender.append_transactional(batch))
         } else {
             let order = context.connection.producer_order.of(target);
-            Accepted::Plain(partition.appender.append_in_order(order, batch, acks, now)?)
+            AcceptedBatch::Plain(partition.appender.append_in_order(order, batch, acks, now)?)
         };
 
         partition.traffic.produced(records, bytes);
@@ -289,11 +302,13 @@ impl Appender<'_> {
         Ok(accepted)
     }
 
-    fn reject_absent(&self, target: &Target, code: ErrorCode) -> Rejection {
+    fn reject_absent(&self, target: &Target, code: ErrorCode) -> BatchRejection {
         match (&self.terms.transaction, &target.topic) {
             (Err(code), _) => (*code).into(),
-            (_, Topic::Name(name)) if name.as_str() == offsets_topic::TOPIC => Rejection::of_offsets_topic(),
-            (_, Topic::Id(id)) if *id == offsets_topic::ID => Rejection::of_offsets_topic(),
+            (_, Topic::Name(name)) if name.as_str() == offsets_topic::TOPIC => {
+                BatchRejection::of_offsets_topic()
+            }
+            (_, Topic::Id(id)) if *id == offsets_topic::ID => BatchRejection::of_offsets_topic(),
             _ => code.into(),
         }
     }
@@ -305,7 +320,7 @@ impl Appender<'_> {
         self.context.connection.producer_order.of(target).refused(&header, code, leader_epoch);
     }
 
-    fn log(&self, rejection: &Rejection, partition: Option<&Partition>) {
+    fn log(&self, rejection: &BatchRejection, partition: Option<&Partition>) {
         let what = fmt::from_fn(|f| {
             f.write_str("a batch")?;
             if let Some(partition) = partition {

@@ -15,7 +15,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::schema_validation::{self, SchemaValidator};
 use super::{RequestContext, throttling};
-use crate::partition::append_policy::{AppendPolicy, Checked, NAMED_MAX, QuickAllowance, Rejection};
+use crate::partition::append_policy::{
+    AppendPolicy, BatchRejection, BatchValidation, InlineValidationBudget, NAMED_MAX,
+};
 use crate::partition::{Partition, RETRY_BATCH};
 
 /// How long a request waits for schemas that this broker has yet to read.
@@ -30,7 +32,7 @@ const TIME_SLICE: Duration = Duration::from_millis(20);
 const GROWTH_BYTES_MAX: usize = 32 << 20;
 
 /// The thread pool for slow record checks, and the schema validator once the broker has been given one.
-pub(crate) struct Validation {
+pub(crate) struct ValidationPool {
     pub validator: OnceLock<Arc<dyn SchemaValidator>>,
     threads: Arc<Semaphore>,
     /// Limits the requests that recompress at the same time, because the request memory budget doesn't count
@@ -38,7 +40,7 @@ pub(crate) struct Validation {
     expansions: Semaphore,
 }
 
-impl Default for Validation {
+impl Default for ValidationPool {
     fn default() -> Self {
         let threads =
             std::thread::available_parallelism().map_or(1, usize::from).clamp(THREADS_MIN, THREADS_MAX);
@@ -50,9 +52,9 @@ impl Default for Validation {
     }
 }
 
-impl Validation {
-    /// Waits for the permit that a request needs if its batches [may expand](Checks::may_expand). The caller
-    /// must hold the permit until the append.
+impl ValidationPool {
+    /// Waits for the permit that a request needs if its batches [may expand](ProduceChecks::may_expand). The
+    /// caller must hold the permit until the append.
     pub(super) async fn expansion_turn(&self) -> SemaphorePermit<'_> {
         self.expansions.acquire().await.expect("nothing closes the semaphore")
     }
@@ -72,14 +74,14 @@ impl Validation {
 }
 
 /// The records that a Produce request carries for one partition, and the local replica that they are for.
-pub(super) struct Requested {
+pub(super) struct ProducePartition {
     pub target: Target,
     pub records: Bytes,
-    pub candidate: Result<Candidate, Unserved>,
+    pub candidate: Result<AppendCandidate, UnservedReason>,
 }
 
 /// Why a partition of a Produce request has no replica to append to.
-pub(super) enum Unserved {
+pub(super) enum UnservedReason {
     Denied(ErrorCode),
     /// This broker has no such replica.
     Absent(ErrorCode),
@@ -87,7 +89,7 @@ pub(super) enum Unserved {
 
 /// The local replica that a batch is for, with the topic's append policy and the progress of the batch's
 /// checks.
-pub(super) struct Candidate {
+pub(super) struct AppendCandidate {
     pub partition: Arc<Partition>,
     pub policy: AppendPolicy,
     pub state: CheckStage,
@@ -97,12 +99,12 @@ pub(super) enum CheckStage {
     Unchecked,
     /// The batch has passed all checks except schema validation, which is still to do.
     AwaitsSchemas(Batch),
-    ViolatesSchemas(Batch, Box<Rejection>),
-    Checked(Checked),
+    ViolatesSchemas(Batch, Box<BatchRejection>),
+    Checked(BatchValidation),
 }
 
 impl CheckStage {
-    fn after(policy: &AppendPolicy, checked: Checked) -> Self {
+    fn after(policy: &AppendPolicy, checked: BatchValidation) -> Self {
         match checked {
             Ok(batch) if policy.needs_schemas => Self::AwaitsSchemas(batch),
             checked => Self::Checked(checked),
@@ -110,7 +112,7 @@ impl CheckStage {
     }
 
     /// The batch to append to `partition`, or the reason why it is rejected.
-    pub(super) fn into_batch(self, partition: &Partition) -> Checked {
+    pub(super) fn into_batch(self, partition: &Partition) -> BatchValidation {
         match self {
             Self::Checked(checked) => checked,
             Self::AwaitsSchemas(batch) => schema_validation::reject(partition, batch, None),
@@ -131,31 +133,31 @@ impl CheckStage {
 }
 
 /// The state of validating all batches of one Produce request.
-pub(super) struct Checks {
+pub(super) struct ProduceChecks {
     /// In the order of the request, which may name a partition twice.
-    pub batches: Vec<Requested>,
+    pub batches: Vec<ProducePartition>,
     pub now: Timestamp,
     /// How many more invalid records the response may list in its record errors.
     nameable: usize,
-    pub quick: QuickAllowance,
+    pub quick: InlineValidationBudget,
     /// The bytes by which the request's batches have grown through recompression with their topics' codecs.
     growth_bytes: usize,
-    schemas: schema_validation::Pass,
+    schemas: schema_validation::SchemaCheckState,
 }
 
-impl Checks {
-    pub(super) fn new(batches: Vec<Requested>, now: Timestamp) -> Self {
+impl ProduceChecks {
+    pub(super) fn new(batches: Vec<ProducePartition>, now: Timestamp) -> Self {
         Self {
             batches,
             now,
             nameable: NAMED_MAX,
-            quick: QuickAllowance::default(),
+            quick: InlineValidationBudget::default(),
             growth_bytes: 0,
-            schemas: schema_validation::Pass::default(),
+            schemas: schema_validation::SchemaCheckState::default(),
         }
     }
 
-    pub(super) fn candidates(&self) -> impl Iterator<Item = &Candidate> {
+    pub(super) fn candidates(&self) -> impl Iterator<Item = &AppendCandidate> {
         self.batches.iter().flat_map(|batch| &batch.candidate)
     }
 
@@ -166,7 +168,7 @@ impl Checks {
 
     /// Whether a change of codec may multiply the size of a batch that is yet to be checked.
     pub(super) fn may_expand(&self) -> bool {
-        self.batches.iter().any(|Requested { records, candidate, .. }| {
+        self.batches.iter().any(|ProducePartition { records, candidate, .. }| {
             candidate
                 .as_ref()
                 .is_ok_and(|one| matches!(one.state, CheckStage::Unchecked) && one.policy.may_expand(records))
@@ -175,8 +177,8 @@ impl Checks {
 
     /// Runs the checks that are cheap enough for the network thread. Schemas are validated later.
     pub(super) fn begin(&mut self) {
-        for Requested { records: bytes, candidate, .. } in &mut self.batches {
-            if let Ok(Candidate { policy, state, .. }) = candidate
+        for ProducePartition { records: bytes, candidate, .. } in &mut self.batches {
+            if let Ok(AppendCandidate { policy, state, .. }) = candidate
                 && let Some(checked) = policy.check_quickly(bytes, self.now, &mut self.quick)
             {
                 *state = CheckStage::after(policy, checked);
@@ -229,12 +231,12 @@ impl Checks {
     }
 
     /// Checks batches from index `first` for one time slice. Returns the index of the next batch to check.
-    fn check_from(&mut self, first: usize, validation: &Validation) -> usize {
+    fn check_from(&mut self, first: usize, validation: &ValidationPool) -> usize {
         let began = Instant::now();
-        for (index, Requested { records: bytes, candidate, .. }) in
+        for (index, ProducePartition { records: bytes, candidate, .. }) in
             self.batches.iter_mut().enumerate().skip(first)
         {
-            let Ok(Candidate { partition, policy, state }) = candidate else { continue };
+            let Ok(AppendCandidate { partition, policy, state }) = candidate else { continue };
             if matches!(state, CheckStage::Unchecked) {
                 let checked = if self.growth_bytes >= GROWTH_BYTES_MAX && policy.may_expand(bytes) {
                     Err(outgrown())
@@ -270,11 +272,11 @@ impl Checks {
 
 /// The error for a batch beyond `GROWTH_BYTES_MAX`. A retry makes progress, because the first batch of a
 /// request never gets this error.
-fn outgrown() -> Rejection {
+fn outgrown() -> BatchRejection {
     let message =
         format!("the request has grown by over {} MiB in its topics' codecs", GROWTH_BYTES_MAX >> 20);
-    Rejection {
+    BatchRejection {
         remedy: Some("let it compress with the topic's compression.type, or send smaller requests"),
-        ..Rejection::new(RETRY_BATCH, message)
+        ..BatchRejection::new(RETRY_BATCH, message)
     }
 }

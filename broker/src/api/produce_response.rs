@@ -12,22 +12,22 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::produce_transaction::explain;
-use super::{Outcome, PendingOutcome, RequestContext, leader_hints, throttling};
-use crate::partition::append_policy::Rejection;
-use crate::partition::{Partition, RETRY_BATCH, Ticket};
+use super::{PendingResponse, RequestContext, ResponseAction, leader_hints, throttling};
+use crate::partition::append_policy::BatchRejection;
+use crate::partition::{DelayedProduce, Partition, RETRY_BATCH};
 
 /// A batch that was not rejected immediately, and awaits its acknowledgement.
-pub(super) enum Accepted {
-    Plain(Ticket),
+pub(super) enum AcceptedBatch {
+    Plain(DelayedProduce),
     /// A transactional batch, which may wait for the transaction coordinator's verification before it is
     /// appended.
-    Transactional(oneshot::Receiver<Result<Ticket, ErrorCode>>),
+    Transactional(oneshot::Receiver<Result<DelayedProduce, ErrorCode>>),
 }
 
 /// The result so far of the append to one partition of a Produce request.
-pub(super) struct Appended {
+pub(super) struct ProducePartitionStatus {
     pub target: Target,
-    pub result: Result<Accepted, Rejection>,
+    pub result: Result<AcceptedBatch, BatchRejection>,
     /// The local replica, which supplies the leader hint of an error.
     pub partition: Option<Arc<Partition>>,
 }
@@ -36,20 +36,20 @@ pub(super) struct Appended {
 /// without an error, which takes the flushes that `acks` requires. A failed batch may still be in the log.
 pub(super) fn respond(
     context: RequestContext,
-    mut appended: Vec<Appended>,
+    mut appended: Vec<ProducePartitionStatus>,
     deadline: Instant,
-) -> PendingOutcome {
+) -> PendingResponse {
     Box::pin(async move {
-        for Appended { result, .. } in &mut appended {
+        for ProducePartitionStatus { result, .. } in &mut appended {
             // The wait for the transaction coordinator's verification has its own deadline.
-            if let Ok(Accepted::Transactional(admission)) = result {
+            if let Ok(AcceptedBatch::Transactional(admission)) = result {
                 let admitted = admission.await.unwrap_or(Err(RETRY_BATCH));
                 *result = admitted
-                    .map(Accepted::Plain)
-                    .map_err(|code| Rejection { message: explain(code), ..code.into() });
+                    .map(AcceptedBatch::Plain)
+                    .map_err(|code| BatchRejection { message: explain(code), ..code.into() });
             }
 
-            if let Ok(Accepted::Plain(ticket)) = result
+            if let Ok(AcceptedBatch::Plain(ticket)) = result
                 && let Err(code) = context
                     .connection
                     .until(deadline, ticket.outcome())
@@ -58,8 +58,10 @@ pub(super) fn respond(
             {
                 let may_last =
                     matches!(code, ErrorCode::NOT_LEADER_OR_FOLLOWER | ErrorCode::KAFKA_STORAGE_ERROR);
-                *result =
-                    Err(Rejection { message: may_last.then(|| FAILED_AFTER_APPEND.into()), ..code.into() });
+                *result = Err(BatchRejection {
+                    message: may_last.then(|| FAILED_AFTER_APPEND.into()),
+                    ..code.into()
+                });
             }
         }
 
@@ -68,12 +70,12 @@ pub(super) fn respond(
 }
 
 /// Encodes the response. The caller has awaited every batch, so a batch without an error is acknowledged.
-fn encode(context: &RequestContext, appended: Vec<Appended>) -> Outcome {
+fn encode(context: &RequestContext, appended: Vec<ProducePartitionStatus>) -> ResponseAction {
     let mut results = Vec::<PartitionResult>::with_capacity(appended.len());
     let mut leaders = Vec::new();
-    for Appended { target, result, partition } in appended {
+    for ProducePartitionStatus { target, result, partition } in appended {
         let result = match result {
-            Ok(Accepted::Plain(Ticket { appended, append_time, log_start, response: None })) => {
+            Ok(AcceptedBatch::Plain(DelayedProduce { appended, append_time, log_start, response: None })) => {
                 Ok(Acknowledged {
                     base_offset: appended.base_offset,
                     append_time,
@@ -81,7 +83,7 @@ fn encode(context: &RequestContext, appended: Vec<Appended>) -> Outcome {
                 })
             }
             Ok(_) => unreachable!("each batch was awaited"),
-            Err(Rejection { code, message, records, .. }) => {
+            Err(BatchRejection { code, message, records, .. }) => {
                 let leader = match partition {
                     Some(partition) if code == ErrorCode::NOT_LEADER_OR_FOLLOWER => {
                         leader_hints::successor(&partition, context.me)
@@ -101,5 +103,5 @@ fn encode(context: &RequestContext, appended: Vec<Appended>) -> Outcome {
         leader_hints::endpoints(context, leaders.into_iter(), leader_hints::node_endpoint)
     };
     let throttle_time_ms = throttling::time_ms(&context.throttle, &context.header);
-    Outcome::Frame(encode_produce(&context.header, &results, throttle_time_ms, &endpoints))
+    ResponseAction::Frame(encode_produce(&context.header, &results, throttle_time_ms, &endpoints))
 }

@@ -9,11 +9,11 @@ use loggos_protocol::ids::{ProducerId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::produce_in_place::Target;
 
-use super::produce_checks::Requested;
-use super::{Context, RequestContext};
-use crate::partition::append_policy::Rejection;
-use crate::partition::{Acks, Partition, RETRY_BATCH, TransactionalBatch, Verify};
-use crate::transaction::{Enlist, Participant, Producer};
+use super::produce_checks::ProducePartition;
+use super::{BrokerContext, RequestContext};
+use crate::partition::append_policy::BatchRejection;
+use crate::partition::{Acks, Partition, RETRY_BATCH, TransactionVerifier, TransactionalBatch};
+use crate::transaction::{EnlistMode, Participant, Producer};
 
 /// The first version that knows `TRANSACTION_ABORTABLE`.
 const ABORTABLE: i16 = 11;
@@ -21,14 +21,14 @@ const ABORTABLE: i16 = 11;
 const ADDS_PARTITIONS: i16 = 12;
 
 /// The transaction that a Produce request names.
-pub(super) struct Transaction {
+pub(super) struct ProduceTransaction {
     id: TransactionalId,
     version: i16,
 }
 
-impl Transaction {
+impl ProduceTransaction {
     /// The request's transaction. Fails if the transactional batches have different producer ids.
-    pub(super) fn of(id: &str, batches: &[Requested], version: i16) -> Result<Self, ErrorCode> {
+    pub(super) fn of(id: &str, batches: &[ProducePartition], version: i16) -> Result<Self, ErrorCode> {
         let headers = batches.iter().filter_map(|batch| BatchHeader::decode(&batch.records).ok());
         let mut producers = headers.filter(BatchHeader::is_transactional).map(|header| header.producer_id);
         let first = producers.next().unwrap_or(ProducerId::NONE);
@@ -46,8 +46,8 @@ impl Transaction {
         partition: &Partition,
         batch: Batch,
         acks: Acks,
-    ) -> Result<TransactionalBatch, Rejection> {
-        let rejected = |code, why: &str| Err(Rejection::new(code, why));
+    ) -> Result<TransactionalBatch, BatchRejection> {
+        let rejected = |code, why: &str| Err(BatchRejection::new(code, why));
         let Some(transaction) = transaction else {
             return rejected(
                 ErrorCode::TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
@@ -72,13 +72,18 @@ impl Transaction {
         })
     }
 
-    fn verifier(&self, context: &Context, partition: &Partition, header: &BatchHeader) -> Verify {
+    fn verifier(
+        &self,
+        context: &BrokerContext,
+        partition: &Partition,
+        header: &BatchHeader,
+    ) -> TransactionVerifier {
         let transactions = Arc::clone(&context.transactions);
         let id = self.id.clone();
         let version = self.version;
         let producer = Producer { id: header.producer_id, epoch: header.producer_epoch };
         let participant = Participant::Partition(partition.topic().clone(), partition.id());
-        let mode = if version >= ADDS_PARTITIONS { Enlist::Add } else { Enlist::Verify };
+        let mode = if version >= ADDS_PARTITIONS { EnlistMode::Add } else { EnlistMode::Verify };
 
         // The batch may still wait for the transaction coordinator after the request has released its memory
         // permit, so the batch is charged to the budget separately.

@@ -10,7 +10,7 @@ use loggos_protocol::kafka::ApiKey;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::{PendingOutcome, Progress};
+use super::{HandlerResult, PendingResponse};
 
 /// Orders a connection's offset commits relative to its other requests, as a chain of turns.
 #[derive(Default)]
@@ -20,12 +20,12 @@ pub(super) struct RequestOrder {
 }
 
 /// A request's place in its connection's order: it starts after the previous request's turn has ended.
-pub(super) struct Turn {
+pub(super) struct RequestTurn {
     previous: Option<oneshot::Receiver<()>>,
     ended: oneshot::Sender<()>,
 }
 
-impl Turn {
+impl RequestTurn {
     /// Runs `work` after the previous turn and before the next. `None` if an earlier request was cancelled.
     pub(super) async fn run<F: Future>(self, work: impl FnOnce() -> F) -> Option<F::Output> {
         if let Some(previous) = self.previous {
@@ -40,40 +40,42 @@ impl Turn {
 
 impl RequestOrder {
     /// Takes the next turn, which follows all turns taken so far.
-    pub(super) fn take_turn(&self) -> Turn {
+    pub(super) fn take_turn(&self) -> RequestTurn {
         let (ended, newest) = oneshot::channel();
-        Turn { previous: self.newest.lock().replace(newest), ended }
+        RequestTurn { previous: self.newest.lock().replace(newest), ended }
     }
 
     /// Gives a request its place in the order. A commit is polled once, which makes it take its turn. Any
     /// other pending request gets a turn that later commits wait for.
-    pub(super) fn schedule(&self, key: ApiKey, progress: Progress) -> Progress {
+    pub(super) fn schedule(&self, key: ApiKey, progress: HandlerResult) -> HandlerResult {
         match (key, progress) {
-            (ApiKey::Produce | ApiKey::Fetch, progress) | (_, progress @ Progress::Complete(_)) => progress,
-            (ApiKey::OffsetCommit, Progress::Pending(commit)) => self.start(commit),
-            (_, Progress::Pending(request)) => {
+            (ApiKey::Produce | ApiKey::Fetch, progress) | (_, progress @ HandlerResult::Complete(_)) => {
+                progress
+            }
+            (ApiKey::OffsetCommit, HandlerResult::Pending(commit)) => self.start(commit),
+            (_, HandlerResult::Pending(request)) => {
                 // The connection polls this request only after all earlier requests, so it needn't await
                 // their turns.
-                let Turn { ended, .. } = self.take_turn();
-                Progress::pending(request.inspect(|_| ended.send(()).unwrap_or_default()))
+                let RequestTurn { ended, .. } = self.take_turn();
+                HandlerResult::pending(request.inspect(|_| ended.send(()).unwrap_or_default()))
             }
         }
     }
 
     /// Polls a commit for the first time. Most commits are accepted in this poll. The others continue in a
     /// task, which is cancelled if the request is dropped.
-    fn start(&self, mut commit: PendingOutcome) -> Progress {
+    fn start(&self, mut commit: PendingResponse) -> HandlerResult {
         if let Some(outcome) = commit.as_mut().now_or_never() {
-            return Progress::Complete(outcome);
+            return HandlerResult::Complete(outcome);
         }
         // The newest turn belongs to this commit. If the turn has ended, no later commit depends on polling
         // this commit again, so no task is needed.
         if self.newest.lock().as_ref().is_some_and(|ended| !ended.is_empty()) {
-            return Progress::Pending(commit);
+            return HandlerResult::Pending(commit);
         }
         let (task, outcome) = commit.remote_handle();
         tokio::spawn(task);
-        Progress::pending(outcome)
+        HandlerResult::pending(outcome)
     }
 }
 
@@ -82,13 +84,13 @@ mod tests {
     use std::future::{pending, ready};
 
     use super::*;
-    use crate::api::Outcome;
+    use crate::api::ResponseAction;
 
     /// Schedules a commit that never becomes durable. The receiver reports whether the commit was accepted.
-    fn commit(order: &RequestOrder) -> (Progress, oneshot::Receiver<bool>) {
+    fn commit(order: &RequestOrder) -> (HandlerResult, oneshot::Receiver<bool>) {
         let turn = order.take_turn();
         let (sender, accepted) = oneshot::channel();
-        let progress = Progress::pending(async move {
+        let progress = HandlerResult::pending(async move {
             let _ = sender.send(turn.run(|| ready(())).await.is_some());
             pending().await
         });
@@ -98,12 +100,15 @@ mod tests {
     #[tokio::test]
     async fn commits_wait_for_other_requests_but_not_for_earlier_writes() {
         let order = RequestOrder::default();
-        let heartbeat = || order.schedule(ApiKey::Heartbeat, Progress::pending(ready(Outcome::NoResponse)));
+        let heartbeat =
+            || order.schedule(ApiKey::Heartbeat, HandlerResult::pending(ready(ResponseAction::NoResponse)));
         let mut first = commit(&order);
         let mut second = commit(&order);
         assert_eq!((first.1.try_recv(), second.1.try_recv()), (Ok(true), Ok(true)));
 
-        let (Progress::Pending(between), third) = (heartbeat(), commit(&order)) else { panic!("a future") };
+        let (HandlerResult::Pending(between), third) = (heartbeat(), commit(&order)) else {
+            panic!("a future")
+        };
         tokio::task::yield_now().await;
         assert!(third.1.is_empty());
         between.await;

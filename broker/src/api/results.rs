@@ -6,7 +6,7 @@ use loggos_protocol::kafka::messages::{self, TopicName};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use crate::controller::AdminError;
-use crate::share_delivery::Failure;
+use crate::share_delivery::ShareRequestError;
 
 /// The error fields of a response or of one of its items. The default is a success.
 #[derive(Clone, Default)]
@@ -33,8 +33,8 @@ impl From<AdminError> for ApiError {
     }
 }
 
-impl From<Failure> for ApiError {
-    fn from(failure: Failure) -> Self {
+impl From<ShareRequestError> for ApiError {
+    fn from(failure: ShareRequestError) -> Self {
         Self { code: failure.code.raw(), message: failure.message.map(StrBytes::from_string) }
     }
 }

@@ -14,8 +14,8 @@ use loggos_protocol::kafka::messages::produce_response::BatchIndexAndErrorMessag
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use crate::config::{SchemaValidation, SubjectNameStrategy, TopicConfig};
-use crate::log::Verdict;
-use crate::partition::append_policy::{Checked, Rejection};
+use crate::log::SequenceCheck;
+use crate::partition::append_policy::{BatchRejection, BatchValidation};
 use crate::partition::{Partition, RETRY_BATCH};
 
 loggos_metrics::declare! {
@@ -29,14 +29,14 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a record fails schema validation.
 #[derive(Debug)]
-pub enum Violation {
+pub enum SchemaViolation {
     /// The record's schema is not among the schemas loaded for its subject, so [`SchemaValidator::catch_up`]
     /// may help.
     Unknown(String),
     Invalid(String),
 }
 
-pub type RecordCheck<'a> = Box<dyn FnMut(&RawRecord<'_>) -> Result<(), Violation> + 'a>;
+pub type RecordCheck<'a> = Box<dyn FnMut(&RawRecord<'_>) -> Result<(), SchemaViolation> + 'a>;
 
 /// Validates records against the registered schemas. The binary supplies the implementation.
 pub trait SchemaValidator: Send + Sync {
@@ -72,14 +72,18 @@ pub(super) fn is_slow(config: &TopicConfig, batch: &Batch) -> bool {
 /// Rejects a batch with `violation`, or with a retriable error if the schemas couldn't be checked. A
 /// producer's retry of a batch that is already in the log succeeds, whatever has happened to its schemas
 /// since.
-pub(super) fn reject(partition: &Partition, batch: Batch, violation: Option<Rejection>) -> Checked {
-    if matches!(partition.log().producers().check(&batch.header), Ok(Verdict::Duplicate(_))) {
+pub(super) fn reject(
+    partition: &Partition,
+    batch: Batch,
+    violation: Option<BatchRejection>,
+) -> BatchValidation {
+    if matches!(partition.log().producers().check(&batch.header), Ok(SequenceCheck::Duplicate(_))) {
         // The log recognizes the duplicate too, and returns its offsets without appending it.
         return Ok(batch);
     }
 
     let Some(violation) = violation else {
-        return Err(Rejection::new(
+        return Err(BatchRejection::new(
             RETRY_BATCH,
             "the schemas can't be read now, so the batch can't be validated",
         ));
@@ -91,14 +95,14 @@ pub(super) fn reject(partition: &Partition, batch: Batch, violation: Option<Reje
 /// The state that the schema checks of one request share: the time spent, and whether the schemas were
 /// reloaded.
 #[derive(Default)]
-pub(super) struct Pass {
+pub(super) struct SchemaCheckState {
     pub is_caught_up: bool,
     spent: Duration,
 }
 
 /// Why a batch's records were not all checked.
 #[derive(Debug, thiserror::Error)]
-enum Stopped {
+enum SchemaCheckError {
     #[error("a schema is unknown")]
     Unknown,
     #[error("validating the request took more than {} s", CHECK_TIMEOUT.as_secs())]
@@ -107,7 +111,7 @@ enum Stopped {
     Batch(#[from] BatchError),
 }
 
-impl Pass {
+impl SchemaCheckState {
     /// Validates a batch; a rejection lists up to `nameable` invalid records. Returns `None` if a schema is
     /// unknown and the validator should catch up first.
     pub(super) fn check(
@@ -116,20 +120,20 @@ impl Pass {
         partition: &Partition,
         batch: &Batch,
         nameable: usize,
-    ) -> Option<Result<(), Rejection>> {
+    ) -> Option<Result<(), BatchRejection>> {
         let began = Instant::now();
         let invalid = self.invalid_records(validator, partition, batch, nameable);
         self.spent += began.elapsed();
 
         let records = match invalid {
             Ok(records) => records,
-            Err(Stopped::Unknown) => return None,
-            Err(error) => return Some(Err(Rejection::new(ErrorCode::INVALID_RECORD, error))),
+            Err(SchemaCheckError::Unknown) => return None,
+            Err(error) => return Some(Err(BatchRejection::new(ErrorCode::INVALID_RECORD, error))),
         };
         let Some(first) = records.first() else { return Some(Ok(())) };
         let why = first.batch_index_error_message.as_deref().unwrap_or_default();
         let message = format!("{why} (record {} of the batch)", first.batch_index);
-        Some(Err(Rejection { records, ..Rejection::new(ErrorCode::INVALID_RECORD, message) }))
+        Some(Err(BatchRejection { records, ..BatchRejection::new(ErrorCode::INVALID_RECORD, message) }))
     }
 
     fn invalid_records(
@@ -138,11 +142,11 @@ impl Pass {
         partition: &Partition,
         batch: &Batch,
         nameable: usize,
-    ) -> Result<Vec<BatchIndexAndErrorMessage>, Stopped> {
+    ) -> Result<Vec<BatchIndexAndErrorMessage>, SchemaCheckError> {
         let config = &partition.config();
         let deadline = Instant::now() + CHECK_TIMEOUT.saturating_sub(self.spent);
         let is_slow = parses(config);
-        let in_time = || if Instant::now() < deadline { Ok(()) } else { Err(Stopped::Timeout) };
+        let in_time = || if Instant::now() < deadline { Ok(()) } else { Err(SchemaCheckError::Timeout) };
         in_time()?;
 
         let mut check = validator.record_check(partition.topic(), config);
@@ -155,8 +159,10 @@ impl Pass {
             }
             let why = match check(&record) {
                 Ok(()) => continue,
-                Err(Violation::Unknown(_)) if !self.is_caught_up => return Err(Stopped::Unknown),
-                Err(Violation::Unknown(why) | Violation::Invalid(why)) => why,
+                Err(SchemaViolation::Unknown(_)) if !self.is_caught_up => {
+                    return Err(SchemaCheckError::Unknown);
+                }
+                Err(SchemaViolation::Unknown(why) | SchemaViolation::Invalid(why)) => why,
             };
             let named = BatchIndexAndErrorMessage::default().with_batch_index(index);
             invalid.push(named.with_batch_index_error_message(Some(StrBytes::from_string(why))));

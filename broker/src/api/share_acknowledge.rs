@@ -10,22 +10,22 @@ use loggos_protocol::kafka::{ErrorCode, redrive};
 use loggos_share::Acknowledgements;
 use tokio::time::Instant;
 
-use super::audit::{Audited, failure};
-use super::guard::{Check, Verdict};
+use super::audit::{AuditedRequest, failure};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::WithError;
-use super::share_requests::{self, Applied, Requested, Results};
-use super::{Call, EarlyExit, Progress, RequestContext, leader_hints, names};
-use crate::share_delivery::Failure;
+use super::share_requests::{self, AcknowledgeResults, AppliedAcknowledgements, PartitionAcknowledgements};
+use super::{EarlyExit, HandlerResult, RequestAttempt, RequestContext, leader_hints, names};
+use crate::share_delivery::ShareRequestError;
 
 pub(super) fn guard(
     request: &ShareAcknowledgeRequest,
-    check: &mut Check<'_>,
-) -> Verdict<ShareAcknowledgeResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ShareAcknowledgeResponse> {
     share_requests::guard(check, request.group_id.as_ref(), request.topics.iter().map(|topic| topic.topic_id))
 }
 
 /// Only a redrive of dead letters is audited, not ordinary acknowledgements.
-impl Audited for ShareAcknowledgeRequest {
+impl AuditedRequest for ShareAcknowledgeRequest {
     fn actions(&self) -> Vec<String> {
         if !self.unknown_tagged_fields.contains_key(&redrive::TAG) {
             return Vec::new();
@@ -52,25 +52,25 @@ impl Audited for ShareAcknowledgeRequest {
 }
 
 /// What remains for the second phase of a ShareAcknowledge: awaiting durability, or redriving dead letters.
-enum Work {
-    Acknowledge(Applied),
-    Redrive(Vec<Requested>),
+enum AcknowledgeWork {
+    Acknowledge(AppliedAcknowledgements),
+    Redrive(Vec<PartitionAcknowledgements>),
 }
 
 /// Applies the acknowledgements in the first phase, so that they don't wait behind a fetch on the same
 /// connection.
-pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
     let (request, responder) = call.admit::<ShareAcknowledgeRequest>()?;
     let context = call.context.clone();
     let arrived = Instant::now();
     let work = apply(&context, &request);
 
-    Ok(Progress::pending(async move {
+    Ok(HandlerResult::pending(async move {
         let response = match work {
-            Ok((group, Work::Acknowledge(applied))) => {
+            Ok((group, AcknowledgeWork::Acknowledge(applied))) => {
                 respond(&context, &group, applied.results(arrived).await)
             }
-            Ok((group, Work::Redrive(requested))) => {
+            Ok((group, AcknowledgeWork::Redrive(requested))) => {
                 let results = reopen(&context, &group, requested, arrived).await;
                 respond(&context, &group, results).with_unknown_tagged_field(redrive::TAG, Bytes::new())
             }
@@ -80,7 +80,10 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
     }))
 }
 
-fn apply(context: &RequestContext, request: &ShareAcknowledgeRequest) -> Result<(GroupId, Work), Failure> {
+fn apply(
+    context: &RequestContext,
+    request: &ShareAcknowledgeRequest,
+) -> Result<(GroupId, AcknowledgeWork), ShareRequestError> {
     let mut requested = Vec::new();
     for topic in &request.topics {
         for partition in &topic.partitions {
@@ -95,27 +98,27 @@ fn apply(context: &RequestContext, request: &ShareAcknowledgeRequest) -> Result<
     let group = share_requests::group_id(request.group_id.as_ref())?;
     let epoch = request.share_session_epoch;
     if request.unknown_tagged_fields.contains_key(&redrive::TAG) {
-        return Ok((group, Work::Redrive(requested)));
+        return Ok((group, AcknowledgeWork::Redrive(requested)));
     }
 
     let member = share_requests::member_id(request.member_id.as_ref())?;
     if epoch == 0 {
-        return Err(Failure::new(
+        return Err(ShareRequestError::new(
             ErrorCode::INVALID_SHARE_SESSION_EPOCH,
             "only a ShareFetch opens a session",
         ));
     }
     let session = context.shares.resume_session(group.clone(), member, epoch)?;
-    Ok((group, Work::Acknowledge(context.acknowledge(&session, epoch, requested))))
+    Ok((group, AcknowledgeWork::Acknowledge(context.acknowledge(&session, epoch, requested))))
 }
 
 async fn reopen(
     context: &RequestContext,
     group: &GroupId,
-    requested: Vec<Requested>,
+    requested: Vec<PartitionAcknowledgements>,
     arrived: Instant,
-) -> Results {
-    let mut results = Results::new();
+) -> AcknowledgeResults {
+    let mut results = AcknowledgeResults::new();
     for (key, ranges) in requested {
         let reopened = async {
             let claim = context.shares.claim(group, &context.readable_replica(key)?)?;
@@ -130,7 +133,11 @@ async fn reopen(
     results
 }
 
-fn respond(context: &RequestContext, group: &GroupId, results: Results) -> ShareAcknowledgeResponse {
+fn respond(
+    context: &RequestContext,
+    group: &GroupId,
+    results: AcknowledgeResults,
+) -> ShareAcknowledgeResponse {
     let mut partitions = Vec::new();
     let mut leaders = Vec::new();
     for (key @ (topic, partition), result) in results {

@@ -17,13 +17,17 @@ use loggos_share::Acknowledgements;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use super::fetch_request::MAX_WAIT;
-use super::guard::{Check, Verdict};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::{ApiError, WithError};
-use super::share_requests::{self, Applied, FINAL_EPOCH, Results, invalid};
-use super::{Call, EarlyExit, Outcome, Progress, RequestContext, leader_hints, names, throttling};
+use super::share_requests::{self, AcknowledgeResults, AppliedAcknowledgements, FINAL_EPOCH, invalid};
+use super::{
+    EarlyExit, HandlerResult, RequestAttempt, RequestContext, ResponseAction, leader_hints, names, throttling,
+};
 use crate::config::AcquireMode;
-use crate::partition::remote_log::cold::Unready;
-use crate::share_delivery::{Budget, Delivery, Failure, PartitionKey, Session};
+use crate::partition::remote_log::cold::RemoteReadError;
+use crate::share_delivery::{
+    ShareDelivery, ShareFetchBudget, SharePartitionKey, ShareRequestError, ShareSession,
+};
 
 /// The acquire mode in which MaxRecords is exact (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
@@ -36,13 +40,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(50);
 const WAIT_BEFORE_ACKNOWLEDGEMENTS: Duration = Duration::from_millis(100);
 
 /// The records that a ShareFetch has acquired in each partition, or the partition's error.
-type Fetched = BTreeMap<PartitionKey, Result<Delivery, ErrorCode>>;
+type ShareFetchResults = BTreeMap<SharePartitionKey, Result<ShareDelivery, ErrorCode>>;
 
-pub(super) fn guard(request: &ShareFetchRequest, check: &mut Check<'_>) -> Verdict<ShareFetchResponse> {
+pub(super) fn guard(
+    request: &ShareFetchRequest,
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ShareFetchResponse> {
     share_requests::guard(check, request.group_id.as_ref(), request.topics.iter().map(|topic| topic.topic_id))
 }
 
-pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
     let (request, responder) = call.admit::<ShareFetchRequest>()?;
     let context = call.context.clone();
     let arrived = Instant::now();
@@ -50,7 +57,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
         arrived + Duration::from_millis(u64::try_from(request.max_wait_ms).unwrap_or(0)).min(MAX_WAIT);
     let mut applied = apply(&context, &request);
 
-    Ok(Progress::pending(async move {
+    Ok(HandlerResult::pending(async move {
         if applied.as_ref().is_err_and(|failure| failure.code == ErrorCode::SHARE_SESSION_LIMIT_REACHED) {
             // Wait before refusing: clients would repeat the request immediately, and another session may end
             // meanwhile.
@@ -70,7 +77,7 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
         context.shares.wait_for_locks(&session, fetched.values_mut().flatten()).await;
         if request.share_session_epoch == 0 {
             for key in session.partitions() {
-                fetched.entry(key).or_insert_with(|| Ok(Delivery::default()));
+                fetched.entry(key).or_insert_with(|| Ok(ShareDelivery::default()));
             }
         }
         respond(&context, &session, acknowledged, fetched)
@@ -78,7 +85,10 @@ pub(super) fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
 }
 
 /// Updates the session and applies the acknowledgements, in the order of the connection's requests.
-fn apply(context: &RequestContext, request: &ShareFetchRequest) -> Result<(Arc<Session>, Applied), Failure> {
+fn apply(
+    context: &RequestContext,
+    request: &ShareFetchRequest,
+) -> Result<(Arc<ShareSession>, AppliedAcknowledgements), ShareRequestError> {
     let group = share_requests::group_id(request.group_id.as_ref())?;
     let member = share_requests::member_id(request.member_id.as_ref())?;
     let epoch = request.share_session_epoch;
@@ -123,10 +133,10 @@ fn apply(context: &RequestContext, request: &ShareFetchRequest) -> Result<(Arc<S
 /// Acquires from the session's partitions, and waits until one has records or a new error.
 async fn fetch(
     context: &RequestContext,
-    session: &Session,
+    session: &ShareSession,
     request: &ShareFetchRequest,
     mut deadline: Instant,
-) -> Fetched {
+) -> ShareFetchResults {
     let allowance = throttling::fetch_allowance(&context.throttle).await.unwrap_or(0);
     let max_bytes = usize::try_from(request.max_bytes)
         .unwrap_or(0)
@@ -134,11 +144,11 @@ async fn fetch(
         .min(context.table.configs().fetch_max_bytes);
     let is_strict = request.share_acquire_mode == RECORD_LIMIT
         || context.shares.group_config(&session.group).loggos_share_acquire_mode == AcquireMode::RecordLimit;
-    let mut budget = Budget::new(request.max_records, request.batch_size, is_strict, max_bytes);
+    let mut budget = ShareFetchBudget::new(request.max_records, request.batch_size, is_strict, max_bytes);
 
     let partitions = session.partitions();
     let pending_deadline = deadline.max(Instant::now() + PENDING_WAIT_MIN);
-    let mut fetched = Fetched::new();
+    let mut fetched = ShareFetchResults::new();
     // Authorize in every round, because the client may lose its rights while it waits.
     while !session.has_ended() && context.access.allows(Read, Resource::group(session.group.as_str())) {
         session.watch.take_moved();
@@ -155,13 +165,13 @@ async fn fetch(
                 Ok(partition) => context.shares.acquire(session, &partition, &mut budget).await,
                 Err(code) => Err(code.into()),
             };
-            let error = if let Err(Unready::Failed(code)) = acquired { Some(code) } else { None };
+            let error = if let Err(RemoteReadError::Failed(code)) = acquired { Some(code) } else { None };
             has_new_error |= session.is_new_error(key, error);
             match acquired {
                 Ok(delivery) if delivery.acquired.is_empty() => {}
                 Ok(delivery) => drop(fetched.insert(key, Ok(delivery))),
-                Err(Unready::Failed(code)) => drop(fetched.insert(key, Err(code))),
-                Err(Unready::Pending) => is_pending = true,
+                Err(RemoteReadError::Failed(code)) => drop(fetched.insert(key, Err(code))),
+                Err(RemoteReadError::Pending) => is_pending = true,
             }
         }
 
@@ -186,12 +196,12 @@ async fn fetch(
 
 fn respond(
     context: &RequestContext,
-    session: &Session,
-    mut acknowledged: Results,
-    mut fetched: Fetched,
-) -> Outcome {
+    session: &ShareSession,
+    mut acknowledged: AcknowledgeResults,
+    mut fetched: ShareFetchResults,
+) -> ResponseAction {
     for key in acknowledged.keys() {
-        fetched.entry(*key).or_insert_with(|| Ok(Delivery::default()));
+        fetched.entry(*key).or_insert_with(|| Ok(ShareDelivery::default()));
     }
 
     let mut partitions = Vec::new();
@@ -237,5 +247,5 @@ fn respond(
         .with_acquisition_lock_timeout_ms(context.lock_timeout_ms(&session.group))
         .with_responses(topics.collect())
         .with_node_endpoints(endpoints);
-    Outcome::Reply(encode_share_fetch(&context.header, &response, records))
+    ResponseAction::Reply(encode_share_fetch(&context.header, &response, records))
 }

@@ -5,22 +5,22 @@ use loggos_protocol::kafka::messages::share_group_describe_response::{
 };
 use loggos_protocol::kafka::messages::{self, ShareGroupDescribeRequest, ShareGroupDescribeResponse};
 
-use super::group_describe::{self, Description, describe_all};
-use super::guard::{Check, Verdict};
+use super::group_describe::{self, GroupDescribeEntry, describe_all};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::{RequestContext, names, operations};
-use crate::group::machine::Machine;
+use crate::group::machine::GroupStateMachine;
 use crate::group::share_membership::ASSIGNOR;
 use crate::group::share_membership::state::{ShareMember, ShareState};
-use crate::metadata::View;
+use crate::metadata::ClusterView;
 
 pub(super) fn guard(
     request: &mut ShareGroupDescribeRequest,
-    check: &mut Check<'_>,
-) -> Verdict<ShareGroupDescribeResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ShareGroupDescribeResponse> {
     group_describe::guard(&mut request.group_ids, check, |response| &mut response.groups)
 }
 
-impl Description for DescribedGroup {
+impl GroupDescribeEntry for DescribedGroup {
     const KIND: &str = "share";
 
     fn id_and_operations(&mut self) -> (&mut messages::GroupId, &mut i32) {
@@ -39,13 +39,13 @@ pub(super) async fn handle(
     let authorized = operations::if_requested(request.include_authorized_operations, operations::GROUP);
     let blank = DescribedGroup::default().with_authorized_operations(authorized);
     let groups = describe_all(context, request.group_ids, &blank, |machine| match machine {
-        Machine::Share(state) => Some(describe(blank.clone(), &state, &context.metadata.view())),
+        GroupStateMachine::Share(state) => Some(describe(blank.clone(), &state, &context.metadata.view())),
         _ => None,
     });
     ShareGroupDescribeResponse::default().with_groups(groups.await)
 }
 
-fn describe(group: DescribedGroup, state: &ShareState, view: &View) -> DescribedGroup {
+fn describe(group: DescribedGroup, state: &ShareState, view: &ClusterView) -> DescribedGroup {
     group
         .with_group_state(names::text(state.phase()))
         .with_group_epoch(state.epoch)
@@ -54,7 +54,7 @@ fn describe(group: DescribedGroup, state: &ShareState, view: &View) -> Described
         .with_members(state.members.values().map(|member| describe_member(member, view)).collect())
 }
 
-fn describe_member(member: &ShareMember, view: &View) -> Member {
+fn describe_member(member: &ShareMember, view: &ClusterView) -> Member {
     let assigned = names::by_topic(&member.assigned).into_iter().filter_map(|(id, partitions)| {
         let name = names::wire_topic(view.names.get(&id)?);
         let topic = TopicPartitions::default().with_topic_id(id.raw()).with_topic_name(name);

@@ -6,19 +6,19 @@ use loggos_protocol::kafka::messages::share_group_heartbeat_response::{Assignmen
 use loggos_protocol::kafka::messages::{ShareGroupHeartbeatRequest, ShareGroupHeartbeatResponse};
 use loggos_registry::clock;
 
-use super::guard::{Check, Verdict};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::results::WithError;
 use super::share_requests::MEMBER_ID_MAX;
 use super::{RequestContext, names};
-use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
+use crate::group::event::{GroupRejection, HeartbeatReply, JOINING, LEAVING};
 use crate::group::share_membership::state::ShareHeartbeat;
 
 pub(super) fn guard(
     request: &ShareGroupHeartbeatRequest,
-    check: &mut Check<'_>,
-) -> Verdict<ShareGroupHeartbeatResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<ShareGroupHeartbeatResponse> {
     let topics = request.subscribed_topic_names.iter().flatten().map(|topic| topic.as_str());
-    Verdict::of(check.deny_member(&request.group_id, topics))
+    AuthorizationResult::of(check.deny_member(&request.group_id, topics))
 }
 
 pub(super) async fn handle(
@@ -54,7 +54,7 @@ async fn heartbeat(
     context: &RequestContext,
     group: &GroupId,
     request: ShareGroupHeartbeatRequest,
-) -> Result<HeartbeatReply, Rejection> {
+) -> Result<HeartbeatReply, GroupRejection> {
     check(&request).map_err(|message| (ErrorCode::INVALID_REQUEST, message.to_owned()))?;
     if request.member_epoch == JOINING
         && let Err(error) = context.admin.finalize_group_types().await

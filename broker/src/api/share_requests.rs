@@ -10,14 +10,14 @@ use loggos_protocol::kafka::{ErrorCode, StrBytes, messages};
 use loggos_share::{AcknowledgeError, Acknowledgements, MemberId};
 use tokio::time::Instant;
 
-use super::guard::{Check, Verdict};
-use super::replicas::Topic;
+use super::guard::{AuthorizationResult, RequestAuthorizer};
+use super::replicas::RequestedTopicRef;
 use super::results::WithError;
 use super::{RequestContext, leader_hints};
 use crate::group::ownership::table::GROUP_ID_MAX;
 use crate::offsets_topic;
 use crate::partition::Partition;
-use crate::share_delivery::{Claim, Failure, PartitionKey, Session};
+use crate::share_delivery::{SharePartitionClaim, SharePartitionKey, ShareRequestError, ShareSession};
 
 /// The epoch of the request that closes a session.
 pub(super) const FINAL_EPOCH: i32 = -1;
@@ -25,20 +25,20 @@ pub(super) const FINAL_EPOCH: i32 = -1;
 pub(super) const MEMBER_ID_MAX: usize = 36;
 
 /// The parsed acknowledgements that a request has for one partition.
-pub(super) type Requested = (PartitionKey, Result<Acknowledgements, AcknowledgeError>);
+pub(super) type PartitionAcknowledgements = (SharePartitionKey, Result<Acknowledgements, AcknowledgeError>);
 /// The result of a request's acknowledgements for each partition.
-pub(super) type Results = BTreeMap<PartitionKey, Result<(), Failure>>;
+pub(super) type AcknowledgeResults = BTreeMap<SharePartitionKey, Result<(), ShareRequestError>>;
 
 /// Authorizes the group. Denied topics are only logged here: a share session outlives its request, so topics
 /// are authorized at each use.
 pub(super) fn guard<R: WithError + 'static>(
-    check: &mut Check<'_>,
+    check: &mut RequestAuthorizer<'_>,
     group: Option<&messages::GroupId>,
     topics: impl Iterator<Item = uuid::Uuid>,
-) -> Verdict<R> {
+) -> AuthorizationResult<R> {
     let denial = check.deny(Read, Resource::group(group.map_or("", |group| group.as_str())));
     if denial.is_some() {
-        return Verdict::of(denial);
+        return AuthorizationResult::of(denial);
     }
 
     for id in topics {
@@ -46,41 +46,41 @@ pub(super) fn guard<R: WithError + 'static>(
             check.deny_topic(Read, name.as_str());
         }
     }
-    Verdict::Pass
+    AuthorizationResult::Pass
 }
 
-pub(super) fn key(topic: uuid::Uuid, partition: i32) -> PartitionKey {
+pub(super) fn key(topic: uuid::Uuid, partition: i32) -> SharePartitionKey {
     (TopicId::new(topic), PartitionId::new(partition))
 }
 
-pub(super) fn group_id(group: Option<&messages::GroupId>) -> Result<GroupId, Failure> {
+pub(super) fn group_id(group: Option<&messages::GroupId>) -> Result<GroupId, ShareRequestError> {
     let group = group.filter(|group| (1..=GROUP_ID_MAX).contains(&group.len()));
     Ok(GroupId::new(group.ok_or_else(|| invalid("the group id must have 1 to 32767 bytes"))?.as_str()))
 }
 
-pub(super) fn member_id(member: Option<&StrBytes>) -> Result<MemberId, Failure> {
+pub(super) fn member_id(member: Option<&StrBytes>) -> Result<MemberId, ShareRequestError> {
     let member = member.filter(|member| (1..=MEMBER_ID_MAX).contains(&member.len()));
     Ok(member.ok_or_else(|| invalid("the member id must have 1 to 36 bytes"))?.as_str().into())
 }
 
-pub(super) fn invalid(message: &str) -> Failure {
-    Failure::new(ErrorCode::INVALID_REQUEST, message)
+pub(super) fn invalid(message: &str) -> ShareRequestError {
+    ShareRequestError::new(ErrorCode::INVALID_REQUEST, message)
 }
 
 /// A share partition that this broker has claimed, and the sequence number of the state write to wait for.
-type AwaitedWrite = (Arc<Claim>, u64);
+type AwaitedWrite = (Arc<SharePartitionClaim>, u64);
 
 /// Acknowledgements that are applied in memory, each with the write that will make it durable.
-pub(super) struct Applied(Vec<(PartitionKey, Result<AwaitedWrite, Failure>)>);
+pub(super) struct AppliedAcknowledgements(Vec<(SharePartitionKey, Result<AwaitedWrite, ShareRequestError>)>);
 
-impl Applied {
+impl AppliedAcknowledgements {
     /// Waits until the acknowledgements are durable. A partition that is named twice gets its first error.
-    pub async fn results(self, arrived: Instant) -> Results {
-        let mut results = Results::new();
+    pub async fn results(self, arrived: Instant) -> AcknowledgeResults {
+        let mut results = AcknowledgeResults::new();
         for (key, applied) in self.0 {
             let result = match applied {
                 Ok((claim, sequence)) => {
-                    claim.wait_until_durable(sequence, arrived).await.map_err(Failure::from)
+                    claim.wait_until_durable(sequence, arrived).await.map_err(ShareRequestError::from)
                 }
                 Err(failure) => Err(failure),
             };
@@ -95,8 +95,11 @@ impl Applied {
 
 impl RequestContext {
     /// The local replica of a partition, if the client may read it.
-    pub(super) fn readable_replica(&self, (topic, id): PartitionKey) -> Result<Arc<Partition>, ErrorCode> {
-        let replica = self.replica(Topic::Id(topic), id);
+    pub(super) fn readable_replica(
+        &self,
+        (topic, id): SharePartitionKey,
+    ) -> Result<Arc<Partition>, ErrorCode> {
+        let replica = self.replica(RequestedTopicRef::Id(topic), id);
         let name = match &replica {
             Ok(partition) => Some(partition.topic().clone()),
             Err(_) => {
@@ -112,10 +115,10 @@ impl RequestContext {
     /// Applies the acknowledgements of a request, and closes the share session if `epoch` is the final epoch.
     pub(super) fn acknowledge(
         &self,
-        session: &Arc<Session>,
+        session: &Arc<ShareSession>,
         epoch: i32,
-        requested: Vec<Requested>,
-    ) -> Applied {
+        requested: Vec<PartitionAcknowledgements>,
+    ) -> AppliedAcknowledgements {
         let apply = |key, acknowledgements: Result<Acknowledgements, AcknowledgeError>| {
             let mut acknowledgements = acknowledgements?;
             if epoch == FINAL_EPOCH {
@@ -127,25 +130,25 @@ impl RequestContext {
             let partition = self.readable_replica(key)?;
             let claim = self.shares.existing_claim(&session.group, &partition)?;
             let sequence = claim.acknowledge(&session.member, &acknowledgements)?;
-            Ok::<_, Failure>((claim, sequence))
+            Ok::<_, ShareRequestError>((claim, sequence))
         };
         let applied = requested.into_iter().map(|(key, parsed)| (key, apply(key, parsed))).collect();
         if epoch == FINAL_EPOCH {
             self.shares.close_session(session);
         }
-        Applied(applied)
+        AppliedAcknowledgements(applied)
     }
 
     /// The leader to name in the response for a partition with these errors (KIP-951).
     pub(super) fn share_leader(
         &self,
-        (topic, id): PartitionKey,
+        (topic, id): SharePartitionKey,
         errors: &[i16],
     ) -> Option<(BrokerId, LeaderEpoch)> {
         if !errors.contains(&ErrorCode::NOT_LEADER_OR_FOLLOWER.raw()) {
             return None;
         }
-        match self.replica(Topic::Id(topic), id) {
+        match self.replica(RequestedTopicRef::Id(topic), id) {
             Ok(partition) => leader_hints::successor(&partition, self.me),
             Err(absent) => absent.leader,
         }

@@ -16,9 +16,9 @@ use loggos_registry::clock;
 
 use super::departed::is_librdkafka;
 use super::fetch_result::{FetchResult, without_records};
-use super::fetch_session::{PartitionKey, Session};
-use super::{Connection, Context, RequestContext, names};
-use crate::partition::fencing::{Standing, Turn};
+use super::fetch_session::{CachedFetchSession, FetchPartitionKey};
+use super::{ApiConnection, BrokerContext, RequestContext, names};
+use crate::partition::fencing::{BrokerLeaseState, UnleasedPhase};
 
 /// The first version of Metadata with tagged fields.
 const TAGGED_METADATA: i16 = 9;
@@ -33,14 +33,14 @@ const OWN_SOFTWARE: &str = "loggos";
 /// closes the connection. This broker stays listed, because it may be the last survivor. Loggos's own client
 /// needs only a tagged field.
 pub(super) fn send_away_if_cut_off(context: &RequestContext, response: &mut MetadataResponse) {
-    let Standing::CutOff(turn) = context.table.fencing().standing(clock::moment()) else { return };
+    let BrokerLeaseState::CutOff(turn) = context.table.fencing().standing(clock::moment()) else { return };
     if context.connection.client.software().0 == OWN_SOFTWARE {
         if context.version() >= TAGGED_METADATA {
             response.unknown_tagged_fields.insert(PrivateTag::CutOff as i32, Bytes::new());
         }
         return;
     }
-    if turn == Turn::Serving {
+    if turn == UnleasedPhase::Serving {
         return;
     }
 
@@ -69,10 +69,11 @@ pub(super) fn send_away_if_cut_off(context: &RequestContext, response: &mut Meta
 /// The Java producer's connection is not closed. That producer keeps its requests to the silent broker in
 /// flight, and once it knows the new leaders, the batches that wait for those requests stall the healthy
 /// partitions too.
-pub fn must_reconnect(context: &Context, connection: &Connection, request: &Request) -> bool {
+pub fn must_reconnect(context: &BrokerContext, connection: &ApiConnection, request: &Request) -> bool {
     if matches!(request.header.key(), ApiKey::Metadata | ApiKey::InitProducerId) {
         return connection.is_sent_away.swap(false, Ordering::Relaxed)
-            && context.table.fencing().standing(clock::moment()) == Standing::CutOff(Turn::Redirecting);
+            && context.table.fencing().standing(clock::moment())
+                == BrokerLeaseState::CutOff(UnleasedPhase::Redirecting);
     }
 
     request.header.key() == ApiKey::Produce
@@ -88,8 +89,8 @@ pub fn must_reconnect(context: &Context, connection: &Connection, request: &Requ
 /// follower never gets the error, because only Kafka's client libraries are told of silent brokers.
 pub(super) fn fail_one_partition(
     context: &RequestContext,
-    session: &mut Session,
-    results: &mut BTreeMap<PartitionKey, FetchResult>,
+    session: &mut CachedFetchSession,
+    results: &mut BTreeMap<FetchPartitionKey, FetchResult>,
 ) {
     if let Some((key @ (.., partition), token)) = session.first()
         && context.departed.take_news(&context.connection.knows_silent)

@@ -9,8 +9,8 @@ use loggos_protocol::tiering::Tagged;
 
 use super::guard::Denial;
 use crate::facts::strays::{KeptStray, in_directory, needing_attention};
-use crate::log::{Evidence, LogError};
-use crate::partition::Table;
+use crate::log::{DeletionReason, LogError};
+use crate::partition::ReplicaManager;
 use crate::tasks;
 
 /// The most stray logs in one response, so that the list fits into a tagged field.
@@ -29,7 +29,7 @@ enum DropError {
 }
 
 /// Lists one page of stray logs: those whose directory names sort after `after`.
-pub(super) fn page(table: &Table, after: &[u8]) -> Bytes {
+pub(super) fn page(table: &ReplicaManager, after: &[u8]) -> Bytes {
     let mut strays: Vec<StrayFacts> = needing_attention(table).into_iter().map(|kept| kept.facts).collect();
     strays.retain(|stray| stray.directory.as_bytes() > after);
     strays.sort_unstable_by(|a, b| a.directory.cmp(&b.directory));
@@ -64,7 +64,7 @@ fn refusal(reason: &str) -> Bytes {
 
 /// Deletes the stray logs that a request names. A failure for one log doesn't stop the deletion of the
 /// others.
-pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
+pub(super) async fn drop_requested(table: &ReplicaManager, request: &Bytes) -> Bytes {
     let Some(DropRequest(requested)) = DropRequest::from_bytes(request) else {
         return refusal("this broker can't read the request");
     };
@@ -90,7 +90,7 @@ pub(super) async fn drop_requested(table: &Table, request: &Bytes) -> Bytes {
 /// cause.
 async fn drop_stray(kept: KeptStray, listed: &StrayFacts) -> Result<(), DropError> {
     let KeptStray { dir, stray, facts } = kept;
-    let evidence = Evidence::of_request(listed, &facts).ok_or(DropError::Changed)?;
+    let evidence = DeletionReason::of_request(listed, &facts).ok_or(DropError::Changed)?;
 
     let owner = Arc::clone(&dir);
     let delete = move || owner.drop_stray(&stray, evidence).map_err(DropError::Log);

@@ -3,19 +3,19 @@
 use loggos_protocol::kafka::messages::streams_group_describe_response::DescribedGroup;
 use loggos_protocol::kafka::messages::{self, StreamsGroupDescribeRequest, StreamsGroupDescribeResponse};
 
-use super::group_describe::{self, Description, describe_all};
-use super::guard::{Check, Verdict};
+use super::group_describe::{self, GroupDescribeEntry, describe_all};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::{RequestContext, operations};
-use crate::group::machine::Machine;
+use crate::group::machine::GroupStateMachine;
 
 pub(super) fn guard(
     request: &mut StreamsGroupDescribeRequest,
-    check: &mut Check<'_>,
-) -> Verdict<StreamsGroupDescribeResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<StreamsGroupDescribeResponse> {
     group_describe::guard(&mut request.group_ids, check, |response| &mut response.groups)
 }
 
-impl Description for DescribedGroup {
+impl GroupDescribeEntry for DescribedGroup {
     const KIND: &str = "streams";
     const VERB: &str = "uses";
 
@@ -41,7 +41,7 @@ pub(super) async fn handle(
     let authorized = operations::if_requested(request.include_authorized_operations, operations::GROUP);
     let blank = DescribedGroup::default();
     let groups = describe_all(context, request.group_ids, &blank, |machine| match machine {
-        Machine::Streams(state) => Some(state.describe().with_authorized_operations(authorized)),
+        GroupStateMachine::Streams(state) => Some(state.describe().with_authorized_operations(authorized)),
         _ => None,
     });
     StreamsGroupDescribeResponse::default().with_groups(groups.await)

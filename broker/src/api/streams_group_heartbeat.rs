@@ -9,12 +9,12 @@ use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGrou
 use loggos_registry::clock;
 
 use super::consumer_group_heartbeat::{check_enabled, error_message};
-use super::guard::{Check, Verdict};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
 use super::metadata::is_internal;
 use super::results::WithError;
 use super::{RequestContext, names};
-use crate::controller::{AdminError, Placement, TopicSpec};
-use crate::group::event::{Event, Rejection, Reply};
+use crate::controller::{AdminError, TopicPlacement, TopicSpec};
+use crate::group::event::{GroupEvent, GroupRejection, GroupReply};
 use crate::group::streams::{MISSING_INTERNAL_TOPICS, StreamsHeartbeat, StreamsReply, topics_in};
 use crate::security::audit::{self, EventKind};
 
@@ -31,9 +31,9 @@ fn topics(request: &StreamsGroupHeartbeatRequest) -> impl Iterator<Item = &str> 
 
 pub(super) fn guard(
     request: &StreamsGroupHeartbeatRequest,
-    check: &mut Check<'_>,
-) -> Verdict<StreamsGroupHeartbeatResponse> {
-    Verdict::of(check.deny_member(&request.group_id, topics(request)))
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<StreamsGroupHeartbeatResponse> {
+    AuthorizationResult::of(check.deny_member(&request.group_id, topics(request)))
 }
 
 pub(super) async fn handle(
@@ -64,7 +64,7 @@ async fn heartbeat(
     context: &RequestContext,
     group: &GroupId,
     request: StreamsGroupHeartbeatRequest,
-) -> Result<StreamsReply, Rejection> {
+) -> Result<StreamsReply, GroupRejection> {
     let internal = topics(&request).map(TopicName::new).find(is_internal);
     if let Some(topic) = internal {
         let message = format!("A topology may not use the internal topic {topic}.");
@@ -77,13 +77,13 @@ async fn heartbeat(
 
     match context
         .groups
-        .request(group, &context.user(), |waiting| Event::StreamsHeartbeat(beat, waiting))
+        .request(group, &context.user(), |waiting| GroupEvent::StreamsHeartbeat(beat, waiting))
         .await
     {
-        Ok(Reply::StreamsHeartbeat(Err((code @ ErrorCode::UNKNOWN_MEMBER_ID, _)))) => {
+        Ok(GroupReply::StreamsHeartbeat(Err((code @ ErrorCode::UNKNOWN_MEMBER_ID, _)))) => {
             Err((code, format!("Member {member} is not a member of group {group}.")))
         }
-        Ok(Reply::StreamsHeartbeat(reply)) => reply,
+        Ok(GroupReply::StreamsHeartbeat(reply)) => reply,
         Ok(_) => Err((ErrorCode::UNKNOWN_SERVER_ERROR, "The group returned an unexpected reply.".to_owned())),
         Err(code) => Err((code, error_message(code))),
     }
@@ -135,11 +135,11 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
             return Err(AdminError::new(ErrorCode::TOPIC_AUTHORIZATION_FAILED, message));
         }
 
-        // A topology asks for the default replication factor with 0, but `Placement` uses -1.
+        // A topology asks for the default replication factor with 0, but `TopicPlacement` uses -1.
         let factor = if topic.replication_factor == 0 { -1 } else { topic.replication_factor };
         let spec = TopicSpec {
             name: name.clone(),
-            placement: Placement::Automatic { partitions: topic.partitions, factor },
+            placement: TopicPlacement::Automatic { partitions: topic.partitions, factor },
             configs: topic
                 .topic_configs
                 .iter()
@@ -153,7 +153,7 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
 
         tracing::info!(topic = %name, partitions = topic.partitions, "internal topic of a streams group created");
         let actions = vec![format!("create topic {name}")];
-        access.audit(audit::Event { actions, ..access.event(EventKind::Change, API) });
+        access.audit(audit::AuditEvent { actions, ..access.event(EventKind::Change, API) });
         Ok(())
     };
     let result = creation.await;

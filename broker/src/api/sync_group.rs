@@ -6,7 +6,7 @@ use loggos_protocol::kafka::messages::{SyncGroupRequest, SyncGroupResponse};
 
 use super::results::WithError;
 use super::{RequestContext, names};
-use crate::group::event::{Event, Reply, Sync};
+use crate::group::event::{GroupEvent, GroupReply, SyncGroupParams};
 
 /// The first version with the protocol's type and name (KIP-559).
 const PROTOCOLS: i16 = 5;
@@ -17,7 +17,7 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
         .assignments
         .iter()
         .map(|given| (MemberId::new(given.member_id.as_str()), given.assignment.clone()));
-    let sync = Sync {
+    let sync = SyncGroupParams {
         caller: names::caller(&request.member_id, &request.group_instance_id, request.generation_id),
         protocol: (
             request.protocol_type.as_ref().map(ToString::to_string),
@@ -26,8 +26,8 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
         assignments: assignments.collect(),
     };
 
-    match context.groups.request(&group, &context.user(), |waiting| Event::Sync(sync, waiting)).await {
-        Ok(Reply::Synced(kind, protocol, assignment)) => {
+    match context.groups.request(&group, &context.user(), |waiting| GroupEvent::Sync(sync, waiting)).await {
+        Ok(GroupReply::Synced(kind, protocol, assignment)) => {
             let response = SyncGroupResponse::default().with_assignment(assignment);
             if context.version() < PROTOCOLS {
                 return response;
@@ -36,7 +36,7 @@ pub(super) async fn handle(context: &RequestContext, request: SyncGroupRequest) 
                 .with_protocol_type(Some(names::text(&kind)))
                 .with_protocol_name(Some(names::text(&protocol)))
         }
-        Ok(Reply::NotSynced(code)) | Err(code) => SyncGroupResponse::failed(code),
+        Ok(GroupReply::NotSynced(code)) | Err(code) => SyncGroupResponse::failed(code),
         Ok(_) => SyncGroupResponse::failed(ErrorCode::UNKNOWN_SERVER_ERROR),
     }
 }

@@ -2,19 +2,19 @@
 
 use loggos_protocol::kafka::KafkaRequest;
 
-use super::entry_counts::Counted;
-use super::guard::{Check, Verdict};
-use super::{Call, EarlyExit, Progress};
+use super::entry_counts::CountableRequest;
+use super::guard::{AuthorizationResult, RequestAuthorizer};
+use super::{EarlyExit, HandlerResult, RequestAttempt};
 
 /// A request type that has a row in the table of API keys.
-pub(super) trait Handled: KafkaRequest + Counted {
+pub(super) trait ServedRequest: KafkaRequest + CountableRequest {
     const IS_AUDITED: bool = false;
 
     /// Authorizes the request. This must have no other effect, because it runs again after a denial.
-    fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response>;
+    fn guard(&mut self, check: &mut RequestAuthorizer<'_>) -> AuthorizationResult<Self::Response>;
 
     /// Runs the first phase of the request.
-    fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit>;
+    fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit>;
 
     fn set_throttle_time(_response: &mut Self::Response, _ms: i32) {}
 
@@ -31,22 +31,22 @@ pub(super) trait Handled: KafkaRequest + Counted {
 ///
 /// The guard is a function of the module, or the one permission that the whole request needs:
 /// `[Alter CLUSTER]`, `[Read group(field)]`, or `[]` for none. With `in_place`, the handler authorizes
-/// through `Call::admit_in_place`.
+/// through `RequestAttempt::admit_in_place`.
 ///
 /// | kind | handler |
 /// |---|---|
 /// | `sync` | `fn(&RequestContext, Request) -> Response` |
 /// | `async` | `async fn(&RequestContext, Request) -> Response` |
-/// | `begin` | `fn(&Call) -> Result<Progress, EarlyExit>`, which runs both phases itself |
+/// | `begin` | `fn(&RequestAttempt) -> Result<HandlerResult, EarlyExit>`, which runs both phases itself |
 ///
 /// The option `throttled` sets the response's `throttle_time_ms`. With `audited`, the request must implement
-/// `Audited`. The server handles the `login` keys itself.
+/// `AuditedRequest`. The server handles the `login` keys itself.
 macro_rules! api_keys {
     (
         login: $($login:ident),+;
         $($request:ident: $module:ident($guard:tt, $kind:ident $handler:ident) $($option:ident)*;)+
     ) => {
-        use guard::{Check, Verdict};
+        use guard::{RequestAuthorizer, AuthorizationResult};
         use loggos_protocol::acl::{Operation, Resource};
         use loggos_protocol::kafka::{ApiKey, KafkaRequest, messages};
 
@@ -55,21 +55,21 @@ macro_rules! api_keys {
             matches!(key as i16, $(messages::$login::KEY)|+ $(| messages::$request::KEY)+)
         }
 
-        fn dispatch(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+        fn dispatch(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
             let key = call.context.header.key();
             match key as i16 {
-                $(messages::$request::KEY => <messages::$request as Handled>::begin(call),)+
-                _ => Err(EarlyExit::Complete(Outcome::Close(format!("{key:?} is not served")))),
+                $(messages::$request::KEY => <messages::$request as ServedRequest>::begin(call),)+
+                _ => Err(EarlyExit::Complete(ResponseAction::Close(format!("{key:?} is not served")))),
             }
         }
 
-        $(impl Handled for messages::$request {
+        $(impl ServedRequest for messages::$request {
             table::api_keys!(@guard $module $guard);
 
             // Not inlined, because the locals of all handlers would then share one large stack frame with
             // Produce and Fetch.
             #[inline(never)]
-            fn begin(call: &Call<'_>) -> Result<Progress, EarlyExit> {
+            fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
                 table::api_keys!(@$kind $module::$handler, call)
             }
 
@@ -77,22 +77,22 @@ macro_rules! api_keys {
         })+
     };
     (@guard $module:ident []) => {
-        fn guard(&mut self, _: &mut Check<'_>) -> Verdict<Self::Response> {
-            Verdict::Pass
+        fn guard(&mut self, _: &mut RequestAuthorizer<'_>) -> AuthorizationResult<Self::Response> {
+            AuthorizationResult::Pass
         }
     };
     (@guard $module:ident [$operation:ident $resource:ident $(($field:ident))?]) => {
-        fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response> {
-            Verdict::of(check.deny(Operation::$operation, Resource::$resource $((&self.$field))?))
+        fn guard(&mut self, check: &mut RequestAuthorizer<'_>) -> AuthorizationResult<Self::Response> {
+            AuthorizationResult::of(check.deny(Operation::$operation, Resource::$resource $((&self.$field))?))
         }
     };
     (@guard $module:ident in_place) => {
-        fn guard(&mut self, _: &mut Check<'_>) -> Verdict<Self::Response> {
+        fn guard(&mut self, _: &mut RequestAuthorizer<'_>) -> AuthorizationResult<Self::Response> {
             unreachable!("it is authorized while it is read")
         }
     };
     (@guard $module:ident $guard:ident) => {
-        fn guard(&mut self, check: &mut Check<'_>) -> Verdict<Self::Response> {
+        fn guard(&mut self, check: &mut RequestAuthorizer<'_>) -> AuthorizationResult<Self::Response> {
             $module::$guard(self, check)
         }
     };
@@ -102,12 +102,12 @@ macro_rules! api_keys {
     (@sync $handler:path, $call:ident) => {{
         let (request, responder) = $call.admit::<Self>()?;
         let context = $call.handler_context(responder.transitions());
-        Ok(Progress::Complete(responder.reply(&context, $handler(&context, request))))
+        Ok(HandlerResult::Complete(responder.reply(&context, $handler(&context, request))))
     }};
     (@async $handler:path, $call:ident) => {{
         let (request, responder) = $call.admit::<Self>()?;
         let context = $call.handler_context(responder.transitions());
-        Ok(Progress::pending(async move {
+        Ok(HandlerResult::pending(async move {
             let response = $handler(&context, request).await;
             responder.reply(&context, response)
         }))
@@ -121,11 +121,11 @@ macro_rules! api_keys {
         const IS_AUDITED: bool = true;
 
         fn actions(&self) -> Vec<String> {
-            audit::Audited::actions(self)
+            audit::AuditedRequest::actions(self)
         }
 
         fn errors(response: &Self::Response) -> Vec<String> {
-            <Self as audit::Audited>::errors(response)
+            <Self as audit::AuditedRequest>::errors(response)
         }
     };
 }

@@ -9,33 +9,39 @@ use loggos_protocol::kafka::{ApiKey, ErrorCode};
 use loggos_protocol::registry::path;
 use uuid::Uuid;
 
-use super::{Context, RequestContext, names};
-use crate::client_metrics::subscription::{self, Client, Terms};
-use crate::client_metrics::{self, Offer, Push};
+use super::{BrokerContext, RequestContext, names};
+use crate::client_metrics::subscription::{self, RequestedMetrics, TelemetryClient};
+use crate::client_metrics::{self, TelemetryOffer, TelemetryPush};
 use crate::config::Configs;
 use crate::config::change::Change;
 use crate::controller::AdminError;
 
-fn client(context: &RequestContext, instance_id: Uuid) -> Client {
+fn client(context: &RequestContext, instance_id: Uuid) -> TelemetryClient {
     let (software_name, software_version) = context.connection.client.software();
     let client_id = context.access.client_id().to_owned();
-    Client { instance_id, client_id, software_name, software_version, address: context.connection.peer }
+    TelemetryClient {
+        instance_id,
+        client_id,
+        software_name,
+        software_version,
+        address: context.connection.peer,
+    }
 }
 
 /// The APIs that ApiVersions hides from the client that sent `request`.
-pub(super) fn hidden_apis(context: &Context, request: &ApiVersionsRequest) -> &'static [ApiKey] {
+pub(super) fn hidden_apis(context: &BrokerContext, request: &ApiVersionsRequest) -> &'static [ApiKey] {
     let is_offered = context.table.configs().loggos_client_metrics_enable
-        && match Offer::to(&request.client_software_name, &request.client_software_version) {
-            Offer::Always => true,
-            Offer::IfSubscribed => is_subscribed(context),
-            Offer::Never => false,
+        && match TelemetryOffer::to(&request.client_software_name, &request.client_software_version) {
+            TelemetryOffer::Always => true,
+            TelemetryOffer::IfSubscribed => is_subscribed(context),
+            TelemetryOffer::Never => false,
         };
     if is_offered { &[] } else { &[ApiKey::GetTelemetrySubscriptions, ApiKey::PushTelemetry] }
 }
 
 /// Whether an operator has created a client metrics subscription. ApiVersions must not wait for the registry,
 /// so a stale answer is used now and refreshed for later connections.
-fn is_subscribed(context: &Context) -> bool {
+fn is_subscribed(context: &BrokerContext) -> bool {
     if context.facts.pushed.is_stale() {
         let facts = context.facts.clone();
         tokio::spawn(async move { facts.pushed.subscriptions().await });
@@ -43,7 +49,7 @@ fn is_subscribed(context: &Context) -> bool {
     context.facts.pushed.is_subscribed()
 }
 
-fn max_bytes(context: &Context) -> i32 {
+fn max_bytes(context: &BrokerContext) -> i32 {
     context.table.configs().telemetry_max_bytes
 }
 
@@ -52,7 +58,8 @@ pub(super) async fn subscriptions(
     request: GetTelemetrySubscriptionsRequest,
 ) -> GetTelemetrySubscriptionsResponse {
     let instance_id = Some(request.client_instance_id).filter(|id| !id.is_nil()).unwrap_or_else(Uuid::new_v4);
-    let terms = Terms::of(&client(context, instance_id), &context.facts.pushed.subscriptions().await);
+    let terms =
+        RequestedMetrics::of(&client(context, instance_id), &context.facts.pushed.subscriptions().await);
     GetTelemetrySubscriptionsResponse::default()
         .with_client_instance_id(instance_id)
         .with_subscription_id(terms.id())
@@ -67,19 +74,19 @@ pub(super) async fn subscriptions(
 
 pub(super) async fn push(context: &RequestContext, request: PushTelemetryRequest) -> PushTelemetryResponse {
     let client = client(context, request.client_instance_id);
-    let terms = Terms::of(&client, &context.facts.pushed.subscriptions().await);
+    let terms = RequestedMetrics::of(&client, &context.facts.pushed.subscriptions().await);
     let code = accept(context, &client, &terms, &request).err().unwrap_or(ErrorCode::NONE);
     PushTelemetryResponse::default().with_error_code(code.raw())
 }
 
 fn accept(
-    context: &Context,
-    client: &Client,
-    terms: &Terms,
+    context: &BrokerContext,
+    client: &TelemetryClient,
+    terms: &RequestedMetrics,
     request: &PushTelemetryRequest,
 ) -> Result<(), ErrorCode> {
     let telemetry = &context.facts.pushed;
-    let push = Push { subscription_id: request.subscription_id, terminating: request.terminating };
+    let push = TelemetryPush { subscription_id: request.subscription_id, terminating: request.terminating };
     telemetry.instances().admit(telemetry.now(), client.instance_id, terms, push)?;
 
     let codec = Compression::from_code(request.compression_type.cast_unsigned());
@@ -102,14 +109,14 @@ fn accept(
 }
 
 /// The configs of a client metrics subscription; empty if the subscription doesn't exist.
-pub(super) async fn describe(context: &Context, name: &str) -> Result<Configs, AdminError> {
+pub(super) async fn describe(context: &BrokerContext, name: &str) -> Result<Configs, AdminError> {
     check_name(name)?;
     Ok(context.facts.pushed.reload().await?.remove(name).unwrap_or_default())
 }
 
 /// Creates, changes or deletes a subscription.
 pub(super) async fn alter(
-    context: &Context,
+    context: &BrokerContext,
     name: &str,
     changes: &[(&str, Change<'_>)],
     validate_only: bool,

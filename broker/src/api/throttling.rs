@@ -9,9 +9,9 @@ use loggos_protocol::kafka::fetch_response::Part;
 use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader};
 use loggos_protocol::quota::QuotaType;
 
-use super::{Connection, Context, Outcome, Progress, RequestContext};
+use super::{ApiConnection, BrokerContext, HandlerResult, RequestContext, ResponseAction};
 use crate::controller::{AdminError, CheckedTopic};
-use crate::security::Throttle;
+use crate::security::ConnectionThrottle;
 
 /// How long a throttled fetch is held before it gets an empty response, so that later requests get through.
 const FETCH_HOLD: Duration = Duration::from_secs(1);
@@ -35,14 +35,14 @@ const fn can_be_rejected(header: &RequestHeader) -> bool {
 }
 
 /// The `throttle_time_ms` of a response.
-pub(super) fn time_ms(throttle: &Throttle, header: &RequestHeader) -> i32 {
+pub(super) fn time_ms(throttle: &ConnectionThrottle, header: &RequestHeader) -> i32 {
     throttle.time_ms(quota_of(header))
 }
 
 /// How long a throttled client must wait before the broker reads the body of its next request, if at all.
 pub fn throttle_time<'a>(
-    context: &Context,
-    connection: &Connection,
+    context: &BrokerContext,
+    connection: &ApiConnection,
     client_id: impl FnOnce() -> &'a str,
     is_produce: bool,
 ) -> Option<Duration> {
@@ -59,7 +59,7 @@ pub fn throttle_time<'a>(
 
 /// Waits out the throttle time that applies to a request, and charges the bytes of a Produce.
 pub(super) async fn admit(
-    throttle: &Throttle,
+    throttle: &ConnectionThrottle,
     header: &RequestHeader,
     bytes: usize,
     permit: &mut Option<Permit>,
@@ -83,7 +83,7 @@ pub(super) async fn admit(
 }
 
 /// Runs `work`, and charges its time to `request_percentage`.
-pub(super) fn timed<T>(throttle: &Throttle, work: impl FnOnce() -> T) -> T {
+pub(super) fn timed<T>(throttle: &ConnectionThrottle, work: impl FnOnce() -> T) -> T {
     let began = throttle.limit(QuotaType::Request).map(|_| Instant::now());
     let result = work();
     if let Some(began) = began {
@@ -94,10 +94,10 @@ pub(super) fn timed<T>(throttle: &Throttle, work: impl FnOnce() -> T) -> T {
 
 /// Charges the CPU time of a request's second phase to `request_percentage`. Time spent waiting is not
 /// charged.
-pub(super) fn timed_progress(throttle: Throttle, progress: Progress) -> Progress {
+pub(super) fn timed_progress(throttle: ConnectionThrottle, progress: HandlerResult) -> HandlerResult {
     match progress {
-        Progress::Pending(mut future) if throttle.limit(QuotaType::Request).is_some() => {
-            Progress::pending(poll_fn(move |task| timed(&throttle, || future.as_mut().poll(task))))
+        HandlerResult::Pending(mut future) if throttle.limit(QuotaType::Request).is_some() => {
+            HandlerResult::pending(poll_fn(move |task| timed(&throttle, || future.as_mut().poll(task))))
         }
         progress => progress,
     }
@@ -105,7 +105,7 @@ pub(super) fn timed_progress(throttle: Throttle, progress: Progress) -> Progress
 
 /// Delays a throttled fetch. Returns the bytes that the fetch may read, one second of its quota, or `None` if
 /// the client is still throttled after the delay.
-pub(super) async fn fetch_allowance(throttle: &Throttle) -> Option<usize> {
+pub(super) async fn fetch_allowance(throttle: &ConnectionThrottle) -> Option<usize> {
     let Some(rate) = throttle.limit(QuotaType::Fetch) else { return Some(usize::MAX) };
     let wait = throttle.remaining(QuotaType::Fetch);
     if !wait.is_zero() {
@@ -115,10 +115,14 @@ pub(super) async fn fetch_allowance(throttle: &Throttle) -> Option<usize> {
 }
 
 /// Sets `throttle_time_ms`, the first field after the header, in an encoded fetch response.
-pub(super) fn stamp_fetch(throttle: &Throttle, header: &RequestHeader, mut outcome: Outcome) -> Outcome {
+pub(super) fn stamp_fetch(
+    throttle: &ConnectionThrottle,
+    header: &RequestHeader,
+    mut outcome: ResponseAction,
+) -> ResponseAction {
     let ms = time_ms(throttle, header);
     if ms > 0
-        && let Outcome::Reply(parts) = &mut outcome
+        && let ResponseAction::Reply(parts) = &mut outcome
         && let Some(Part::Bytes(first)) = parts.first_mut()
     {
         // The field follows the frame's length, the correlation id and, in flexible versions, the header's

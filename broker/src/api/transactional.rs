@@ -5,7 +5,7 @@ use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::{ErrorCode, messages};
 
 use super::RequestContext;
-use crate::transaction::machine::{Operation, Request};
+use crate::transaction::machine::{TransactionOperation, TransactionRequest};
 use crate::transaction::{CLIENT_WAIT, Producer};
 
 impl RequestContext {
@@ -14,10 +14,10 @@ impl RequestContext {
         &self,
 
         id: &messages::TransactionalId,
-        operation: Operation,
+        operation: TransactionOperation,
         fenced_from: i16,
     ) -> Result<Producer, ErrorCode> {
-        let request = Request {
+        let request = TransactionRequest {
             id: TransactionalId::new(id.as_str()),
             operation,
             connection: Some(self.connection.presence.clone()),

@@ -8,11 +8,11 @@ use loggos_protocol::kafka::messages::{TxnOffsetCommitRequest, TxnOffsetCommitRe
 use loggos_protocol::kafka::{ErrorCode, commit_topic_id};
 
 use super::add_offsets_to_txn::deny_offsets;
-use super::guard::{Check, Verdict, take_denied};
-use super::offset_commit::{Checked, checked};
+use super::guard::{AuthorizationResult, RequestAuthorizer, take_denied};
+use super::offset_commit::{ValidatedOffset, checked};
 use super::results::WithPartitions;
-use super::{Context, RequestContext, names};
-use crate::transaction::{Enlist, Producer, TransactionalCommit};
+use super::{BrokerContext, RequestContext, names};
+use crate::transaction::{EnlistMode, Producer, TransactionalCommit};
 
 /// The first version whose clients retry after `COORDINATOR_LOAD_IN_PROGRESS`.
 const LOADING: i16 = 2;
@@ -23,8 +23,8 @@ const ADDS_GROUP: i16 = 5;
 
 pub(super) fn guard(
     request: &mut TxnOffsetCommitRequest,
-    check: &mut Check<'_>,
-) -> Verdict<TxnOffsetCommitResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<TxnOffsetCommitResponse> {
     let whole = deny_offsets(check, &request.transactional_id, &request.group_id);
     let denied = take_denied(&mut request.topics, |topic| {
         let denial = whole.clone().or_else(|| check.deny_topic(Read, &topic.name))?;
@@ -33,9 +33,9 @@ pub(super) fn guard(
     });
     // This also covers a denied group or transactional id, for which every topic was removed above.
     if request.topics.is_empty() {
-        return Verdict::Deny(TxnOffsetCommitResponse::default().with_topics(denied));
+        return AuthorizationResult::Deny(TxnOffsetCommitResponse::default().with_topics(denied));
     }
-    Verdict::append(denied, |response| &mut response.topics)
+    AuthorizationResult::append(denied, |response| &mut response.topics)
 }
 
 pub(super) async fn handle(
@@ -47,7 +47,7 @@ pub(super) async fn handle(
     let commit = TransactionalCommit {
         id: TransactionalId::new(request.transactional_id.as_str()),
         producer: Producer::new(request.producer_id.0, request.producer_epoch),
-        mode: if version >= ADDS_GROUP { Enlist::Add } else { Enlist::Verify },
+        mode: if version >= ADDS_GROUP { EnlistMode::Add } else { EnlistMode::Verify },
         group: GroupId::new(request.group_id.as_str()),
         caller: names::caller(
             &request.member_id,
@@ -81,7 +81,10 @@ pub(super) async fn handle(
 }
 
 /// Validates each offset as OffsetCommit does. The results are in the order of the request.
-fn check_offsets(context: &Context, request: &TxnOffsetCommitRequest) -> Vec<Result<Checked, ErrorCode>> {
+fn check_offsets(
+    context: &BrokerContext,
+    request: &TxnOffsetCommitRequest,
+) -> Vec<Result<ValidatedOffset, ErrorCode>> {
     let view = context.metadata.view();
     let metadata_max = context.table.configs().offset_metadata_max_bytes;
     let offsets = request.topics.iter().flat_map(|topic| {

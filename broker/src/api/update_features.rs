@@ -8,11 +8,11 @@ use loggos_protocol::kafka::messages::{UpdateFeaturesRequest, UpdateFeaturesResp
 
 use super::RequestContext;
 use super::api_versions::FEATURE_LEVELS;
-use super::audit::{Audited, failure};
+use super::audit::{AuditedRequest, failure};
 use super::results::WithError;
 use crate::controller::AdminError;
 
-impl Audited for UpdateFeaturesRequest {
+impl AuditedRequest for UpdateFeaturesRequest {
     fn actions(&self) -> Vec<String> {
         if self.validate_only {
             return Vec::new();

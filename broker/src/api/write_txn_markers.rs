@@ -18,11 +18,11 @@ use loggos_protocol::kafka::messages::{WriteTxnMarkersRequest, WriteTxnMarkersRe
 use loggos_registry::clock;
 use tokio::time::Instant;
 
-use super::audit::{Audited, topic_failures};
-use super::guard::{Check, Verdict};
-use super::replicas::Topic;
+use super::audit::{AuditedRequest, topic_failures};
+use super::guard::{AuthorizationResult, RequestAuthorizer};
+use super::replicas::RequestedTopicRef;
 use super::results::WithPartitions;
-use super::{Context, names};
+use super::{BrokerContext, names};
 use crate::log::MarkerSource;
 use crate::offsets_topic;
 
@@ -33,12 +33,12 @@ const COORDINATOR_WAIT: Duration = Duration::from_millis(50);
 const ADMINISTRATOR_WAIT: Duration = Duration::from_secs(10);
 
 /// A marker that is appended; the future completes when the marker is replicated.
-type Written = BoxFuture<'static, Result<(), ErrorCode>>;
+type PendingMarkerWrite = BoxFuture<'static, Result<(), ErrorCode>>;
 
 pub(super) fn guard(
     request: &WriteTxnMarkersRequest,
-    check: &mut Check<'_>,
-) -> Verdict<WriteTxnMarkersResponse> {
+    check: &mut RequestAuthorizer<'_>,
+) -> AuthorizationResult<WriteTxnMarkersResponse> {
     // Either permission suffices: coordinators have ClusterAction, and Alter lets a tool abort a hanging
     // transaction.
     let operation =
@@ -56,7 +56,7 @@ pub(super) fn guard(
     })
 }
 
-impl Audited for WriteTxnMarkersRequest {
+impl AuditedRequest for WriteTxnMarkersRequest {
     fn actions(&self) -> Vec<String> {
         let mut actions = Vec::new();
         for marker in &self.markers {
@@ -75,7 +75,10 @@ impl Audited for WriteTxnMarkersRequest {
     }
 }
 
-pub(crate) async fn handle(context: &Context, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
+pub(crate) async fn handle(
+    context: &BrokerContext,
+    request: WriteTxnMarkersRequest,
+) -> WriteTxnMarkersResponse {
     if crate::transaction::is_for_groups(&request) {
         return context.transactions.write_group_markers(request).await;
     }
@@ -98,9 +101,9 @@ pub(crate) async fn handle(context: &Context, request: WriteTxnMarkersRequest) -
 /// Appends one transaction's markers. The returned result has no error codes yet: a future for each
 /// partition's outcome is pushed to `written`, in order.
 fn begin(
-    context: &Context,
+    context: &BrokerContext,
     entry: &WritableTxnMarker,
-    written: &mut Vec<Written>,
+    written: &mut Vec<PendingMarkerWrite>,
 ) -> WritableTxnMarkerResult {
     let marker = Marker {
         producer_id: ProducerId::new(entry.producer_id.0),
@@ -128,19 +131,19 @@ fn begin(
 }
 
 fn write(
-    context: &Context,
+    context: &BrokerContext,
     marker: &Marker,
     source: MarkerSource,
     topic: &TopicName,
     partition: PartitionId,
-) -> Result<Written, ErrorCode> {
+) -> Result<PendingMarkerWrite, ErrorCode> {
     if marker.producer_id.raw() < 0 || marker.producer_epoch.raw() < 0 {
         return Err(ErrorCode::INVALID_REQUEST);
     }
 
     let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
     let deadline = Instant::now() + wait;
-    let partition = context.replica(Topic::Name(topic), partition).map_err(|absent| {
+    let partition = context.replica(RequestedTopicRef::Name(topic), partition).map_err(|absent| {
         // Metadata lists `__consumer_offsets` even before it is created, so a retriable error would be
         // retried forever.
         if topic.as_str() == offsets_topic::TOPIC && !context.metadata.view().topics.contains_key(topic) {

@@ -3,16 +3,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::log_dirs::Directory;
+use crate::log_dirs::OnlineDirectory;
 use crate::metadata::Metadata;
-use crate::partition::Table;
+use crate::partition::ReplicaManager;
 use crate::tasks;
 
 /// The pause before a failed change of the partition table is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Applies the latest metadata to the partitions of `dir`, whenever the metadata or the broker epoch changes.
-pub(super) async fn follow(metadata: Metadata, table: Arc<Table>, dir: Arc<Directory>) {
+pub(super) async fn follow(metadata: Metadata, table: Arc<ReplicaManager>, dir: Arc<OnlineDirectory>) {
     let mut views = metadata.changes();
     let mut epochs = table.epochs();
     loop {

@@ -27,30 +27,30 @@ use loggos_trust::Trust;
 use tokio::sync::{oneshot, watch};
 use tokio::task::AbortHandle;
 
-use crate::api::{Context, SchemaValidator};
+use crate::api::{BrokerContext, SchemaValidator};
 use crate::authentication::Authentication;
 use crate::dialer::Dialer;
-use crate::disk_health::Watchdog;
+use crate::disk_health::DiskWatchdog;
 use crate::error::BrokerError;
 use crate::facts::Collector;
 use crate::health::ReplicaSync;
-use crate::lifecycle::directories::Registered;
+use crate::lifecycle::directories::RegisteredDirectories;
 use crate::listeners::ListenerSpec;
 use crate::options::BrokerOptions;
 use crate::security::Security;
 use crate::stop_check::StopCheck;
-use crate::tasks::{TaskFailure, Tasks};
+use crate::tasks::{SupervisedTasks, TaskFailure};
 
 pub struct Broker;
 
 pub struct BrokerHandle {
     /// The first field, so that the tasks are dropped first. A task that ended because another field was
     /// dropped would count as a failure.
-    tasks: Tasks,
-    context: Arc<Context>,
-    registered: Registered,
+    tasks: SupervisedTasks,
+    context: Arc<BrokerContext>,
+    registered: RegisteredDirectories,
     authentication: Arc<Authentication>,
-    watchdogs: Vec<Watchdog>,
+    watchdogs: Vec<DiskWatchdog>,
     /// With several log directories: an offline directory whose disk works again.
     repaired: Arc<OnceLock<PathBuf>>,
     replica_sync: watch::Receiver<ReplicaSync>,
@@ -71,7 +71,7 @@ impl Broker {
         trust: Trust,
         on_failure: fn(TaskFailure),
     ) -> BoxFuture<'static, Result<BrokerHandle, BrokerError>> {
-        Box::pin(startup::start(options, trust, Tasks::new(Box::new(on_failure))))
+        Box::pin(startup::start(options, trust, SupervisedTasks::new(Box::new(on_failure))))
     }
 }
 

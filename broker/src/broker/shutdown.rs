@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 
 use super::BrokerHandle;
-use crate::api::Context;
+use crate::api::BrokerContext;
 use crate::lifecycle::clean_stop::CleanStop;
 use crate::lifecycle::hung_disks::hang_timeout;
 use crate::lifecycle::{controlled_shutdown, directories};
@@ -23,7 +23,8 @@ impl BrokerHandle {
     }
 
     async fn end(mut self) {
-        let Context { me, registry, metadata, admin, security, table, tier, shares, .. } = &*self.context;
+        let BrokerContext { me, registry, metadata, admin, security, table, tier, shares, .. } =
+            &*self.context;
         security.audit.flush().await;
 
         // In a cluster, the final backup snapshot must be taken while this broker still leads. A single

@@ -11,22 +11,22 @@ use tokio::sync::{oneshot, watch};
 
 use super::BrokerHandle;
 use super::startup_configs::{log_options, read_authentication, read_configs};
-use super::wiring::{Wiring, start_monitoring, start_watchdogs};
+use super::wiring::{BrokerComponents, start_monitoring, start_watchdogs};
 use crate::balancer::Balancer;
 use crate::blocking::blocking_if;
 use crate::controller::Admin;
 use crate::dialer::Dialer;
 use crate::error::BrokerError;
-use crate::lifecycle::directories::Opened;
+use crate::lifecycle::directories::OpenedDirectories;
 use crate::lifecycle::hung_disks::hang_timeout;
-use crate::lifecycle::join::{self, Joined, Startup};
-use crate::metadata::{Metadata, View};
+use crate::lifecycle::join::{self, ClusterMembership, StartupContext};
+use crate::metadata::{ClusterView, Metadata};
 use crate::options::BrokerOptions;
-use crate::partition::Table;
+use crate::partition::ReplicaManager;
 use crate::security::{Security, SecurityConfig};
-use crate::server::{Descriptors, Listeners};
-use crate::tasks::Tasks;
-use crate::transaction::Peers;
+use crate::server::{BoundListeners, DescriptorBudget};
+use crate::tasks::SupervisedTasks;
+use crate::transaction::BrokerConnectionPool;
 use crate::{clock_survey, cluster_policy};
 
 /// How long startup waits for each of these: the leader elections, the opening of the logs, and the lease.
@@ -37,7 +37,7 @@ const LEASE_PAUSE: Duration = Duration::from_millis(1);
 pub(super) async fn start(
     options: BrokerOptions,
     trust: Trust,
-    mut tasks: Tasks,
+    mut tasks: SupervisedTasks,
 ) -> Result<BrokerHandle, BrokerError> {
     // Validate the options and bind the ports first, so that a wrong option or a taken port fails the start
     // before any log is touched.
@@ -46,15 +46,15 @@ pub(super) async fn start(
     let mut listeners = options.listeners()?;
     let (settings, credentials) = read_authentication(&options, &configs, &listeners, &trust)?;
     let security = SecurityConfig::read(&configs, &listeners, &trust)?;
-    let sockets = Listeners::bind(&mut listeners)?;
+    let sockets = BoundListeners::bind(&mut listeners)?;
     let address = listeners[0].listen;
     let configs = configs.with_addresses(address, &options.coordinator, options.session_timeout);
-    let descriptors = Descriptors::of_process(&options);
+    let descriptors = DescriptorBudget::of_process(&options);
     let log_options = log_options(&configs, descriptors, options.log_dirs.len());
 
     let hang_timeout = hang_timeout(configs.loggos_disk_timeout);
     let token_digest = credentials.token_digest();
-    let startup = Startup {
+    let startup = StartupContext {
         options: &options,
         trust: &trust,
         listeners: &listeners,
@@ -62,9 +62,9 @@ pub(super) async fn start(
         log_options,
         hang_timeout,
     };
-    let (Opened { dirs, unfinished_moves }, registry, joined) =
+    let (OpenedDirectories { dirs, unfinished_moves }, registry, joined) =
         join::join(&startup, cluster_policy::connect(&options, &trust)).await?;
-    let Joined { registration, registered, epoch, session, metadata, balance_default } = joined;
+    let ClusterMembership { registration, registered, epoch, session, metadata, balance_default } = joined;
     let me = registration.identity.broker_id;
     // Apply the cluster's dynamic configs before any task starts, so that no task sees this broker's own
     // topic defaults instead of the cluster's.
@@ -78,7 +78,7 @@ pub(super) async fn start(
         .with_declared_topics(options.declared_topics.clone());
     tasks.spawn_finite("declared-topics", admin.clone().publish_declared_topics());
     let dialer = Dialer::new(me, metadata.clone(), trust.clone(), credentials);
-    let peers = Peers::new(dialer.clone(), metadata.clone());
+    let peers = BrokerConnectionPool::new(dialer.clone(), metadata.clone());
     let balancer = Arc::new(Balancer::new(
         me,
         registry.clone(),
@@ -88,13 +88,13 @@ pub(super) async fn start(
         balance_default,
     ));
 
-    let table = Arc::new(Table::new(me, dirs, configs, epoch));
+    let table = Arc::new(ReplicaManager::new(me, dirs, configs, epoch));
     for (dir, moves) in table.dirs().open.iter().zip(unfinished_moves) {
         dir.run_blocking_with(|work| blocking_if(true, work));
         moves.into_iter().for_each(|key| table.request_move(key, dir));
     }
     let (watchdogs, connections) = start_watchdogs(&table)?;
-    let wiring = Wiring { me, trust, registry, metadata, admin, balancer, dialer, security, table };
+    let wiring = BrokerComponents { me, trust, registry, metadata, admin, balancer, dialer, security, table };
 
     let controlling = wiring.start_membership(&mut tasks, registration, session);
     tasks.spawn("security", securing);
@@ -130,8 +130,8 @@ pub(super) async fn start(
 }
 
 /// Waits until none of this broker's partitions needs an election because of its restart.
-async fn await_ready(metadata: &Metadata, table: &Table, me: BrokerId, epoch: BrokerEpoch) {
-    let is_ready = |view: &View| {
+async fn await_ready(metadata: &Metadata, table: &ReplicaManager, me: BrokerId, epoch: BrokerEpoch) {
+    let is_ready = |view: &ClusterView| {
         let leads_since = view.leads_since(me, epoch);
         view.controller.is_some()
             && view.brokers.contains_key(&me)

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use loggos_trust::Trust;
 
-use crate::authentication::{Reloadable, Settings};
+use crate::authentication::{AuthenticationSettings, ReloadableConfigs};
 use crate::config::{BrokerConfig, IGNORED_KEYS, Journal, keys};
 use crate::dialer::BrokerCredentials;
 use crate::error::BrokerError;
@@ -13,7 +13,7 @@ use crate::listeners::ListenerSpec;
 use crate::log::{JournalGrowth, JournalMode, LogDirOptions};
 use crate::log_dirs::windows;
 use crate::options::BrokerOptions;
-use crate::server::Descriptors;
+use crate::server::DescriptorBudget;
 
 pub(super) fn read_configs(options: &BrokerOptions) -> Result<BrokerConfig, BrokerError> {
     let configs = BrokerConfig::from_startup(options.startup_configs())?;
@@ -33,16 +33,20 @@ pub(super) fn read_authentication(
     configs: &BrokerConfig,
     listeners: &[ListenerSpec],
     trust: &Trust,
-) -> Result<(Vec<Settings>, BrokerCredentials), BrokerError> {
+) -> Result<(Vec<AuthenticationSettings>, BrokerCredentials), BrokerError> {
     let expects_secret = options.local_coordinator.is_some() || trust.credentials().is_some();
-    let reloadable = Arc::new(Reloadable::new(&configs.sources().startup, &options.config_files));
-    let settings = Settings::read_all(&reloadable, listeners, expects_secret)?;
+    let reloadable = Arc::new(ReloadableConfigs::new(&configs.sources().startup, &options.config_files));
+    let settings = AuthenticationSettings::read_all(&reloadable, listeners, expects_secret)?;
     let credentials =
         BrokerCredentials::new(&reloadable, listeners).map_err(BrokerError::InterBrokerListener)?;
     Ok((settings, credentials))
 }
 
-pub(super) fn log_options(configs: &BrokerConfig, descriptors: Descriptors, dirs: usize) -> LogDirOptions {
+pub(super) fn log_options(
+    configs: &BrokerConfig,
+    descriptors: DescriptorBudget,
+    dirs: usize,
+) -> LogDirOptions {
     let is_size_configured = configs.sources().is_set(keys::broker::loggos_journal_bytes);
 
     LogDirOptions {

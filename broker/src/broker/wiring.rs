@@ -17,48 +17,48 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::leader_changes::follow;
-use crate::api::{self, Context};
-use crate::authentication::{Authentication, Settings};
+use crate::api::{self, BrokerContext};
+use crate::authentication::{Authentication, AuthenticationSettings};
 use crate::balancer::Balancer;
 use crate::controller::{Admin, Controller};
 use crate::dialer::Dialer;
-use crate::disk_health::{self, Demotion, Watchdog};
+use crate::disk_health::{self, DiskDemotionTask, DiskWatchdog};
 use crate::error::BrokerError;
 use crate::facts::Collector;
-use crate::group::ownership::table::Groups;
+use crate::group::ownership::table::GroupCoordinator;
 use crate::health::{self, ReplicaSync};
 use crate::lifecycle::deferred_logs;
 use crate::lifecycle::hung_disks::hang_timeout;
 use crate::lifecycle::late_disks::RepairWatch;
-use crate::lifecycle::registration::{LeaseRenewer, Registration};
+use crate::lifecycle::registration::{BrokerRegistrant, LeaseRenewer};
 use crate::listeners::ListenerSpec;
 use crate::log::LogDirOptions;
-use crate::log_dirs::Directory;
+use crate::log_dirs::OnlineDirectory;
 use crate::metadata::{Metadata, TopicDefaults};
-use crate::mover::Mover;
+use crate::mover::LogDirMover;
 use crate::offsets_topic::OffsetsTopic;
 use crate::options::BrokerOptions;
-use crate::partition::{Table, follower, isr};
-use crate::repair::Repairer;
+use crate::partition::{ReplicaManager, follower, isr};
+use crate::repair::CorruptionRepairTask;
 use crate::security::Security;
 use crate::security::audit::topic::TopicWriter;
 use crate::server::OpenConnections;
-use crate::share_delivery::{Services, Shares};
+use crate::share_delivery::{SharePartitionManager, ShareServices};
 use crate::strays::StraySweeper;
-use crate::tasks::{self, Tasks};
-use crate::tier_tasks::{Backup, Reporter, Tier};
-use crate::transaction::{Peers, Transactions};
+use crate::tasks::{self, SupervisedTasks};
+use crate::tier_tasks::{BackupTasks, RemoteLogManager, TierStatusReporter};
+use crate::transaction::{BrokerConnectionPool, TransactionCoordinator};
 use crate::{cleaner, clock_survey, cluster_policy, expiry};
 
 /// Starts a watchdog for each log directory. Returns the watchdogs, and the set of connections that they
 /// close when a disk hangs.
 pub(super) fn start_watchdogs(
-    table: &Arc<Table>,
-) -> Result<(Vec<Watchdog>, Arc<OpenConnections>), BrokerError> {
+    table: &Arc<ReplicaManager>,
+) -> Result<(Vec<DiskWatchdog>, Arc<OpenConnections>), BrokerError> {
     let connections = Arc::new(OpenConnections::default());
     let start = |dir| {
         let to_close = Arc::clone(&connections);
-        Watchdog::start(table, dir, Box::new(move || to_close.close_all()))
+        DiskWatchdog::start(table, dir, Box::new(move || to_close.close_all()))
             .map_err(|_| BrokerError::Interrupted)
     };
     Ok((table.dirs().open.iter().map(start).collect::<Result<_, _>>()?, connections))
@@ -66,7 +66,7 @@ pub(super) fn start_watchdogs(
 
 /// The handles that a registered broker's tasks share.
 #[derive(Clone)]
-pub(super) struct Wiring {
+pub(super) struct BrokerComponents {
     pub(super) me: BrokerId,
     pub(super) trust: Trust,
     pub(super) registry: Registry,
@@ -75,20 +75,20 @@ pub(super) struct Wiring {
     pub(super) balancer: Arc<Balancer>,
     pub(super) dialer: Dialer,
     pub(super) security: Arc<Security>,
-    pub(super) table: Arc<Table>,
+    pub(super) table: Arc<ReplicaManager>,
 }
 
-impl Wiring {
-    fn peers(&self) -> Peers {
-        Peers::new(self.dialer.clone(), self.metadata.clone())
+impl BrokerComponents {
+    fn peers(&self) -> BrokerConnectionPool {
+        BrokerConnectionPool::new(self.dialer.clone(), self.metadata.clone())
     }
 
     /// Starts the tasks that make this broker a member of the cluster. Returns the handle of the task that
     /// runs for controller.
     pub(super) fn start_membership(
         &self,
-        tasks: &mut Tasks,
-        registration: Registration,
+        tasks: &mut SupervisedTasks,
+        registration: BrokerRegistrant,
         session: i64,
     ) -> AbortHandle {
         let Self { me, registry, metadata, balancer, table, .. } = self.clone();
@@ -110,8 +110,8 @@ impl Wiring {
 
     pub(super) fn start_authentication(
         &self,
-        tasks: &mut Tasks,
-        settings: Vec<Settings>,
+        tasks: &mut SupervisedTasks,
+        settings: Vec<AuthenticationSettings>,
         options: &BrokerOptions,
     ) -> Arc<Authentication> {
         let Self { me, trust, registry, security, .. } = self.clone();
@@ -124,7 +124,7 @@ impl Wiring {
         authentication
     }
 
-    pub(super) fn start_disk_health(&self, tasks: &mut Tasks, watchdogs: &[Watchdog]) {
+    pub(super) fn start_disk_health(&self, tasks: &mut SupervisedTasks, watchdogs: &[DiskWatchdog]) {
         let watching = disk_health::canary::run(self.table.clone(), Handle::current());
         tasks.spawn("canary", loggos_scheduler::on_coordination_thread(watching.boxed()));
 
@@ -136,13 +136,13 @@ impl Wiring {
                 "log-starts",
                 disk_health::follow_log_starts(table.clone(), dir.clone(), peers.clone()),
             );
-            tasks.spawn("disk-health", Demotion { table, dir, metadata, admin, peers, shared }.run());
+            tasks.spawn("disk-health", DiskDemotionTask { table, dir, metadata, admin, peers, shared }.run());
         }
     }
 
     pub(super) fn await_repairs(
         &self,
-        tasks: &mut Tasks,
+        tasks: &mut SupervisedTasks,
         options: &BrokerOptions,
         log_options: LogDirOptions,
     ) -> Arc<OnceLock<PathBuf>> {
@@ -160,7 +160,7 @@ impl Wiring {
     }
 
     /// Starts the tasks that keep this broker's replicas current, intact and within their retention.
-    pub(super) fn start_replicas(&self, tasks: &mut Tasks, session_timeout: Duration) {
+    pub(super) fn start_replicas(&self, tasks: &mut SupervisedTasks, session_timeout: Duration) {
         let Self { me, registry, metadata, dialer, table, .. } = self.clone();
         let throttle = Arc::new(Mutex::new(TokenBucket::paced(0.0, Instant::now())));
         for dir in &table.dirs().open {
@@ -178,7 +178,12 @@ impl Wiring {
 
     /// Starts the tasks that wait for a disk. Each log directory gets its own, so that a slow disk doesn't
     /// delay the others.
-    fn start_directory(&self, tasks: &mut Tasks, dir: Arc<Directory>, throttle: Arc<Mutex<TokenBucket>>) {
+    fn start_directory(
+        &self,
+        tasks: &mut SupervisedTasks,
+        dir: Arc<OnlineDirectory>,
+        throttle: Arc<Mutex<TokenBucket>>,
+    ) {
         let Self { me, registry, metadata, admin, dialer, table, .. } = self.clone();
         tasks.spawn("leader-changes", follow(metadata.clone(), table.clone(), dir.clone()));
         tasks.spawn_finite("log-recovery", deferred_logs::run(table.clone(), dir.clone()));
@@ -188,7 +193,10 @@ impl Wiring {
         tasks.spawn("log-cleaner", cleaner::run(table.clone(), dir.clone()));
         if table.dirs().are_several() {
             tasks.spawn("disk-space", crate::gauges::measure_space(dir.clone()));
-            tasks.spawn("mover", Mover { table: table.clone(), target: dir.clone(), admin, throttle }.run());
+            tasks.spawn(
+                "mover",
+                LogDirMover { table: table.clone(), target: dir.clone(), admin, throttle }.run(),
+            );
         }
 
         let sweeper = StraySweeper {
@@ -199,30 +207,30 @@ impl Wiring {
             dialer: dialer.clone(),
         };
         tasks.spawn("strays", sweeper.run());
-        tasks.spawn("repair", Repairer { me, registry, metadata, table, dir, dialer }.run());
+        tasks.spawn("repair", CorruptionRepairTask { me, registry, metadata, table, dir, dialer }.run());
     }
 
     pub(super) fn start_tier(
         &self,
-        tasks: &mut Tasks,
+        tasks: &mut SupervisedTasks,
         store: Arc<dyn Store>,
         options: &BrokerOptions,
-    ) -> Arc<Tier> {
+    ) -> Arc<RemoteLogManager> {
         let Self { me, trust, registry, metadata, table, .. } = self.clone();
-        let tier = Tier::new(store, registry, table);
+        let tier = RemoteLogManager::new(store, registry, table);
         tier.spawn(tasks);
-        let backup = Backup::new(tier.clone(), me, metadata, trust);
+        let backup = BackupTasks::new(tier.clone(), me, metadata, trust);
         tasks.spawn("backup", backup.run(options.tier.is_some()));
         tier
     }
 
-    fn start_groups(&self, tasks: &mut Tasks) -> Arc<Groups> {
+    fn start_groups(&self, tasks: &mut SupervisedTasks) -> Arc<GroupCoordinator> {
         let Self { me, registry, metadata, table, .. } = self.clone();
         let lease = table.lease().clone();
         let holds = Box::new(move || lease.holds(clock::moment()));
         let configs = Box::new(move || table.configs());
 
-        let groups = Groups::new(me, registry.groups(), metadata, configs, holds)
+        let groups = GroupCoordinator::new(me, registry.groups(), metadata, configs, holds)
             .with_quarantine(Quarantine::catching(tasks::fail_points()));
         let groups = Arc::new(groups);
         tasks.spawn("groups", groups.clone().run());
@@ -230,10 +238,16 @@ impl Wiring {
         groups
     }
 
-    fn start_shares(&self, tasks: &mut Tasks, tier: &Tier, groups: Arc<Groups>) -> Arc<Shares> {
+    fn start_shares(
+        &self,
+        tasks: &mut SupervisedTasks,
+        tier: &RemoteLogManager,
+        groups: Arc<GroupCoordinator>,
+    ) -> Arc<SharePartitionManager> {
         let Self { registry, admin, table, .. } = self.clone();
-        let (shares, inbox) = Shares::new(table, tier.cold().clone(), groups.quarantine.clone());
-        let services = Services { registry, admin, groups, peers: self.peers() };
+        let (shares, inbox) =
+            SharePartitionManager::new(table, tier.cold().clone(), groups.quarantine.clone());
+        let services = ShareServices { registry, admin, groups, peers: self.peers() };
         tasks.spawn("share-groups", shares.clone().run(inbox, services));
         shares
     }
@@ -242,19 +256,19 @@ impl Wiring {
     /// context.
     pub(super) async fn start_coordinators(
         self,
-        tasks: &mut Tasks,
-        tier: Arc<Tier>,
+        tasks: &mut SupervisedTasks,
+        tier: Arc<RemoteLogManager>,
         listeners: Vec<ListenerSpec>,
         authentication: Arc<Authentication>,
         options: BrokerOptions,
-    ) -> Arc<Context> {
+    ) -> Arc<BrokerContext> {
         let groups = self.start_groups(tasks);
         let shares = self.start_shares(tasks, &tier, groups.clone());
         let peers = self.peers();
         let cold = tier.cold().clone();
         let Self { me, trust, registry, metadata, admin, balancer, dialer, security, table } = self;
         let (transactions, queue) =
-            Transactions::new(me, registry.clone(), admin.clone(), groups.clone(), peers);
+            TransactionCoordinator::new(me, registry.clone(), admin.clone(), groups.clone(), peers);
 
         let facts = Collector::new(
             registry.clone(),
@@ -268,7 +282,7 @@ impl Wiring {
 
         let offsets_topic =
             OffsetsTopic::new(registry.clone(), metadata.clone(), admin.clone(), table.clone());
-        let context = Arc::new(Context {
+        let context = Arc::new(BrokerContext {
             me,
             trust,
             metadata: metadata.clone(),
@@ -282,7 +296,7 @@ impl Wiring {
             balancer,
             security,
             table: table.clone(),
-            tier_reporter: Reporter::new(tier.clone(), options.store_url(), options.tier.is_none()),
+            tier_reporter: TierStatusReporter::new(tier.clone(), options.store_url(), options.tier.is_none()),
             tier,
             facts: Arc::new(facts),
             groups,
@@ -303,8 +317,11 @@ impl Wiring {
     }
 }
 
-pub(super) fn start_monitoring(tasks: &mut Tasks, context: &Context) -> watch::Receiver<ReplicaSync> {
-    let Context { me, metadata, admin, dialer, security, table, facts, .. } = context;
+pub(super) fn start_monitoring(
+    tasks: &mut SupervisedTasks,
+    context: &BrokerContext,
+) -> watch::Receiver<ReplicaSync> {
+    let BrokerContext { me, metadata, admin, dialer, security, table, facts, .. } = context;
     let auditing = TopicWriter::new(metadata.clone(), admin.clone(), dialer.clone());
     tasks.spawn("audit-log", auditing.run(security.clone()));
     tasks.spawn("gauges", crate::gauges::run(table.clone(), context.groups.quarantine.clone()));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 
-use crate::partition::Table;
+use crate::partition::ReplicaManager;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The network threads count as blocked after this many checks, if a single disk operation has lasted
@@ -19,7 +19,7 @@ const CHECKS_MAX: u32 = 40;
 
 /// Runs on the coordination thread, and blocks that thread on purpose to stop the heartbeats. Logs nothing,
 /// because logging may block too.
-pub(crate) async fn run(table: Arc<Table>, network: Handle) {
+pub(crate) async fn run(table: Arc<ReplicaManager>, network: Handle) {
     loop {
         // The channel disconnects as soon as a network thread has run the task.
         let (run, has_run) = mpsc::channel::<()>();

@@ -8,27 +8,27 @@ use std::sync::atomic::Ordering;
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::disk_health::DiskState;
 
-use super::watchdog::Shared;
+use super::watchdog::WatchdogSignals;
 use super::{PeerDisks, departures};
 use crate::controller::Admin;
-use crate::log_dirs::Directory;
+use crate::log_dirs::OnlineDirectory;
 use crate::metadata::Metadata;
-use crate::partition::Table;
+use crate::partition::ReplicaManager;
 use crate::tasks;
-use crate::transaction::Peers;
+use crate::transaction::BrokerConnectionPool;
 
 /// The task that makes this broker leave the ISRs of one log directory's partitions while the disk has a
 /// fault.
-pub(crate) struct Demotion {
-    pub table: Arc<Table>,
-    pub dir: Arc<Directory>,
+pub(crate) struct DiskDemotionTask {
+    pub table: Arc<ReplicaManager>,
+    pub dir: Arc<OnlineDirectory>,
     pub metadata: Metadata,
     pub admin: Admin,
-    pub peers: Arc<Peers>,
-    pub shared: Arc<Shared>,
+    pub peers: Arc<BrokerConnectionPool>,
+    pub shared: Arc<WatchdogSignals>,
 }
 
-impl Demotion {
+impl DiskDemotionTask {
     pub async fn run(self) {
         let mut samples = self.shared.fault.subscribe();
         // The fault, metadata version and healthy peers for which nothing was left to do.

@@ -11,10 +11,10 @@ use loggos_protocol::kafka::messages::list_offsets_request::{ListOffsetsPartitio
 use loggos_protocol::kafka::messages::{self, ListOffsetsRequest};
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
-use crate::log_dirs::Directory;
-use crate::partition::{Partition, Table};
+use crate::log_dirs::OnlineDirectory;
+use crate::partition::{Partition, ReplicaManager};
 use crate::tasks;
-use crate::transaction::Peers;
+use crate::transaction::BrokerConnectionPool;
 
 const PAUSE: Duration = Duration::from_secs(1);
 /// The first version of ListOffsets that checks the leader epoch.
@@ -23,13 +23,17 @@ const VERSION: i16 = 4;
 const EARLIEST: i64 = -2;
 
 /// The local replicas that follow one leader, by topic and partition.
-type Followed = BTreeMap<TopicName, BTreeMap<PartitionId, Arc<Partition>>>;
+type FollowedPartitions = BTreeMap<TopicName, BTreeMap<PartitionId, Arc<Partition>>>;
 
 /// While the disk of `dir` is full, deletes the records that the partitions' leaders have deleted.
-pub(crate) async fn follow_log_starts(table: Arc<Table>, dir: Arc<Directory>, peers: Arc<Peers>) {
+pub(crate) async fn follow_log_starts(
+    table: Arc<ReplicaManager>,
+    dir: Arc<OnlineDirectory>,
+    peers: Arc<BrokerConnectionPool>,
+) {
     let mut health = dir.health.subscribe();
     while health.wait_for(|health| health.state == DiskState::Full).await.is_ok() {
-        let mut by_leader: BTreeMap<BrokerId, Followed> = BTreeMap::new();
+        let mut by_leader: BTreeMap<BrokerId, FollowedPartitions> = BTreeMap::new();
         for partition in table.all_in(&dir).into_iter().filter(|partition| !partition.replica.is_in_sync()) {
             let topic =
                 by_leader.entry(partition.replica.leader().0).or_default().entry(partition.topic().clone());
@@ -44,7 +48,11 @@ pub(crate) async fn follow_log_starts(table: Arc<Table>, dir: Arc<Directory>, pe
     }
 }
 
-async fn log_starts(peers: &Peers, leader: BrokerId, followed: &Followed) -> Vec<(Arc<Partition>, Offset)> {
+async fn log_starts(
+    peers: &BrokerConnectionPool,
+    leader: BrokerId,
+    followed: &FollowedPartitions,
+) -> Vec<(Arc<Partition>, Offset)> {
     let earliest = |partition: &Arc<Partition>| {
         ListOffsetsPartition::default()
             .with_partition_index(partition.id().raw())

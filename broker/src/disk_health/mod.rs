@@ -24,21 +24,21 @@ use loggos_protocol::kafka::disk_health::DiskState;
 
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::controller::TopicPartition;
-use crate::controller::election::{self, Elected};
-use crate::log_dirs::Directory;
-use crate::metadata::{PartitionView, View};
+use crate::controller::election::{self, LeaderAndIsr};
+use crate::log_dirs::OnlineDirectory;
+use crate::metadata::{ClusterView, PartitionView};
 pub use crate::peer_disks::PeerDisks;
 use crate::planted::Bug;
-pub(crate) use demotion::Demotion;
+pub(crate) use demotion::DiskDemotionTask;
 pub(crate) use log_starts::follow_log_starts;
-pub use monitor::{Backoff, Diagnosis, Monitor};
+pub use monitor::{DiskDiagnosis, DiskFaultBackoff, DiskHealthMonitor};
 pub use watchdog::DISK_FAULT;
-pub(crate) use watchdog::Watchdog;
+pub(crate) use watchdog::DiskWatchdog;
 
 pub(crate) const UNKNOWN_DISK: (f64, u64) = (0.0, u64::MAX);
 
 /// The used fraction of a log directory's disk, and the disk's size in bytes.
-pub(crate) fn usage(dir: &Directory) -> (f64, u64) {
+pub(crate) fn usage(dir: &OnlineDirectory) -> (f64, u64) {
     let Some(disk) = dir.space().filter(|disk| disk.total > 0) else {
         return UNKNOWN_DISK;
     };
@@ -46,7 +46,7 @@ pub(crate) fn usage(dir: &Directory) -> (f64, u64) {
 }
 
 /// The new states of the partitions that broker `me` leaves while its disk has the `fault` of
-/// [`Diagnosis::fault`].
+/// [`DiskDiagnosis::fault`].
 ///
 /// A replica on a failed or full disk leaves wherever another live replica is in sync. A replica on a hung
 /// disk may still be useful, so it leaves only where `min.insync.replicas` replicas remain on brokers with
@@ -54,10 +54,10 @@ pub(crate) fn usage(dir: &Directory) -> (f64, u64) {
 pub fn departures(
     me: BrokerId,
     fault: DiskState,
-    view: &View,
+    view: &ClusterView,
     configs: &BrokerConfig,
     has_healthy_disk: impl Fn(BrokerId) -> bool,
-) -> Vec<(TopicPartition, Elected)> {
+) -> Vec<(TopicPartition, LeaderAndIsr)> {
     let is_hung = fault == DiskState::Hung;
     let mut due = Vec::new();
     for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {

@@ -31,9 +31,9 @@ const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
 
 /// How long a disk must work after a fault before it is used again. The time doubles with each relapse.
 #[derive(Debug, Default)]
-pub struct Backoff(Option<(Moment, Duration)>);
+pub struct DiskFaultBackoff(Option<(Moment, Duration)>);
 
-impl Backoff {
+impl DiskFaultBackoff {
     /// The pause after a fault that begins `now`.
     pub fn after_fault(&mut self, now: Moment) -> Duration {
         let last = self.0.filter(|(at, _)| now < at.plus(RELAPSE_WITHIN));
@@ -45,8 +45,9 @@ impl Backoff {
 
 /// What the monitor concludes from one sample of a disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Diagnosis {
-    /// The health to pass to [`Table::set_disk_health`](crate::partition::Table::set_disk_health). The state
+pub struct DiskDiagnosis {
+    /// The health to pass to
+    /// [`ReplicaManager::set_disk_health`](crate::partition::ReplicaManager::set_disk_health). The state
     /// stays faulty for a while after a fault has ended.
     pub health: DiskHealth,
     /// The fault that the disk has right now. While there is a fault, the broker should leave its partitions'
@@ -56,9 +57,9 @@ pub struct Diagnosis {
     pub wants_probe: bool,
 }
 
-/// Tracks the health of one disk. Call [`Monitor::observe`] several times a second.
+/// Tracks the health of one disk. Call [`DiskHealthMonitor::observe`] several times a second.
 #[derive(Debug)]
-pub struct Monitor {
+pub struct DiskHealthMonitor {
     health: DiskHealth,
     sampled: Moment,
     /// Each disk operation in flight from [`DiskStatus::waits`], and how long that operation has lasted.
@@ -68,13 +69,13 @@ pub struct Monitor {
     /// again.
     symptom_at: Moment,
     probation: Duration,
-    backoff: Backoff,
+    backoff: DiskFaultBackoff,
     /// When the disk was last written to, by the journal or a probe.
     written_at: Moment,
     journal_end: Lsn,
 }
 
-impl Monitor {
+impl DiskHealthMonitor {
     /// A monitor for a disk that has just been recovered.
     pub fn new(now: Moment) -> Self {
         Self {
@@ -84,7 +85,7 @@ impl Monitor {
             slow_until: now,
             symptom_at: now,
             probation: Duration::ZERO,
-            backoff: Backoff::default(),
+            backoff: DiskFaultBackoff::default(),
             written_at: now,
             journal_end: Lsn::default(),
         }
@@ -98,7 +99,7 @@ impl Monitor {
         others_are_slow: bool,
         timeout: Duration,
         now: Moment,
-    ) -> Diagnosis {
+    ) -> DiskDiagnosis {
         let stall = self.longest_wait(signs, timeout, now);
         if stall >= timeout / 4 {
             // Keep reporting the disk as slow for a while, so that the report outlasts the slow operations
@@ -134,7 +135,7 @@ impl Monitor {
             None => self.health = DiskHealth::default(),
         }
 
-        Diagnosis {
+        DiskDiagnosis {
             health: self.health.clone(),
             fault: fault_now,
             wants_probe: self.is_probe_due(signs, now),
@@ -183,7 +184,7 @@ mod tests {
     const TIMEOUT: Duration = Duration::from_secs(2);
 
     struct Run {
-        monitor: Monitor,
+        monitor: DiskHealthMonitor,
         now: i64,
         others_are_slow: bool,
         probes: usize,
@@ -194,7 +195,13 @@ mod tests {
     impl Run {
         fn new() -> Self {
             let states = vec![(0, DiskState::Healthy)];
-            Self { monitor: Monitor::new(Moment::new(0)), now: 0, others_are_slow: false, probes: 0, states }
+            Self {
+                monitor: DiskHealthMonitor::new(Moment::new(0)),
+                now: 0,
+                others_are_slow: false,
+                probes: 0,
+                states,
+            }
         }
 
         /// Feeds the same disk status to the monitor ten times a second for `ms`. Returns the last fault.

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
-use super::Monitor;
-use crate::log_dirs::{Directory, LogDirs, name_of};
-use crate::partition::Table;
+use super::DiskHealthMonitor;
+use crate::log_dirs::{LogDirs, OnlineDirectory, name_of};
+use crate::partition::ReplicaManager;
 
 loggos_metrics::declare! {
     pub DISK_FAULT: Gauge(Number) = "loggos_disk_fault",
@@ -36,7 +36,7 @@ const IDLE_SAMPLES: u32 = 100;
 const BLOCKED_SAMPLES: u32 = 15;
 
 /// The state that a disk's watchdog shares with the task that makes the broker leave the ISRs.
-pub(crate) struct Shared {
+pub(crate) struct WatchdogSignals {
     /// The disk's current fault, sent after each sample while the disk isn't healthy.
     pub(super) fault: watch::Sender<Option<DiskState>>,
     pub(super) others_are_slow: AtomicBool,
@@ -45,20 +45,20 @@ pub(crate) struct Shared {
 }
 
 /// The handle of a disk's watchdog threads, which end when the handle is dropped.
-pub(crate) struct Watchdog {
-    pub shared: Arc<Shared>,
+pub(crate) struct DiskWatchdog {
+    pub shared: Arc<WatchdogSignals>,
     stop: mpsc::Sender<()>,
     threads: [JoinHandle<()>; 2],
 }
 
-impl Watchdog {
+impl DiskWatchdog {
     pub fn start(
-        table: &Arc<Table>,
-        dir: &Arc<Directory>,
+        table: &Arc<ReplicaManager>,
+        dir: &Arc<OnlineDirectory>,
         disconnect: Box<dyn Fn() + Send + Sync>,
     ) -> io::Result<Self> {
         let fault = watch::Sender::new(None);
-        let shared = Arc::new(Shared { fault, others_are_slow: AtomicBool::new(false), disconnect });
+        let shared = Arc::new(WatchdogSignals { fault, others_are_slow: AtomicBool::new(false), disconnect });
         let (stop, stopped) = mpsc::channel();
         let (probe, probes) = mpsc::sync_channel(1);
 
@@ -89,15 +89,15 @@ impl Watchdog {
 }
 
 struct Sampler {
-    table: Arc<Table>,
-    dir: Arc<Directory>,
-    shared: Arc<Shared>,
+    table: Arc<ReplicaManager>,
+    dir: Arc<OnlineDirectory>,
+    shared: Arc<WatchdogSignals>,
     runtime: Handle,
 }
 
 impl Sampler {
     fn run(self, stopped: &mpsc::Receiver<()>, probe: &mpsc::SyncSender<()>) {
-        let mut monitor = Monitor::new(clock::moment());
+        let mut monitor = DiskHealthMonitor::new(clock::moment());
         let mut canary: Option<(tokio::task::JoinHandle<()>, u32)> = None;
         set_gauges(self.table.dirs());
         let mut journal_end = None;

@@ -19,7 +19,7 @@ const POSITIONS_MAX: usize = 100_000;
 
 /// The statistics of one client connection, which owns this value.
 #[derive(Debug, Default)]
-pub(crate) struct Client(Mutex<Activity>);
+pub(crate) struct ConnectionStats(Mutex<Activity>);
 
 #[derive(Debug, Default)]
 struct Activity {
@@ -40,7 +40,7 @@ fn bounded(name: &str) -> String {
     crate::client_text::truncate(name, NAME_MAX)
 }
 
-impl Client {
+impl ConnectionStats {
     /// Records the client library's name and version from ApiVersions.
     pub(crate) fn set_software(&self, name: &str, version: &str) {
         let facts = &mut self.0.lock().facts;
@@ -95,11 +95,11 @@ impl Client {
 
 /// The statistics of all connections that have sent a request.
 #[derive(Debug, Default)]
-pub(crate) struct Clients(Mutex<Vec<Weak<Client>>>);
+pub(crate) struct ConnectedClients(Mutex<Vec<Weak<ConnectionStats>>>);
 
-impl Clients {
+impl ConnectedClients {
     /// Counts a request. A connection's first request adds the connection to the list.
-    pub(crate) fn count(&self, client: &Arc<Client>, address: IpAddr, header: &RequestHeader) {
+    pub(crate) fn count(&self, client: &Arc<ConnectionStats>, address: IpAddr, header: &RequestHeader) {
         let facts = &mut client.0.lock().facts;
         facts.requests += 1;
         facts.produces += u64::from(header.key() == ApiKey::Produce);
@@ -120,12 +120,12 @@ impl Clients {
         all.push(Arc::downgrade(client));
     }
 
-    pub(super) fn open(&self) -> Vec<Arc<Client>> {
+    pub(super) fn open(&self) -> Vec<Arc<ConnectionStats>> {
         self.0.lock().iter().filter_map(Weak::upgrade).collect()
     }
 
     /// The open connections, grouped by client id and host.
-    pub(super) fn by_name(&self) -> BTreeMap<ClientName, Vec<Arc<Client>>> {
+    pub(super) fn by_name(&self) -> BTreeMap<ClientName, Vec<Arc<ConnectionStats>>> {
         let mut named: BTreeMap<ClientName, Vec<_>> = BTreeMap::new();
         for client in self.open() {
             let name = client.0.lock().facts.name.clone();

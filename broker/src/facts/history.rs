@@ -24,11 +24,11 @@ const COARSE: Resolution = Resolution { name: "coarse", file_ms: 48 * HOUR_MS };
 const END: &str = "\t.";
 
 /// The value of each series at one point in time.
-pub(super) type Sample = BTreeMap<Series, f64>;
+pub(super) type HistorySample = BTreeMap<Series, f64>;
 
 /// Appends samples to the history files in a directory, and averages them for the coarse resolution.
 #[derive(Debug, Default)]
-pub(super) struct Writer {
+pub(super) struct HistoryWriter {
     /// The start of the coarse step that `sums` and `count` belong to.
     step: i64,
     /// For each series, the sum of its values and the number of samples that included it.
@@ -36,8 +36,8 @@ pub(super) struct Writer {
     count: u32,
 }
 
-impl Writer {
-    pub(super) fn append(&mut self, dir: &Path, at: Timestamp, sample: Sample) -> io::Result<()> {
+impl HistoryWriter {
+    pub(super) fn append(&mut self, dir: &Path, at: Timestamp, sample: HistorySample) -> io::Result<()> {
         let step = at.raw() - at.raw() % COARSE_STEP_MS;
         if step != self.step {
             let ended = std::mem::replace(self, Self { step, ..Self::default() });
@@ -109,7 +109,7 @@ impl Resolution {
         [1, 0].map(|back| dir.join(format!("{}-{}.tsv", self.name, at / self.file_ms - back)))
     }
 
-    fn append(&self, dir: &Path, at: i64, sample: &Sample) -> io::Result<()> {
+    fn append(&self, dir: &Path, at: i64, sample: &HistorySample) -> io::Result<()> {
         let kept = self.files(dir, at);
         if !kept[1].exists() {
             if !dir.exists() {
@@ -149,7 +149,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let dir = dir.path();
         let name = "é\t.\n=";
-        let append = |at, value| FINE.append(dir, at, &Sample::from([(lag(name), value)])).unwrap();
+        let append = |at, value| FINE.append(dir, at, &HistorySample::from([(lag(name), value)])).unwrap();
         let [_, file] = FINE.files(dir, 0);
         append(1, 10.0);
         let first = fs::read(&file).unwrap().len();
@@ -165,9 +165,9 @@ mod tests {
     #[test]
     fn an_unknown_lag_is_a_gap_and_not_zero() {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = Writer::default();
+        let mut writer = HistoryWriter::default();
         for (at, value) in [(1, Some(8.0)), (2, None), (3, Some(0.0)), (COARSE_STEP_MS, None)] {
-            let sample = Sample::from_iter(value.map(|value| (lag("g"), value)));
+            let sample = HistorySample::from_iter(value.map(|value| (lag("g"), value)));
             writer.append(dir.path(), Timestamp::new(at), sample).unwrap();
         }
         assert_eq!(values(dir.path(), "g", 1, COARSE_STEP_MS), [8.0, 0.0]);
@@ -177,9 +177,9 @@ mod tests {
     #[test]
     fn old_samples_are_averaged_and_then_deleted() {
         let dir = tempfile::tempdir().unwrap();
-        let mut writer = Writer::default();
+        let mut writer = HistoryWriter::default();
         let mut append = |at, value| {
-            writer.append(dir.path(), Timestamp::new(at), Sample::from([(lag("g"), value)])).unwrap()
+            writer.append(dir.path(), Timestamp::new(at), HistorySample::from([(lag("g"), value)])).unwrap()
         };
         append(0, 10.0);
         append(15_000, 0.0);

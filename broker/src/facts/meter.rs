@@ -6,13 +6,13 @@ use std::time::Instant;
 use loggos_protocol::facts::Rates;
 use loggos_protocol::ids::{PartitionId, TopicName};
 
-use crate::partition::Table;
-use crate::partition::traffic::Traffic;
+use crate::partition::ReplicaManager;
+use crate::partition::traffic::TrafficDelta;
 
 /// A topic's traffic on this broker since the broker started, and its current size.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TopicTotals {
-    pub traffic: Traffic,
+    pub traffic: TrafficDelta,
     /// The current size of the topic's replicas on this broker.
     pub log_bytes: u64,
 }
@@ -23,24 +23,24 @@ pub struct Totals {
     /// The topics that have a replica here.
     pub topics: BTreeMap<TopicName, TopicTotals>,
     /// All traffic, including that of deleted topics.
-    pub traffic: Traffic,
+    pub traffic: TrafficDelta,
 }
 
 /// Collects the partitions' traffic counters into totals and rates.
 #[derive(Debug)]
-pub(super) struct Meter {
+pub(super) struct TrafficMeter {
     pub totals: Totals,
     /// The rates of the last complete interval.
     pub rates: BTreeMap<TopicName, BTreeMap<PartitionId, Rates>>,
     /// Whether the first interval is complete, so that `rates` is valid.
     pub has_rates: bool,
-    interval: BTreeMap<(TopicName, PartitionId), Traffic>,
+    interval: BTreeMap<(TopicName, PartitionId), TrafficDelta>,
     began: Instant,
     /// The metadata version at which the topics in `totals` were last updated.
     version: u64,
 }
 
-impl Meter {
+impl TrafficMeter {
     pub(super) fn new() -> Self {
         Self {
             totals: Totals::default(),
@@ -53,7 +53,7 @@ impl Meter {
     }
 
     /// Brings the totals up to date.
-    pub(super) fn drain(&mut self, table: &Table) {
+    pub(super) fn drain(&mut self, table: &ReplicaManager) {
         self.drain_traffic(table);
         self.version = *table.applied().borrow();
 
@@ -66,11 +66,11 @@ impl Meter {
         }
     }
 
-    fn drain_traffic(&mut self, table: &Table) {
+    fn drain_traffic(&mut self, table: &ReplicaManager) {
         for partition in table.all() {
             let name = partition.topic();
             let traffic = partition.traffic.drain();
-            if traffic != Traffic::default() {
+            if traffic != TrafficDelta::default() {
                 self.totals.topics.entry(name.clone()).or_default().traffic += traffic;
                 self.totals.traffic += traffic;
                 *self.interval.entry((name.clone(), partition.id())).or_default() += traffic;
@@ -79,7 +79,7 @@ impl Meter {
     }
 
     /// Computes the rates, and begins the next interval.
-    pub(super) fn end_interval(&mut self, table: &Table) {
+    pub(super) fn end_interval(&mut self, table: &ReplicaManager) {
         let has_same_topics = self.version == *table.applied().borrow();
         // Summing the sizes of all logs is costly, so do it only if the metadata has changed, and not during
         // a failover.

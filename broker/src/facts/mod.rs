@@ -37,18 +37,18 @@ use loggos_registry::{Registry, clock};
 use loggos_storage::space::DiskSpace;
 use parking_lot::Mutex;
 
-use self::clients::Clients;
-use self::history::Sample;
-use self::meter::Meter;
+use self::clients::ConnectedClients;
+use self::history::HistorySample;
+use self::meter::TrafficMeter;
 use self::next_record::NextRecords;
 use self::refused::RefusedClients;
 use crate::authentication::Authentication;
 use crate::client_metrics::ClientMetrics;
-use crate::group::ownership::table::Groups;
+use crate::group::ownership::table::GroupCoordinator;
 use crate::metadata::Metadata;
-use crate::partition::Table;
+use crate::partition::ReplicaManager;
 use crate::partition::remote_log::cold::ColdReads;
-use crate::share_delivery::Shares;
+use crate::share_delivery::SharePartitionManager;
 
 pub use self::meter::{TopicTotals, Totals};
 
@@ -104,7 +104,7 @@ impl LagHistory {
 
 /// Collects this broker's statistics, samples them periodically, and answers queries for them.
 pub struct Collector {
-    pub(crate) clients: Clients,
+    pub(crate) clients: ConnectedClients,
     pub(crate) refused: RefusedClients,
     /// The metrics that clients push.
     pub pushed: ClientMetrics,
@@ -112,31 +112,31 @@ pub struct Collector {
     /// The value of `--coordinator`, if this process runs no coordination server.
     external_coordinator: Option<String>,
     metadata: Metadata,
-    table: Arc<Table>,
+    table: Arc<ReplicaManager>,
     cold: Arc<ColdReads>,
-    groups: Arc<Groups>,
-    pub shares: Arc<Shares>,
+    groups: Arc<GroupCoordinator>,
+    pub shares: Arc<SharePartitionManager>,
     pub(crate) authentication: Arc<Authentication>,
     started: Timestamp,
-    meter: Mutex<Meter>,
+    meter: Mutex<TrafficMeter>,
     next_records: NextRecords,
     lag_histories: Mutex<BTreeMap<GroupId, LagHistory>>,
     leaderless: Mutex<BTreeMap<TopicPartition, Timestamp>>,
     history_dir: OnceLock<PathBuf>,
-    history: Mutex<history::Writer>,
+    history: Mutex<history::HistoryWriter>,
 }
 
 impl Collector {
     pub(crate) fn new(
         registry: Registry,
-        table: Arc<Table>,
+        table: Arc<ReplicaManager>,
         cold: Arc<ColdReads>,
-        groups: Arc<Groups>,
-        shares: Arc<Shares>,
+        groups: Arc<GroupCoordinator>,
+        shares: Arc<SharePartitionManager>,
         authentication: Arc<Authentication>,
     ) -> Self {
         Self {
-            clients: Clients::default(),
+            clients: ConnectedClients::default(),
             refused: RefusedClients::default(),
             pushed: ClientMetrics::new(registry.clone()),
             registry,
@@ -148,7 +148,7 @@ impl Collector {
             shares,
             authentication,
             started: clock::now(),
-            meter: Mutex::new(Meter::new()),
+            meter: Mutex::new(TrafficMeter::new()),
             next_records: NextRecords::default(),
             lag_histories: Mutex::default(),
             leaderless: Mutex::default(),
@@ -224,7 +224,7 @@ impl Collector {
         }
     }
 
-    fn sample_traffic(&self) -> Sample {
+    fn sample_traffic(&self) -> HistorySample {
         let mut meter = self.meter.lock();
         meter.end_interval(&self.table);
         let mut topics: Vec<(Option<TopicName>, Rates)> =
@@ -240,7 +240,7 @@ impl Collector {
         topics.into_iter().flat_map(values).collect()
     }
 
-    fn sample_lags(&self, at: Timestamp, mut lags: Vec<Lag>) -> Sample {
+    fn sample_lags(&self, at: Timestamp, mut lags: Vec<Lag>) -> HistorySample {
         let mut histories = self.lag_histories.lock();
         let mut before = std::mem::take(&mut *histories);
         for lag in &lags {

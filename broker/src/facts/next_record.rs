@@ -19,14 +19,14 @@ const PRECISION_MS: i64 = 500;
 
 /// The cache key of a record. The key includes the leader epoch, so that it can't refer to a different record
 /// after a truncation.
-type Position = (TopicId, PartitionId, LeaderEpoch, Offset);
+type NextRecordKey = (TopicId, PartitionId, LeaderEpoch, Offset);
 
 /// Finds consumers' next records, and caches their timestamps. Idle groups are probed at the same offsets
 /// again and again, and reopening old segments each time would evict the open files of busy partitions.
 #[derive(Default)]
 pub(super) struct NextRecords {
     /// The cached timestamps in two generations: used since the last sample, and used in the interval before.
-    times: Mutex<[HashMap<Position, Timestamp>; 2]>,
+    times: Mutex<[HashMap<NextRecordKey, Timestamp>; 2]>,
 }
 
 impl NextRecords {
@@ -56,7 +56,7 @@ impl NextRecords {
         next
     }
 
-    fn recall(&self, position: Position) -> Option<Timestamp> {
+    fn recall(&self, position: NextRecordKey) -> Option<Timestamp> {
         let [recent, older] = &mut *self.times.lock();
         if recent.len() < ITEMS_MAX {
             recent.extend(older.remove_entry(&position));

@@ -7,19 +7,19 @@ use loggos_protocol::ids::TopicPartition;
 use loggos_protocol::kafka::strays::{StrayCause, StrayFacts};
 
 use crate::log::Stray;
-use crate::log_dirs::Directory;
-use crate::metadata::View;
-use crate::partition::Table;
+use crate::log_dirs::OnlineDirectory;
+use crate::metadata::ClusterView;
+use crate::partition::ReplicaManager;
 
 /// A stray log, with its log directory and the description that tools get.
 pub(crate) struct KeptStray {
-    pub dir: Arc<Directory>,
+    pub dir: Arc<OnlineDirectory>,
     pub stray: Stray,
     pub facts: StrayFacts,
 }
 
 /// The stray logs that need attention, in all open log directories. Never blocks on a disk.
-pub(crate) fn needing_attention(table: &Table) -> Vec<KeptStray> {
+pub(crate) fn needing_attention(table: &ReplicaManager) -> Vec<KeptStray> {
     let view = table.view();
     let mut kept = Vec::new();
     for dir in &table.dirs().open {
@@ -32,7 +32,7 @@ pub(crate) fn needing_attention(table: &Table) -> Vec<KeptStray> {
 }
 
 /// The stray log in `directory`, if it needs attention. Never blocks on a disk.
-pub(crate) fn in_directory(table: &Table, directory: &str) -> Option<KeptStray> {
+pub(crate) fn in_directory(table: &ReplicaManager, directory: &str) -> Option<KeptStray> {
     table.dirs().open.iter().find_map(|dir| {
         let path = dir.path().join(Path::new(directory).strip_prefix(&dir.name).ok()?);
         let stray = dir.stray_at(&path).filter(Stray::needs_attention)?;
@@ -40,7 +40,7 @@ pub(crate) fn in_directory(table: &Table, directory: &str) -> Option<KeptStray> 
     })
 }
 
-fn describe(dir: &Directory, stray: &Stray, view: &View) -> StrayFacts {
+fn describe(dir: &OnlineDirectory, stray: &Stray, view: &ClusterView) -> StrayFacts {
     // Build the reported path from `dir.name`, which is absolute, because `dir.path()` may be relative.
     let relative = stray.path.strip_prefix(dir.path()).unwrap_or(stray.path.as_path());
 
@@ -53,7 +53,7 @@ fn describe(dir: &Directory, stray: &Stray, view: &View) -> StrayFacts {
     facts
 }
 
-fn cause(stray: &Stray, view: &View) -> StrayCause {
+fn cause(stray: &Stray, view: &ClusterView) -> StrayCause {
     let Some(id) = &stray.id else { return StrayCause::Unidentified };
     if stray.origin.is_registry_behind {
         return StrayCause::RegistryBehind;

@@ -21,19 +21,19 @@ use loggos_storage::disk::{Disk, FsDisk};
 use serde::{Deserialize, Serialize};
 
 use super::clean_stop::CleanStop;
-use super::file_id::FileId;
+use super::file_id::FileFingerprint;
 use crate::log::AGE_FILE;
 
 /// The last start and clean stop that a log directory knows of, as stored in `age.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Age {
+pub(crate) struct DirectoryAge {
     pub incarnation: String,
     /// A lower bound on the number of the broker's registrations.
     pub registrations: i32,
-    pub stop: Stop,
+    pub stop: StopState,
     /// The file id of the embedded coordinator's directory. A copy of that directory has another id.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub coordinator: Option<FileId>,
+    pub coordinator: Option<FileFingerprint>,
     /// Added by a lone server once the directory is closed and completely flushed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_stop: Option<CleanStop>,
@@ -42,7 +42,7 @@ pub(crate) struct Age {
 /// How far an incarnation's clean stop has been recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Stop {
+pub(crate) enum StopState {
     None,
     /// The broker has stopped serving, and the registry may have recorded the stop.
     Announced,
@@ -50,7 +50,7 @@ pub(crate) enum Stop {
     Recorded,
 }
 
-impl Age {
+impl DirectoryAge {
     /// Returns `None` without an intact file, as in the directories of earlier versions. Waits for the disk.
     pub fn read(dir: &Path) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(dir.join(AGE_FILE)).ok()?).ok()

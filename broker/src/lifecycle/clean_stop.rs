@@ -8,7 +8,7 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use serde::{Deserialize, Serialize};
 
 use crate::log::LogDir;
-use crate::metadata::View;
+use crate::metadata::ClusterView;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CleanStop {
@@ -21,7 +21,7 @@ pub struct CleanStop {
 
 impl CleanStop {
     /// The stop of the broker `me`, which was last registered in `broker_epoch`.
-    pub fn of(view: &View, me: BrokerId, broker_epoch: BrokerEpoch) -> Self {
+    pub fn of(view: &ClusterView, me: BrokerId, broker_epoch: BrokerEpoch) -> Self {
         Self { broker_epoch, leads_since: view.leads_since(me, broker_epoch) }
     }
 

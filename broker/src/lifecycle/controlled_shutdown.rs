@@ -8,9 +8,9 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::controller::{Admin, AdminError};
-use crate::metadata::{Metadata, PartitionView, View};
-use crate::partition::Table;
-use crate::share_delivery::Shares;
+use crate::metadata::{ClusterView, Metadata, PartitionView};
+use crate::partition::ReplicaManager;
+use crate::share_delivery::SharePartitionManager;
 
 /// How long the followers get to fetch the records that were acknowledged without them.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,8 +37,8 @@ pub async fn run(
     me: BrokerId,
     admin: &Admin,
     metadata: &Metadata,
-    table: &Table,
-    shares: &Shares,
+    table: &ReplicaManager,
+    shares: &SharePartitionManager,
     stop_controlling: impl FnOnce(),
 ) {
     if metadata.view().brokers.keys().all(|broker| *broker == me) {
@@ -78,7 +78,7 @@ pub async fn run(
 
 /// Waits until each partition that can be handed over has a follower with all acknowledged records. Returns
 /// how many partitions lack such a follower at `deadline`.
-async fn await_successors(table: &Table, deadline: Instant) -> usize {
+async fn await_successors(table: &ReplicaManager, deadline: Instant) -> usize {
     let mut awaited = table.all();
     loop {
         awaited.retain(|partition| partition.leader.is_ahead_of_all_successors());
@@ -91,7 +91,11 @@ async fn await_successors(table: &Table, deadline: Instant) -> usize {
 
 /// Transfers leadership, and then deregisters. The deregistration also transfers any leadership gained
 /// meanwhile.
-async fn hand_over(admin: &Admin, table: &Table, catch_up_deadline: Instant) -> Result<(), AdminError> {
+async fn hand_over(
+    admin: &Admin,
+    table: &ReplicaManager,
+    catch_up_deadline: Instant,
+) -> Result<(), AdminError> {
     let is_caught_up = |topic: TopicId, id: PartitionId, follower: BrokerId| {
         table.get_by_id(topic, id).is_some_and(|partition| partition.leader.is_caught_up(follower))
     };
@@ -111,7 +115,8 @@ async fn hand_over(admin: &Admin, table: &Table, catch_up_deadline: Instant) -> 
 
 async fn leave_isr(me: BrokerId, metadata: &Metadata, deadline: Duration) {
     let is_in_isr = |partition: &PartitionView| partition.isr.contains(&me) && partition.isr.len() > 1;
-    let has_left = |view: &View| !view.topics.values().any(|topic| topic.partitions.values().any(is_in_isr));
+    let has_left =
+        |view: &ClusterView| !view.topics.values().any(|topic| topic.partitions.values().any(is_in_isr));
     if metadata.wait_for(deadline, has_left).await.is_none() {
         tracing::warn!("timed out waiting to leave the ISR of other leaders; shutting down anyway");
     }

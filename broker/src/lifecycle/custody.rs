@@ -19,12 +19,12 @@ use loggos_protocol::ids::{LeaderEpoch, TopicName};
 
 use super::incarnations::{self, Incarnations};
 use crate::log::{Log, LogDir};
-use crate::log_dirs::PartitionKey;
+use crate::log_dirs::ReplicaKey;
 
 /// Whether a replica still has all the records that it acknowledged. Ordered from the least to the most
 /// trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Verdict {
+pub enum ReplicaCompleteness {
     /// The records may be in a missing log directory. The partition waits for that directory.
     Absent,
     /// The replica may lack acknowledged records, and leads only if there is no other candidate.
@@ -34,7 +34,7 @@ pub enum Verdict {
 
 /// A log's integrity, as recovery has found it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Condition {
+pub enum LogCondition {
     #[default]
     Sound,
     /// The log is the replica that was in use, but lacks or may lack some records.
@@ -46,26 +46,26 @@ pub enum Condition {
 /// A directory's log of a partition.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LocalCopy {
-    pub condition: Condition,
+    pub condition: LogCondition,
     pub latest_epoch: Option<LeaderEpoch>,
 }
 
 /// The incarnations and logs that a start has found in one log directory.
 #[derive(Clone, Debug)]
-pub struct Holding {
+pub struct DirectoryContents {
     pub incarnations: Incarnations,
     /// Whether the directory's journal or checkpoint was corrupt, so that whole logs may be lost.
     pub is_suspect: bool,
-    pub copies: BTreeMap<PartitionKey, LocalCopy>,
+    pub copies: BTreeMap<ReplicaKey, LocalCopy>,
     /// The topics of the copies that aren't sound.
     pub unsound_topics: BTreeSet<TopicName>,
 }
 
 /// The logs and incarnations in all open log directories, from which each replica's completeness follows.
 #[derive(Clone, Debug, Default)]
-pub struct Custody {
+pub struct ReplicaInventory {
     /// The contents of each open directory, by the directory's index.
-    pub holdings: Vec<Holding>,
+    pub holdings: Vec<DirectoryContents>,
     /// Whether the broker has or had several log directories.
     pub is_shared: bool,
     /// Whether a listed directory is offline.
@@ -74,7 +74,7 @@ pub struct Custody {
     pub is_registry_behind: bool,
 }
 
-impl Holding {
+impl DirectoryContents {
     /// The contents of a directory without logs.
     pub const fn of(incarnations: Incarnations) -> Self {
         Self { incarnations, is_suspect: false, copies: BTreeMap::new(), unsound_topics: BTreeSet::new() }
@@ -98,27 +98,28 @@ impl Holding {
             return;
         }
 
-        self.copies.insert(key, LocalCopy { condition: Condition::Sound, latest_epoch: log.latest_epoch() });
+        self.copies
+            .insert(key, LocalCopy { condition: LogCondition::Sound, latest_epoch: log.latest_epoch() });
         if log.integrity().is_suspect() {
-            self.mark_unsound(&id.topic, key, Condition::Suspect);
+            self.mark_unsound(&id.topic, key, LogCondition::Suspect);
         } else if self.is_suspect || log.integrity().is_corrupt() {
-            self.mark_unsound(&id.topic, key, Condition::Corrupt);
+            self.mark_unsound(&id.topic, key, LogCondition::Corrupt);
         }
     }
 
     /// Changes the condition of a copy that was taken to be sound.
-    pub fn mark_unsound(&mut self, topic: &TopicName, key: PartitionKey, condition: Condition) {
-        if let Some(copy) = self.copies.get_mut(&key).filter(|copy| copy.condition == Condition::Sound) {
+    pub fn mark_unsound(&mut self, topic: &TopicName, key: ReplicaKey, condition: LogCondition) {
+        if let Some(copy) = self.copies.get_mut(&key).filter(|copy| copy.condition == LogCondition::Sound) {
             copy.condition = condition;
             self.unsound_topics.insert(topic.clone());
         }
     }
 }
 
-impl Custody {
+impl ReplicaInventory {
     /// Whether a replica is complete with respect to `incarnation`, which the registry names for that
     /// replica.
-    pub fn verdict(&self, incarnation: &str, key: PartitionKey) -> Verdict {
+    pub fn verdict(&self, incarnation: &str, key: ReplicaKey) -> ReplicaCompleteness {
         let name = incarnations::plain(incarnation);
         let of_copies = self.knowing(name).filter_map(|(_, one)| one.copies.get(&key));
         if let Some(best) = of_copies.map(|copy| self.verdict_on(name, copy.condition)).max() {
@@ -126,21 +127,21 @@ impl Custody {
         }
 
         if self.is_registry_behind || !self.is_whole(incarnation) {
-            Verdict::Absent
+            ReplicaCompleteness::Absent
         } else if self.holdings.iter().any(|one| one.is_suspect) {
-            Verdict::Unconfirmed
+            ReplicaCompleteness::Unconfirmed
         } else {
             // Every log of that incarnation is here, so this replica never had a record.
-            Verdict::Complete
+            ReplicaCompleteness::Complete
         }
     }
 
     /// The completeness of a log in a directory that knows `incarnation`.
-    fn verdict_on(&self, incarnation: &str, condition: Condition) -> Verdict {
+    fn verdict_on(&self, incarnation: &str, condition: LogCondition) -> ReplicaCompleteness {
         match condition {
-            Condition::Sound => Verdict::Complete,
-            Condition::Suspect if self.may_return(incarnation) => Verdict::Absent,
-            Condition::Suspect | Condition::Corrupt => Verdict::Unconfirmed,
+            LogCondition::Sound => ReplicaCompleteness::Complete,
+            LogCondition::Suspect if self.may_return(incarnation) => ReplicaCompleteness::Absent,
+            LogCondition::Suspect | LogCondition::Corrupt => ReplicaCompleteness::Unconfirmed,
         }
     }
 
@@ -161,7 +162,7 @@ impl Custody {
         Some(self.holdings.iter().flat_map(|one| &one.unsound_topics).cloned().collect())
     }
 
-    pub fn latest_epoch(&self, key: PartitionKey) -> Option<LeaderEpoch> {
+    pub fn latest_epoch(&self, key: ReplicaKey) -> Option<LeaderEpoch> {
         self.holdings.iter().filter_map(|one| one.copies.get(&key)?.latest_epoch).max()
     }
 
@@ -171,11 +172,11 @@ impl Custody {
     pub fn settle(&mut self) {
         self.is_registry_behind = false;
         for holding in &mut self.holdings {
-            *holding = Holding::of(holding.incarnations.clone());
+            *holding = DirectoryContents::of(holding.incarnations.clone());
         }
     }
 
-    fn knowing(&self, incarnation: &str) -> impl Iterator<Item = (usize, &Holding)> {
+    fn knowing(&self, incarnation: &str) -> impl Iterator<Item = (usize, &DirectoryContents)> {
         self.holdings.iter().enumerate().filter(move |(_, one)| one.incarnations.contains(incarnation))
     }
 
@@ -211,7 +212,7 @@ impl Custody {
     }
 
     /// The partitions that are in several directories, with those directories.
-    pub fn duplicates(&self) -> BTreeMap<PartitionKey, Vec<usize>> {
+    pub fn duplicates(&self) -> BTreeMap<ReplicaKey, Vec<usize>> {
         let mut holders = BTreeMap::<_, Vec<_>>::new();
         for (dir, holding) in self.holdings.iter().enumerate() {
             for key in holding.copies.keys() {
@@ -223,10 +224,10 @@ impl Custody {
     }
 
     /// Whether each copy of a partition is complete for the incarnation `needed`.
-    pub fn are_all_complete(&self, key: PartitionKey, needed: &str) -> bool {
+    pub fn are_all_complete(&self, key: ReplicaKey, needed: &str) -> bool {
         self.holdings.iter().all(|one| {
             let is_known = one.incarnations.contains(incarnations::plain(needed));
-            one.copies.get(&key).is_none_or(|copy| is_known && copy.condition == Condition::Sound)
+            one.copies.get(&key).is_none_or(|copy| is_known && copy.condition == LogCondition::Sound)
         })
     }
 
@@ -238,7 +239,7 @@ impl Custody {
     /// move, and both have every acknowledged record (rule 2).
     pub fn keep_one<R: Ord + Copy>(
         &mut self,
-        key: PartitionKey,
+        key: ReplicaKey,
         mut copies: Vec<(usize, R)>,
         needed: &str,
     ) -> Vec<usize> {
@@ -284,7 +285,7 @@ mod tests {
     struct Disk {
         incarnations: Incarnations,
         /// When each log was created, and its last write.
-        logs: BTreeMap<PartitionKey, (u64, u64)>,
+        logs: BTreeMap<ReplicaKey, (u64, u64)>,
     }
 
     const BLANK: Disk = Disk { incarnations: Incarnations::none(), logs: BTreeMap::new() };
@@ -300,7 +301,7 @@ mod tests {
         rng: StdRng,
         disks: [Disk; DISKS],
         registered: String,
-        partitions: BTreeMap<PartitionKey, State>,
+        partitions: BTreeMap<ReplicaKey, State>,
         now: u64,
     }
 
@@ -316,10 +317,10 @@ mod tests {
                 let Disk { mut incarnations, logs } = self.disks[*disk].clone();
                 incarnations.begin(name.clone());
                 let copies = logs.into_keys().map(|key| (key, LocalCopy::default())).collect();
-                Holding { copies, ..Holding::of(incarnations) }
+                DirectoryContents { copies, ..DirectoryContents::of(incarnations) }
             };
             let holdings = listed.iter().map(holding).collect();
-            let mut custody = Custody { holdings, is_shared: true, ..Custody::default() };
+            let mut custody = ReplicaInventory { holdings, is_shared: true, ..ReplicaInventory::default() };
             assert_eq!(custody.clones(), None);
 
             for (key, dirs) in custody.duplicates() {
@@ -336,7 +337,7 @@ mod tests {
             }
 
             for (key, state) in &mut self.partitions {
-                if custody.verdict(&self.registered, *key) == Verdict::Absent {
+                if custody.verdict(&self.registered, *key) == ReplicaCompleteness::Absent {
                     state.awaited.get_or_insert_with(|| self.registered.clone());
                 }
             }
@@ -345,7 +346,9 @@ mod tests {
             self.survive()?;
 
             for (key, state) in &mut self.partitions {
-                state.awaited.take_if(|awaited| custody.verdict(awaited, *key) == Verdict::Complete);
+                state
+                    .awaited
+                    .take_if(|awaited| custody.verdict(awaited, *key) == ReplicaCompleteness::Complete);
             }
             Some(())
         }
@@ -424,15 +427,18 @@ mod tests {
     fn a_part_of_an_import_vouches_only_for_its_own_replicas() {
         let [own, other] = [0, 1].map(|id| (TopicId::NONE, PartitionId::new(id)));
         let copies = [(own, LocalCopy::default())].into();
-        let holdings = vec![Holding { copies, ..Holding::of(Incarnations::of_new_id()) }];
-        let part = Custody { holdings, is_shared: true, ..Custody::default() };
+        let holdings = vec![DirectoryContents { copies, ..DirectoryContents::of(Incarnations::of_new_id()) }];
+        let part = ReplicaInventory { holdings, is_shared: true, ..ReplicaInventory::default() };
 
         assert!(part.whole_incarnations().is_empty());
-        assert_eq!([own, other].map(|key| part.verdict("", key)), [Verdict::Complete, Verdict::Absent]);
-        assert!(Custody { is_shared: false, ..part }.is_whole(""));
+        assert_eq!(
+            [own, other].map(|key| part.verdict("", key)),
+            [ReplicaCompleteness::Complete, ReplicaCompleteness::Absent]
+        );
+        assert!(ReplicaInventory { is_shared: false, ..part }.is_whole(""));
     }
 
-    const KEY: PartitionKey = (TopicId::NONE, PartitionId::new(0));
+    const KEY: ReplicaKey = (TopicId::NONE, PartitionId::new(0));
     const NAME: &str = "last+2";
 
     /// What became of the second directory of the incarnation.
@@ -445,8 +451,8 @@ mod tests {
         Unlisted,
     }
 
-    fn holding(knows: bool, copy: Option<Condition>) -> Holding {
-        let mut holding = Holding::of(Incarnations::none());
+    fn holding(knows: bool, copy: Option<LogCondition>) -> DirectoryContents {
+        let mut holding = DirectoryContents::of(Incarnations::none());
         holding.incarnations.begin(if knows { NAME } else { "other" }.to_owned());
         holding.copies.extend(copy.map(|condition| (KEY, LocalCopy { condition, latest_epoch: None })));
         holding
@@ -455,7 +461,7 @@ mod tests {
     /// The second table of docs/internals/starts.md.
     #[test]
     fn each_combination_has_the_verdict_of_the_table() {
-        use Condition::{Corrupt, Sound, Suspect};
+        use LogCondition::{Corrupt, Sound, Suspect};
         let siblings =
             [Sibling::Here, Sibling::Suspect, Sibling::Offline, Sibling::Replaced, Sibling::Unlisted];
 
@@ -469,22 +475,22 @@ mod tests {
                 let mut holdings = vec![holding(knows, copy)];
                 holdings.extend(match sibling {
                     Sibling::Here => Some(holding(true, None)),
-                    Sibling::Suspect => Some(Holding { is_suspect: true, ..holding(true, None) }),
+                    Sibling::Suspect => Some(DirectoryContents { is_suspect: true, ..holding(true, None) }),
                     Sibling::Replaced => Some(holding(false, None)),
                     Sibling::Offline | Sibling::Unlisted => None,
                 });
                 let has_offline = sibling == Sibling::Offline;
-                let custody = Custody { holdings, is_shared: true, has_offline, is_registry_behind };
+                let custody = ReplicaInventory { holdings, is_shared: true, has_offline, is_registry_behind };
 
                 let expected = match (copy, sibling) {
-                    _ if !knows => Verdict::Absent,
-                    (Some(Sound), _) => Verdict::Complete,
-                    (Some(Suspect), Sibling::Offline | Sibling::Replaced) => Verdict::Absent,
-                    (Some(Corrupt | Suspect), _) => Verdict::Unconfirmed,
-                    (None, _) if is_registry_behind || is_given_up => Verdict::Absent,
-                    (None, Sibling::Here) => Verdict::Complete,
-                    (None, Sibling::Suspect) => Verdict::Unconfirmed,
-                    (None, _) => Verdict::Absent,
+                    _ if !knows => ReplicaCompleteness::Absent,
+                    (Some(Sound), _) => ReplicaCompleteness::Complete,
+                    (Some(Suspect), Sibling::Offline | Sibling::Replaced) => ReplicaCompleteness::Absent,
+                    (Some(Corrupt | Suspect), _) => ReplicaCompleteness::Unconfirmed,
+                    (None, _) if is_registry_behind || is_given_up => ReplicaCompleteness::Absent,
+                    (None, Sibling::Here) => ReplicaCompleteness::Complete,
+                    (None, Sibling::Suspect) => ReplicaCompleteness::Unconfirmed,
+                    (None, _) => ReplicaCompleteness::Absent,
                 };
                 let name = if is_given_up { incarnations::without_replica(NAME) } else { NAME.to_owned() };
                 assert_eq!(custody.verdict(&name, KEY), expected, "{name}: {custody:?}");
@@ -494,9 +500,9 @@ mod tests {
 
     #[test]
     fn an_unconfirmed_copy_never_beats_a_complete_one() {
-        for unsound in [Condition::Corrupt, Condition::Suspect] {
-            let holdings = vec![holding(true, Some(Condition::Sound)), holding(true, Some(unsound))];
-            let mut custody = Custody { holdings, is_shared: true, ..Custody::default() };
+        for unsound in [LogCondition::Corrupt, LogCondition::Suspect] {
+            let holdings = vec![holding(true, Some(LogCondition::Sound)), holding(true, Some(unsound))];
+            let mut custody = ReplicaInventory { holdings, is_shared: true, ..ReplicaInventory::default() };
             assert_eq!(custody.keep_one(KEY, vec![(0, 1), (1, 2)], NAME), [1]);
         }
     }

@@ -8,9 +8,9 @@ use std::time::{Duration, Instant};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
 use crate::log::{LogDir, LogError};
-use crate::log_dirs::Directory;
-use crate::metadata::{PartitionView, View};
-use crate::partition::Table;
+use crate::log_dirs::OnlineDirectory;
+use crate::metadata::{ClusterView, PartitionView};
+use crate::partition::ReplicaManager;
 use crate::tasks;
 
 /// Recovery is deferred from this many logs on. Fewer logs recover in about the time that joining the cluster
@@ -28,12 +28,12 @@ fn is_contested(partition: &PartitionView, me: BrokerId) -> bool {
 }
 
 /// Recovers the deferred logs that could be elected in place of another replica. Waits for the disk.
-pub fn recover_contested(dir: &LogDir, view: &View, me: BrokerId) -> Result<(), LogError> {
+pub fn recover_contested(dir: &LogDir, view: &ClusterView, me: BrokerId) -> Result<(), LogError> {
     dir.recover(&contested(dir, view, me))
 }
 
 /// The deferred logs that could be elected in place of another replica.
-pub(super) fn contested(dir: &LogDir, view: &View, me: BrokerId) -> Vec<(TopicId, PartitionId)> {
+pub(super) fn contested(dir: &LogDir, view: &ClusterView, me: BrokerId) -> Vec<(TopicId, PartitionId)> {
     let mut due = dir.deferred();
     due.retain(|(topic, id)| {
         let partition = view.topic_by_id(*topic).and_then(|topic| topic.partitions.get(id));
@@ -44,7 +44,7 @@ pub(super) fn contested(dir: &LogDir, view: &View, me: BrokerId) -> Vec<(TopicId
 
 /// Whether a contested log may hold acknowledged records that no live leader has. If the replica left the
 /// ISR, another replica could return with a shorter log, lead, and cause those records to be truncated.
-pub(super) fn must_stay_candidate(dir: &LogDir, view: &View, me: BrokerId) -> bool {
+pub(super) fn must_stay_candidate(dir: &LogDir, view: &ClusterView, me: BrokerId) -> bool {
     contested(dir, view, me).into_iter().any(|(topic, id)| {
         let Some(partition) = view.topic_by_id(topic).and_then(|topic| topic.partitions.get(&id)) else {
             return false;
@@ -56,7 +56,7 @@ pub(super) fn must_stay_candidate(dir: &LogDir, view: &View, me: BrokerId) -> bo
 }
 
 /// Recovers the deferred logs in the background, and returns when none is left.
-pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
+pub async fn run(table: Arc<ReplicaManager>, dir: Arc<OnlineDirectory>) {
     let began = Instant::now();
     let logs = dir.deferred_count();
     if logs == 0 {
@@ -76,7 +76,7 @@ pub async fn run(table: Arc<Table>, dir: Arc<Directory>) {
 /// Recovers all deferred logs in batches; a failed log blocks no other. Logs that clients have requested
 /// alternate with the rest, so that a client waits for one batch at most, and requests can't starve the
 /// recovery.
-async fn recover_all(table: &Arc<Table>, dir: &Arc<Directory>) -> Result<(), LogError> {
+async fn recover_all(table: &Arc<ReplicaManager>, dir: &Arc<OnlineDirectory>) -> Result<(), LogError> {
     let mut outcome = Ok(());
     for batch in dir.deferred().chunks(RECOVERED_AT_ONCE) {
         let requested = dir.take_requested_logs(RECOVERED_AT_ONCE);
@@ -93,8 +93,8 @@ async fn recover_all(table: &Arc<Table>, dir: &Arc<Directory>) -> Result<(), Log
 
 /// Recovers and serves those of `partitions` that aren't served yet.
 async fn recover(
-    table: &Arc<Table>,
-    dir: &Arc<Directory>,
+    table: &Arc<ReplicaManager>,
+    dir: &Arc<OnlineDirectory>,
     partitions: Vec<(TopicId, PartitionId)>,
 ) -> Result<(), LogError> {
     let table = Arc::clone(table);

@@ -9,27 +9,27 @@ use futures::future::join_all;
 use loggos_registry::{Registry, clock};
 use loggos_storage::disk::{Disk, FsDisk};
 
-use super::age::{self, Age, Stop};
+use super::age::{self, DirectoryAge, StopState};
 use super::clean_stop::{CleanStop, is_flushed};
-use super::decision::{Plan, PlannedDirectory};
+use super::decision::{PlannedDirectory, StartPlan};
 use super::hung_disks::{probe, unless_hung, within};
-use super::identity::{Identity, IdentityFiles};
-use super::mounts::Mounts;
+use super::identity::{DirectoryIdentity, IdentityFiles};
+use super::mounts::MountPoints;
 use crate::error::{BrokerError, DirectoryError};
 use crate::log::{LogDir, LogDirOptions};
-use crate::log_dirs::{LogDirs, PartitionKey};
+use crate::log_dirs::{LogDirs, ReplicaKey};
 use crate::options::BrokerOptions;
-use crate::partition::Table;
+use crate::partition::ReplicaManager;
 use crate::tasks;
 
 /// How long a shutdown waits for the disks, and then for the registry, to record the stop.
 const RECORD_STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The log directories after their recovery.
-pub(crate) struct Opened {
+pub(crate) struct OpenedDirectories {
     pub dirs: LogDirs,
     /// For each open directory, the replicas that the previous process was moving into that directory.
-    pub unfinished_moves: Vec<Vec<PartitionKey>>,
+    pub unfinished_moves: Vec<Vec<ReplicaKey>>,
 }
 
 /// Recovers the directories of `plan` concurrently. A directory that fails is moved to the plan's offline
@@ -39,10 +39,10 @@ pub(crate) struct Opened {
 /// No directory can be used, or another process uses a directory.
 pub(crate) async fn open(
     options: &BrokerOptions,
-    plan: &mut Plan,
+    plan: &mut StartPlan,
     mut log_options: LogDirOptions,
     hang_timeout: Duration,
-) -> Result<Opened, BrokerError> {
+) -> Result<OpenedDirectories, BrokerError> {
     let began = Instant::now();
     let are_listed = !options.log_dirs.is_empty();
     let hang_timeout = are_listed.then_some(hang_timeout);
@@ -85,7 +85,7 @@ pub(crate) async fn open(
         elapsed_ms = began.elapsed().as_millis() as u64,
         "logs recovered"
     );
-    Ok(Opened { dirs, unfinished_moves })
+    Ok(OpenedDirectories { dirs, unfinished_moves })
 }
 
 /// Runs blocking work on a directory's disk. With a `hang_timeout`, abandons the work if the disk hangs.
@@ -103,7 +103,7 @@ async fn on_disk<T: Send + 'static>(
 /// Collects a step's results for the open directories of `plan`. A failed directory of `--log-dirs` becomes
 /// offline.
 fn keep_working<T>(
-    plan: &mut Plan,
+    plan: &mut StartPlan,
     outcomes: Vec<Result<T, BrokerError>>,
     are_listed: bool,
 ) -> Result<Vec<T>, BrokerError> {
@@ -146,7 +146,7 @@ pub(super) fn recover(
 
 /// Discards the unfinished moves into `own` that the previous process left, and returns their partitions.
 /// Then adopts the replicas that an operator has placed in the directory. Waits for the disk.
-fn settle(own: &Arc<LogDir>, all: &[Arc<LogDir>]) -> Result<Vec<PartitionKey>, BrokerError> {
+fn settle(own: &Arc<LogDir>, all: &[Arc<LogDir>]) -> Result<Vec<ReplicaKey>, BrokerError> {
     let has_intact_source = |topic_id, partition| {
         all.iter().filter(|other| !Arc::ptr_eq(other, own)).any(|other| {
             // Only sound logs are deferred.
@@ -162,25 +162,25 @@ fn settle(own: &Arc<LogDir>, all: &[Arc<LogDir>]) -> Result<Vec<PartitionKey>, B
     Ok(unfinished_moves)
 }
 
-fn record_mounts(state_dir: &Path, plan: &Plan) {
+fn record_mounts(state_dir: &Path, plan: &StartPlan) {
     let open = || plan.open.iter().map(|dir| dir.path.as_path());
     let listed: Vec<PathBuf> =
         open().chain(plan.offline.iter().map(|(path, _)| &**path)).map(Into::into).collect();
-    if let Err(error) = Mounts::read(state_dir).update(state_dir, &listed, open()) {
+    if let Err(error) = MountPoints::read(state_dir).update(state_dir, &listed, open()) {
         tracing::warn!(%error, "can't record the log directories' mount points; an unmounted disk would count as replaced");
     }
 }
 
 /// The identities and the age that a running broker has recorded in its open log directories.
-pub(crate) struct Registered {
+pub(crate) struct RegisteredDirectories {
     /// The identity of each open directory.
-    pub identities: Vec<Identity>,
-    pub age: Age,
+    pub identities: Vec<DirectoryIdentity>,
+    pub age: DirectoryAge,
     /// Whether the server was alone at its start, so that no other server can have rolled the registry back.
     pub is_lone: bool,
 }
 
-impl Registered {
+impl RegisteredDirectories {
     /// Records in the directories and the registry that this incarnation has stopped serving, so that a later
     /// start can detect an earlier copy of either. The record is only an extra safeguard, and is abandoned at
     /// the first error.
@@ -189,7 +189,7 @@ impl Registered {
             return;
         }
 
-        self.age.stop = Stop::Announced;
+        self.age.stop = StopState::Announced;
         let announcing = dirs.open.iter().map(|dir| {
             let age = self.age.clone();
             let path = dir.path().to_owned();
@@ -201,7 +201,7 @@ impl Registered {
 
         let recording = age::record_stop(registry, self.identities[0].broker_id, &self.age.incarnation);
         if matches!(tokio::time::timeout(RECORD_STOP_TIMEOUT, recording).await, Ok(Ok(()))) {
-            self.age.stop = Stop::Recorded;
+            self.age.stop = StopState::Recorded;
         }
     }
 
@@ -209,7 +209,7 @@ impl Registered {
     /// start doesn't mistake that registry for the current state.
     pub const fn outlive_registry(&mut self) {
         if !self.is_lone {
-            self.age.stop = Stop::Recorded;
+            self.age.stop = StopState::Recorded;
         }
     }
 }
@@ -217,8 +217,8 @@ impl Registered {
 /// Flushes everything and marks a clean shutdown, so that later copies of each directory count as complete.
 /// Each of `stops` ends the threads that still use the corresponding directory.
 pub(crate) async fn close(
-    table: &Table,
-    Registered { identities, age, is_lone }: Registered,
+    table: &ReplicaManager,
+    RegisteredDirectories { identities, age, is_lone }: RegisteredDirectories,
     clean_stop: CleanStop,
     stops: Vec<impl FnOnce() + Send + 'static>,
     hang_timeout: Duration,
@@ -234,7 +234,7 @@ pub(crate) async fn close(
         let partitions = table.all_in(dir);
         let close = move || {
             stop();
-            if age.stop == Stop::Recorded {
+            if age.stop == StopState::Recorded {
                 // An error is harmless: without the age, a start merely detects fewer outdated copies.
                 let _ = age.write(own.path());
             }
@@ -249,9 +249,9 @@ pub(crate) async fn close(
                 tracing::warn!(%error, "can't record the clean shutdown; copies of this data directory will count as incomplete");
             }
 
-            if is_lone && age.stop == Stop::Recorded && is_flushed(&own) {
+            if is_lone && age.stop == StopState::Recorded && is_flushed(&own) {
                 // An error is harmless: without this record, the next start merely has to elect leaders.
-                let _ = Age { clean_stop: Some(clean_stop), ..age }.write(own.path());
+                let _ = DirectoryAge { clean_stop: Some(clean_stop), ..age }.write(own.path());
             }
             Ok(())
         };

@@ -7,10 +7,10 @@ use std::sync::Arc;
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_registry::{Registry, RegistryError};
 
-use super::custody::Custody;
+use super::custody::ReplicaInventory;
 use crate::error::{BrokerError, DirectoryError};
-use crate::log::{Evidence, Log};
-use crate::log_dirs::{Directory, LogDirs, PartitionKey};
+use crate::log::{DeletionReason, Log};
+use crate::log_dirs::{LogDirs, OnlineDirectory, ReplicaKey};
 use crate::tasks;
 
 /// The logs of one partition, by the index of their directory.
@@ -28,11 +28,11 @@ struct Duplicate {
 /// recovery.
 pub(super) async fn remove(
     dirs: &LogDirs,
-    mut custody: Custody,
+    mut custody: ReplicaInventory,
     registry: &Registry,
     me: BrokerId,
 ) -> Result<(), BrokerError> {
-    let mut partitions: BTreeMap<PartitionKey, Copies> = BTreeMap::new();
+    let mut partitions: BTreeMap<ReplicaKey, Copies> = BTreeMap::new();
     for (key @ (topic_id, partition), holders) in custody.duplicates() {
         let log_in = |dir: usize| Some((dir, dirs.open[dir].log(topic_id, partition)?));
         partitions.insert(key, holders.into_iter().filter_map(log_in).collect());
@@ -61,7 +61,7 @@ async fn awaited_incarnations(
     registry: &Registry,
     me: BrokerId,
     topics: BTreeSet<TopicName>,
-) -> Result<BTreeMap<PartitionKey, String>, RegistryError> {
+) -> Result<BTreeMap<ReplicaKey, String>, RegistryError> {
     let mut awaited = BTreeMap::new();
     for name in topics {
         let Some(topic) = registry.topic(&name).await? else { continue };
@@ -76,7 +76,12 @@ async fn awaited_incarnations(
 }
 
 /// Chooses the copy that stays for the incarnation `needed`, and returns the others.
-fn all_but_one(custody: &mut Custody, key: PartitionKey, mut copies: Copies, needed: &str) -> Vec<Duplicate> {
+fn all_but_one(
+    custody: &mut ReplicaInventory,
+    key: ReplicaKey,
+    mut copies: Copies,
+    needed: &str,
+) -> Vec<Duplicate> {
     let may_be_move = !custody.is_registry_behind && custody.are_all_complete(key, needed);
     let ranks = copies.iter().map(|(dir, log)| (*dir, rank(log))).collect();
     let leaving = custody.keep_one(key, ranks, needed);
@@ -93,7 +98,7 @@ fn rank(log: &Log) -> (i64, u64) {
 }
 
 /// Deletes the surplus copies in `dir`, or moves them to `stray/`. Waits for the disks.
-fn remove_from(dir: &Directory, duplicates: Vec<Duplicate>) -> Result<(), BrokerError> {
+fn remove_from(dir: &OnlineDirectory, duplicates: Vec<Duplicate>) -> Result<(), BrokerError> {
     let mut strays = Vec::new();
     for Duplicate { log, twin, .. } in duplicates {
         // Delete if provably safe, since the source of a move may be on a full disk, which only the deletion
@@ -117,8 +122,8 @@ fn remove_from(dir: &Directory, duplicates: Vec<Duplicate>) -> Result<(), Broker
     Ok(())
 }
 
-fn evidence_against(duplicate: &Log, twin: &Log) -> Option<Evidence> {
-    Evidence::of_duplicate(duplicate, twin).unwrap_or_else(|error| {
+fn evidence_against(duplicate: &Log, twin: &Log) -> Option<DeletionReason> {
+    DeletionReason::of_duplicate(duplicate, twin).unwrap_or_else(|error| {
         tracing::warn!(log = %duplicate.id(), %error, "can't compare two copies of a replica");
         None
     })

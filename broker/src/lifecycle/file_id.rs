@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 /// A file's inode and creation time. A copy doesn't preserve them, but moving the disk to another machine
 /// does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileId {
+pub struct FileFingerprint {
     inode: u64,
     /// The creation time in nanoseconds since 1970, if the file system records it.
     #[serde(default)]
@@ -20,7 +20,7 @@ pub struct FileId {
 
 /// Whether a file is the original whose id was recorded, or a copy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Provenance {
+pub enum FileProvenance {
     #[default]
     Original,
     Copy,
@@ -31,8 +31,8 @@ pub enum Provenance {
 
 /// A file's current id, and how overlayfs may have affected that id.
 #[derive(Clone, Copy, Debug)]
-pub struct FoundFile {
-    pub id: FileId,
+pub struct ObservedFile {
+    pub id: FileFingerprint,
     layering: Layering,
 }
 
@@ -48,14 +48,14 @@ enum Layering {
     MergedDirectory,
 }
 
-impl FileId {
+impl FileFingerprint {
     pub fn of(metadata: &Metadata) -> Self {
         let born = metadata.created().ok().and_then(|at| at.duration_since(UNIX_EPOCH).ok());
         Self { inode: metadata.ino(), born: born.and_then(|since| u64::try_from(since.as_nanos()).ok()) }
     }
 }
 
-impl FoundFile {
+impl ObservedFile {
     /// Waits for the disk.
     pub fn at(path: &Path, metadata: &Metadata) -> Self {
         let layering = if !matches!(volatile_kind(path), Ok(Some(Volatile::Overlay))) {
@@ -68,15 +68,15 @@ impl FoundFile {
         } else {
             Layering::Plain
         };
-        Self { id: FileId::of(metadata), layering }
+        Self { id: FileFingerprint::of(metadata), layering }
     }
 
     #[cfg(test)]
     pub const fn with_id(inode: u64, born: Option<u64>) -> Self {
-        Self { id: FileId { inode, born }, layering: Layering::Plain }
+        Self { id: FileFingerprint { inode, born }, layering: Layering::Plain }
     }
 
-    pub fn provenance(self, recorded: FileId) -> Provenance {
+    pub fn provenance(self, recorded: FileFingerprint) -> FileProvenance {
         let has_same_inode = self.id.inode == recorded.inode;
         let may_be_copied_up = match self.layering {
             Layering::Plain => false,
@@ -85,12 +85,12 @@ impl FoundFile {
         };
 
         match (recorded.born, self.id.born) {
-            (Some(then), Some(now)) if then == now => Provenance::Original,
-            (None, _) | (_, None) if has_same_inode => Provenance::Original,
+            (Some(then), Some(now)) if then == now => FileProvenance::Original,
+            (None, _) | (_, None) if has_same_inode => FileProvenance::Original,
             // Shared folders and other FUSE file systems number their files anew at each mount.
-            (None, None) => Provenance::Unknown,
-            _ if may_be_copied_up => Provenance::Unknown,
-            _ => Provenance::Copy,
+            (None, None) => FileProvenance::Unknown,
+            _ if may_be_copied_up => FileProvenance::Unknown,
+            _ => FileProvenance::Copy,
         }
     }
 }
@@ -101,8 +101,8 @@ mod tests {
 
     #[test]
     fn only_a_creation_time_that_no_copy_up_explains_proves_a_copy() {
+        use FileProvenance::{Copy, Original, Unknown};
         use Layering::{File, MergedDirectory, Plain};
-        use Provenance::{Copy, Original, Unknown};
 
         let cases = [
             (Some(5), (2, Some(5)), Plain, Original),
@@ -115,8 +115,12 @@ mod tests {
             (Some(5), (2, Some(6)), MergedDirectory, Unknown),
         ];
         for (recorded_birth, (inode, born), layering, expected) in cases {
-            let found = FoundFile { id: FileId { inode, born }, layering };
-            assert_eq!(found.provenance(FileId { inode: 1, born: recorded_birth }), expected, "{found:?}");
+            let found = ObservedFile { id: FileFingerprint { inode, born }, layering };
+            assert_eq!(
+                found.provenance(FileFingerprint { inode: 1, born: recorded_birth }),
+                expected,
+                "{found:?}"
+            );
         }
     }
 }

@@ -24,7 +24,7 @@ use loggos_storage::reserve::Reserve;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::file_id::{FileId, FoundFile, Provenance};
+use super::file_id::{FileFingerprint, FileProvenance, ObservedFile};
 use super::incarnations::Incarnations;
 use crate::error::{BrokerError, IdentityError};
 use crate::log::remove_metadata;
@@ -36,7 +36,7 @@ const REJECTED: &str = "refused.json";
 
 /// The contents of `broker.json`: the broker that owns a log directory, and the incarnations that it holds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Identity {
+pub struct DirectoryIdentity {
     pub broker_id: BrokerId,
     pub cluster_id: String,
     #[serde(flatten)]
@@ -47,34 +47,34 @@ pub struct Identity {
     pub directory_id: Option<String>,
     /// Identifies the file itself, which a copy does not preserve.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    file: Option<FileId>,
+    file: Option<FileFingerprint>,
     /// The checksum of the other fields. Earlier versions wrote none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     crc: Option<u32>,
     /// Whether the file that was read is the original that the broker wrote, or a copy.
     #[serde(skip)]
-    pub provenance: Provenance,
+    pub provenance: FileProvenance,
 }
 
 /// The record of a start that was rejected for a duplicate broker id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Rejection {
+pub struct DuplicateIdRejection {
     /// The id that another broker had.
     pub broker_id: BrokerId,
 }
 
 /// The identity files that were read from one log directory.
 #[derive(Clone, Debug, Default)]
-pub struct Found {
+pub struct StoredIdentities {
     /// The identity registered last.
-    pub known: Option<Identity>,
+    pub known: Option<DirectoryIdentity>,
     /// The identity that was about to be registered.
-    pub next: Option<Identity>,
+    pub next: Option<DirectoryIdentity>,
     /// The last rejection for a duplicate id.
-    pub rejection: Option<Rejection>,
+    pub rejection: Option<DuplicateIdRejection>,
 }
 
-impl Found {
+impl StoredIdentities {
     /// Whether the directory's checkpoint is marked as one of several, so that older versions refuse it.
     ///
     /// A broker sets that mark before writing a directory id. An import writes only the id, and is recognized
@@ -103,15 +103,15 @@ impl IdentityFiles {
         self.dir.join(FILE)
     }
 
-    pub fn load(&self) -> Result<Found, BrokerError> {
+    pub fn load(&self) -> Result<StoredIdentities, BrokerError> {
         let known = self.registered()?;
         // These files are temporary, so a torn file counts as absent.
         let next = self.identity(NEXT).ok().flatten();
         let rejection = self.read(REJECTED).ok().flatten().map(|(rejection, _)| rejection);
-        Ok(Found { known, next, rejection })
+        Ok(StoredIdentities { known, next, rejection })
     }
 
-    fn registered(&self) -> Result<Option<Identity>, BrokerError> {
+    fn registered(&self) -> Result<Option<DirectoryIdentity>, BrokerError> {
         let known = self.identity(FILE);
         if !matches!(known, Ok(Some(_)))
             && let Ok(Some(spare)) = self.identity(SPARE)
@@ -122,21 +122,21 @@ impl IdentityFiles {
         known
     }
 
-    fn identity(&self, name: &str) -> Result<Option<Identity>, BrokerError> {
-        let Some((found, file)) = self.read::<Identity>(name)? else { return Ok(None) };
+    fn identity(&self, name: &str) -> Result<Option<DirectoryIdentity>, BrokerError> {
+        let Some((found, file)) = self.read::<DirectoryIdentity>(name)? else { return Ok(None) };
         if found.crc.is_some_and(|crc| crc != found.checksum()) {
             return Err(BrokerError::Identity { path: self.dir.join(name), source: IdentityError::Checksum });
         }
 
-        let provenance = found.file.map_or(Provenance::Original, |recorded| file.provenance(recorded));
-        Ok(Some(Identity { provenance, ..found }))
+        let provenance = found.file.map_or(FileProvenance::Original, |recorded| file.provenance(recorded));
+        Ok(Some(DirectoryIdentity { provenance, ..found }))
     }
 
-    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, FoundFile)>, BrokerError> {
+    fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<(T, ObservedFile)>, BrokerError> {
         let path = self.dir.join(name);
-        let read = || -> io::Result<(T, FoundFile)> {
+        let read = || -> io::Result<(T, ObservedFile)> {
             let file = File::open(&path)?;
-            let found = FoundFile::at(&path, &file.metadata()?);
+            let found = ObservedFile::at(&path, &file.metadata()?);
             Ok((serde_json::from_reader(io::BufReader::new(file))?, found))
         };
         match read() {
@@ -148,7 +148,7 @@ impl IdentityFiles {
 
     /// Records the identity that is about to be registered, so that the directory knows the incarnation even
     /// if the process ends before the registry responds.
-    pub fn prepare(&self, identity: &Identity) -> Result<(), BrokerError> {
+    pub fn prepare(&self, identity: &DirectoryIdentity) -> Result<(), BrokerError> {
         let next = self.dir.join(NEXT);
         let written = match self.write(NEXT, identity) {
             // The space reserve is used up, or its freed blocks go to ext4's reserve for root. Reuse the
@@ -185,14 +185,15 @@ impl IdentityFiles {
     }
 
     /// Overwrites the file in place, which needs no free space.
-    fn write(&self, name: &str, identity: &Identity) -> io::Result<()> {
+    fn write(&self, name: &str, identity: &DirectoryIdentity) -> io::Result<()> {
         let path = self.dir.join(name);
         let written = || -> io::Result<()> {
             fs::create_dir_all(&self.dir)?;
             let mut file = File::options().write(true).create(true).truncate(false).open(&path)?;
 
-            let with_file_id = Identity { file: Some(FileId::of(&file.metadata()?)), ..identity.clone() };
-            let with_crc = Identity { crc: Some(with_file_id.checksum()), ..with_file_id };
+            let with_file_id =
+                DirectoryIdentity { file: Some(FileFingerprint::of(&file.metadata()?)), ..identity.clone() };
+            let with_crc = DirectoryIdentity { crc: Some(with_file_id.checksum()), ..with_file_id };
             file.write_all(&serde_json::to_vec_pretty(&with_crc)?)?;
 
             let len = file.stream_position()?;
@@ -230,21 +231,21 @@ impl IdentityFiles {
     }
 
     /// Records a clean shutdown, after which everything is on disk.
-    pub fn complete(&self, identity: &Identity) -> Result<(), BrokerError> {
+    pub fn complete(&self, identity: &DirectoryIdentity) -> Result<(), BrokerError> {
         let mut ended = identity.clone();
         ended.incarnations.complete();
         self.replace(&ended)
     }
 
     /// Writes an identity that needs no registration.
-    pub fn replace(&self, identity: &Identity) -> Result<(), BrokerError> {
+    pub fn replace(&self, identity: &DirectoryIdentity) -> Result<(), BrokerError> {
         self.prepare(identity)?;
         self.commit()
     }
 
     /// Records the duplicate id for which this start was rejected, so that the id's holder has precedence at
     /// the next start.
-    pub fn record_rejection(&self, rejection: Rejection) {
+    pub fn record_rejection(&self, rejection: DuplicateIdRejection) {
         let _ = remove_metadata(&FsDisk, &self.dir.join(NEXT));
         let written = serde_json::to_vec(&rejection).map_err(io::Error::from);
         let written = written.and_then(|bytes| fs::write(self.dir.join(REJECTED), bytes));
@@ -258,7 +259,7 @@ impl IdentityFiles {
     }
 }
 
-impl Identity {
+impl DirectoryIdentity {
     pub const fn new(broker_id: BrokerId, cluster_id: String, incarnations: Incarnations) -> Self {
         Self {
             broker_id,
@@ -267,12 +268,12 @@ impl Identity {
             directory_id: None,
             file: None,
             crc: None,
-            provenance: Provenance::Original,
+            provenance: FileProvenance::Original,
         }
     }
 
     pub fn may_be_copy(&self) -> bool {
-        self.provenance != Provenance::Original
+        self.provenance != FileProvenance::Original
     }
 
     fn checksum(&self) -> u32 {
@@ -284,13 +285,13 @@ impl Identity {
 mod tests {
     use super::*;
 
-    fn identity(names: &[&str]) -> Identity {
+    fn identity(names: &[&str]) -> DirectoryIdentity {
         let mut incarnations = Incarnations::none();
         names.iter().for_each(|name| incarnations.begin((*name).to_owned()));
-        Identity::new(BrokerId::new(1), "cluster".to_owned(), incarnations)
+        DirectoryIdentity::new(BrokerId::new(1), "cluster".to_owned(), incarnations)
     }
 
-    fn known(dir: &Path) -> Option<Identity> {
+    fn known(dir: &Path) -> Option<DirectoryIdentity> {
         IdentityFiles::new(dir).load().expect("readable").known
     }
 
@@ -347,14 +348,14 @@ mod tests {
 
     #[test]
     fn an_imported_directory_holds_the_unnamed_incarnation() {
-        use crate::log::import::{Import, import};
+        use crate::log::import::{LogDirImport, import};
         let dir = tempfile::tempdir().expect("a directory");
         let broker_id = BrokerId::new(3);
         let cluster_id = "c".to_owned();
         let now = Default::default();
         let directory_id = Some("d".to_owned());
         let request =
-            Import { broker_id, cluster_id, directory_id, partitions: Vec::new(), copies: false, now };
+            LogDirImport { broker_id, cluster_id, directory_id, partitions: Vec::new(), copies: false, now };
         let path = dir.path().join("broker");
         import(&loggos_storage::disk::FsDisk, &path, &request, &|_| {}).expect("imported");
         let known = known(&path).expect("it is known");

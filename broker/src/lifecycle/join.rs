@@ -4,8 +4,8 @@
 //!
 //! An *incarnation*, called a *life* in the registry, is one registered run of a broker, with a random name.
 //! A log directory whose identity file has the registry's latest name holds all records that its logs have
-//! acknowledged. [`Custody`] determines each replica's completeness, and [`Succession`] gives the directories
-//! the new name.
+//! acknowledged. [`ReplicaInventory`] determines each replica's completeness, and [`IncarnationChange`] gives
+//! the directories the new name.
 //!
 //! A registered broker can be elected. So before registering, the broker withdraws its incomplete replicas
 //! from their ISRs, as `replaced_directory` describes.
@@ -20,25 +20,25 @@ use loggos_registry::{Registry, stalls};
 use loggos_trust::Trust;
 use parking_lot::Mutex;
 
-use super::age::{Age, Stop};
-use super::custody::{Condition, Custody};
-use super::decision::{Plan, Survey, decide};
-use super::directories::{self, Opened, Registered};
-use super::file_id::Provenance;
-use super::identity::{Identity, IdentityFiles, Rejection};
+use super::age::{DirectoryAge, StopState};
+use super::custody::{LogCondition, ReplicaInventory};
+use super::decision::{StartInspection, StartPlan, decide};
+use super::directories::{self, OpenedDirectories, RegisteredDirectories};
+use super::file_id::FileProvenance;
+use super::identity::{DirectoryIdentity, DuplicateIdRejection, IdentityFiles};
 use super::previous_session::PreviousSession;
-use super::registration::Registration;
-use super::replaced_directory::Withdrawal;
+use super::registration::BrokerRegistrant;
+use super::replaced_directory::ReplicaWithdrawal;
 use super::server_names::ServerNames;
-use super::succession::{self, Succession};
+use super::succession::{self, IncarnationChange};
 use super::{deferred_logs, duplicate_id, outdated_brokers, replaced_directory, survey};
 use crate::balancer::DefaultMode;
 use crate::config::agreement;
 use crate::error::{BrokerError, DirectoryError};
 use crate::listeners::ListenerSpec;
-use crate::log::{LogDirOptions, Origin};
-use crate::log_dirs::{Directory, LogDirs, OfflineDirectory};
-use crate::metadata::{BrokerStates, Metadata, TopicDefaults, View};
+use crate::log::{LogDirOptions, StrayOrigin};
+use crate::log_dirs::{LogDirs, OfflineDirectory, OnlineDirectory};
+use crate::metadata::{BrokerStates, ClusterView, Metadata, TopicDefaults};
 use crate::options::BrokerOptions;
 use crate::{cluster_policy, tasks};
 
@@ -50,9 +50,9 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
 
 /// The result of joining the cluster: the broker's registration, its broker epoch and its metadata.
-pub(crate) struct Joined {
-    pub registration: Registration,
-    pub registered: Registered,
+pub(crate) struct ClusterMembership {
+    pub registration: BrokerRegistrant,
+    pub registered: RegisteredDirectories,
     pub epoch: BrokerEpoch,
     /// The id of the session that holds the registration.
     pub session: i64,
@@ -61,7 +61,7 @@ pub(crate) struct Joined {
 }
 
 /// The options and credentials with which a broker joins its cluster.
-pub(crate) struct Startup<'a> {
+pub(crate) struct StartupContext<'a> {
     pub options: &'a BrokerOptions,
     pub listeners: &'a [ListenerSpec],
     pub token_digest: String,
@@ -74,9 +74,9 @@ pub(crate) struct Startup<'a> {
 /// Starts a broker up to its registration. Nothing in a log directory changes before the start is planned and
 /// allowed.
 pub(crate) async fn join(
-    start: &Startup<'_>,
+    start: &StartupContext<'_>,
     connecting: impl Future<Output = Result<Registry, BrokerError>>,
-) -> Result<(Opened, Registry, Joined), BrokerError> {
+) -> Result<(OpenedDirectories, Registry, ClusterMembership), BrokerError> {
     let mut surveyed = survey::disks(start.options, start.hang_timeout, &[]).await?;
     decide(&surveyed)?;
     let registry = connecting.await?;
@@ -130,15 +130,15 @@ async fn renewing<T>(registry: &Registry, work: impl Future<Output = T>) -> T {
 
 /// Retries while the ensemble forms, elects a leader or expires the session of a stalled machine, each time
 /// with a longer session timeout.
-struct Retries<'a> {
+struct JoinRetries<'a> {
     registry: &'a Registry,
     session_timeout: Duration,
     deadline: Instant,
     attempts: u32,
 }
 
-impl<'a> Retries<'a> {
-    fn new(start: &Startup<'_>, registry: &'a Registry) -> Self {
+impl<'a> JoinRetries<'a> {
+    fn new(start: &StartupContext<'_>, registry: &'a Registry) -> Self {
         let deadline = Instant::now() + JOIN_DEADLINE;
         Self { registry, session_timeout: start.options.session_timeout, deadline, attempts: 1 }
     }
@@ -161,11 +161,11 @@ impl<'a> Retries<'a> {
 
 /// Runs a step of the start that uses the registry, and may be repeated after any failure.
 pub(crate) async fn retrying<T, F: Future<Output = Result<T, BrokerError>>>(
-    start: &Startup<'_>,
+    start: &StartupContext<'_>,
     registry: &Registry,
     step: impl Fn() -> F,
 ) -> Result<T, BrokerError> {
-    let mut retries = Retries::new(start, registry);
+    let mut retries = JoinRetries::new(start, registry);
     loop {
         match step().await {
             Ok(done) => return Ok(done),
@@ -175,7 +175,11 @@ pub(crate) async fn retrying<T, F: Future<Output = Result<T, BrokerError>>>(
 }
 
 /// Adds the registry's state to what was read from the disks, and plans the start.
-async fn plan(start: &Startup<'_>, registry: &Registry, mut surveyed: Survey) -> Result<Plan, BrokerError> {
+async fn plan(
+    start: &StartupContext<'_>,
+    registry: &Registry,
+    mut surveyed: StartInspection,
+) -> Result<StartPlan, BrokerError> {
     let remembered =
         retrying(start, registry, || survey::registry(start.options, registry, &surveyed)).await?;
 
@@ -193,7 +197,7 @@ async fn plan(start: &Startup<'_>, registry: &Registry, mut surveyed: Survey) ->
         );
     }
     let mut identities = plan.open.iter().filter_map(|dir| dir.found.known.as_ref());
-    if identities.any(|known| known.provenance == Provenance::Copy && known.incarnations.is_begun()) {
+    if identities.any(|known| known.provenance == FileProvenance::Copy && known.incarnations.is_begun()) {
         tracing::warn!(
             "this data directory was copied from a running server; serving it without the writes made after the copy"
         );
@@ -202,12 +206,12 @@ async fn plan(start: &Startup<'_>, registry: &Registry, mut surveyed: Survey) ->
 }
 
 async fn register(
-    start: &Startup<'_>,
+    start: &StartupContext<'_>,
     registry: &Registry,
-    plan: &Plan,
+    plan: &StartPlan,
     dirs: &LogDirs,
-) -> Result<Joined, BrokerError> {
-    let mut retries = Retries::new(start, registry);
+) -> Result<ClusterMembership, BrokerError> {
+    let mut retries = JoinRetries::new(start, registry);
     let mut succession = None;
     loop {
         match try_register(start, registry, plan, dirs, &mut succession).await {
@@ -220,12 +224,12 @@ async fn register(
 /// One attempt to register. Can be repeated after any failure, because the directories have no new owner
 /// until the registration succeeds. `planned` keeps the id and the incarnation of an earlier attempt.
 async fn try_register(
-    start: &Startup<'_>,
+    start: &StartupContext<'_>,
     registry: &Registry,
-    plan: &Plan,
+    plan: &StartPlan,
     dirs: &LogDirs,
-    planned: &mut Option<Succession>,
-) -> Result<Joined, BrokerError> {
+    planned: &mut Option<IncarnationChange>,
+) -> Result<ClusterMembership, BrokerError> {
     let options = start.options;
     let cluster_id = enter_cluster(options, registry, plan).await?;
     if !registry.transactions_enabled().await? {
@@ -240,13 +244,14 @@ async fn try_register(
         None => {
             let inherited = server.and_then(|server| server_names.inherited_by(server));
             let (id, is_new) = broker_id(registry, plan.broker_id.or(inherited), dirs).await?;
-            planned.insert(Succession::plan(dirs, plan, id, &cluster_id, is_new))
+            planned.insert(IncarnationChange::plan(dirs, plan, id, &cluster_id, is_new))
         }
     };
 
     let id = succession.identities[0].broker_id;
     // A directory that never had this id gives precedence to the broker that had the id.
-    let was_rejected = plan.open.iter().any(|dir| dir.found.rejection == Some(Rejection { broker_id: id }));
+    let was_rejected =
+        plan.open.iter().any(|dir| dir.found.rejection == Some(DuplicateIdRejection { broker_id: id }));
     if succession.is_newcomer && was_rejected {
         duplicate_id::give_precedence(registry, start.trust, id).await?;
     }
@@ -283,14 +288,15 @@ async fn try_register(
     // Keeping the leader epochs is safe if the stop has flushed every offset, and no replica has lost an
     // offset since. A deferred log takes its end from the checkpoint, and so reuses no offset even if it
     // proves corrupt.
-    let are_all_complete = Withdrawal::due(id, &plan.remembered.incarnation, &registration.custody).is_none();
+    let are_all_complete =
+        ReplicaWithdrawal::due(id, &plan.remembered.incarnation, &registration.custody).is_none();
     if are_all_complete {
         registration.continued_epoch = plan.continued_epoch;
     }
 
     let registered = registration.register(registry, &plan.remembered.incarnation).await;
     if let Err(BrokerError::DuplicateId { .. }) = &registered {
-        files.iter().for_each(|files| files.record_rejection(Rejection { broker_id: id }));
+        files.iter().for_each(|files| files.record_rejection(DuplicateIdRejection { broker_id: id }));
     }
     let (epoch, session) = registered?;
 
@@ -299,7 +305,7 @@ async fn try_register(
     let age = begin_incarnation(plan, dirs, succession.incarnation());
     server_names.record(registry, id, server).await?;
 
-    let is_registered = |view: &View| view.brokers.get(&id).is_some_and(|me| me.epoch == epoch);
+    let is_registered = |view: &ClusterView| view.brokers.get(&id).is_some_and(|me| me.epoch == epoch);
     let metadata = match early_metadata {
         Some(early_metadata)
             if renewing(registry, early_metadata.wait_for(VIEW_TIMEOUT, is_registered)).await.is_some() =>
@@ -330,8 +336,9 @@ async fn try_register(
         tracing::info!("the last stop was clean; the partitions keep their leader epochs");
     }
 
-    let registered = Registered { identities: succession.identities.clone(), age, is_lone: plan.is_lone };
-    Ok(Joined { registration, registered, epoch, session, metadata, balance_default })
+    let registered =
+        RegisteredDirectories { identities: succession.identities.clone(), age, is_lone: plan.is_lone };
+    Ok(ClusterMembership { registration, registered, epoch, session, metadata, balance_default })
 }
 
 /// Creates the cluster if the registry has none, and returns the cluster id. Binds all later sessions to that
@@ -339,7 +346,7 @@ async fn try_register(
 async fn enter_cluster(
     options: &BrokerOptions,
     registry: &Registry,
-    plan: &Plan,
+    plan: &StartPlan,
 ) -> Result<String, BrokerError> {
     let fresh = plan.cluster_id.clone().unwrap_or_else(|| TopicId::new(uuid::Uuid::new_v4()).to_string());
     let cluster_id = registry.ensure_roots(&fresh).await?;
@@ -380,10 +387,10 @@ async fn broker_id(
 /// The directories' contents, after recovering the deferred logs that could be elected according to
 /// `metadata`.
 async fn custody(
-    succession: &Succession,
+    succession: &IncarnationChange,
     dirs: &LogDirs,
     metadata: Option<&Metadata>,
-) -> Result<Custody, BrokerError> {
+) -> Result<ReplicaInventory, BrokerError> {
     let Some(metadata) = metadata else { return Ok(succession.custody(dirs)) };
     let id = succession.identities[0].broker_id;
     for dir in &dirs.open {
@@ -395,7 +402,7 @@ async fn custody(
     let view = metadata.view();
     for (dir, holding) in dirs.open.iter().zip(&mut custody.holdings) {
         for key in deferred_logs::contested(dir, &view, id) {
-            holding.mark_unsound(&view.names[&key.0], key, Condition::Corrupt);
+            holding.mark_unsound(&view.names[&key.0], key, LogCondition::Corrupt);
         }
     }
     Ok(custody)
@@ -403,17 +410,17 @@ async fn custody(
 
 /// Writes the new incarnation's age to the directories after the registration, and returns the age. Waits for
 /// the disks.
-fn begin_incarnation(plan: &Plan, dirs: &LogDirs, incarnation: &str) -> Age {
-    let age = Age {
+fn begin_incarnation(plan: &StartPlan, dirs: &LogDirs, incarnation: &str) -> DirectoryAge {
+    let age = DirectoryAge {
         incarnation: incarnation.to_owned(),
         registrations: plan.remembered.registrations.saturating_add(1),
-        stop: Stop::None,
+        stop: StopState::None,
         coordinator: plan.coordinator,
         clean_stop: None,
     };
     let is_registry_behind = plan.is_registry_behind();
     for dir in &dirs.open {
-        dir.set_origin(Origin { incarnation: incarnation.to_owned(), is_registry_behind });
+        dir.set_origin(StrayOrigin { incarnation: incarnation.to_owned(), is_registry_behind });
         if let Err(error) = age.write(dir.path()) {
             tracing::warn!(%error, dir = dir.name, "can't record a log directory's age; an old copy of it may go unnoticed");
         }
@@ -423,7 +430,7 @@ fn begin_incarnation(plan: &Plan, dirs: &LogDirs, incarnation: &str) -> Age {
 
 /// Recovers the deferred logs that could be elected.
 async fn recover_contested(
-    dir: &Arc<Directory>,
+    dir: &Arc<OnlineDirectory>,
     metadata: &Metadata,
     id: BrokerId,
 ) -> Result<(), BrokerError> {
@@ -439,7 +446,7 @@ async fn recover_contested(
     Ok(())
 }
 
-fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
+fn registration(start: &StartupContext<'_>, identity: DirectoryIdentity) -> BrokerRegistrant {
     let options = start.options;
     let endpoint = |listener: &ListenerSpec| {
         let (host, port) = options.advertised(listener);
@@ -457,12 +464,12 @@ fn registration(start: &Startup<'_>, identity: Identity) -> Registration {
     let rack = options.rack.clone();
     let session_file = PreviousSession::open(options.state_dir()).map(|file| Arc::new(Mutex::new(file)));
     let local_coordinator = options.local_coordinator.as_ref().map(|local| local.server);
-    Registration {
+    BrokerRegistrant {
         topic_defaults: agreement::published(&options.startup_configs()),
         has_tier_store: options.tier.is_some(),
         ignores_case: false,
         identity,
-        custody: Custody::default(),
+        custody: ReplicaInventory::default(),
         continued_epoch: None,
         endpoints,
         trust: start.trust.clone(),

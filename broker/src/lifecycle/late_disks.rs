@@ -10,10 +10,10 @@ use loggos_registry::Registry;
 use loggos_storage::disk::FsDisk;
 use loggos_storage::probe::check_recovered;
 
-use super::decision::{Contents, PlannedDirectory, decide};
+use super::decision::{DirectoryKind, PlannedDirectory, decide};
 use super::hung_disks::PROBE_INTERVAL;
 use super::identity::IdentityFiles;
-use super::mounts::Mounts;
+use super::mounts::MountPoints;
 use super::{directories, survey};
 use crate::error::BrokerError;
 use crate::log::{LogDir, LogDirOptions, LogError};
@@ -28,7 +28,7 @@ pub(crate) struct RepairWatch {
     options: BrokerOptions,
     log_options: LogDirOptions,
     hang_timeout: Duration,
-    mounts: Mounts,
+    mounts: MountPoints,
     registry: Registry,
 }
 
@@ -40,7 +40,7 @@ impl RepairWatch {
         registry: Registry,
     ) -> Arc<Self> {
         log_options.open_files /= options.log_dirs.len();
-        let mounts = Mounts::read(options.state_dir());
+        let mounts = MountPoints::read(options.state_dir());
         Arc::new(Self { options: options.clone(), log_options, hang_timeout, mounts, registry })
     }
 
@@ -102,7 +102,7 @@ impl RepairWatch {
     /// Whether the disk is mounted, and its log directory can be read. Waits for the disk.
     fn is_readable(&self, path: PathBuf) -> bool {
         let surveyed = survey::directory(&self.options, path, Some(&self.mounts));
-        surveyed.is_ok_and(|dir| matches!(dir.contents, Contents::Logs(_)))
+        surveyed.is_ok_and(|dir| matches!(dir.contents, DirectoryKind::Logs(_)))
     }
 
     /// The plan that a start would now have for the directory; `None` if the directory would stay offline.

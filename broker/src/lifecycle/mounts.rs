@@ -14,9 +14,9 @@ const FILE: &str = "log-dirs.json";
 
 /// The mount point of each directory of `--log-dirs`, as of the last start.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Mounts(BTreeMap<PathBuf, PathBuf>);
+pub(super) struct MountPoints(BTreeMap<PathBuf, PathBuf>);
 
-impl Mounts {
+impl MountPoints {
     /// Reads the recorded mount points. Without the file, an unmounted disk counts as replaced, which loses
     /// nothing.
     pub fn read(dir: &Path) -> Self {

@@ -7,7 +7,7 @@ use loggos_protocol::ids::{PartitionId, TopicId};
 
 use super::incarnations::Incarnations;
 use crate::log::{LogError, Stray, StrayKind};
-use crate::log_dirs::{Directory, PartitionKey};
+use crate::log_dirs::{OnlineDirectory, ReplicaKey};
 
 /// Adopts the replicas that were moved to `stray/` since the incarnation `remembered`, and restores the
 /// records that were truncated later. Returns the partitions that still have a stray, whose logs may lack
@@ -16,10 +16,10 @@ use crate::log_dirs::{Directory, PartitionKey};
 /// Nothing is lost: a replica that the registry doesn't assign goes to `stray/` again, and records that a
 /// leader lacks are truncated again.
 pub(super) fn bring_back(
-    dir: &Directory,
+    dir: &OnlineDirectory,
     incarnations: &Incarnations,
     remembered: &str,
-) -> Result<BTreeSet<PartitionKey>, LogError> {
+) -> Result<BTreeSet<ReplicaKey>, LogError> {
     // Recover all logs, since withdrawing the replicas needs every log's latest leader epoch.
     dir.recover(&dir.deferred())?;
 
@@ -50,7 +50,7 @@ pub(super) fn bring_back(
     Ok(left.filter_map(|stray| key_of(&stray)).collect())
 }
 
-fn put_back(dir: &Directory, truncation: &Stray) -> bool {
+fn put_back(dir: &OnlineDirectory, truncation: &Stray) -> bool {
     dir.put_back(truncation).unwrap_or_else(|error| {
         tracing::error!(%error, dir = %truncation.path.display(), "can't put truncated records back");
         false

@@ -14,15 +14,15 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::custody::Custody;
+use super::custody::ReplicaInventory;
 use super::duplicate_id;
-use super::identity::Identity;
+use super::identity::DirectoryIdentity;
 use super::previous_session::PreviousSession;
-use super::replaced_directory::{self, Withdrawal};
+use super::replaced_directory::{self, ReplicaWithdrawal};
 use crate::config::Configs;
 use crate::error::BrokerError;
 use crate::metadata::Metadata;
-use crate::partition::Table;
+use crate::partition::ReplicaManager;
 use crate::tasks;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
@@ -34,10 +34,10 @@ const DUPLICATE_AFTER: Duration = Duration::from_secs(10);
 
 /// What a broker needs to register with the coordinator, at its start and in each later session.
 #[derive(Clone)]
-pub struct Registration {
+pub struct BrokerRegistrant {
     /// The broker's id, and the incarnations that its first directory holds, of which the last is current.
-    pub identity: Identity,
-    pub(super) custody: Custody,
+    pub identity: DirectoryIdentity,
+    pub(super) custody: ReplicaInventory,
     /// The broker epoch whose leaderships this start continues. A later session continues no leaderships.
     pub(super) continued_epoch: Option<BrokerEpoch>,
     pub endpoints: Endpoints,
@@ -58,7 +58,7 @@ pub struct Registration {
     pub local_coordinator: Option<u16>,
 }
 
-impl Registration {
+impl BrokerRegistrant {
     /// Ends the registration of this directory's previous incarnation without waiting for its session to
     /// expire. The file lock proves that the previous process has ended.
     pub async fn end_previous(&self, registry: &Registry) -> Result<(), RegistryError> {
@@ -124,7 +124,7 @@ impl Registration {
             // If this session holds the id, an earlier attempt succeeded, and only its response was lost.
             Some(holder) => (holder.session == session).then_some(holder.epoch),
             None => {
-                let count = match Withdrawal::due(id, &number.life, &self.custody) {
+                let count = match ReplicaWithdrawal::due(id, &number.life, &self.custody) {
                     Some(withdrawal) => replaced_directory::withdraw(registry, &number, &withdrawal).await?,
                     None => Some(number.lives),
                 };
@@ -158,18 +158,18 @@ impl Registration {
 
 /// Keeps a broker registered and its lease valid.
 pub struct LeaseRenewer {
-    registration: Registration,
+    registration: BrokerRegistrant,
     registry: Registry,
     metadata: Metadata,
-    table: Arc<Table>,
+    table: Arc<ReplicaManager>,
 }
 
 impl LeaseRenewer {
     pub const fn new(
-        registration: Registration,
+        registration: BrokerRegistrant,
         registry: Registry,
         metadata: Metadata,
-        table: Arc<Table>,
+        table: Arc<ReplicaManager>,
     ) -> Self {
         Self { registration, registry, metadata, table }
     }

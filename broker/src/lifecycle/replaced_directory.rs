@@ -1,5 +1,5 @@
 //! Withdraws a broker's incomplete replicas from the partition states, according to their
-//! [completeness](super::custody::Verdict), before the broker registers and could be elected.
+//! [completeness](super::custody::ReplicaCompleteness), before the broker registers and could be elected.
 //!
 //! | Completeness | The replica |
 //! |---|---|
@@ -29,12 +29,12 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicName};
 use loggos_protocol::registry::record::PartitionState;
 use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError};
 
-use super::custody::{Custody, Verdict};
+use super::custody::{ReplicaCompleteness, ReplicaInventory};
 use super::incarnations;
 use crate::controller::election;
 use crate::log::{EPOCH_GAP, Log};
-use crate::log_dirs::PartitionKey;
-use crate::metadata::View;
+use crate::log_dirs::ReplicaKey;
+use crate::metadata::ClusterView;
 use crate::planted::Bug;
 
 /// The most partition states in one write.
@@ -43,17 +43,17 @@ const STATES_MAX: usize = 400;
 const LOGGED_MAX: usize = 20;
 
 /// What a broker has to change in the partition states before it registers.
-pub struct Withdrawal<'a> {
+pub struct ReplicaWithdrawal<'a> {
     me: BrokerId,
     last_incarnation: &'a str,
-    custody: &'a Custody,
+    custody: &'a ReplicaInventory,
     /// The topics that may have incomplete replicas; `None` for all topics.
     topics: Option<BTreeSet<TopicName>>,
 }
 
-impl<'a> Withdrawal<'a> {
+impl<'a> ReplicaWithdrawal<'a> {
     /// The withdrawal that is needed; `None` if each replica of the id's `last_incarnation` is complete.
-    pub fn due(me: BrokerId, last_incarnation: &'a str, custody: &'a Custody) -> Option<Self> {
+    pub fn due(me: BrokerId, last_incarnation: &'a str, custody: &'a ReplicaInventory) -> Option<Self> {
         let topics = custody.unconfirmed_topics(last_incarnation);
         let is_due = topics.as_ref().is_none_or(|topics| !topics.is_empty());
         is_due.then_some(Self { me, last_incarnation, custody, topics })
@@ -62,16 +62,16 @@ impl<'a> Withdrawal<'a> {
     /// A partition's state after the withdrawal; `None` if unchanged.
     pub fn next_state(
         &self,
-        key: PartitionKey,
+        key: ReplicaKey,
         state: &PartitionState,
         is_alive: &dyn Fn(BrokerId) -> bool,
     ) -> Option<PartitionState> {
         let needed = state.awaited.get(&self.me).map_or(self.last_incarnation, String::as_str);
         let next = match self.custody.verdict(needed, key) {
-            Verdict::Absent if !Bug::TrustsAnyDirectory.is_planted() => {
+            ReplicaCompleteness::Absent if !Bug::TrustsAnyDirectory.is_planted() => {
                 self.without_replica(state, needed, is_alive)
             }
-            Verdict::Unconfirmed if !Bug::TrustsCorruptLogs.is_planted() => {
+            ReplicaCompleteness::Unconfirmed if !Bug::TrustsCorruptLogs.is_planted() => {
                 election::distrust(state, self.me, is_alive)
             }
             _ => None,
@@ -119,10 +119,10 @@ impl<'a> Withdrawal<'a> {
 pub(super) async fn withdraw(
     registry: &Registry,
     number: &BrokerNumber,
-    withdrawal: &Withdrawal<'_>,
+    withdrawal: &ReplicaWithdrawal<'_>,
 ) -> Result<Option<i32>, RegistryError> {
     debug_assert!(number.holder.is_none(), "a registered broker is disowned");
-    let Withdrawal { me, last_incarnation, custody, topics } = withdrawal;
+    let ReplicaWithdrawal { me, last_incarnation, custody, topics } = withdrawal;
 
     // Fence first: an ISR change that a leader requested for the previous incarnation must not apply after
     // these writes.
@@ -133,7 +133,7 @@ pub(super) async fn withdraw(
         Some(topics) => topics.clone(),
         None => registry.topic_names().await?.into_iter().collect(),
     };
-    let is_absent = |awaited: &str, key| custody.verdict(awaited, key) == Verdict::Absent;
+    let is_absent = |awaited: &str, key| custody.verdict(awaited, key) == ReplicaCompleteness::Absent;
     let rewriting = rewrite(registry, *me, names, &vacant, is_absent, |key, state, is_alive| {
         withdrawal.next_state(key, state, is_alive)
     });
@@ -151,14 +151,14 @@ pub(super) async fn withdraw(
 /// unconfirmed replica is still awaited only as the last candidate.
 pub(super) async fn reclaim(
     registry: &Registry,
-    view: &View,
+    view: &ClusterView,
     me: BrokerId,
     incarnation: &str,
-    custody: &Custody,
+    custody: &ReplicaInventory,
 ) -> Result<(), RegistryError> {
     let is_back = |awaited: Option<&String>, key| {
         awaited.is_some_and(|awaited| {
-            !custody.is_whole(awaited) && custody.verdict(awaited, key) != Verdict::Absent
+            !custody.is_whole(awaited) && custody.verdict(awaited, key) != ReplicaCompleteness::Absent
         })
     };
 
@@ -191,7 +191,7 @@ pub(super) async fn reclaim(
                     });
                 }
             }
-            if !matches!(write(registry, &states, &[]).await?, Written::Conflict) {
+            if !matches!(write(registry, &states, &[]).await?, StateWriteResult::Conflict) {
                 break;
             }
         }
@@ -248,7 +248,7 @@ pub fn running_state(
 
 /// A summary of the partition states that a withdrawal has written, for the log message.
 #[derive(Default)]
-struct Departures {
+struct WithdrawalSummary {
     /// The number of partitions in which the broker can no longer be elected.
     left: usize,
     /// The partitions that have no electable replica, and await the broker's previous directory.
@@ -261,11 +261,11 @@ async fn rewrite(
     me: BrokerId,
     names: BTreeSet<TopicName>,
     checks: &[Op],
-    is_absent: impl Fn(&str, PartitionKey) -> bool,
-    decide: impl Fn(PartitionKey, &PartitionState, &dyn Fn(BrokerId) -> bool) -> Option<PartitionState>,
-) -> Result<Option<Departures>, RegistryError> {
+    is_absent: impl Fn(&str, ReplicaKey) -> bool,
+    decide: impl Fn(ReplicaKey, &PartitionState, &dyn Fn(BrokerId) -> bool) -> Option<PartitionState>,
+) -> Result<Option<WithdrawalSummary>, RegistryError> {
     let is_candidate = |state: &PartitionState| state.isr.contains(&me) || state.elr.replicas.contains(&me);
-    let mut departures = Departures::default();
+    let mut departures = WithdrawalSummary::default();
     for name in names {
         // After a conflict the topic is read again, until it is written or deleted.
         while let Some(topic) = registry.topic(&name).await? {
@@ -299,9 +299,9 @@ async fn rewrite(
             }
 
             match write(registry, &states, checks).await? {
-                Written::All => {}
-                Written::Conflict => continue,
-                Written::IdInUse => return Ok(None),
+                StateWriteResult::All => {}
+                StateWriteResult::Conflict => continue,
+                StateWriteResult::IdInUse => return Ok(None),
             }
 
             departures.left += left;
@@ -315,7 +315,7 @@ async fn rewrite(
 }
 
 /// The result of writing partition states to the registry.
-enum Written {
+enum StateWriteResult {
     All,
     /// One of the states has changed meanwhile.
     Conflict,
@@ -325,20 +325,26 @@ enum Written {
 
 /// Writes `states` in chunks, each atomically with the `vacant` checks. If a chunk is refused, the earlier
 /// chunks remain written.
-async fn write(registry: &Registry, states: &[NewState], vacant: &[Op]) -> Result<Written, RegistryError> {
+async fn write(
+    registry: &Registry,
+    states: &[NewState],
+    vacant: &[Op],
+) -> Result<StateWriteResult, RegistryError> {
     for chunk in states.chunks(STATES_MAX) {
         match registry.set_states(chunk, vacant).await {
             Ok(()) => {}
             // `part` is the index of the refused operation, and the states precede the checks.
-            Err(RegistryError::Refused { part, .. }) if part < chunk.len() => return Ok(Written::Conflict),
-            Err(RegistryError::Refused { .. }) => return Ok(Written::IdInUse),
+            Err(RegistryError::Refused { part, .. }) if part < chunk.len() => {
+                return Ok(StateWriteResult::Conflict);
+            }
+            Err(RegistryError::Refused { .. }) => return Ok(StateWriteResult::IdInUse),
             Err(error) => return Err(error),
         }
     }
-    Ok(Written::All)
+    Ok(StateWriteResult::All)
 }
 
-impl Departures {
+impl WithdrawalSummary {
     /// Logs the summary. `is_replaced` means that the broker lacks replicas, rather than only having corrupt
     /// replicas.
     fn log(&self, me: BrokerId, is_replaced: bool) {

@@ -12,28 +12,28 @@ use std::sync::Arc;
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::Registry;
 
-use super::custody::{Condition, Custody, Holding};
-use super::decision::Plan;
-use super::identity::{Found, Identity, IdentityFiles};
+use super::custody::{DirectoryContents, LogCondition, ReplicaInventory};
+use super::decision::StartPlan;
+use super::identity::{DirectoryIdentity, IdentityFiles, StoredIdentities};
 use super::incarnations::{self, Incarnations};
 use super::{duplicates, older_registry};
 use crate::error::{BrokerError, DirectoryError};
-use crate::log_dirs::{Directory, LogDirs, PartitionKey};
+use crate::log_dirs::{LogDirs, OnlineDirectory, ReplicaKey};
 use crate::tasks;
 
 /// A start's change to a new incarnation, with the identity that each open directory is about to get.
-pub(super) struct Succession {
-    pub identities: Vec<Identity>,
+pub(super) struct IncarnationChange {
+    pub identities: Vec<DirectoryIdentity>,
     /// Whether no directory was ever registered, other than as the original of a copy.
     pub is_newcomer: bool,
     is_registry_behind: bool,
     /// The partitions that still have strays, whose records may have been acknowledged under this registry.
-    incomplete: BTreeSet<PartitionKey>,
+    incomplete: BTreeSet<ReplicaKey>,
 }
 
-impl Succession {
+impl IncarnationChange {
     /// Plans the new identities. `is_new` means that the registry has just assigned the broker id.
-    pub fn plan(dirs: &LogDirs, plan: &Plan, id: BrokerId, cluster_id: &str, is_new: bool) -> Self {
+    pub fn plan(dirs: &LogDirs, plan: &StartPlan, id: BrokerId, cluster_id: &str, is_new: bool) -> Self {
         let random = || uuid::Uuid::new_v4().simple().to_string();
         let found: Vec<_> = plan.open.iter().map(|dir| dir.found.clone()).collect();
         let has_logs = dirs.open.iter().any(|dir| !dir.is_empty());
@@ -41,7 +41,7 @@ impl Succession {
 
         let mut identities = Vec::new();
         for (found, incarnations) in found.iter().zip(all) {
-            let mut identity = Identity::new(id, cluster_id.to_owned(), incarnations);
+            let mut identity = DirectoryIdentity::new(id, cluster_id.to_owned(), incarnations);
             identity.directory_id = found.directory_id().or_else(|| dirs.is_shared.then(random));
             identities.push(identity);
         }
@@ -59,21 +59,21 @@ impl Succession {
     }
 
     /// The directories' current contents, from which the replicas' completeness follows.
-    pub fn custody(&self, dirs: &LogDirs) -> Custody {
+    pub fn custody(&self, dirs: &LogDirs) -> ReplicaInventory {
         let mut holdings = Vec::new();
         for (dir, identity) in dirs.open.iter().zip(&self.identities) {
-            let mut holding = Holding::recovered(identity.incarnations.clone(), dir);
+            let mut holding = DirectoryContents::recovered(identity.incarnations.clone(), dir);
             for log in
                 self.incomplete.iter().filter_map(|(topic_id, partition)| dir.log(*topic_id, *partition))
             {
                 let key = (log.id().topic_id, log.id().partition);
-                holding.mark_unsound(&log.id().topic, key, Condition::Corrupt);
+                holding.mark_unsound(&log.id().topic, key, LogCondition::Corrupt);
             }
             holdings.push(holding);
         }
 
         let has_offline = !dirs.offline.is_empty();
-        Custody {
+        ReplicaInventory {
             holdings,
             is_shared: dirs.is_shared,
             has_offline,
@@ -83,7 +83,7 @@ impl Succession {
 
     /// If the registry is older than a directory, restores the strays that the directory has created since
     /// the registry's last incarnation.
-    pub async fn bring_back(&mut self, dirs: &LogDirs, plan: &Plan) -> Result<(), BrokerError> {
+    pub async fn bring_back(&mut self, dirs: &LogDirs, plan: &StartPlan) -> Result<(), BrokerError> {
         for (dir, planned) in dirs.open.iter().zip(&plan.open) {
             let Some(remembered) = planned.registry_behind_at.clone() else { continue };
             let own = Arc::clone(dir);
@@ -117,7 +117,7 @@ impl Succession {
     }
 
     /// Writes the identities that are about to be registered. Waits for the disks.
-    pub fn prepare(&self, dirs: &LogDirs, plan: &Plan) -> Result<(), BrokerError> {
+    pub fn prepare(&self, dirs: &LogDirs, plan: &StartPlan) -> Result<(), BrokerError> {
         for (dir, planned) in dirs.open.iter().zip(&plan.open) {
             let prepare = || -> Result<(), BrokerError> {
                 if dirs.is_shared && !planned.found.is_marked_shared() {
@@ -133,7 +133,7 @@ impl Succession {
 }
 
 /// Wraps `error` so that the start begins again without `dir`, if there are other directories.
-fn unprepared(dirs: &LogDirs, dir: &Directory, error: BrokerError) -> BrokerError {
+fn unprepared(dirs: &LogDirs, dir: &OnlineDirectory, error: BrokerError) -> BrokerError {
     if !dirs.are_several() {
         return error;
     }
@@ -159,19 +159,19 @@ pub(super) fn commit(files: &[IdentityFiles]) -> Result<(), BrokerError> {
 /// The incarnations of broker `id` that each directory holds, including the new incarnation; and whether no
 /// directory was registered before.
 fn next_incarnations(
-    found: &[Found],
+    found: &[StoredIdentities],
     id: BrokerId,
     has_logs: bool,
     is_new: bool,
     random: &str,
 ) -> (Vec<Incarnations>, bool) {
-    let of = |identity: &Option<Identity>| {
+    let of = |identity: &Option<DirectoryIdentity>| {
         let own = identity.as_ref().filter(|identity| identity.broker_id == id);
         own.map_or_else(Incarnations::none, |identity| identity.incarnations.clone())
     };
     // Before incarnations had names, the file was written before the registration. So without a log, such a
     // file proves nothing.
-    let known = |found: &Found| match of(&found.known) {
+    let known = |found: &StoredIdentities| match of(&found.known) {
         known if !has_logs && known.is_unnamed() => Incarnations::none(),
         known => known,
     };
@@ -201,10 +201,10 @@ fn next_incarnations(
 mod tests {
     use super::*;
 
-    fn identity(id: i32, names: &[&str]) -> Option<Identity> {
+    fn identity(id: i32, names: &[&str]) -> Option<DirectoryIdentity> {
         let mut incarnations = Incarnations::none();
         names.iter().for_each(|name| incarnations.begin((*name).to_owned()));
-        Some(Identity::new(BrokerId::new(id), "cluster".to_owned(), incarnations))
+        Some(DirectoryIdentity::new(BrokerId::new(id), "cluster".to_owned(), incarnations))
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
         let after = |prepared: &[bool]| {
             let found = |is_prepared: &bool| {
                 let next = if *is_prepared { identity(1, &["a+2", "b+2"]) } else { None };
-                Found { known: identity(1, &["a+2"]), next, rejection: None }
+                StoredIdentities { known: identity(1, &["a+2"]), next, rejection: None }
             };
             let found: Vec<_> = prepared.iter().map(found).collect();
             let (all, _) = next_incarnations(&found, BrokerId::new(1), true, false, "c");
@@ -226,7 +226,7 @@ mod tests {
     #[test]
     fn a_directory_holds_the_incarnations_that_it_was_registered_with() {
         let of = |known, next, has_logs| {
-            let found = Found { known, next, rejection: None };
+            let found = StoredIdentities { known, next, rejection: None };
             let (incarnations, is_newcomer) =
                 next_incarnations(&[found], BrokerId::new(1), has_logs, false, "new");
             (incarnations[0].names().join(","), is_newcomer)

@@ -15,15 +15,15 @@ use loggos_protocol::registry::record::{LifeRecord, Record};
 use loggos_registry::{Registry, RegistryError};
 use loggos_storage::disk::FsDisk;
 
-use super::age::Age;
+use super::age::DirectoryAge;
 use super::decision::{
-    Contents, DefaultDirectory, Fault, Location, Parts, Remembered, Survey, SurveyedDirectory,
-    SurveyedRegistry, check_nesting, decide,
+    BrokerHistory, DefaultDirectory, DirectoryKind, DirectoryLocation, DirectoryMetadata, InspectedDirectory,
+    InspectedRegistry, LogDirFault, StartInspection, check_nesting, decide,
 };
-use super::file_id::FoundFile;
+use super::file_id::ObservedFile;
 use super::hung_disks::{self, within};
 use super::identity::IdentityFiles;
-use super::mounts::Mounts;
+use super::mounts::MountPoints;
 use crate::error::{BrokerError, DirectoryError};
 use crate::log::{LogDir, LogError};
 use crate::log_dirs::{OfflineDirectory, name_of};
@@ -42,7 +42,7 @@ pub(crate) async fn disks(
     options: &BrokerOptions,
     hang_timeout: Duration,
     failed: &[OfflineDirectory],
-) -> Result<Survey, BrokerError> {
+) -> Result<StartInspection, BrokerError> {
     let own = options.clone();
     let (mut survey, mounts) =
         tasks::blocking(BrokerError::Interrupted, move || Ok(data_directory(&own))).await?;
@@ -59,13 +59,13 @@ pub(crate) async fn disks(
         let own = options.clone();
         let mounts = mounts.clone();
         async move {
-            let faulty = |fault| SurveyedDirectory {
+            let faulty = |fault| InspectedDirectory {
                 path: path.clone(),
                 real_path: path.clone(),
-                contents: Contents::Unusable(fault),
+                contents: DirectoryKind::Unusable(fault),
             };
             if let Some(earlier) = failed.iter().find(|dir| dir.path == path) {
-                return Ok(faulty(Fault { cause: earlier.cause.clone(), may_pass: false }));
+                return Ok(faulty(LogDirFault { cause: earlier.cause.clone(), may_pass: false }));
             }
 
             let own_path = path.clone();
@@ -79,8 +79,8 @@ pub(crate) async fn disks(
 }
 
 /// Inspects the data directory, and leaves the log directories out. Waits for the disks.
-fn data_directory(options: &BrokerOptions) -> (Survey, Mounts) {
-    let mounts = options.data_dir.parent().map(Mounts::read).unwrap_or_default();
+fn data_directory(options: &BrokerOptions) -> (StartInspection, MountPoints) {
+    let mounts = options.data_dir.parent().map(MountPoints::read).unwrap_or_default();
     let default_dir = DefaultDirectory {
         path: options.data_dir.clone(),
         name: name_of(&options.data_dir),
@@ -88,7 +88,7 @@ fn data_directory(options: &BrokerOptions) -> (Survey, Mounts) {
         last_listed: mounts.names(),
     };
 
-    let survey = Survey {
+    let survey = StartInspection {
         broker_id: options.broker_id,
         cluster_id: options.cluster_id.clone(),
         runs_coordinator: options.local_coordinator.is_some(),
@@ -102,22 +102,26 @@ fn data_directory(options: &BrokerOptions) -> (Survey, Mounts) {
     (survey, mounts)
 }
 
-fn coordinator_directory(options: &BrokerOptions) -> Option<FoundFile> {
+fn coordinator_directory(options: &BrokerOptions) -> Option<ObservedFile> {
     let path = options.data_dir.with_file_name("coordinator");
-    Some(FoundFile::at(&path, &fs::metadata(&path).ok()?))
+    Some(ObservedFile::at(&path, &fs::metadata(&path).ok()?))
 }
 
 /// Inspects one log directory. `mounts` is given for a directory of `--log-dirs`. Waits for the disk.
 pub(super) fn directory(
     options: &BrokerOptions,
     path: PathBuf,
-    mounts: Option<&Mounts>,
-) -> Result<SurveyedDirectory, BrokerError> {
+    mounts: Option<&MountPoints>,
+) -> Result<InspectedDirectory, BrokerError> {
     let contents = contents(options, &path, mounts)?;
-    Ok(SurveyedDirectory { real_path: real_path(&path), path, contents })
+    Ok(InspectedDirectory { real_path: real_path(&path), path, contents })
 }
 
-fn contents(options: &BrokerOptions, path: &Path, mounts: Option<&Mounts>) -> Result<Contents, BrokerError> {
+fn contents(
+    options: &BrokerOptions,
+    path: &Path,
+    mounts: Option<&MountPoints>,
+) -> Result<DirectoryKind, BrokerError> {
     let files = IdentityFiles::new(path);
     let is_blank = LogDir::is_blank(&FsDisk, path);
     if let Some(mounts) = mounts {
@@ -125,10 +129,10 @@ fn contents(options: &BrokerOptions, path: &Path, mounts: Option<&Mounts>) -> Re
             return Err(DirectoryError::Unmounted(path.to_owned()).into());
         }
         if !files.file().exists() && path.join("meta.properties").exists() {
-            return Ok(Contents::Kafkas);
+            return Ok(DirectoryKind::Kafkas);
         }
         if ["broker/broker.json", "coordinator"].iter().any(|name| path.join(name).exists()) {
-            return Ok(Contents::DataDirectory);
+            return Ok(DirectoryKind::DataDirectory);
         }
     }
 
@@ -136,17 +140,17 @@ fn contents(options: &BrokerOptions, path: &Path, mounts: Option<&Mounts>) -> Re
     let exists = path.is_dir();
     let found = if exists { files.load()? } else { Default::default() };
     let odd_journal = match LogDir::odd_journal(&FsDisk, path, options.journal_dir.as_deref()) {
-        Err(LogError::JournalMissing { path, .. }) => return Ok(Contents::WithoutJournal(path)),
+        Err(LogError::JournalMissing { path, .. }) => return Ok(DirectoryKind::WithoutJournal(path)),
         Err(_) if !exists => None,
         odd => odd?,
     };
 
     let may_have_replicas = has_replicas(path);
-    Ok(Contents::Logs(Box::new(Parts {
+    Ok(DirectoryKind::Logs(Box::new(DirectoryMetadata {
         found,
         is_blank,
         may_have_replicas,
-        age: Age::read(path),
+        age: DirectoryAge::read(path),
         odd_journal,
     })))
 }
@@ -208,7 +212,7 @@ pub fn check_directory_paths(
                 name.clone()
             }
         };
-        locations.push(Location { path: name, real_path });
+        locations.push(DirectoryLocation { path: name, real_path });
     }
 
     let journal_dir = resolving_journal.map(|(path, receiver)| finish(path, receiver)).transpose()?;
@@ -232,7 +236,7 @@ pub async fn check_coordinator_directory(
     }
 
     let Ok(cluster_id @ Some(_)) = tasks::spawn_blocking(read_cluster_id).await else { return Ok(()) };
-    survey.registry = Some(SurveyedRegistry { cluster_id, is_lone: false, brokers: BTreeMap::new() });
+    survey.registry = Some(InspectedRegistry { cluster_id, is_lone: false, brokers: BTreeMap::new() });
     match decide(&survey) {
         Err(foreign @ BrokerError::OtherCluster { .. }) => Err(foreign),
         _ => Ok(()),
@@ -243,8 +247,8 @@ pub async fn check_coordinator_directory(
 pub(crate) async fn registry(
     options: &BrokerOptions,
     registry: &Registry,
-    survey: &Survey,
-) -> Result<SurveyedRegistry, BrokerError> {
+    survey: &StartInspection,
+) -> Result<InspectedRegistry, BrokerError> {
     let session = registry.session();
     // Sync first, because a lagging coordination server would look like an older registry.
     session.sync().await?;
@@ -275,7 +279,7 @@ pub(crate) async fn registry(
         }
         brokers.insert(
             id,
-            Remembered {
+            BrokerHistory {
                 incarnation,
                 registrations,
                 last_registration,
@@ -285,7 +289,7 @@ pub(crate) async fn registry(
             },
         );
     }
-    Ok(SurveyedRegistry { cluster_id, is_lone, brokers })
+    Ok(InspectedRegistry { cluster_id, is_lone, brokers })
 }
 
 async fn awaited_incarnations(registry: &Registry, id: BrokerId) -> Result<BTreeSet<String>, RegistryError> {

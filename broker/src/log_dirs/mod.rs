@@ -21,10 +21,10 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::config::BrokerConfig;
-use crate::log::{Backpressure, Log, LogDir};
+use crate::log::{AppendBackpressure, Log, LogDir};
 
 /// Identifies a replica on this broker by its topic id and partition.
-pub type PartitionKey = (TopicId, PartitionId);
+pub type ReplicaKey = (TopicId, PartitionId);
 
 /// How often a waiting task checks whether its disk hangs.
 const HANG_CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -32,7 +32,7 @@ const CROWDED_PAUSE: Duration = Duration::from_millis(1);
 
 /// An open log directory with its health and backpressure. Dereferences to the [`LogDir`] that holds its
 /// logs.
-pub struct Directory {
+pub struct OnlineDirectory {
     /// The directory's position among the open directories. The index is not stable across restarts.
     pub index: usize,
     /// The absolute path, by which tools and metrics name the directory.
@@ -42,12 +42,12 @@ pub struct Directory {
     /// How many of the directory's logs still have holes after the last attempt to repair them.
     pub(crate) corrupt_logs: AtomicUsize,
     space: Mutex<Option<DiskSpace>>,
-    backpressure: Backpressure,
+    backpressure: AppendBackpressure,
     /// The queue in which delayed Produce requests wait, in order. `queued_bytes` is their total size.
     queue: tokio::sync::Mutex<()>,
     queued_bytes: AtomicUsize,
     /// The logs whose recovery is deferred and that a request has asked for. They are recovered first.
-    requested_logs: Mutex<BTreeSet<PartitionKey>>,
+    requested_logs: Mutex<BTreeSet<ReplicaKey>>,
 }
 
 /// A configured log directory that could not be opened at startup.
@@ -60,14 +60,14 @@ pub struct OfflineDirectory {
 /// All configured log directories of a broker, open and offline.
 pub struct LogDirs {
     /// The open directories; never empty.
-    pub open: Vec<Arc<Directory>>,
+    pub open: Vec<Arc<OnlineDirectory>>,
     pub offline: Vec<OfflineDirectory>,
     /// Whether the broker has or had several log directories. If so, a directory that was in use during a run
     /// of the broker may still lack some replicas of that run.
     pub is_shared: bool,
 }
 
-impl Deref for Directory {
+impl Deref for OnlineDirectory {
     type Target = LogDir;
 
     fn deref(&self) -> &LogDir {
@@ -75,7 +75,7 @@ impl Deref for Directory {
     }
 }
 
-impl Directory {
+impl OnlineDirectory {
     pub fn state(&self) -> DiskState {
         self.health.borrow().state
     }
@@ -86,7 +86,7 @@ impl Directory {
         if self.isolation().is_enabled() { *self.space.lock() } else { disk_space(self.path()).ok() }
     }
 
-    /// Measures the file system's space for [`Directory::space`]. Blocks on the disk.
+    /// Measures the file system's space for [`OnlineDirectory::space`]. Blocks on the disk.
     pub(crate) fn measure_space(&self) {
         let space = disk_space(self.path()).ok();
         *self.space.lock() = space;
@@ -94,14 +94,14 @@ impl Directory {
 
     /// Moves a log to the front of the recovery queue, if its recovery is deferred in this directory. Never
     /// blocks on the disk.
-    pub(crate) fn request_recovery(&self, key: PartitionKey) {
+    pub(crate) fn request_recovery(&self, key: ReplicaKey) {
         if self.is_deferred(key.0, key.1) {
             self.requested_logs.lock().insert(key);
         }
     }
 
     /// Takes up to `count` of the logs whose recovery was requested, in order.
-    pub(crate) fn take_requested_logs(&self, count: usize) -> Vec<PartitionKey> {
+    pub(crate) fn take_requested_logs(&self, count: usize) -> Vec<ReplicaKey> {
         let mut requested = self.requested_logs.lock();
         std::iter::from_fn(|| requested.pop_first()).take(count).collect()
     }
@@ -156,7 +156,7 @@ impl Directory {
         }
 
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
-        let _queued = Queued { total: &self.queued_bytes, bytes };
+        let _queued = QueuedBytesGuard { total: &self.queued_bytes, bytes };
         loop {
             // A healthy disk that is merely saturated drains its queue, so its producers are only delayed,
             // never rejected.
@@ -173,12 +173,12 @@ impl Directory {
 }
 
 /// Subtracts a delayed request's bytes from its directory's `queued_bytes` on drop.
-struct Queued<'a> {
+struct QueuedBytesGuard<'a> {
     total: &'a AtomicUsize,
     bytes: usize,
 }
 
-impl Drop for Queued<'_> {
+impl Drop for QueuedBytesGuard<'_> {
     fn drop(&mut self) {
         self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
@@ -187,7 +187,7 @@ impl Drop for Queued<'_> {
 impl LogDirs {
     pub fn new(open: Vec<Arc<LogDir>>, offline: Vec<OfflineDirectory>, is_shared: bool) -> Self {
         assert!(!open.is_empty(), "a broker has a log directory");
-        let directory = |(index, logs): (usize, Arc<LogDir>)| Directory {
+        let directory = |(index, logs): (usize, Arc<LogDir>)| OnlineDirectory {
             index,
             name: name_of(logs.path()),
             health: watch::Sender::default(),
@@ -220,7 +220,7 @@ impl LogDirs {
         self.open.len() > 1
     }
 
-    pub fn of(&self, log: &Log) -> &Arc<Directory> {
+    pub fn of(&self, log: &Log) -> &Arc<OnlineDirectory> {
         self.open.iter().find(|dir| dir.owns(log)).expect("each log is in an open directory")
     }
 

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_storage::space::DiskSpace;
 
-use super::PartitionKey;
+use super::ReplicaKey;
 
 /// The most preferred directories that are remembered for replicas that don't exist yet.
 const PREFERENCES_MAX: usize = 100_000;
 
 /// A directory that may get a new replica.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Candidate {
+pub struct LogDirCandidate {
     pub is_sick: bool,
     pub is_cordoned: bool,
     pub space: Option<DiskSpace>,
@@ -24,27 +24,27 @@ pub struct Candidate {
 
 /// The log directory of each replica on this broker. Directories are identified by their index.
 #[derive(Debug, Default)]
-pub struct Placement {
-    homes: BTreeMap<PartitionKey, usize>,
+pub struct LogDirAssignments {
+    homes: BTreeMap<ReplicaKey, usize>,
     /// The number of replicas per directory. `topic_counts` has the number per directory and topic.
     counts: BTreeMap<usize, u64>,
     topic_counts: BTreeMap<(usize, TopicId), u64>,
     preferences: BTreeMap<(TopicName, PartitionId), usize>,
 }
 
-impl Placement {
-    pub fn home(&self, key: PartitionKey) -> Option<usize> {
+impl LogDirAssignments {
+    pub fn home(&self, key: ReplicaKey) -> Option<usize> {
         self.homes.get(&key).copied()
     }
 
-    pub fn insert(&mut self, key: PartitionKey, dir: usize) {
+    pub fn insert(&mut self, key: ReplicaKey, dir: usize) {
         self.remove(key);
         self.homes.insert(key, dir);
         *self.counts.entry(dir).or_default() += 1;
         *self.topic_counts.entry((dir, key.0)).or_default() += 1;
     }
 
-    pub fn remove(&mut self, key: PartitionKey) {
+    pub fn remove(&mut self, key: ReplicaKey) {
         let Some(dir) = self.homes.remove(&key) else { return };
         *self.counts.entry(dir).or_default() -= 1;
 
@@ -65,14 +65,14 @@ impl Placement {
 
     /// Assigns a directory to a replica that has none. A faulty, cordoned or nearly full directory is the
     /// last resort.
-    pub fn place(&mut self, key: PartitionKey, topic: &TopicName, candidates: &[Candidate]) {
+    pub fn place(&mut self, key: ReplicaKey, topic: &TopicName, candidates: &[LogDirCandidate]) {
         if self.homes.contains_key(&key) {
             return;
         }
 
         let preferred = self.preferences.remove(&(topic.clone(), key.1));
         let rank = |dir: &usize| {
-            let Candidate { is_sick, is_cordoned, space } = candidates[*dir];
+            let LogDirCandidate { is_sick, is_cordoned, space } = candidates[*dir];
             let is_nearly_full = space.is_some_and(|space| space.available < space.used / 9);
             let of_topic = self.topic_counts.get(&(*dir, key.0)).copied().unwrap_or(0);
             let replicas = self.counts.get(dir).copied().unwrap_or(0);
@@ -90,13 +90,13 @@ impl Placement {
 mod tests {
     use super::*;
 
-    fn free(available: u64) -> Candidate {
+    fn free(available: u64) -> LogDirCandidate {
         let space = DiskSpace { total: 1000, used: 1000 - available, available, device: 0 };
-        Candidate { space: Some(space), ..Candidate::default() }
+        LogDirCandidate { space: Some(space), ..LogDirCandidate::default() }
     }
 
-    fn counts(topics: u8, partitions: i32, candidates: [Candidate; 3]) -> [u64; 3] {
-        let mut placement = Placement::default();
+    fn counts(topics: u8, partitions: i32, candidates: [LogDirCandidate; 3]) -> [u64; 3] {
+        let mut placement = LogDirAssignments::default();
         for topic in 0..topics {
             for partition in 0..partitions {
                 let key = (TopicId::from_bytes([topic; 16]), PartitionId::new(partition));
@@ -114,8 +114,8 @@ mod tests {
 
     #[test]
     fn an_unfit_directory_is_the_last_resort() {
-        let sick = Candidate { is_sick: true, ..free(900) };
-        let cordoned = Candidate { is_cordoned: true, ..free(900) };
+        let sick = LogDirCandidate { is_sick: true, ..free(900) };
+        let cordoned = LogDirCandidate { is_cordoned: true, ..free(900) };
         assert_eq!(counts(1, 4, [free(90), cordoned, free(200)]), [0, 0, 4]);
         assert_eq!(counts(1, 4, [sick, cordoned, sick]), [0, 4, 0]);
     }

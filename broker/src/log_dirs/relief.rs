@@ -13,7 +13,7 @@ use loggos_planner::Disk;
 const NEGLIGIBLE_DIVISOR: u64 = 100;
 
 /// The space and the movable replicas of a readable log directory.
-pub(crate) struct Usage<K> {
+pub(crate) struct LogDirUsage<K> {
     pub index: usize,
     /// The directory's file system. Directories on the same file system have the same figures, so no replica
     /// moves between them.
@@ -24,7 +24,7 @@ pub(crate) struct Usage<K> {
 }
 
 /// The replica to move next, and the index of its target directory.
-pub(crate) fn next_move<K: Copy>(dirs: &[Usage<K>]) -> Option<(K, usize)> {
+pub(crate) fn next_move<K: Copy>(dirs: &[LogDirUsage<K>]) -> Option<(K, usize)> {
     let mut sources = Vec::from_iter(dirs.iter().filter(|dir| dir.needs_relief()));
     sources.sort_by_key(|dir| dir.disk.available_bytes);
     sources.into_iter().find_map(|source| move_off(source, dirs))
@@ -32,7 +32,7 @@ pub(crate) fn next_move<K: Copy>(dirs: &[Usage<K>]) -> Option<(K, usize)> {
 
 /// Chooses a replica to move off `source`, among those that fit elsewhere: the smallest that frees enough
 /// space, or else the largest.
-fn move_off<K: Copy>(source: &Usage<K>, dirs: &[Usage<K>]) -> Option<(K, usize)> {
+fn move_off<K: Copy>(source: &LogDirUsage<K>, dirs: &[LogDirUsage<K>]) -> Option<(K, usize)> {
     let mut replicas = source.replicas.clone();
     replicas.retain(|(_, bytes)| *bytes > 0);
     replicas.sort_by_key(|(_, bytes)| Reverse(*bytes));
@@ -45,7 +45,7 @@ fn move_off<K: Copy>(source: &Usage<K>, dirs: &[Usage<K>]) -> Option<(K, usize)>
     })
 }
 
-impl<K> Usage<K> {
+impl<K> LogDirUsage<K> {
     fn needs_relief(&self) -> bool {
         let log_bytes: u64 = self.replicas.iter().map(|(_, bytes)| bytes).sum();
         self.disk.is_nearly_full() && log_bytes >= self.disk.total_bytes / NEGLIGIBLE_DIVISOR
@@ -71,10 +71,10 @@ mod tests {
 
     use super::*;
 
-    fn dir(index: usize, may_receive: bool, sizes: &[u64]) -> Usage<(usize, usize)> {
+    fn dir(index: usize, may_receive: bool, sizes: &[u64]) -> LogDirUsage<(usize, usize)> {
         let disk = Disk { total_bytes: 1000, available_bytes: 1000 - sizes.iter().sum::<u64>() };
         let replicas = sizes.iter().enumerate().map(|(at, bytes)| ((index, at), *bytes)).collect();
-        Usage { index, disk, may_receive, replicas }
+        LogDirUsage { index, disk, may_receive, replicas }
     }
 
     #[test]

@@ -17,9 +17,9 @@ use loggos_registry::Registry;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::timeout;
 
-use crate::controller::{Admin, AdminError, Placement, TopicSpec};
+use crate::controller::{Admin, AdminError, TopicPlacement, TopicSpec};
 use crate::metadata::Metadata;
-use crate::partition::{Partition, Table};
+use crate::partition::{Partition, ReplicaManager};
 
 pub(crate) use crate::group::offsets_topic::{ID, NAME, PARTITION, TOPIC, listed, listed_by_id, placeholder};
 
@@ -31,7 +31,7 @@ pub(crate) struct OffsetsTopic {
     registry: Registry,
     metadata: Metadata,
     admin: Admin,
-    table: Arc<Table>,
+    table: Arc<ReplicaManager>,
     creating: Mutex<()>,
     has_reader: Notify,
     /// How many requests have asked for the topic to catch up. `completed` is how many of them have been
@@ -41,7 +41,12 @@ pub(crate) struct OffsetsTopic {
 }
 
 impl OffsetsTopic {
-    pub(crate) fn new(registry: Registry, metadata: Metadata, admin: Admin, table: Arc<Table>) -> Self {
+    pub(crate) fn new(
+        registry: Registry,
+        metadata: Metadata,
+        admin: Admin,
+        table: Arc<ReplicaManager>,
+    ) -> Self {
         let (creating, has_reader, requested) = Default::default();
         Self {
             registry,
@@ -91,7 +96,7 @@ impl OffsetsTopic {
         let _creating = self.creating.lock().await;
         let Some(shown) = placeholder(&self.metadata.view()) else { return Ok(()) };
 
-        let placement = Placement::Automatic { partitions: 1, factor: -1 };
+        let placement = TopicPlacement::Automatic { partitions: 1, factor: -1 };
         let spec =
             TopicSpec { name: NAME.clone(), placement, configs: shown.configs.clone(), is_internal: true };
         let mut checked = self.admin.check_topic(&spec).await?;

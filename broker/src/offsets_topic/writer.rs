@@ -12,7 +12,7 @@ use loggos_registry::{RegistryError, clock};
 use tokio::time::{Instant, sleep};
 
 use super::{DEADLINE, OffsetsTopic, TOPIC};
-use crate::group::offsets_topic::{Changes, Written};
+use crate::group::offsets_topic::{OffsetsTopicContents, OffsetsTopicFeed};
 use crate::log::{Log, LogError};
 use crate::partition::{Acks, Partition};
 use crate::tasks;
@@ -81,7 +81,8 @@ impl OffsetsTopic {
         let log = Arc::clone(partition.log());
         let log_start = partition.log().log_start();
         let written = tasks::spawn_blocking(move || replay(&log)).await.map_err(std::io::Error::other)??;
-        let mut changes = Changes::start(self.registry.clone(), self.metadata.view(), written).await?;
+        let mut changes =
+            OffsetsTopicFeed::start(self.registry.clone(), self.metadata.view(), written).await?;
 
         let mut read_at = Instant::now();
         while read_at.elapsed() < IDLE_TIMEOUT && partition.log().log_start() == log_start {
@@ -131,8 +132,8 @@ async fn append(partition: &Partition, records: &[(Vec<u8>, Option<Vec<u8>>)]) -
 }
 
 /// Reads the whole log, to learn which records are already written. Blocks on the disk.
-fn replay(log: &Log) -> Result<Written, WriteError> {
-    let mut written = Written::default();
+fn replay(log: &Log) -> Result<OffsetsTopicContents, WriteError> {
+    let mut written = OffsetsTopicContents::default();
     let mut next = log.log_start();
     let end = log.log_end();
     while let Some(mut slice) = log.read(next, end, (READ_BYTES, true))? {

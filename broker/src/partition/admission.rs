@@ -1,9 +1,9 @@
 //! Transaction verification (KIP-890), for the batch that opens a transaction in a partition. Pure.
 //!
 //! A batch that arrived after its transaction's marker would open a hanging transaction, so the leader
-//! verifies the batch with the transaction coordinator. A [`Guard`] shows whether the coordinator's response
-//! is still valid on arrival. Meanwhile the producer's batches are parked in order, and other producers
-//! continue.
+//! verifies the batch with the transaction coordinator. A [`VerificationGuard`] shows whether the
+//! coordinator's response is still valid on arrival. Meanwhile the producer's batches are parked in order,
+//! and other producers continue.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -19,13 +19,13 @@ const PARKED_MAX: usize = 64;
 
 /// The state of a partition just before a verification request, to detect that the response is outdated.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Guard {
+pub struct VerificationGuard {
     leader_epoch: LeaderEpoch,
     log_end: Offset,
     since: Moment,
 }
 
-impl Guard {
+impl VerificationGuard {
     /// A guard for a verification request that is sent `now`.
     pub const fn new(leader_epoch: LeaderEpoch, log_end: Offset, now: Moment) -> Self {
         Self { leader_epoch, log_end, since: now }
@@ -44,14 +44,14 @@ impl Guard {
 }
 
 /// The batches that wait for a verification, per producer.
-pub(super) struct Parked<T>(BTreeMap<ProducerId, VecDeque<T>>);
+pub(super) struct ParkedBatches<T>(BTreeMap<ProducerId, VecDeque<T>>);
 
-impl<T> Parked<T> {
+impl<T> ParkedBatches<T> {
     pub const fn new() -> Self {
         Self(BTreeMap::new())
     }
 
-    /// Makes the producer's later batches wait, until [`Parked::next`] finds none.
+    /// Makes the producer's later batches wait, until [`ParkedBatches::next`] finds none.
     pub fn block(&mut self, producer: ProducerId) {
         self.0.entry(producer).or_default();
     }

@@ -14,8 +14,8 @@ use loggos_protocol::kafka::produce_in_place::{Target, Topic};
 use loggos_registry::clock;
 use tokio::sync::{mpsc, oneshot};
 
-use super::fencing::Fencing;
-use super::replication::Role;
+use super::fencing::LeaderFencing;
+use super::replication::ReplicaRole;
 use super::{Acks, FetchOrigin, Partition, ProducerOrder, RETRY_BATCH, ReadRequest, TransactionalBatch};
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::log::{LogDir, LogDirOptions, MarkerSource};
@@ -41,7 +41,7 @@ impl Leader {
         let config = Arc::new(TopicConfig::new(&BTreeMap::new(), &BrokerConfig::default()));
         let logs = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
         let log = dir.create(&logs, &config).unwrap().remove(0);
-        let fencing = Arc::new(Fencing::default());
+        let fencing = Arc::new(LeaderFencing::default());
         fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
         let (requests, received) = mpsc::channel(8);
         let leader = Self {
@@ -58,7 +58,7 @@ impl Leader {
 
     fn elect(&self, epoch: i32) {
         let leader_epoch = LeaderEpoch::new(epoch);
-        self.partition.set_role(Role {
+        self.partition.set_role(ReplicaRole {
             leader: ME,
             leader_epoch,
             elr: Default::default(),
@@ -183,7 +183,7 @@ async fn a_leader_that_nothing_confirms_lets_no_consumer_wait_for_an_open_transa
     partition.replica.progress.change(|replication| replication.flushed(Offset::new(1)));
     let both = [ME, BrokerId::new(2)];
     let role = partition.replica.role();
-    partition.set_role(Role { isr: both.into(), replicas: both.into(), version: 2, ..role });
+    partition.set_role(ReplicaRole { isr: both.into(), replicas: both.into(), version: 2, ..role });
     assert_eq!(partition.high_watermark(), Offset::new(1));
 
     let request = ReadRequest {

@@ -21,14 +21,14 @@ const QUICK_BYTES: usize = 2 << 20;
 /// Validating uncompressed bytes is about this many times faster than validating compressed bytes.
 const PLAIN_SPEEDUP: usize = 8;
 /// The assumed compression ratio, which few batches exceed. So the network thread seldom begins a validation
-/// that must be abandoned for exceeding the [`QuickAllowance`].
+/// that must be abandoned for exceeding the [`InlineValidationBudget`].
 const EXPECTED_RATIO: usize = 8;
 
 const NO_KEY: &str = "Compacted topic cannot accept message without key";
 
 /// Why a produced batch is rejected, as the Produce response reports it.
 #[derive(Clone, Debug)]
-pub(crate) struct Rejection {
+pub(crate) struct BatchRejection {
     pub code: ErrorCode,
     pub message: Option<String>,
     /// The first invalid records, in order, so that a client can resend the others (KIP-467).
@@ -37,7 +37,7 @@ pub(crate) struct Rejection {
     pub remedy: Option<&'static str>,
 }
 
-impl Rejection {
+impl BatchRejection {
     pub fn new(code: ErrorCode, message: impl ToString) -> Self {
         Self { message: Some(message.to_string()), ..code.into() }
     }
@@ -58,13 +58,13 @@ impl Rejection {
     }
 }
 
-impl From<ErrorCode> for Rejection {
+impl From<ErrorCode> for BatchRejection {
     fn from(code: ErrorCode) -> Self {
         Self { code, message: None, records: Vec::new(), remedy: None }
     }
 }
 
-impl From<BatchError> for Rejection {
+impl From<BatchError> for BatchRejection {
     fn from(error: BatchError) -> Self {
         let code = match error {
             BatchError::Crc { .. } | BatchError::Cut { .. } | BatchError::Length { .. } => {
@@ -109,39 +109,39 @@ impl InvalidRecords<'_> {
     }
 
     /// Returns `None` if no record is invalid. As in Kafka, an invalid timestamp decides the error code.
-    fn into_rejection(self) -> Option<Rejection> {
+    fn into_rejection(self) -> Option<BatchRejection> {
         let Self { named, count, has_invalid_time, .. } = self;
         let index = named.first()?.batch_index;
 
         let rejection = if has_invalid_time {
             let message = "One or more records have been rejected due to invalid timestamp";
-            Rejection::new(ErrorCode::INVALID_TIMESTAMP, message)
+            BatchRejection::new(ErrorCode::INVALID_TIMESTAMP, message)
         } else {
             let message = format!("{NO_KEY} (record {index} of the batch; {count} invalid in total)");
-            Rejection {
+            BatchRejection {
                 remedy: Some("give each record a key"),
-                ..Rejection::new(ErrorCode::INVALID_RECORD, message)
+                ..BatchRejection::new(ErrorCode::INVALID_RECORD, message)
             }
         };
-        Some(Rejection { records: named, ..rejection })
+        Some(BatchRejection { records: named, ..rejection })
     }
 }
 
 /// How much of a request may still be validated on the network thread, in decompressed bytes. Such
 /// validations are too short to delay other connections, and a switch of threads would add much to their
 /// cost.
-pub(crate) struct QuickAllowance {
+pub(crate) struct InlineValidationBudget {
     left: usize,
     decompressed: usize,
 }
 
-impl Default for QuickAllowance {
+impl Default for InlineValidationBudget {
     fn default() -> Self {
         Self { left: QUICK_BYTES, decompressed: 0 }
     }
 }
 
-impl QuickAllowance {
+impl InlineValidationBudget {
     /// Whether a pipeline of requests like this one would occupy the network thread for too long.
     pub const fn has_decompressed_much(&self) -> bool {
         self.decompressed > QUICK_BYTES / 4
@@ -149,7 +149,7 @@ impl QuickAllowance {
 }
 
 /// A validated batch, or the reason for its rejection.
-pub(crate) type Checked = Result<Batch, Rejection>;
+pub(crate) type BatchValidation = Result<Batch, BatchRejection>;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct AppendPolicy {
@@ -182,7 +182,7 @@ impl AppendPolicy {
 
     /// Validates a batch and its records, except for their schemas, and converts the batch to the topic's
     /// compression codec.
-    pub fn check(&self, bytes: &Bytes, now: Timestamp) -> Checked {
+    pub fn check(&self, bytes: &Bytes, now: Timestamp) -> BatchValidation {
         let batch = self.check_header(bytes)?;
         if self.is_copy {
             return Ok(with_greatest_time(batch));
@@ -197,8 +197,8 @@ impl AppendPolicy {
         &self,
         bytes: &Bytes,
         now: Timestamp,
-        allowance: &mut QuickAllowance,
-    ) -> Option<Checked> {
+        allowance: &mut InlineValidationBudget,
+    ) -> Option<BatchValidation> {
         let Ok(header) = BatchHeader::decode(bytes) else { return Some(self.check(bytes, now)) };
         let is_compressed = header.compression() != Ok(Compression::None);
         let completes_copy = self.is_copy && is_compressed && !header.has_max_timestamp();
@@ -255,9 +255,9 @@ impl AppendPolicy {
         self.compression.is_some_and(|target| header.compression() != Ok(target.codec))
     }
 
-    fn check_header(&self, bytes: &Bytes) -> Checked {
+    fn check_header(&self, bytes: &Bytes) -> BatchValidation {
         if self.is_offsets_topic {
-            return Err(Rejection::of_offsets_topic());
+            return Err(BatchRejection::of_offsets_topic());
         }
 
         let limits = Limits::produced(self.max_bytes).with_offsets_given(self.is_copy);
@@ -272,7 +272,7 @@ impl AppendPolicy {
         batch: Batch,
         now: Timestamp,
         limit: usize,
-    ) -> Result<(Checked, usize), BatchError> {
+    ) -> Result<(BatchValidation, usize), BatchError> {
         let rules = RecordRules {
             needs_keys: self.needs_keys,
             times: self.times(now),
@@ -348,7 +348,7 @@ mod tests {
             let bytes = batch(compression, bytes, 15).to_bytes();
             assert!(outcome(policy, &bytes).is_ok());
 
-            let mut allowance = QuickAllowance::default();
+            let mut allowance = InlineValidationBudget::default();
             std::iter::from_fn(|| policy.check_quickly(&bytes, NOW, &mut allowance)).count()
         };
         assert_eq!(quick_checks(plain(), Compression::None, 1_000_000), 16);
@@ -413,7 +413,8 @@ mod tests {
             let key = has_key.then_some(&b"k"[..]);
             builder.push(&RecordView { timestamp: Timestamp::new(time), key, ..RecordView::default() });
         }
-        let indexes = |rejection: &Rejection| rejection.records.iter().map(|one| one.batch_index).collect();
+        let indexes =
+            |rejection: &BatchRejection| rejection.records.iter().map(|one| one.batch_index).collect();
         strict()
             .check(&builder.build().to_bytes(), NOW)
             .map(drop)

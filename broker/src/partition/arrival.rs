@@ -5,12 +5,17 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_registry::clock;
 
-use super::pipelining::{Header, Pipeline, is_report};
-use super::{FetchOrigin, ReadRequest, Table};
+use super::pipelining::{LeaderPipeline, PipelineHeader, is_report};
+use super::{FetchOrigin, ReadRequest, ReplicaManager};
 
 /// Records a fetch as evidence that `follower` still follows this broker. Returns the request's number on its
 /// connection.
-pub fn note_request(table: &Table, pipeline: &mut Pipeline, follower: BrokerId, header: Header) -> u64 {
+pub fn note_request(
+    table: &ReplicaManager,
+    pipeline: &mut LeaderPipeline,
+    follower: BrokerId,
+    header: PipelineHeader,
+) -> u64 {
     let number = pipeline.arrive(header);
     if let Some(at) = pipeline.followed_at(header) {
         table.fencing().follower_confirmed(follower, at);
@@ -20,7 +25,7 @@ pub fn note_request(table: &Table, pipeline: &mut Pipeline, follower: BrokerId, 
 }
 
 /// Applies the flushed offsets that a fetch reports at once, since produces wait for them.
-pub fn apply_reports(table: &Table, request: &FetchRequest, origin: FetchOrigin) {
+pub fn apply_reports(table: &ReplicaManager, request: &FetchRequest, origin: FetchOrigin) {
     for topic in &request.topics {
         for entry in topic.partitions.iter().filter(|entry| is_report(entry)) {
             let topic = TopicId::new(topic.topic_id);

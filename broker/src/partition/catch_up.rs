@@ -8,7 +8,7 @@ const STEPS_PER_VERDICT: u32 = 16;
 
 /// How far a follower lags at one moment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Position {
+pub(super) struct CatchUpPosition {
     pub log_end: Offset,
     /// The leader's high watermark.
     pub high_watermark: Offset,
@@ -20,7 +20,7 @@ pub(super) enum CatchUp {
     Streaming,
     /// The replica lags. Its speed is measured from `since`, including steps without a pause, because
     /// intermittent load would otherwise postpone the decision forever.
-    Behind { since: Position, steps: u32, is_yielding: bool },
+    Behind { since: CatchUpPosition, steps: u32, is_yielding: bool },
     /// The replica was not twice as fast as the partition's producers, and so fetches without pauses until
     /// caught up.
     Outpaced,
@@ -32,8 +32,8 @@ impl CatchUp {
     }
 
     /// The state after an append.
-    pub fn after(self, now: Position, should_yield: impl FnOnce() -> bool) -> Self {
-        let gains = |since: Position| {
+    pub fn after(self, now: CatchUpPosition, should_yield: impl FnOnce() -> bool) -> Self {
+        let gains = |since: CatchUpPosition| {
             (now.log_end.raw() - since.log_end.raw()) / 2
                 >= now.high_watermark.raw().saturating_sub(since.high_watermark.raw())
         };
@@ -56,7 +56,7 @@ mod tests {
     /// Simulates a catch-up on a partition that grows by `produced` in each step. Returns whether the replica
     /// was outpaced.
     fn catch_up(produced: i64, is_busy: fn(u32) -> bool) -> bool {
-        let mut now = Position { log_end: Offset::ZERO, high_watermark: Offset::new(10_000) };
+        let mut now = CatchUpPosition { log_end: Offset::ZERO, high_watermark: Offset::new(10_000) };
         let mut state = CatchUp::default();
         let mut was_outpaced = false;
         let has_caught_up = (0..20_000).any(|step| {

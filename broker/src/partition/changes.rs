@@ -1,7 +1,7 @@
 //! Tracks which partitions a new metadata view changes, so that unchanged partitions cost nothing.
 //!
-//! `table` compares two views with `changed_topics`, and passes the result to the [`Subscription`]s of
-//! `follower` and `isr`.
+//! `table` compares two views with `changed_topics`, and passes the result to the [`PartitionSubscription`]s
+//! of `follower` and `isr`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -10,13 +10,13 @@ use loggos_protocol::ids::{PartitionId, TopicId};
 use parking_lot::Mutex;
 
 use super::Partition;
-use crate::metadata::{PartitionView, TopicView, View};
+use crate::metadata::{ClusterView, PartitionView, TopicView};
 
 /// Replicas of this broker, by topic id and partition.
-pub type PartitionSet = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
+pub type ReplicaMap = BTreeMap<(TopicId, PartitionId), Arc<Partition>>;
 
 /// Adds partitions to a set, replacing any earlier replica of the same partition.
-pub(super) fn add(set: &mut PartitionSet, partitions: impl IntoIterator<Item = Arc<Partition>>) {
+pub(super) fn add(set: &mut ReplicaMap, partitions: impl IntoIterator<Item = Arc<Partition>>) {
     set.extend(partitions.into_iter().map(|partition| ((partition.topic_id(), partition.id()), partition)));
 }
 
@@ -33,7 +33,7 @@ impl<'a> ChangedTopic<'a> {
 }
 
 /// The topics and partitions of `view` that are missing or different in `other`.
-pub(super) fn changed_topics<'a>(other: &'a View, view: &'a View) -> Vec<ChangedTopic<'a>> {
+pub(super) fn changed_topics<'a>(other: &'a ClusterView, view: &'a ClusterView) -> Vec<ChangedTopic<'a>> {
     let changed = view.topic_changes(other).filter_map(|change| match (change.before, change.after?) {
         (Some(known), topic) if has_same_settings(known, topic) => {
             Some(ChangedTopic { topic, partitions: topic.partitions_unlike(known) })
@@ -51,31 +51,31 @@ fn has_same_settings(known: &TopicView, topic: &TopicView) -> bool {
 }
 
 /// Collects the partitions that are created, changed or closed while the subscription exists.
-pub struct Subscription(Arc<Mutex<PartitionSet>>);
+pub struct PartitionSubscription(Arc<Mutex<ReplicaMap>>);
 
-impl Subscription {
+impl PartitionSubscription {
     /// Takes the partitions that changed since the last call.
-    pub fn take(&self) -> PartitionSet {
+    pub fn take(&self) -> ReplicaMap {
         std::mem::take(&mut self.0.lock())
     }
 }
 
 /// The subscriptions to changes of this broker's partitions.
 #[derive(Default)]
-pub(super) struct Subscribers(Mutex<Vec<Weak<Mutex<PartitionSet>>>>);
+pub(super) struct PartitionSubscribers(Mutex<Vec<Weak<Mutex<ReplicaMap>>>>);
 
-impl Subscribers {
+impl PartitionSubscribers {
     /// A subscription that starts with `all`, without missing a concurrent change.
-    pub fn subscribe(&self, all: impl FnOnce() -> PartitionSet) -> Subscription {
+    pub fn subscribe(&self, all: impl FnOnce() -> ReplicaMap) -> PartitionSubscription {
         let mut subscribers = self.0.lock();
         let set = Arc::new(Mutex::new(all()));
         subscribers.retain(|set| set.strong_count() > 0);
         subscribers.push(Arc::downgrade(&set));
-        Subscription(set)
+        PartitionSubscription(set)
     }
 
     pub fn publish(&self, changed: &[Arc<Partition>]) {
-        let changed: PartitionSet = changed.iter().map(|one| (one.key(), Arc::clone(one))).collect();
+        let changed: ReplicaMap = changed.iter().map(|one| (one.key(), Arc::clone(one))).collect();
         for set in self.0.lock().iter().filter_map(Weak::upgrade) {
             let mut set = set.lock();
             // Merge only into a small set: a merge visits both sets, while an insertion costs one search per

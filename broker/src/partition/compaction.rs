@@ -13,8 +13,8 @@ use loggos_registry::clock;
 use parking_lot::Mutex;
 
 use super::remote_log::RemoteLog;
-use super::replica::Replica;
-use super::replication::Fetched;
+use super::replica::LocalReplica;
+use super::replication::FollowerPosition;
 use crate::log::{CleanerResources, CleaningBounds, Log, LogError};
 use crate::planted::Bug;
 
@@ -32,29 +32,29 @@ const CLEANING: &str = "cleaning";
 #[derive(Default)]
 struct CleanerState {
     activity: Option<&'static str>,
-    failure: Option<Failure>,
+    failure: Option<CleaningFailure>,
     /// The followers that have copied their whole log from this leader, with the leader epoch of their last
     /// fetch.
     first_copies: BTreeMap<BrokerId, (BrokerEpoch, LeaderEpoch)>,
 }
 
 /// The last failed compaction pass, and the backoff that follows it.
-struct Failure {
+struct CleaningFailure {
     reason: String,
     at: Instant,
     pause: Duration,
 }
 
 /// Runs the compaction passes of one replica.
-pub struct Cleaner {
+pub struct ReplicaCleaner {
     log: Arc<Log>,
-    replica: Arc<Replica>,
+    replica: Arc<LocalReplica>,
     remote: Arc<RemoteLog>,
     state: Mutex<CleanerState>,
 }
 
-impl Cleaner {
-    pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>) -> Self {
+impl ReplicaCleaner {
+    pub(super) fn new(replica: Arc<LocalReplica>, remote: Arc<RemoteLog>) -> Self {
         Self { log: Arc::clone(&replica.log), replica, remote, state: Mutex::default() }
     }
 
@@ -79,7 +79,7 @@ impl Cleaner {
     /// removed. The follower would keep a deleted key or an open transaction forever, and so must empty its
     /// log and fetch the leader's log again. Nothing is lost, because this leader has every committed record
     /// that still counts.
-    pub(super) fn must_copy_anew(&self, by: Fetched, start: Offset) -> bool {
+    pub(super) fn must_copy_anew(&self, by: FollowerPosition, start: Offset) -> bool {
         if !self.log.compaction().has_removed_from(by.end) || Bug::ContinuesAcrossRemovals.is_planted() {
             return false;
         }
@@ -196,7 +196,7 @@ impl Cleaner {
         let mut cleaner = self.state.lock();
         let pause = cleaner.failure.as_ref().map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
         tracing::error!(topic = %self.log.id().topic, partition = %self.log.id().partition, error = reason, pause_s = pause.as_secs(), "can't compact a log; retrying after a pause");
-        cleaner.failure = Some(Failure { reason, at: Instant::now(), pause });
+        cleaner.failure = Some(CleaningFailure { reason, at: Instant::now(), pause });
     }
 
     /// Whether the cleaner is at work, and when its last completed pass began.

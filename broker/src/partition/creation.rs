@@ -6,7 +6,7 @@ use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 
 use crate::config::TopicConfig;
 use crate::log::{Log, LogDir, LogError, Stray};
-use crate::log_dirs::PartitionKey;
+use crate::log_dirs::ReplicaKey;
 
 /// The most logs that one journal write creates.
 const CREATED_AT_ONCE: usize = 1000;
@@ -68,7 +68,7 @@ pub(super) fn open_or_create(
 /// The stray logs that may be adopted as the missing replica. Never waits for the disk.
 pub(super) fn adoptable_strays(
     dir: &LogDir,
-    (topic_id, partition): PartitionKey,
+    (topic_id, partition): ReplicaKey,
     may_lead: bool,
 ) -> Vec<Stray> {
     let mut strays = dir.strays_of(topic_id, partition);

@@ -4,7 +4,7 @@
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 /// The offsets and epochs of a log, known without reading it.
-pub trait Ends {
+pub trait LogBounds {
     /// The first offset that can be read.
     fn start(&self) -> Offset;
     /// The offset that the next record gets.
@@ -23,7 +23,7 @@ pub struct FetchOffset {
 
 /// The result of comparing a fetch's offset and last epoch with the leader's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum EpochValidation {
     /// The follower's log matches the leader's up to the fetch offset.
     Serve,
     /// The logs diverge.
@@ -41,18 +41,20 @@ pub enum Verdict {
 /// removed tombstones or markers. A follower of an earlier version truncates to its log start instead.
 pub const COPY_ANEW: Offset = Offset::new(-1);
 
-pub fn validate(requested: FetchOffset, log: &impl Ends) -> Verdict {
+pub fn validate(requested: FetchOffset, log: &impl LogBounds) -> EpochValidation {
     if requested.last_epoch != LeaderEpoch::NONE {
-        let Some((epoch, end)) = log.epoch_end(requested.last_epoch) else { return Verdict::OutOfRange };
+        let Some((epoch, end)) = log.epoch_end(requested.last_epoch) else {
+            return EpochValidation::OutOfRange;
+        };
         if epoch < requested.last_epoch || end < requested.offset {
-            return Verdict::Diverging { epoch, end };
+            return EpochValidation::Diverging { epoch, end };
         }
     }
 
     if requested.offset < log.start() || requested.offset > log.end() {
-        Verdict::OutOfRange
+        EpochValidation::OutOfRange
     } else {
-        Verdict::Serve
+        EpochValidation::Serve
     }
 }
 
@@ -78,9 +80,9 @@ pub enum FollowerAction {
 /// elected leader has every committed record, so no truncated record was committed.
 pub fn follower_action(
     requested: FetchOffset,
-    verdict: Verdict,
+    verdict: EpochValidation,
     leader_start: Offset,
-    log: &impl Ends,
+    log: &impl LogBounds,
     latest: LeaderEpoch,
 ) -> FollowerAction {
     if requested.offset != log.end() || requested.last_epoch != latest {
@@ -88,11 +90,11 @@ pub fn follower_action(
     }
 
     match verdict {
-        Verdict::Serve => FollowerAction::Append,
+        EpochValidation::Serve => FollowerAction::Append,
         // Offsets before the follower's log start are never filled again.
-        Verdict::OutOfRange => FollowerAction::RestartAt(leader_start.max(log.start())),
-        Verdict::Diverging { end: COPY_ANEW, .. } => FollowerAction::CopyAnew,
-        Verdict::Diverging { epoch, end } => {
+        EpochValidation::OutOfRange => FollowerAction::RestartAt(leader_start.max(log.start())),
+        EpochValidation::Diverging { end: COPY_ANEW, .. } => FollowerAction::CopyAnew,
+        EpochValidation::Diverging { epoch, end } => {
             // In the follower's log, that epoch or the preceding epoch may end earlier than in the leader's.
             let ours = log.epoch_end(epoch).map_or(log.start(), |(_, ours)| ours);
             FollowerAction::TruncateTo(ours.min(end).max(log.start()))
@@ -106,7 +108,7 @@ mod tests {
 
     struct Known(i64, Vec<(i32, i64)>, i64);
 
-    impl Ends for Known {
+    impl LogBounds for Known {
         fn start(&self) -> Offset {
             Offset::new(self.0)
         }
@@ -128,23 +130,23 @@ mod tests {
     #[test]
     fn logs_are_compared_by_the_largest_epoch_that_both_may_know() {
         let leader = Known(5, vec![(1, 5), (3, 10), (4, 25)], 40);
-        assert_eq!(validate(requested(12, 3), &leader), Verdict::Serve);
-        assert_eq!(validate(requested(40, 4), &leader), Verdict::Serve);
+        assert_eq!(validate(requested(12, 3), &leader), EpochValidation::Serve);
+        assert_eq!(validate(requested(40, 4), &leader), EpochValidation::Serve);
         let diverging =
-            |epoch, end| Verdict::Diverging { epoch: LeaderEpoch::new(epoch), end: Offset::new(end) };
+            |epoch, end| EpochValidation::Diverging { epoch: LeaderEpoch::new(epoch), end: Offset::new(end) };
         assert_eq!(validate(requested(12, 2), &leader), diverging(1, 10));
         assert_eq!(validate(requested(26, 3), &leader), diverging(3, 25));
         assert_eq!(validate(requested(41, 4), &leader), diverging(4, 40));
-        assert_eq!(validate(requested(12, 0), &leader), Verdict::OutOfRange);
-        assert_eq!(validate(requested(4, -1), &leader), Verdict::OutOfRange);
-        assert_eq!(validate(requested(41, -1), &leader), Verdict::OutOfRange);
+        assert_eq!(validate(requested(12, 0), &leader), EpochValidation::OutOfRange);
+        assert_eq!(validate(requested(4, -1), &leader), EpochValidation::OutOfRange);
+        assert_eq!(validate(requested(41, -1), &leader), EpochValidation::OutOfRange);
     }
 
     #[test]
     fn a_follower_truncates_to_the_lower_end_of_the_common_epoch() {
         let ours = Known(0, vec![(1, 0), (2, 8)], 12);
         let diverging =
-            |epoch, end| Verdict::Diverging { epoch: LeaderEpoch::new(epoch), end: Offset::new(end) };
+            |epoch, end| EpochValidation::Diverging { epoch: LeaderEpoch::new(epoch), end: Offset::new(end) };
         let does = |requested, verdict, start| {
             follower_action(requested, verdict, Offset::new(start), &ours, LeaderEpoch::new(2))
         };
@@ -156,10 +158,10 @@ mod tests {
             FollowerAction::TruncateTo(Offset::ZERO),
             "nothing in common"
         );
-        assert_eq!(truncation(Verdict::Serve), FollowerAction::Append);
+        assert_eq!(truncation(EpochValidation::Serve), FollowerAction::Append);
         assert_eq!(truncation(diverging(2, -1)), FollowerAction::CopyAnew);
         assert_eq!(
-            does(requested(12, 2), Verdict::OutOfRange, 20),
+            does(requested(12, 2), EpochValidation::OutOfRange, 20),
             FollowerAction::RestartAt(Offset::new(20))
         );
         assert_eq!(

@@ -2,7 +2,7 @@
 
 use loggos_protocol::kafka::ErrorCode;
 
-use super::append_policy::Rejection;
+use super::append_policy::BatchRejection;
 use crate::log::{LogError, SequenceError};
 
 const FENCED: &str = "the topic is a mirror's copy; to allow producers, set loggos.append.offsets=assigned";
@@ -26,7 +26,7 @@ impl AppendError {
     }
 }
 
-impl From<AppendError> for Rejection {
+impl From<AppendError> for BatchRejection {
     fn from(error: AppendError) -> Self {
         match error {
             AppendError::Fenced(code) => {

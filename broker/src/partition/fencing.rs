@@ -26,13 +26,13 @@ pub(crate) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
 /// After this time without a lease and without a follower's fetch, a broker counts as cut off. A new leader
 /// exists by then.
 const CUT_OFF_MS: i64 = 1_000;
-/// The length of a [`Turn`].
+/// The length of an [`UnleasedPhase`].
 const TURN_MS: i64 = 3_000;
 
 /// How a broker without a lease currently treats its clients. The broker can't tell whether it is the last
 /// survivor or has been replaced, and so alternates between both behaviours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum UnleasedPhase {
     /// The broker sends clients to look for another leader.
     Redirecting,
     /// The broker lets clients read its local records.
@@ -41,17 +41,17 @@ pub enum Turn {
 
 /// Whether a broker holds its lease, and otherwise whether the broker still has contact with the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum BrokerLeaseState {
     Leased,
     /// The lease has only just ended, or a follower fetches.
-    Unleased(Turn),
+    Unleased(UnleasedPhase),
     /// Neither the coordinator nor any follower has been heard from recently.
-    CutOff(Turn),
+    CutOff(UnleasedPhase),
 }
 
 /// The evidence that this broker still leads: its lease, and its followers' latest fetches.
 #[derive(Debug, Default)]
-pub struct Fencing {
+pub struct LeaderFencing {
     lease: Arc<Lease>,
     /// The lease covers no role from before this broker epoch.
     required_epoch: AtomicI64,
@@ -62,7 +62,7 @@ pub struct Fencing {
     is_stopping: AtomicBool,
 }
 
-impl Fencing {
+impl LeaderFencing {
     pub const fn lease(&self) -> &Arc<Lease> {
         &self.lease
     }
@@ -135,23 +135,23 @@ impl Fencing {
         now.since(*self.lapsed.lock().get_or_insert(now))
     }
 
-    /// The current [`Turn`], for a caller that has found no lease. The first turn redirects clients, and is
-    /// longer by `CUT_OFF_MS`, so that a broker that is cut off redirects for a whole turn.
-    pub(super) fn turn(&self, now: Moment) -> Turn {
+    /// The current [`UnleasedPhase`], for a caller that has found no lease. The first turn redirects clients,
+    /// and is longer by `CUT_OFF_MS`, so that a broker that is cut off redirects for a whole turn.
+    pub(super) fn turn(&self, now: Moment) -> UnleasedPhase {
         let number = (self.lapsed_ms(now) - CUT_OFF_MS).max(0) / TURN_MS;
-        if number % 2 == 0 { Turn::Redirecting } else { Turn::Serving }
+        if number % 2 == 0 { UnleasedPhase::Redirecting } else { UnleasedPhase::Serving }
     }
 
-    pub fn standing(&self, now: Moment) -> Standing {
+    pub fn standing(&self, now: Moment) -> BrokerLeaseState {
         if self.lease.holds(now) {
-            return Standing::Leased;
+            return BrokerLeaseState::Leased;
         }
 
         let is_followed = self.confirmed.lock().values().any(|at| now.since(*at) < CUT_OFF_MS);
         if is_followed || self.lapsed_ms(now) < CUT_OFF_MS {
-            Standing::Unleased(self.turn(now))
+            BrokerLeaseState::Unleased(self.turn(now))
         } else {
-            Standing::CutOff(self.turn(now))
+            BrokerLeaseState::CutOff(self.turn(now))
         }
     }
 }
@@ -164,7 +164,7 @@ mod tests {
 
     #[test]
     fn a_fetch_that_waited_out_a_pause_confirms_nothing() {
-        let fencing = Fencing::default();
+        let fencing = LeaderFencing::default();
         let fetched = |(responded, arrived)| {
             fencing.follower_confirmed(TWO, Moment::new(responded));
             fencing.is_followed_by([TWO].into_iter(), Moment::new(arrived))
@@ -175,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_request_without_a_lease_is_confirmed_only_by_later_fetches() {
-        let fencing = Fencing::default();
+        let fencing = LeaderFencing::default();
         let waits = |now| fencing.has_outdated_confirmation(Moment::new(1_400), Moment::new(now));
         fencing.follower_confirmed(TWO, Moment::new(1_000));
         assert_eq!([1_400, 1_500, 1_501].map(waits), [true, true, false]);
@@ -189,10 +189,10 @@ mod tests {
 
     #[test]
     fn a_broker_without_a_lease_or_followers_redirects_and_serves_in_turns() {
-        use Standing::{CutOff, Leased, Unleased};
-        use Turn::{Redirecting, Serving};
+        use BrokerLeaseState::{CutOff, Leased, Unleased};
+        use UnleasedPhase::{Redirecting, Serving};
 
-        let fencing = Fencing::default();
+        let fencing = LeaderFencing::default();
         let standing = |at| fencing.standing(Moment::new(at));
         fencing.renew_lease(Moment::new(0), Duration::from_secs(1));
         assert_eq!(standing(100), Leased);

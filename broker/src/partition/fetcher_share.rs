@@ -1,6 +1,6 @@
 //! Divides the partitions of one leader among its replica fetchers, and the memory among all fetchers. Pure.
 
-use crate::log_dirs::PartitionKey;
+use crate::log_dirs::ReplicaKey;
 
 /// The default and the minimum size of a replica fetcher's window: the bytes that may wait for the disk.
 const WINDOW_BYTES: usize = 4 << 20;
@@ -14,7 +14,7 @@ const FETCHERS_MAX: usize = 64;
 
 /// The resources that a broker divides among all its replica fetchers.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Resources {
+pub(super) struct FetcherResources {
     pub dirs: usize,
     pub cores: usize,
     /// The bytes that all windows may take together.
@@ -25,7 +25,7 @@ pub(super) struct Resources {
 
 /// The subset of a leader's partitions that one replica fetcher copies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct FetcherShare {
+pub(super) struct FetcherAssignment {
     /// The index of the fetcher's log directory; `None` for all directories.
     dir: Option<usize>,
     number: usize,
@@ -34,13 +34,13 @@ pub(super) struct FetcherShare {
     pub window_bytes: usize,
 }
 
-impl FetcherShare {
+impl FetcherAssignment {
     pub const ALL: Self = Self { dir: None, number: 0, count: 1, window_bytes: WINDOW_BYTES };
 
     /// Divides one leader's partitions among fetchers. Each log directory gets its own fetchers, so that the
     /// slowest disk doesn't slow the others.
-    pub fn divide(resources: Resources, configured: Option<usize>) -> Vec<Self> {
-        let Resources { dirs, cores, peers, .. } = resources;
+    pub fn divide(resources: FetcherResources, configured: Option<usize>) -> Vec<Self> {
+        let FetcherResources { dirs, cores, peers, .. } = resources;
         let memory_bytes = resources.memory_bytes / peers;
 
         let by_cores = (cores / CORES_PER_FETCHER).min(DEFAULT_FETCHERS_MAX) / peers;
@@ -53,7 +53,7 @@ impl FetcherShare {
         (0..dirs).flat_map(of_dir).collect()
     }
 
-    pub fn contains(self, dir: usize, (topic, partition): PartitionKey) -> bool {
+    pub fn contains(self, dir: usize, (topic, partition): ReplicaKey) -> bool {
         // Hash, because a leader has every n-th partition of a topic, and a plain remainder could assign them
         // all to one fetcher.
         let sum = (u128::from_be_bytes(topic.to_bytes()) as u32).wrapping_add_signed(partition.raw());
@@ -68,11 +68,12 @@ mod tests {
 
     use super::*;
 
-    const SMALL: Resources = Resources { dirs: 1, cores: 2, memory_bytes: usize::MAX, peers: 1 };
+    const SMALL: FetcherResources =
+        FetcherResources { dirs: 1, cores: 2, memory_bytes: usize::MAX, peers: 1 };
 
     #[test]
     fn each_partition_has_one_fetcher_and_each_fetcher_has_partitions() {
-        let shares = FetcherShare::divide(Resources { dirs: 2, ..SMALL }, Some(3));
+        let shares = FetcherAssignment::divide(FetcherResources { dirs: 2, ..SMALL }, Some(3));
         let keys = || (0..12).map(|at| (TopicId::from_bytes([7; 16]), PartitionId::new(3 * at)));
         assert!(keys().all(|key| shares.iter().filter(|share| share.contains(1, key)).count() == 1));
         assert!(shares[..3].iter().all(|share| keys().any(|key| share.contains(0, key))));
@@ -81,8 +82,10 @@ mod tests {
     #[test]
     fn the_default_follows_the_cores_and_the_windows_the_memory() {
         let windows = |configured, cores, mib: usize| {
-            let shares =
-                FetcherShare::divide(Resources { cores, memory_bytes: mib << 20, ..SMALL }, configured);
+            let shares = FetcherAssignment::divide(
+                FetcherResources { cores, memory_bytes: mib << 20, ..SMALL },
+                configured,
+            );
             Vec::from_iter(shares.iter().map(|share| share.window_bytes >> 20))
         };
         assert_eq!(windows(None, 2, 1000), [4]);
@@ -94,8 +97,8 @@ mod tests {
     #[test]
     fn the_peers_share_the_default_fetchers_and_the_memory_but_each_gets_the_configured_ones() {
         let divide = |peers, configured| {
-            let resources = Resources { dirs: 1, cores: 128, memory_bytes: 32 << 20, peers };
-            FetcherShare::divide(resources, configured)
+            let resources = FetcherResources { dirs: 1, cores: 128, memory_bytes: 32 << 20, peers };
+            FetcherAssignment::divide(resources, configured)
         };
         assert_eq!([1, 2, 4, 5, 8, 99].map(|peers| divide(peers, None).len()), [8, 4, 2, 1, 1, 1]);
 
@@ -105,9 +108,10 @@ mod tests {
 
     #[test]
     fn many_directories_multiply_neither_the_memory_nor_the_most_connections() {
-        let shares = FetcherShare::divide(Resources { dirs: 12, memory_bytes: 4 << 20, ..SMALL }, Some(8));
+        let shares =
+            FetcherAssignment::divide(FetcherResources { dirs: 12, memory_bytes: 4 << 20, ..SMALL }, Some(8));
         assert_eq!(shares.len(), 12);
         assert!(shares.iter().map(|share| share.window_bytes).sum::<usize>() <= 4 << 20);
-        assert_eq!(FetcherShare::divide(Resources { dirs: 12, ..SMALL }, Some(64)).len(), 60);
+        assert_eq!(FetcherAssignment::divide(FetcherResources { dirs: 12, ..SMALL }, Some(64)).len(), 60);
     }
 }

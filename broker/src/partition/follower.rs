@@ -20,15 +20,15 @@ use loggos_registry::clock;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use super::divergence::Verdict;
+use super::divergence::EpochValidation;
 use super::fencing::IDLE_FETCH_INTERVAL;
-use super::fetcher_share::{FetcherShare, Resources};
-use super::follower_session::{FollowerSession, Outcome, Part};
-use super::{Partition, Table};
+use super::fetcher_share::{FetcherAssignment, FetcherResources};
+use super::follower_session::{FollowerAppendResult, FollowerSession, ReplicaFetchData};
+use super::{Partition, ReplicaManager};
 use crate::config::keys;
-use crate::dialer::{Dialer, Symptom};
+use crate::dialer::{Dialer, LinkSymptom};
 use crate::log::{Log, LogError};
-use crate::metadata::{BrokerView, Metadata, View};
+use crate::metadata::{BrokerView, ClusterView, Metadata};
 use crate::tasks;
 
 /// A connection is closed if no byte arrives for this long. A response that keeps arriving has no time limit.
@@ -67,9 +67,9 @@ enum FetchError {
 }
 
 /// Runs the fetchers for each broker that leads one of our replicas, until the task is aborted.
-pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Dialer) {
+pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<ReplicaManager>, dialer: Dialer) {
     let mut applied = table.applied();
-    let mut fetchers: BTreeMap<(BrokerId, BrokerEpoch, FetcherShare), FetcherTask> = BTreeMap::new();
+    let mut fetchers: BTreeMap<(BrokerId, BrokerEpoch, FetcherAssignment), FetcherTask> = BTreeMap::new();
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let mut peers = 1;
     loop {
@@ -80,9 +80,9 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
         // fetchers.
         peers = view.brokers.len().saturating_sub(1).max(peers);
         let memory_bytes = loggos_budget::fitted(usize::MAX, MEMORY_DIVISOR);
-        let resources = Resources { dirs: table.dirs().open.len(), cores, memory_bytes, peers };
+        let resources = FetcherResources { dirs: table.dirs().open.len(), cores, memory_bytes, peers };
         let configured = is_set.then_some(configs.num_replica_fetchers);
-        let shares = FetcherShare::divide(resources, configured);
+        let shares = FetcherAssignment::divide(resources, configured);
 
         let mut needed = BTreeMap::new();
         for (leader, broker) in leaders(me, &table, &view) {
@@ -111,7 +111,11 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<Table>, dialer: Di
 }
 
 /// The registered brokers from which `me` has to fetch.
-pub fn leaders<'a>(me: BrokerId, table: &Table, view: &'a View) -> Vec<(BrokerId, &'a BrokerView)> {
+pub fn leaders<'a>(
+    me: BrokerId,
+    table: &ReplicaManager,
+    view: &'a ClusterView,
+) -> Vec<(BrokerId, &'a BrokerView)> {
     let others = table.leaders().into_iter().filter(|leader| *leader != me);
     others.filter_map(|leader| Some((leader, view.brokers.get(&leader)?))).collect()
 }
@@ -128,9 +132,9 @@ impl Drop for FetcherTask {
 struct ReplicaFetcher {
     me: BrokerId,
     leader: BrokerId,
-    share: FetcherShare,
+    share: FetcherAssignment,
     address: String,
-    table: Arc<Table>,
+    table: Arc<ReplicaManager>,
     dialer: Dialer,
 }
 
@@ -140,7 +144,7 @@ impl ReplicaFetcher {
         loop {
             let deadline = Instant::now() + CONNECT_TIMEOUT;
             let opened = self.dialer.connect(self.leader, deadline).await;
-            match opened.inspect_err(|_| self.dialer.suspect(self.leader, Symptom::NoConnection)) {
+            match opened.inspect_err(|_| self.dialer.suspect(self.leader, LinkSymptom::NoConnection)) {
                 Ok(connection) => {
                     if let Err(error) = self.copy(&connection).await {
                         tracing::debug!(leader = %self.leader, %error, "the replica fetcher reconnects");
@@ -212,7 +216,7 @@ impl ReplicaFetcher {
                     // Probe only once per response, because probes would slow a large response on a poor
                     // link.
                     if checks_since_response == 2 {
-                        self.dialer.suspect(self.leader, Symptom::Silence);
+                        self.dialer.suspect(self.leader, LinkSymptom::Silence);
                     }
                 }
             }
@@ -253,19 +257,19 @@ fn now() -> std::time::Instant {
     Instant::now().into_std()
 }
 
-fn records_len(part: &Part) -> usize {
+fn records_len(part: &ReplicaFetchData) -> usize {
     part.data.records.as_ref().map_or(0, Bytes::len)
 }
 
 /// Whether a response has only a few records, and neither truncates a log nor moves its start.
-pub fn is_small(parts: &[Part]) -> bool {
-    let is_plain = |Part { partition, data, .. }: &Part| {
+pub fn is_small(parts: &[ReplicaFetchData]) -> bool {
+    let is_plain = |ReplicaFetchData { partition, data, .. }: &ReplicaFetchData| {
         data.error_code == 0
             && data.diverging_epoch.epoch < 0
             && data.log_start_offset <= partition.log().log_start().raw()
     };
     // The log must decompress a batch whose header lacks the max timestamp.
-    let decompresses = |part: &Part| {
+    let decompresses = |part: &ReplicaFetchData| {
         batch::scan(part.data.records.as_deref().unwrap_or_default()).flatten().any(|view| {
             !view.header.has_max_timestamp() && view.header.compression() != Ok(batch::Compression::None)
         })
@@ -280,10 +284,10 @@ pub fn is_small(parts: &[Part]) -> bool {
 
 /// Applies each partition of a fetch response to its log. Waits for the disk if a log is truncated or its
 /// start moves.
-pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
-    let failed = |Part { partition, .. }: &Part, error: FetchError| {
+pub fn take(parts: Vec<ReplicaFetchData>) -> Vec<(Arc<Partition>, FollowerAppendResult)> {
+    let failed = |ReplicaFetchData { partition, .. }: &ReplicaFetchData, error: FetchError| {
         tracing::debug!(topic = %partition.topic(), partition = %partition.id(), %error, "the fetch of a partition failed");
-        Outcome::Failed
+        FollowerAppendResult::Failed
     };
 
     let mut outcomes = Vec::with_capacity(parts.len());
@@ -295,7 +299,8 @@ pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
         // Follow the leader's log start, but only where the leader has found that the logs agree.
         let log: &Log = part.partition.log();
         let start = Offset::new(part.data.log_start_offset);
-        let is_served = matches!(outcome, Outcome::Empty | Outcome::Appended { .. });
+        let is_served =
+            matches!(outcome, FollowerAppendResult::Empty | FollowerAppendResult::Appended { .. });
         if is_served && start > log.log_start() && start <= log.log_end() {
             moved_indexes.push(index);
             starts.push((log, start));
@@ -314,32 +319,34 @@ pub fn take(parts: Vec<Part>) -> Vec<(Arc<Partition>, Outcome)> {
 /// Appends one partition's fetched records, or truncates the log where it diverges from the leader's. A late
 /// response can do neither: `reconcile` acts only in the fetch's leader epoch, and only if the log still ends
 /// at `position`.
-fn take_one(part: &Part) -> Result<Outcome, FetchError> {
-    let Part { partition, epoch, data, .. } = part;
+fn take_one(part: &ReplicaFetchData) -> Result<FollowerAppendResult, FetchError> {
+    let ReplicaFetchData { partition, epoch, data, .. } = part;
     let start = Offset::new(data.log_start_offset);
     let verdict = match ErrorCode::new(data.error_code) {
-        ErrorCode::OFFSET_OUT_OF_RANGE => Verdict::OutOfRange,
+        ErrorCode::OFFSET_OUT_OF_RANGE => EpochValidation::OutOfRange,
         code if !code.is_none() => return Err(FetchError::Response(code)),
-        _ if data.diverging_epoch.epoch >= 0 => Verdict::Diverging {
+        _ if data.diverging_epoch.epoch >= 0 => EpochValidation::Diverging {
             epoch: LeaderEpoch::new(data.diverging_epoch.epoch),
             end: Offset::new(data.diverging_epoch.end_offset),
         },
-        _ => Verdict::Serve,
+        _ => EpochValidation::Serve,
     };
 
     // The leader has validated only the stream's start position, so the log is truncated only if it still
     // ends at that position. That end is flushed, unless the topic exposes appended records.
-    let position = if verdict == Verdict::Serve { part.next } else { part.start };
+    let position = if verdict == EpochValidation::Serve { part.next } else { part.start };
     let may_append = partition.follower.reconcile(position, verdict, start, *epoch)?;
     if !may_append {
-        return Ok(Outcome::Restart);
+        return Ok(FollowerAppendResult::Restart);
     }
 
-    let mut outcome = Outcome::Empty;
+    let mut outcome = FollowerAppendResult::Empty;
     if let Some(records) = data.records.clone().filter(|records| !records.is_empty()) {
         partition.follower.copy(&batch::validate(records, &Limits::replicated())?, *epoch, clock::now())?;
-        outcome =
-            Outcome::Appended { bytes: records_len(part), high_watermark: Offset::new(data.high_watermark) };
+        outcome = FollowerAppendResult::Appended {
+            bytes: records_len(part),
+            high_watermark: Offset::new(data.high_watermark),
+        };
     }
 
     partition.follower.follow_high_watermark(Offset::new(data.high_watermark), *epoch)?;

@@ -9,10 +9,10 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, Timestamp};
 use loggos_registry::clock;
 use parking_lot::RwLockWriteGuard;
 
-use super::divergence::{self, FetchOffset, FollowerAction, Verdict};
+use super::divergence::{self, EpochValidation, FetchOffset, FollowerAction};
 use super::remote_log::RemoteLog;
-use super::replica::Replica;
-use crate::log::{Log, LogError, LogId, Uncertain};
+use super::replica::LocalReplica;
+use crate::log::{Log, LogError, LogId, UncertainRecords};
 
 loggos_metrics::declare! {
     REPLICATION_BYTES_IN_TOTAL: Counter(Bytes) = "loggos_replication_bytes_in_total",
@@ -21,18 +21,19 @@ loggos_metrics::declare! {
 
 pub struct FollowerLog {
     log: Arc<Log>,
-    replica: Arc<Replica>,
+    replica: Arc<LocalReplica>,
     remote: Arc<RemoteLog>,
     /// The last leader epoch in which this replica has fetched.
     fetched_in: AtomicI32,
 }
 
 impl FollowerLog {
-    pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>) -> Self {
+    pub(super) fn new(replica: Arc<LocalReplica>, remote: Arc<RemoteLog>) -> Self {
         Self { log: Arc::clone(&replica.log), replica, remote, fetched_in: AtomicI32::new(i32::MIN) }
     }
 
-    /// Appends batches from the leader of `epoch`, without waiting for their flush; see [`Replica::flushed`].
+    /// Appends batches from the leader of `epoch`, without waiting for their flush; see
+    /// [`LocalReplica::flushed`].
     ///
     /// # Errors
     ///
@@ -95,7 +96,7 @@ impl FollowerLog {
     pub fn reconcile(
         &self,
         requested: FetchOffset,
-        verdict: Verdict,
+        verdict: EpochValidation,
         leader_start: Offset,
         epoch: LeaderEpoch,
     ) -> Result<bool, LogError> {
@@ -204,9 +205,9 @@ impl FollowerLog {
     pub(super) fn compare(&self, leader_start: Offset, epoch: LeaderEpoch) -> Result<bool, LogError> {
         let uncertain = self.log.repairer().uncertain(leader_start);
         match uncertain {
-            Uncertain::Nothing => {}
-            Uncertain::From(offset) => self.copy_again_from(offset, epoch)?,
-            Uncertain::Start => {
+            UncertainRecords::Nothing => {}
+            UncertainRecords::From(offset) => self.copy_again_from(offset, epoch)?,
+            UncertainRecords::Start => {
                 self.copy_again_from(self.log.log_start(), epoch)?;
                 let _turn = self.follows(epoch)?;
                 let restarted = self.log.restart_at(leader_start);
@@ -217,7 +218,7 @@ impl FollowerLog {
 
         self.log.repairer().trust();
         self.log.retention().delete_records_before(leader_start.min(self.log.log_end()))?;
-        Ok(uncertain != Uncertain::Nothing)
+        Ok(uncertain != UncertainRecords::Nothing)
     }
 
     /// Moves the records from `offset` on aside, so that they are fetched from the leader of `epoch`.

@@ -37,13 +37,13 @@ use loggos_protocol::kafka::messages::fetch_request::{
 use loggos_protocol::kafka::messages::fetch_response::PartitionData;
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
 
-use super::catch_up::{CatchUp, Position};
-use super::changes::PartitionSet;
+use super::catch_up::{CatchUp, CatchUpPosition};
+use super::changes::ReplicaMap;
 use super::divergence::FetchOffset;
-use super::fetcher_share::FetcherShare;
-use super::follower_window::{News, Window};
+use super::fetcher_share::FetcherAssignment;
+use super::follower_window::{FetchUpdate, FetchWindow};
 use super::pipelining;
-use super::{Partition, Table};
+use super::{Partition, ReplicaManager};
 use crate::planted::Bug;
 
 /// The retry interval of a partition that waits for a flush or for the replication throttle.
@@ -62,12 +62,12 @@ const STARTS_MAX: usize = 1000;
 type Key = (TopicId, PartitionId);
 
 /// A partition that follows this session's leader.
-struct Member {
+struct SessionPartition {
     partition: Arc<Partition>,
     /// The leader epoch in which the partition became a member. A new epoch replaces the member.
     epoch: LeaderEpoch,
     /// `None` while the partition waits to start.
-    stream: Option<Stream>,
+    stream: Option<FetchStream>,
     /// Delays the next start after a failed fetch, or after a step of a catch-up.
     backoff: Option<Retry>,
     /// The time under which [`FollowerSession`] lists this member in `held`.
@@ -78,7 +78,7 @@ struct Member {
 /// A partition's uninterrupted sequence of responses, from the request that adds the partition to the
 /// leader's session until the request that removes it.
 #[derive(Clone, Copy)]
-struct Stream {
+struct FetchStream {
     /// The number of the request that started this stream. Earlier responses are about an earlier stream.
     first_request: u64,
     started_at: Instant,
@@ -86,14 +86,14 @@ struct Stream {
     start: FetchOffset,
     /// Where the records of the next response belong.
     next: FetchOffset,
-    pace: Pace,
+    pace: FetchPace,
     /// The fetch offset and log start offset that were sent last.
     reported: (Offset, Offset),
 }
 
 /// How much the leader sends after a stream's start.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Pace {
+enum FetchPace {
     /// Responses continue until the stream ends.
     ReadAhead,
     /// One small response and then a pause, for a replica that catches up on a busy broker.
@@ -110,7 +110,7 @@ struct Retry {
 }
 
 /// One partition's data in a fetch response, with the positions of the partition's stream.
-pub struct Part {
+pub struct ReplicaFetchData {
     pub partition: Arc<Partition>,
     pub(super) epoch: LeaderEpoch,
     /// The position that the leader has compared with its log.
@@ -120,8 +120,8 @@ pub struct Part {
     pub(super) data: PartitionData,
 }
 
-/// The result of applying a [`Part`] to the follower's log.
-pub enum Outcome {
+/// The result of applying a [`ReplicaFetchData`] to the follower's log.
+pub enum FollowerAppendResult {
     /// The response had no records for the partition.
     Empty,
     Appended {
@@ -142,9 +142,9 @@ pub struct FollowerSession {
     session_id: i32,
     /// The session epoch of the next request.
     session_epoch: i32,
-    share: FetcherShare,
-    window: Window,
-    members: BTreeMap<Key, Member>,
+    share: FetcherAssignment,
+    window: FetchWindow,
+    members: BTreeMap<Key, SessionPartition>,
     /// Members whose flushed end may have changed.
     to_report: BTreeSet<Key>,
     /// Members that may be able to start. `start` skips keys that have a stream or are no members any more.
@@ -161,14 +161,14 @@ impl FollowerSession {
     /// A session of broker `me` with `leader`, on a new connection. An idle session fetches once per
     /// `idle_interval`.
     pub fn new(me: BrokerId, leader: BrokerId, idle_interval: Duration) -> Self {
-        Self::of_share(me, leader, idle_interval, FetcherShare::ALL)
+        Self::of_share(me, leader, idle_interval, FetcherAssignment::ALL)
     }
 
     pub(super) fn of_share(
         me: BrokerId,
         leader: BrokerId,
         idle_interval: Duration,
-        share: FetcherShare,
+        share: FetcherAssignment,
     ) -> Self {
         Self {
             me,
@@ -177,7 +177,7 @@ impl FollowerSession {
             session_id: 0,
             session_epoch: 0,
             share,
-            window: Window::new(idle_interval, share.window_bytes),
+            window: FetchWindow::new(idle_interval, share.window_bytes),
             members: BTreeMap::new(),
             to_report: BTreeSet::new(),
             starting: VecDeque::new(),
@@ -188,7 +188,7 @@ impl FollowerSession {
     }
 
     /// Adds the `changed` partitions that now follow this leader, and removes the other changed partitions.
-    pub fn update_members(&mut self, table: &Table, changed: PartitionSet) {
+    pub fn update_members(&mut self, table: &ReplicaManager, changed: ReplicaMap) {
         let broker_epoch = table.epoch();
         if self.broker_epoch != broker_epoch {
             self.broker_epoch = broker_epoch;
@@ -232,20 +232,27 @@ impl FollowerSession {
                 // The change may have removed the cause of a backoff.
                 self.members.insert(
                     key,
-                    Member { partition, epoch, stream: None, backoff: None, held_until: None, catch_up },
+                    SessionPartition {
+                        partition,
+                        epoch,
+                        stream: None,
+                        backoff: None,
+                        held_until: None,
+                        catch_up,
+                    },
                 );
                 self.starting.push_back(key);
             }
         }
     }
 
-    fn pace_of(&self, Member { partition, catch_up, .. }: &Member) -> Pace {
+    fn pace_of(&self, SessionPartition { partition, catch_up, .. }: &SessionPartition) -> FetchPace {
         if partition.follower.is_throttled(self.me) {
-            Pace::Throttled
+            FetchPace::Throttled
         } else if catch_up.is_yielding() {
-            Pace::Yielding
+            FetchPace::Yielding
         } else {
-            Pace::ReadAhead
+            FetchPace::ReadAhead
         }
     }
 
@@ -268,12 +275,15 @@ impl FollowerSession {
 
         let mut topics = Vec::new();
         for key in std::mem::take(&mut self.to_report) {
-            if let Some(report) = self.members.get_mut(&key).and_then(Member::report) {
+            if let Some(report) = self.members.get_mut(&key).and_then(SessionPartition::report) {
                 add_partition(&mut topics, key, report);
             }
         }
-        let mut news =
-            if topics.is_empty() && self.to_forget.is_empty() { News::None } else { News::Reports };
+        let mut news = if topics.is_empty() && self.to_forget.is_empty() {
+            FetchUpdate::None
+        } else {
+            FetchUpdate::Reports
+        };
 
         let mut room = if self.starting.is_empty() || !self.window.may_start() { 0 } else { STARTS_MAX };
         while room > 0
@@ -281,7 +291,7 @@ impl FollowerSession {
         {
             if let Some(start) = self.start(key, now, &may_fetch_throttled) {
                 add_partition(&mut topics, key, start);
-                news = News::Starts;
+                news = FetchUpdate::Starts;
                 room -= 1;
             }
         }
@@ -289,7 +299,7 @@ impl FollowerSession {
         // The window declines only requests that report and start nothing, so no report or start is lost
         // here.
         let terms = self.window.send(news, now);
-        debug_assert!(terms.is_some() || news == News::None, "a report or a start is never sent");
+        debug_assert!(terms.is_some() || news == FetchUpdate::None, "a report or a start is never sent");
         let terms = terms?;
 
         // The leader removes forgotten partitions first, so one request can end a stream and start the next.
@@ -335,7 +345,7 @@ impl FollowerSession {
         }
 
         let backoff_end = member.backoff.map(|backoff| backoff.until).filter(|until| *until > now);
-        let is_held = backoff_end.is_some() || (pace == Pace::Throttled && !may_fetch_throttled());
+        let is_held = backoff_end.is_some() || (pace == FetchPace::Throttled && !may_fetch_throttled());
         let start = match member.partition.follower.start_position() {
             Some(start) if !is_held => start,
             _ => {
@@ -347,7 +357,7 @@ impl FollowerSession {
         };
 
         let reported = (start.offset, member.partition.log().log_start());
-        let stream = Stream {
+        let stream = FetchStream {
             first_request: self.window.next_request(),
             started_at: now,
             start,
@@ -358,7 +368,7 @@ impl FollowerSession {
         member.stream = Some(stream);
 
         let mut entry = member.entry(&stream, start.last_epoch);
-        pipelining::mark_start(&mut entry, pace == Pace::ReadAhead);
+        pipelining::mark_start(&mut entry, pace == FetchPace::ReadAhead);
         Some(entry)
     }
 
@@ -393,7 +403,7 @@ impl FollowerSession {
 
     /// The response's partitions that belong to current streams. The caller must pass their outcomes to
     /// [`applied`](Self::applied) before any other call.
-    pub fn parts_of(&mut self, response: FetchResponse, now: Instant) -> Vec<Part> {
+    pub fn parts_of(&mut self, response: FetchResponse, now: Instant) -> Vec<ReplicaFetchData> {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
         let record_bytes =
             partitions.filter_map(|data| data.records.as_ref()).map(|records| records.len()).sum();
@@ -404,11 +414,18 @@ impl FollowerSession {
         for topic in response.responses {
             for data in topic.partitions {
                 let key = (TopicId::new(topic.topic_id), PartitionId::new(data.partition_index));
-                if let Some(Member { partition, epoch, stream: Some(stream), .. }) = self.members.get(&key)
+                if let Some(SessionPartition { partition, epoch, stream: Some(stream), .. }) =
+                    self.members.get(&key)
                     && stream.first_request <= request
                 {
-                    let Stream { start, next, .. } = *stream;
-                    parts.push(Part { partition: Arc::clone(partition), epoch: *epoch, start, next, data });
+                    let FetchStream { start, next, .. } = *stream;
+                    parts.push(ReplicaFetchData {
+                        partition: Arc::clone(partition),
+                        epoch: *epoch,
+                        start,
+                        next,
+                        data,
+                    });
                 }
             }
         }
@@ -419,13 +436,13 @@ impl FollowerSession {
     /// device has to yield.
     pub fn applied(
         &mut self,
-        outcomes: Vec<(Arc<Partition>, Outcome)>,
+        outcomes: Vec<(Arc<Partition>, FollowerAppendResult)>,
         now: Instant,
         is_busy: impl Fn(loggos_scheduler::Device) -> bool,
     ) {
         for (partition, outcome) in outcomes {
             let key = (partition.topic_id(), partition.id());
-            if let Outcome::Appended { bytes, .. } = outcome {
+            if let FollowerAppendResult::Appended { bytes, .. } = outcome {
                 let unflushed = self.await_flush(&partition, bytes);
                 self.window.appended(unflushed);
             }
@@ -436,9 +453,9 @@ impl FollowerSession {
             let last_backoff = member.backoff.take();
             let pause = last_backoff.map_or(BACKOFF.first, |last| BACKOFF.after(last.pause));
 
-            if stream.pace == Pace::Throttled {
+            if stream.pace == FetchPace::Throttled {
                 member.catch_up = CatchUp::default();
-            } else if let Outcome::Appended { high_watermark, .. } = outcome {
+            } else if let FollowerAppendResult::Appended { high_watermark, .. } = outcome {
                 // Each step of a yielding catch-up takes a round trip, which is too slow on a high-latency
                 // link.
                 let should_yield = || {
@@ -446,25 +463,25 @@ impl FollowerSession {
                         && !partition.replica.is_in_sync()
                         && is_busy(partition.log().device())
                 };
-                let position = Position { log_end: partition.log().log_end(), high_watermark };
+                let position = CatchUpPosition { log_end: partition.log().log_end(), high_watermark };
                 member.catch_up = member.catch_up.after(position, should_yield);
             }
 
             // Only an empty response, or records at the pace `ReadAhead`, let the stream continue.
             match outcome {
-                Outcome::Empty => {}
-                Outcome::Appended { bytes, .. } if member.catch_up.is_yielding() => {
+                FollowerAppendResult::Empty => {}
+                FollowerAppendResult::Appended { bytes, .. } if member.catch_up.is_yielding() => {
                     let device = partition.log().device();
                     let until =
                         now + loggos_scheduler::pause_after(device, now - stream.started_at, bytes, None);
                     member.stream = None;
                     member.backoff = Some(Retry { until, pause: BACKOFF.first });
                 }
-                Outcome::Appended { .. } if stream.pace == Pace::ReadAhead => {
+                FollowerAppendResult::Appended { .. } if stream.pace == FetchPace::ReadAhead => {
                     stream.next = partition.follower.end_position();
                 }
-                Outcome::Appended { .. } | Outcome::Restart => member.stream = None,
-                Outcome::Failed => {
+                FollowerAppendResult::Appended { .. } | FollowerAppendResult::Restart => member.stream = None,
+                FollowerAppendResult::Failed => {
                     member.stream = None;
                     member.backoff = Some(Retry { until: now + pause, pause });
                 }
@@ -495,7 +512,7 @@ impl FollowerSession {
     }
 }
 
-impl Member {
+impl SessionPartition {
     /// The fetch entry that reports a new flushed end or log start to the leader, if either has changed.
     fn report(&mut self) -> Option<FetchPartition> {
         let mut stream = self.stream?;
@@ -523,7 +540,7 @@ impl Member {
         Some(self.entry(&stream, last_epoch))
     }
 
-    fn entry(&self, stream: &Stream, last_epoch: LeaderEpoch) -> FetchPartition {
+    fn entry(&self, stream: &FetchStream, last_epoch: LeaderEpoch) -> FetchPartition {
         let (offset, log_start) = stream.reported;
         let FetchOffset { offset, last_epoch } = if Bug::ReportsUnflushedRecords.is_planted() {
             self.partition.follower.end_position()
@@ -538,8 +555,8 @@ impl Member {
             .with_last_fetched_epoch(last_epoch.raw())
             .with_log_start_offset(log_start.raw())
             .with_partition_max_bytes(match stream.pace {
-                Pace::ReadAhead => PARTITION_BYTES,
-                Pace::Yielding | Pace::Throttled => THROTTLED_BYTES,
+                FetchPace::ReadAhead => PARTITION_BYTES,
+                FetchPace::Yielding | FetchPace::Throttled => THROTTLED_BYTES,
             })
     }
 }

@@ -5,7 +5,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::pipelining::{Header, IN_FLIGHT_MAX};
+use super::pipelining::{IN_FLIGHT_MAX, PipelineHeader};
 
 /// A fetch's `max_wait_ms`. The wait is short, because the follower learns a new high watermark only at the
 /// wait's end, and because a leader without a lease needs to hear from its followers.
@@ -35,7 +35,7 @@ const LONG_ROUND_TRIP: Duration = Duration::from_millis(40);
 
 /// The new information that a fetch request would carry to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum FetchUpdate {
     None,
     /// Flushed ends, which the leader applies on arrival, or partitions to forget.
     Reports,
@@ -45,8 +45,8 @@ pub(super) enum News {
 
 /// The size and wait limits of one fetch request, and its pipelining header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Terms {
-    pub header: Header,
+pub(super) struct PipelinedFetchParams {
+    pub header: PipelineHeader,
     pub max_bytes: i32,
     pub min_bytes: i32,
     pub max_wait: Duration,
@@ -61,7 +61,7 @@ struct InFlight {
 
 /// The flow control state of a follower's pipelined fetches from one leader.
 #[derive(Debug)]
-pub(super) struct Window {
+pub(super) struct FetchWindow {
     /// The window's size. Requests ask for no records while this many bytes wait for the disk.
     bytes: usize,
     /// How often an idle follower fetches.
@@ -71,14 +71,14 @@ pub(super) struct Window {
     /// The shortest time that a response has taken.
     round_trip: Option<Duration>,
     /// The number of responses since the last activity: a response with a partition or a shorter round trip,
-    /// or a request with [`News`].
+    /// or a request with [`FetchUpdate`].
     quiet_responses: usize,
     /// Whether the last response to a request for records would have filled half of a small request.
     are_responses_large: bool,
     unflushed_bytes: usize,
 }
 
-impl Window {
+impl FetchWindow {
     pub const fn new(idle_interval: Duration, bytes: usize) -> Self {
         Self {
             bytes,
@@ -129,31 +129,31 @@ impl Window {
 
     /// Adds a request to an [open](Self::is_open) window and returns its limits, or `None` if no request is
     /// worth sending.
-    pub fn send(&mut self, news: News, now: Instant) -> Option<Terms> {
-        if news != News::None {
+    pub fn send(&mut self, news: FetchUpdate, now: Instant) -> Option<PipelinedFetchParams> {
+        if news != FetchUpdate::None {
             self.quiet_responses = 0;
         }
 
         let terms = self.terms(news)?;
-        let has_starts = news == News::Starts;
+        let has_starts = news == FetchUpdate::Starts;
         self.in_flight.push_back(InFlight { sent: now, max_bytes: terms.max_bytes, has_starts });
         Some(terms)
     }
 
-    fn terms(&self, news: News) -> Option<Terms> {
+    fn terms(&self, news: FetchUpdate) -> Option<PipelinedFetchParams> {
         let round_trip = self.round_trip.unwrap_or_default();
         let extra = round_trip.as_millis() / ROUND_TRIP_PER_REQUEST.as_millis();
         let depth = DEPTH_MIN + extra.min((DEPTH_MAX - DEPTH_MIN) as u128) as usize;
         let spare_requests = match news {
-            News::None => 0,
-            News::Reports => SPARE_REQUESTS,
-            News::Starts => SPARE_REQUESTS + 1,
+            FetchUpdate::None => 0,
+            FetchUpdate::Reports => SPARE_REQUESTS,
+            FetchUpdate::Starts => SPARE_REQUESTS + 1,
         };
 
         // Use full-size requests for a far follower, which has many requests already, and for a starting
         // partition, which may have a backlog.
         let is_far = self.is_far();
-        let is_small = !self.are_responses_large && !is_far && news != News::Starts;
+        let is_small = !self.are_responses_large && !is_far && news != FetchUpdate::Starts;
         let max_bytes = if is_small { self.small_response_bytes() } else { self.response_bytes() };
 
         // Small requests are limited by count instead of bytes. Behind a few large requests the follower
@@ -167,13 +167,13 @@ impl Window {
             allowed.sum::<usize>() <= (depth + spare_requests - 1) * max_bytes as usize
         };
         let allows_records = fits && self.unflushed_bytes < self.bytes;
-        if !allows_records && news == News::None {
+        if !allows_records && news == FetchUpdate::None {
             return None;
         }
 
         // Reports queue up behind a waiting request, so ask for prompt responses before the window closes.
-        let is_urgent = news == News::Starts || self.in_flight.len() >= IN_FLIGHT_MAX / 2;
-        let (min_bytes, max_wait) = if news == News::Starts {
+        let is_urgent = news == FetchUpdate::Starts || self.in_flight.len() >= IN_FLIGHT_MAX / 2;
+        let (min_bytes, max_wait) = if news == FetchUpdate::Starts {
             // No wait: the response measures the round trip, and lets the next partitions start.
             (1, Duration::ZERO)
         } else if is_far {
@@ -184,8 +184,8 @@ impl Window {
         };
 
         let idle_wait = if is_urgent { Duration::ZERO } else { self.idle_wait() };
-        Some(Terms {
-            header: Header { received: self.received, is_urgent, is_far, idle_wait },
+        Some(PipelinedFetchParams {
+            header: PipelineHeader { received: self.received, is_urgent, is_far, idle_wait },
             max_bytes: if allows_records { max_bytes } else { 0 },
             min_bytes,
             max_wait,
@@ -231,16 +231,16 @@ mod tests {
 
     /// Sends requests until the window declines. Returns the count of requests that ask for records, and the
     /// total count.
-    fn fill(window: &mut Window, news: News, now: Instant) -> (usize, usize) {
+    fn fill(window: &mut FetchWindow, news: FetchUpdate, now: Instant) -> (usize, usize) {
         let next = || window.is_open().then(|| window.send(news, now)).flatten();
-        let sent: Vec<Terms> = std::iter::from_fn(next).collect();
+        let sent: Vec<PipelinedFetchParams> = std::iter::from_fn(next).collect();
         (sent.iter().filter(|terms| terms.max_bytes > 0).count(), sent.len())
     }
 
-    fn after_round_trip(ms: u64) -> (Window, Instant) {
-        let mut window = Window::new(IDLE_INTERVAL, 4 << 20);
+    fn after_round_trip(ms: u64) -> (FetchWindow, Instant) {
+        let mut window = FetchWindow::new(IDLE_INTERVAL, 4 << 20);
         let began = Instant::now();
-        assert_eq!(fill(&mut window, News::Starts, began), (1, 1));
+        assert_eq!(fill(&mut window, FetchUpdate::Starts, began), (1, 1));
         let now = began + Duration::from_millis(ms);
         assert_eq!(window.receive(true, 1 << 20, now), 0);
         (window, now)
@@ -248,12 +248,17 @@ mod tests {
 
     /// Passes `count` empty responses from a leader that is `round_trip` away and waits as the requests say.
     /// Returns the idle wait that each following request allows, in milliseconds.
-    fn idle_waits(window: &mut Window, mut now: Instant, round_trip: Duration, count: usize) -> Vec<u128> {
+    fn idle_waits(
+        window: &mut FetchWindow,
+        mut now: Instant,
+        round_trip: Duration,
+        count: usize,
+    ) -> Vec<u128> {
         let mut arrivals = VecDeque::new();
         let mut last_arrival = now;
         let mut waits = Vec::new();
         loop {
-            while let Some(terms) = window.send(News::None, now) {
+            while let Some(terms) = window.send(FetchUpdate::None, now) {
                 let wait = terms.max_wait.max(window.idle_wait());
                 last_arrival = last_arrival.max(now + round_trip) + wait;
                 arrivals.push_back(last_arrival);
@@ -277,7 +282,7 @@ mod tests {
             (window, now + Duration::from_secs(1))
         };
 
-        for news in [News::Reports, News::Starts] {
+        for news in [FetchUpdate::Reports, FetchUpdate::Starts] {
             let (mut window, now) = idle();
             let header = window.send(news, now).map(|terms| terms.header);
             assert_eq!(header.map(|header| header.idle_wait), Some(Duration::ZERO));
@@ -303,22 +308,23 @@ mod tests {
     fn the_depth_follows_the_round_trip_and_reports_beyond_it_allow_no_records() {
         for (ms, depth) in [(0, DEPTH_MIN), (60, 6), (150, DEPTH_MAX), (3_000, DEPTH_MAX)] {
             let (mut window, now) = after_round_trip(ms);
-            assert_eq!(fill(&mut window, News::None, now), (depth, depth));
-            assert_eq!(fill(&mut window, News::Reports, now), (SPARE_REQUESTS, IN_FLIGHT_MAX - depth));
+            assert_eq!(fill(&mut window, FetchUpdate::None, now), (depth, depth));
+            assert_eq!(fill(&mut window, FetchUpdate::Reports, now), (SPARE_REQUESTS, IN_FLIGHT_MAX - depth));
         }
     }
 
     #[test]
     fn small_responses_get_more_requests_within_the_same_bytes() {
         let (mut window, now) = after_round_trip(0);
-        let allowed = |window: &Window| window.in_flight.iter().map(|request| request.max_bytes).sum::<i32>();
-        fill(&mut window, News::None, now);
+        let allowed =
+            |window: &FetchWindow| window.in_flight.iter().map(|request| request.max_bytes).sum::<i32>();
+        fill(&mut window, FetchUpdate::None, now);
         let usual = allowed(&window);
 
         for (record_bytes, requests) in [(1_000, 8), (1 << 20, DEPTH_MIN), (0, 8)] {
             for _ in 0..10 {
                 window.receive(record_bytes > 0, record_bytes, now);
-                fill(&mut window, News::None, now);
+                fill(&mut window, FetchUpdate::None, now);
             }
             assert_eq!(allowed(&window), usual);
             assert_eq!(window.in_flight.len(), requests);
@@ -329,9 +335,9 @@ mod tests {
     fn a_slow_disk_stops_the_records_but_not_the_reports() {
         let (mut window, now) = after_round_trip(0);
         window.appended(window.bytes);
-        assert_eq!(fill(&mut window, News::None, now), (0, 0));
-        assert_eq!(window.send(News::Reports, now).map(|terms| terms.max_bytes), Some(0));
+        assert_eq!(fill(&mut window, FetchUpdate::None, now), (0, 0));
+        assert_eq!(window.send(FetchUpdate::Reports, now).map(|terms| terms.max_bytes), Some(0));
         window.flushed(1);
-        assert_eq!(fill(&mut window, News::None, now), (DEPTH_MIN, DEPTH_MIN));
+        assert_eq!(fill(&mut window, FetchUpdate::None, now), (DEPTH_MIN, DEPTH_MIN));
     }
 }

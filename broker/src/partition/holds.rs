@@ -13,7 +13,7 @@ use crate::planted::Bug;
 
 /// A share group's hold, which keeps one partition's unfinished records from retention.
 #[derive(Clone, Debug)]
-pub struct Hold {
+pub struct RetentionHold {
     pub group: GroupId,
     /// The group's first unfinished offset.
     pub start: Offset,
@@ -29,14 +29,14 @@ const REOPENED_MS: i64 = 60_000;
 
 /// The retention holds of all share groups on one partition.
 #[derive(Default)]
-pub(super) struct Holds {
-    pub groups: Vec<Hold>,
+pub(super) struct RetentionHolds {
+    pub groups: Vec<RetentionHold>,
     /// The lowest offset that recent redrives reopened, which the groups' start offsets may not reflect yet,
     /// and the time of the last redrive.
     reopened: Option<(Offset, Moment)>,
 }
 
-impl Holds {
+impl RetentionHolds {
     /// `start`, or a lower offset that was just reopened.
     fn lowered(&self, start: Offset) -> Offset {
         let recent = self.reopened.filter(|(_, at)| clock::moment().since(*at) < REOPENED_MS);
@@ -49,8 +49,9 @@ impl Holds {
     }
 
     /// The holds on records before `due`.
-    pub fn before(&self, due: Offset) -> Vec<Hold> {
-        let all = self.groups.iter().map(|hold| Hold { start: self.lowered(hold.start), ..hold.clone() });
+    pub fn before(&self, due: Offset) -> Vec<RetentionHold> {
+        let all =
+            self.groups.iter().map(|hold| RetentionHold { start: self.lowered(hold.start), ..hold.clone() });
         all.filter(|hold| hold.start < due && !Bug::IgnoresHolds.is_planted()).collect()
     }
 }

@@ -13,12 +13,12 @@ use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
-use super::changes::{self, PartitionSet};
+use super::changes::{self, ReplicaMap};
 use super::replication::IsrChange;
-use super::silence::Verdicts;
-use super::{Partition, Table, survey};
+use super::silence::FailingFollowers;
+use super::{Partition, ReplicaManager, survey};
 use crate::controller::MANY_PARTITIONS;
-use crate::metadata::{Metadata, View};
+use crate::metadata::{ClusterView, Metadata};
 use crate::planted::Bug;
 
 loggos_metrics::declare! {
@@ -46,9 +46,14 @@ const STATES_MAX: usize = 250;
 const CHANGES_MAX: usize = 4;
 
 /// Maintains the ISRs until the task is aborted.
-pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>, session_timeout: Duration) {
+pub async fn run(
+    registry: Registry,
+    metadata: Metadata,
+    table: Arc<ReplicaManager>,
+    session_timeout: Duration,
+) {
     // Follower failure detection runs beside the ISR writes, so that a slow registry doesn't delay it.
-    let (publish, surveys) = watch::channel(Verdicts::default());
+    let (publish, surveys) = watch::channel(FailingFollowers::default());
     tokio::select! {
         biased;
         () = survey::run(&metadata, &table, session_timeout, publish) => {}
@@ -59,19 +64,19 @@ pub async fn run(registry: Registry, metadata: Metadata, table: Arc<Table>, sess
 async fn maintain(
     registry: &Registry,
     metadata: &Metadata,
-    table: &Table,
-    mut surveys: watch::Receiver<Verdicts>,
+    table: &ReplicaManager,
+    mut surveys: watch::Receiver<FailingFollowers>,
 ) {
     let mut applied = table.applied();
     let subscription = table.subscribe();
-    let mut pending = PartitionSet::new();
+    let mut pending = ReplicaMap::new();
     let mut brokers = metadata.view().brokers.clone();
     let mut links = metadata.view().links.verdict.clone();
     let mut next_check = Instant::now();
     let mut swept = Instant::now();
     let mut sweep_rest = Duration::ZERO;
-    let mut idle = Idle::default();
-    let mut followed = PartitionSet::new();
+    let mut idle = DeferredIsrChanges::default();
+    let mut followed = ReplicaMap::new();
     let mut pause = Duration::ZERO;
 
     loop {
@@ -153,11 +158,11 @@ async fn maintain(
 /// Elections share the registry with ISR changes and are more urgent, since a leaderless partition serves
 /// nobody.
 #[derive(Default)]
-struct Idle {
+struct DeferredIsrChanges {
     partitions: Vec<Arc<Partition>>,
 }
 
-impl Idle {
+impl DeferredIsrChanges {
     /// While `must_wait`, moves idle partitions out of `candidates`. Puts partitions back once they need not
     /// wait.
     fn sort_out(&mut self, candidates: &mut Vec<Arc<Partition>>, must_wait: bool, is_check_due: bool) {
@@ -168,7 +173,7 @@ impl Idle {
 
         if !must_wait {
             // Deduplicate, so that no ISR change is written twice at once.
-            let mut all = PartitionSet::new();
+            let mut all = ReplicaMap::new();
             changes::add(
                 &mut all,
                 std::mem::take(&mut self.partitions).into_iter().chain(candidates.drain(..)),
@@ -177,7 +182,7 @@ impl Idle {
             return;
         }
 
-        let mut busy = PartitionSet::new();
+        let mut busy = ReplicaMap::new();
         if is_check_due {
             changes::add(&mut busy, self.partitions.extract_if(.., |partition| !is_idle(partition)));
         }
@@ -194,12 +199,12 @@ impl Idle {
 
 /// Returns the ISR changes that are due. Adds the partitions that must be checked again soon to `pending`.
 async fn check(
-    view: &View,
+    view: &ClusterView,
     partitions: Vec<Arc<Partition>>,
     lag: Duration,
-    verdicts: &Verdicts,
-    pending: &mut PartitionSet,
-) -> Vec<Due> {
+    verdicts: &FailingFollowers,
+    pending: &mut ReplicaMap,
+) -> Vec<IsrWrite> {
     let lag_ms = i64::try_from(lag.as_millis()).unwrap_or(i64::MAX);
     let mut found = Vec::new();
     for partition in partitions {
@@ -214,7 +219,7 @@ async fn check(
 }
 
 /// An ISR change that is ready to be written to the registry.
-pub struct Due {
+pub struct IsrWrite {
     pub state: NewState,
     /// The partition's current state, which is written instead if one of `checks` fails.
     pub unchanged: NewState,
@@ -226,7 +231,12 @@ pub struct Due {
 ///
 /// The write is conditional on the version of the state that the change is based on. So a deposed leader
 /// changes nothing, and a retry can't apply twice.
-pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts) -> Option<Due> {
+pub fn due(
+    view: &ClusterView,
+    partition: &Partition,
+    lag_ms: i64,
+    verdicts: &FailingFollowers,
+) -> Option<IsrWrite> {
     let broker_epoch_of = |broker: BrokerId| {
         // An offline replica doesn't fetch, and so counts like a replica on a dead broker.
         let live = view.brokers.get(&broker)?;
@@ -283,11 +293,11 @@ pub fn due(view: &View, partition: &Partition, lag_ms: i64, verdicts: &Verdicts)
     let no_change =
         IsrChange { leader: role.leader, isr: role.isr.clone(), elr: role.elr.clone(), ..change.clone() };
     let new_state = state(if is_cancelled { &no_change } else { &change });
-    Some(Due { checks, state: new_state, unchanged: state(&no_change) })
+    Some(IsrWrite { checks, state: new_state, unchanged: state(&no_change) })
 }
 
 /// Writes a batch of ISR changes, and applies the successful changes to this broker's partitions.
-async fn write(registry: &Registry, table: &Table, due: &[Due]) {
+async fn write(registry: &Registry, table: &ReplicaManager, due: &[IsrWrite]) {
     let states: Vec<NewState> = due.iter().map(|one| one.state.clone()).collect();
     let checks: Vec<Vec<Op>> = due.iter().map(|one| one.checks.clone()).collect();
     let fates = match registry.set_states_apart(&states, &checks, &[]).await {

@@ -12,14 +12,14 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
-use super::fencing::Turn;
+use super::fencing::UnleasedPhase;
 use super::remote_log::RemoteLog;
-use super::replica::{Replica, check_epoch};
-use super::replication::{Fetched, IsrChange, Role};
-use super::silence::{Copying, Verdicts};
+use super::replica::{LocalReplica, check_epoch};
+use super::replication::{FollowerPosition, IsrChange, ReplicaRole};
+use super::silence::{FailingFollowers, FollowerProgress};
 
 pub struct Leader {
-    replica: Arc<Replica>,
+    replica: Arc<LocalReplica>,
     remote: Arc<RemoteLog>,
     /// The leader epoch since which no other replica can have led.
     led_since: AtomicI32,
@@ -37,7 +37,7 @@ impl Drop for HandoverHold {
 }
 
 impl Leader {
-    pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>) -> Self {
+    pub(super) fn new(replica: Arc<LocalReplica>, remote: Arc<RemoteLog>) -> Self {
         Self { replica, remote, led_since: AtomicI32::new(i32::MAX), handover_holds: AtomicUsize::new(0) }
     }
 
@@ -92,7 +92,7 @@ impl Leader {
     /// As [`Leader::check_leased`].
     pub fn check_in_turns(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
         let fencing = &self.replica.progress.fencing;
-        let may_act = self.is_confirmed() || fencing.turn(clock::moment()) == Turn::Serving;
+        let may_act = self.is_confirmed() || fencing.turn(clock::moment()) == UnleasedPhase::Serving;
         self.check_role(current_epoch, may_act)
     }
 
@@ -147,7 +147,7 @@ impl Leader {
 
         let progress = &self.replica.progress;
         let replication = self.replica.replication();
-        let Role { leader, replicas, .. } = replication.role();
+        let ReplicaRole { leader, replicas, .. } = replication.role();
         if progress.needs_lease.load(Ordering::Relaxed) {
             // An unclean election can choose any replica.
             let others = replicas.iter().copied().filter(|replica| replica != leader);
@@ -164,7 +164,7 @@ impl Leader {
     }
 
     /// Advances the followers' stall timers by `step_ms`, and passes each follower's state to `note`.
-    pub(super) fn survey(&self, step_ms: i64, lag_ms: i64, note: impl FnMut(BrokerId, Copying)) {
+    pub(super) fn survey(&self, step_ms: i64, lag_ms: i64, note: impl FnMut(BrokerId, FollowerProgress)) {
         // A follower doesn't count as stalled while this leader refuses fetches, for example while waiting
         // for remote storage.
         if self.check_committed(LeaderEpoch::NONE).is_err() {
@@ -188,7 +188,7 @@ impl Leader {
 
     /// Whether a follower's log extends beyond the log that this leader began with, and must not be
     /// truncated. If so, the call may also propose that follower as the leader.
-    pub(super) fn yields_to(&self, by: Fetched, last_epoch: LeaderEpoch) -> bool {
+    pub(super) fn yields_to(&self, by: FollowerPosition, last_epoch: LeaderEpoch) -> bool {
         let end = self.replica.replication().inherited_end();
         let inherited = (self.remote.epoch_before(end).unwrap_or(LeaderEpoch::NONE), end);
         if (last_epoch, by.end) <= inherited {
@@ -203,7 +203,7 @@ impl Leader {
     pub fn isr_change(
         &self,
         lag_ms: i64,
-        verdicts: &Verdicts,
+        verdicts: &FailingFollowers,
         is_urgent: bool,
         broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
@@ -224,7 +224,7 @@ impl Leader {
     /// report its offset, or is to become the leader.
     pub(super) fn awaits_follower(&self, is_alive: impl Fn(&BrokerId) -> bool) -> bool {
         let replication = self.replica.replication();
-        let Role { replicas, isr, successor, .. } = replication.role();
+        let ReplicaRole { replicas, isr, successor, .. } = replication.role();
         let is_missing = |replica| !isr.contains(replica) && is_alive(replica);
         replication.leads()
             && (replicas.iter().any(is_missing) || successor.is_some() || !replication.knows_high_watermark())

@@ -5,13 +5,13 @@
 //!
 //! | File | Part | Its state |
 //! |---|---|---|
-//! | `replica` | [`Replica`] | The role, the config, the high watermark and the waiting requests |
+//! | `replica` | [`LocalReplica`] | The role, the config, the high watermark and the waiting requests |
 //! | `remote_log` | [`RemoteLog`] | A tiered partition's head, backlog and lost parts |
 //! | `leader` | [`Leader`] | The epoch since which the replica has led; decides what may be served |
 //! | `follower_log` | [`FollowerLog`] | The epoch of the last fetch; appends and truncates for the fetcher |
 //! | `appender` | [`Appender`] | Producers' parked batches |
-//! | `retention` | [`Retention`] | The holds of share groups; moves the log start |
-//! | `compaction` | [`Cleaner`] | The running pass and the last failure |
+//! | `retention` | [`PartitionRetention`] | The holds of share groups; moves the log start |
+//! | `compaction` | [`ReplicaCleaner`] | The running pass and the last failure |
 //!
 //! The lock order of an append is: the parked batches, the replica's `turn`, the replication state.
 //!
@@ -87,34 +87,34 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
 use crate::log::{Log, TopicConfig};
-use fencing::Fencing;
+use fencing::LeaderFencing;
 use remote_log::RemoteLog;
-use replication::{Replication, Role};
-use retention::Retention;
+use replication::{ReplicaRole, ReplicationState};
+use retention::PartitionRetention;
 use waiters::FetchWatch;
 
-pub use appender::{Acks, Appender, RETRY_BATCH, Ticket, TransactionalBatch, Verify};
-pub use compaction::Cleaner;
+pub use appender::{Acks, Appender, DelayedProduce, RETRY_BATCH, TransactionVerifier, TransactionalBatch};
+pub use compaction::ReplicaCleaner;
 pub use errors::{AppendError, code_of};
 pub use follower_log::FollowerLog;
 pub(crate) use leader::HandoverHold;
 pub use leader::Leader;
 pub use producer_order::{PartitionOrder, ProducerOrder};
-pub use read::{FetchOrigin, Read, ReadRequest};
+pub use read::{FetchOrigin, LogReadResult, ReadRequest};
 pub use repair::{FetchFrom, RepairResponse};
-pub use replica::Replica;
-pub use table::Table;
+pub use replica::LocalReplica;
+pub use table::ReplicaManager;
 
 /// This broker's replica of a topic partition.
 pub struct Partition {
     log: Arc<Log>,
-    pub replica: Arc<Replica>,
+    pub replica: Arc<LocalReplica>,
     pub remote: Arc<RemoteLog>,
     pub leader: Arc<Leader>,
     pub follower: FollowerLog,
     pub appender: Arc<Appender>,
-    pub retention: Retention,
-    pub cleaner: Cleaner,
+    pub retention: PartitionRetention,
+    pub cleaner: ReplicaCleaner,
     pub(crate) traffic: traffic::TrafficCounters,
     /// The log start offset against which this leader last checked the share groups' states, or -1.
     pub(crate) swept_start: AtomicI64,
@@ -124,15 +124,20 @@ pub struct Partition {
 }
 
 impl Partition {
-    pub fn new(me: BrokerId, log: Arc<Log>, config: Arc<TopicConfig>, fencing: Arc<Fencing>) -> Arc<Self> {
-        let replica = Arc::new(Replica::new(me, log.clone(), config.clone(), fencing));
+    pub fn new(
+        me: BrokerId,
+        log: Arc<Log>,
+        config: Arc<TopicConfig>,
+        fencing: Arc<LeaderFencing>,
+    ) -> Arc<Self> {
+        let replica = Arc::new(LocalReplica::new(me, log.clone(), config.clone(), fencing));
         let remote = Arc::new(RemoteLog::new(replica.clone()));
         let leader = Arc::new(Leader::new(replica.clone(), remote.clone()));
         let partition = Self {
             follower: FollowerLog::new(replica.clone(), remote.clone()),
             appender: Arc::new(Appender::new(replica.clone(), remote.clone(), leader.clone())),
-            retention: Retention::new(replica.clone(), remote.clone(), leader.clone()),
-            cleaner: Cleaner::new(replica.clone(), remote.clone()),
+            retention: PartitionRetention::new(replica.clone(), remote.clone(), leader.clone()),
+            cleaner: ReplicaCleaner::new(replica.clone(), remote.clone()),
             traffic: traffic::TrafficCounters::default(),
             swept_start: AtomicI64::new(-1),
             moved_in: OnceLock::new(),
@@ -191,12 +196,12 @@ impl Partition {
         self.replica.configure(config);
     }
 
-    pub fn set_role(&self, role: Role) {
+    pub fn set_role(&self, role: ReplicaRole) {
         self.change_role(|_| Some(role));
     }
 
     /// Applies the role that `decide` derives from the current role, with no other change in between.
-    fn change_role(&self, decide: impl FnOnce(&Replication) -> Option<Role>) {
+    fn change_role(&self, decide: impl FnOnce(&ReplicationState) -> Option<ReplicaRole>) {
         let turn = self.replica.turn.write();
         let (led, was_in_sync, before, role) = {
             let replication = self.replica.replication();
@@ -260,7 +265,7 @@ impl Partition {
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
         // With the highest version, no late view can give the replica a role again.
-        self.set_role(Role { leader: BrokerId::NONE, version: i32::MAX, ..self.replica.role() });
+        self.set_role(ReplicaRole { leader: BrokerId::NONE, version: i32::MAX, ..self.replica.role() });
         self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
 

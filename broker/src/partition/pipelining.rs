@@ -17,17 +17,17 @@ use loggos_protocol::kafka::messages::FetchRequest;
 use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
 use loggos_registry::lease::Moment;
 
-use super::fencing::Fencing;
+use super::fencing::LeaderFencing;
 
-/// The tagged field that holds a request's [`Header`]. On a partition, the same tag starts a [`Cursor`] at
-/// the fetch offset.
+/// The tagged field that holds a request's [`PipelineHeader`]. On a partition, the same tag starts a
+/// [`FetchCursor`] at the fetch offset.
 const PIPELINING_TAG: i32 = PrivateTag::Pipelining as i32;
 /// The most requests that a follower has in flight. The number is below both brokers' limits per connection.
 pub(super) const IN_FLIGHT_MAX: usize = 48;
 
 /// The tagged field that marks a Fetch request as pipelined, with the follower's flow control state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Header {
+pub struct PipelineHeader {
     /// How many responses the follower had received on this connection when it sent the request.
     pub received: u64,
     /// Whether the connection's earlier requests must stop waiting for records.
@@ -39,7 +39,7 @@ pub struct Header {
     pub idle_wait: Duration,
 }
 
-impl Header {
+impl PipelineHeader {
     pub fn of(request: &FetchRequest) -> Option<Self> {
         let (received, rest) = request.unknown_tagged_fields.get(&PIPELINING_TAG)?.split_first_chunk()?;
         let (flags, rest) = rest.split_first()?;
@@ -80,13 +80,13 @@ pub fn is_report(partition: &FetchPartition) -> bool {
 
 /// The offset from which the leader continues reading a partition in a pipelined fetch session.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Cursor {
+pub struct FetchCursor {
     reads_ahead: bool,
     /// The end of the records that were sent, as long as the fetch offset is below that end.
     next: Option<Offset>,
 }
 
-impl Cursor {
+impl FetchCursor {
     /// Updates the cursor from a request's entry for its partition. Must be called in the order of the
     /// requests.
     pub fn update(&mut self, partition: &FetchPartition) {
@@ -111,7 +111,7 @@ impl Cursor {
 
 /// The leader's side of one connection's pipelined requests.
 #[derive(Debug, Default)]
-pub struct Pipeline {
+pub struct LeaderPipeline {
     arrived: u64,
     /// The number of the last urgent request.
     urgent: u64,
@@ -126,9 +126,9 @@ pub struct Pipeline {
     balance: i64,
 }
 
-impl Pipeline {
+impl LeaderPipeline {
     /// Notes the arrival of a request, and returns its number.
-    pub const fn arrive(&mut self, header: Header) -> u64 {
+    pub const fn arrive(&mut self, header: PipelineHeader) -> u64 {
         self.arrived += 1;
         self.idle_wait = header.idle_wait;
         if header.is_urgent {
@@ -139,7 +139,7 @@ impl Pipeline {
 
     /// The send time of the last response that the follower had received before sending this request. The
     /// request's arrival time proves nothing, since the request may have been queued during a process pause.
-    pub fn followed_at(&self, header: Header) -> Option<Moment> {
+    pub fn followed_at(&self, header: PipelineHeader) -> Option<Moment> {
         let later = usize::try_from(self.responded.checked_sub(header.received)?).ok()?;
         self.response_times.iter().rev().nth(later).copied()
     }
@@ -161,7 +161,7 @@ impl Pipeline {
 
     /// How much longer an empty response may be delayed, if at all. A renewal of the lease can extend the
     /// time.
-    pub fn idle_wait_left(&self, fencing: &Fencing, now: Moment) -> Option<Duration> {
+    pub fn idle_wait_left(&self, fencing: &LeaderFencing, now: Moment) -> Option<Duration> {
         // Respond early enough for the follower's confirmation to arrive when due, even over a high-latency
         // link.
         let confirmation_due = self.response_times.back()?.plus(self.idle_wait);
@@ -199,31 +199,31 @@ impl Pipeline {
 mod tests {
     use super::*;
 
-    const fn header(received: u64, is_urgent: bool) -> Header {
-        Header { received, is_urgent, is_far: !is_urgent, idle_wait: Duration::ZERO }
+    const fn header(received: u64, is_urgent: bool) -> PipelineHeader {
+        PipelineHeader { received, is_urgent, is_far: !is_urgent, idle_wait: Duration::ZERO }
     }
 
-    const fn idle_header(received: u64) -> Header {
-        Header { idle_wait: Duration::from_millis(400), ..header(received, false) }
+    const fn idle_header(received: u64) -> PipelineHeader {
+        PipelineHeader { idle_wait: Duration::from_millis(400), ..header(received, false) }
     }
 
     #[test]
     fn a_header_is_read_back_and_a_short_one_is_none() {
         let mut request = FetchRequest::default();
-        assert_eq!(Header::of(&request), None);
+        assert_eq!(PipelineHeader::of(&request), None);
         for header in [header(7, true), header(8, false), idle_header(9)] {
             header.add_to(&mut request);
-            assert_eq!(Header::of(&request), Some(header));
+            assert_eq!(PipelineHeader::of(&request), Some(header));
         }
         request.unknown_tagged_fields.insert(PIPELINING_TAG, vec![0; 8].into());
-        assert_eq!(Header::of(&request), None);
+        assert_eq!(PipelineHeader::of(&request), None);
     }
 
     #[test]
     fn a_cursor_stays_ahead_of_reports_and_restarts_at_a_start() {
         let at = |offset| FetchPartition::default().with_fetch_offset(offset);
-        let next = |cursor: Cursor| cursor.position().map(Offset::raw);
-        let mut cursor = Cursor::default();
+        let next = |cursor: FetchCursor| cursor.position().map(Offset::raw);
+        let mut cursor = FetchCursor::default();
         let mut start = at(3);
         assert!(!cursor.advance(None));
         mark_start(&mut start, true);
@@ -240,14 +240,14 @@ mod tests {
 
     #[test]
     fn an_urgent_request_overtakes_only_the_earlier_ones() {
-        let mut pipeline = Pipeline::default();
+        let mut pipeline = LeaderPipeline::default();
         let requests = [false, true, false].map(|is_urgent| pipeline.arrive(header(0, is_urgent)));
         assert_eq!(requests.map(|request| pipeline.is_overtaken(request)), [true, false, false]);
     }
 
     #[test]
     fn a_request_confirms_only_the_response_that_came_before_it() {
-        let mut pipeline = Pipeline::default();
+        let mut pipeline = LeaderPipeline::default();
         [10, 20, 5_000].into_iter().for_each(|at| pipeline.respond(0, Moment::new(at)));
         let followed = [0, 2, 3, 4].map(|received| pipeline.followed_at(header(received, false)));
         assert_eq!(followed, [None, Some(20), Some(5_000), None].map(|at| at.map(Moment::new)));
@@ -255,11 +255,11 @@ mod tests {
 
     #[test]
     fn an_empty_response_waits_only_while_the_follower_is_idle_and_the_lease_is_far_from_its_end() {
-        let fencing = Fencing::default();
-        let left = |pipeline: &Pipeline, now| {
+        let fencing = LeaderFencing::default();
+        let left = |pipeline: &LeaderPipeline, now| {
             pipeline.idle_wait_left(&fencing, Moment::new(now)).map(|left| left.as_millis())
         };
-        let mut pipeline = Pipeline::default();
+        let mut pipeline = LeaderPipeline::default();
         pipeline.respond(0, Moment::new(1_000));
         pipeline.arrive(idle_header(1));
         assert_eq!(left(&pipeline, 1_050), None, "without a lease");
@@ -279,7 +279,7 @@ mod tests {
 
     #[test]
     fn later_responses_make_up_for_an_oversized_batch() {
-        let mut pipeline = Pipeline::default();
+        let mut pipeline = LeaderPipeline::default();
         let mut respond = |(max_bytes, bytes)| {
             let allowance = pipeline.allowance(max_bytes);
             pipeline.respond(bytes, Moment::new(0));

@@ -33,7 +33,7 @@ use loggos_protocol::kafka::produce_in_place::Target;
 use parking_lot::Mutex;
 
 use super::replication::FIRST_EPOCH;
-use crate::log::{Producers, precedes};
+use crate::log::{ProducerStateManager, precedes};
 use crate::planted::Bug;
 
 /// A connection is closed if it tracks more entries than this limit plus one per replica on the broker.
@@ -42,12 +42,12 @@ const ENTRIES_MAX: usize = 10_000;
 /// The refused batches of one connection, by topic partition, producer id and producer epoch.
 #[derive(Debug, Default)]
 pub struct ProducerOrder {
-    refused: Mutex<BTreeMap<u64, Refused>>,
+    refused: Mutex<BTreeMap<u64, RefusedBatches>>,
 }
 
 /// A producer's refused batches in one topic partition, identified by their base sequences.
 #[derive(Clone, Copy, Debug)]
-struct Refused {
+struct RefusedBatches {
     /// In any later leader epoch, another leader may have appended these batches.
     leader_epoch: LeaderEpoch,
     oldest: Sequence,
@@ -78,7 +78,7 @@ impl ProducerOrder {
 /// The part of a [`ProducerOrder`] that concerns one topic partition.
 #[derive(Clone, Copy)]
 pub struct PartitionOrder<'a> {
-    refused: &'a Mutex<BTreeMap<u64, Refused>>,
+    refused: &'a Mutex<BTreeMap<u64, RefusedBatches>>,
     target: &'a Target,
 }
 
@@ -119,7 +119,7 @@ impl PartitionOrder<'_> {
         }
 
         let sequence = batch.base_sequence;
-        let alone = Refused {
+        let alone = RefusedBatches {
             leader_epoch: leader_epoch.max(FIRST_EPOCH),
             oldest: sequence,
             newest: sequence,
@@ -132,7 +132,7 @@ impl PartitionOrder<'_> {
         if refused.leader_epoch != alone.leader_epoch {
             *refused = alone;
         } else if !precedes(refused.oldest, sequence) {
-            *refused = Refused { newest: refused.newest, ..alone };
+            *refused = RefusedBatches { newest: refused.newest, ..alone };
         } else if precedes(refused.newest, sequence) {
             refused.newest = sequence;
         }
@@ -170,7 +170,7 @@ impl PartitionOrder<'_> {
 }
 
 /// Whether the batch leaves a gap after the last sequence that the log knows of its producer.
-pub(super) fn skips_sequences(producers: &Producers, batch: &BatchHeader) -> bool {
+pub(super) fn skips_sequences(producers: &ProducerStateManager, batch: &BatchHeader) -> bool {
     match producers.state(batch.producer_id) {
         // The log rejects a batch of an old producer epoch anyway.
         Some(state) if batch.producer_epoch < state.epoch => false,

@@ -17,7 +17,7 @@ const TARGET: Target = Target { topic: Topic::Id(TopicId::NONE), partition: Part
 #[derive(Default)]
 struct Leader {
     connection: ProducerOrder,
-    producers: Producers,
+    producers: ProducerStateManager,
     leader_epoch: i32,
     producer_epoch: i16,
 }
@@ -117,7 +117,7 @@ fn a_producer_that_retries_from_its_oldest_batch_is_neither_reordered_nor_stalle
             let in_flight = oldest..oldest + rng.random_range(1..=5);
             for sequence in in_flight {
                 match rng.random_range(0..10) {
-                    0 => leader.producers = Producers::default(),
+                    0 => leader.producers = ProducerStateManager::default(),
                     1 => leader.leader_epoch += 1,
                     2 => {
                         // Another leader refuses the batch.

@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
 
 use crate::log::LogId;
-use crate::log_dirs::PartitionKey;
+use crate::log_dirs::ReplicaKey;
 
 /// The longest pause. A paused request delays its connection's other partitions, so requests are rejected if
 /// a switch takes longer.
@@ -19,27 +19,27 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The logs whose produces are paused, each with the deadline of its pause.
 #[derive(Default)]
-pub struct ProducerPauses(watch::Sender<BTreeMap<PartitionKey, (LogId, Instant)>>);
+pub struct ProducerPauses(watch::Sender<BTreeMap<ReplicaKey, (LogId, Instant)>>);
 
 /// A guard that pauses the produces to one partition until dropped.
-pub struct Pause<'a> {
+pub struct ProducerPause<'a> {
     pauses: &'a ProducerPauses,
-    key: PartitionKey,
+    key: ReplicaKey,
     deadline: Instant,
 }
 
 impl ProducerPauses {
-    pub fn begin(&self, log: &LogId) -> Pause<'_> {
+    pub fn begin(&self, log: &LogId) -> ProducerPause<'_> {
         let key = (log.topic_id, log.partition);
         let deadline = Instant::now() + PAUSE_MAX;
         self.0.send_modify(|paused| {
             paused.insert(key, (log.clone(), deadline));
         });
-        Pause { pauses: self, key, deadline }
+        ProducerPause { pauses: self, key, deadline }
     }
 
     /// A paused partition among those that a request names.
-    pub fn find(&self, is_requested: impl Fn(&LogId) -> bool) -> Option<PartitionKey> {
+    pub fn find(&self, is_requested: impl Fn(&LogId) -> bool) -> Option<ReplicaKey> {
         let paused = self.0.borrow();
         let found =
             paused.iter().find(|(_, (log, deadline))| Instant::now() < *deadline && is_requested(log));
@@ -47,14 +47,14 @@ impl ProducerPauses {
     }
 
     /// Returns when the partition's pause has ended.
-    pub async fn wait(&self, key: PartitionKey) {
+    pub async fn wait(&self, key: ReplicaKey) {
         let mut paused = self.0.subscribe();
         let Some(deadline) = paused.borrow().get(&key).map(|(_, deadline)| *deadline) else { return };
         let _ = timeout_at(deadline, paused.wait_for(|paused| !paused.contains_key(&key))).await;
     }
 }
 
-impl Drop for Pause<'_> {
+impl Drop for ProducerPause<'_> {
     fn drop(&mut self) {
         self.pauses.0.send_modify(|paused| {
             // The partition's next move may have begun a pause of its own.

@@ -5,10 +5,10 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::fetch_request::FetchPartition;
 use loggos_registry::clock;
 
-use super::divergence::{self, Ends, FetchOffset, Verdict};
-use super::pipelining::Cursor;
+use super::divergence::{self, EpochValidation, FetchOffset, LogBounds};
+use super::pipelining::FetchCursor;
 use super::replica::check_epoch;
-use super::replication::Fetched;
+use super::replication::FollowerPosition;
 use super::{Partition, code_of};
 use crate::log::{AbortedTransaction, Log, LogError, LogSlice};
 use crate::planted::Bug;
@@ -20,7 +20,7 @@ loggos_metrics::declare! {
 
 /// The result of reading a partition for a fetch.
 #[derive(Debug)]
-pub struct Read {
+pub struct LogReadResult {
     pub slice: Option<LogSlice>,
     /// The high watermark. Consumers see only the offsets below it.
     pub high_watermark: Offset,
@@ -93,7 +93,7 @@ impl ReadRequest {
 
     /// Moves this read to the position of `cursor`. That position needs no epoch check, because this leader
     /// sent the preceding records.
-    pub fn at(self, cursor: Cursor) -> Self {
+    pub fn at(self, cursor: FetchCursor) -> Self {
         let ahead = |offset| Self { offset, last_epoch: LeaderEpoch::NONE, is_ahead: true, ..self };
         let last_epoch =
             if Bug::IgnoresDivergence.is_planted() { LeaderEpoch::NONE } else { self.last_epoch };
@@ -101,7 +101,7 @@ impl ReadRequest {
     }
 }
 
-impl Ends for Log {
+impl LogBounds for Log {
     fn start(&self) -> Offset {
         self.log_start()
     }
@@ -117,7 +117,7 @@ impl Ends for Log {
 
 impl Partition {
     /// Reads for a consumer or a follower.
-    pub fn read(&self, request: ReadRequest, current_epoch: LeaderEpoch) -> Result<Read, ErrorCode> {
+    pub fn read(&self, request: ReadRequest, current_epoch: LeaderEpoch) -> Result<LogReadResult, ErrorCode> {
         self.replica.check_responsive()?;
         // Followers have few connections, and must not fall out of sync because of consumers.
         if request.origin.is_consumer() && self.log.isolation().is_saturated() {
@@ -148,10 +148,10 @@ impl Partition {
     /// the local read, because eviction can overtake that read.
     fn with_history(
         &self,
-        local: Result<Read, ErrorCode>,
+        local: Result<LogReadResult, ErrorCode>,
         request: &ReadRequest,
         leads: bool,
-    ) -> Result<Read, ErrorCode> {
+    ) -> Result<LogReadResult, ErrorCode> {
         let has_evicted_epoch =
             || request.last_epoch != LeaderEpoch::NONE && self.log.epoch_end(request.last_epoch).is_none();
         let is_cold = match &local {
@@ -169,8 +169,8 @@ impl Partition {
             // range.
             (false, true) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             (true, _) if request.offset < log_start => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
-            (true, true) => Ok(Read { log_start, is_pending: true, ..self.empty_read() }),
-            (_, false) => local.map(|read| Read { log_start, ..read }),
+            (true, true) => Ok(LogReadResult { log_start, is_pending: true, ..self.empty_read() }),
+            (_, false) => local.map(|read| LogReadResult { log_start, ..read }),
         }
     }
 
@@ -179,7 +179,7 @@ impl Partition {
         request: ReadRequest,
         current_epoch: LeaderEpoch,
         leads: bool,
-    ) -> Result<Read, ErrorCode> {
+    ) -> Result<LogReadResult, ErrorCode> {
         if let FetchOrigin::Follower(broker, _) = request.origin
             && !self.replica.replication().role().replicas.contains(&broker)
         {
@@ -205,23 +205,26 @@ impl Partition {
             self.check_verdict(verdict, &request, current_epoch)?;
         }
         match verdict {
-            Verdict::Serve => {}
-            Verdict::Diverging { epoch, end } if leads => {
-                return Ok(Read { diverging: Some((epoch, end)), ..self.empty_read() });
+            EpochValidation::Serve => {}
+            EpochValidation::Diverging { epoch, end } if leads => {
+                return Ok(LogReadResult { diverging: Some((epoch, end)), ..self.empty_read() });
             }
             // The leader may have records that this follower lacks so far.
-            Verdict::Diverging { .. } => return Err(ErrorCode::OFFSET_NOT_AVAILABLE),
-            Verdict::OutOfRange if !leads && request.offset > self.log.log_end() => {
+            EpochValidation::Diverging { .. } => return Err(ErrorCode::OFFSET_NOT_AVAILABLE),
+            EpochValidation::OutOfRange if !leads && request.offset > self.log.log_end() => {
                 return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
             }
-            Verdict::OutOfRange => return Err(ErrorCode::OFFSET_OUT_OF_RANGE),
+            EpochValidation::OutOfRange => return Err(ErrorCode::OFFSET_OUT_OF_RANGE),
         }
 
         if let FetchOrigin::Follower(broker, broker_epoch) = request.origin {
-            let by = Fetched { broker, broker_epoch, end: request.offset };
+            let by = FollowerPosition { broker, broker_epoch, end: request.offset };
             if self.cleaner.must_copy_anew(by, request.log_start) {
                 let epoch = request.last_epoch.max(LeaderEpoch::new(0));
-                return Ok(Read { diverging: Some((epoch, divergence::COPY_ANEW)), ..self.empty_read() });
+                return Ok(LogReadResult {
+                    diverging: Some((epoch, divergence::COPY_ANEW)),
+                    ..self.empty_read()
+                });
             }
             // The fetch offset advances the high watermark, and so acknowledges produces. The offset counts
             // only now that the logs are known to agree below it, and only if the follower has reported it:
@@ -249,12 +252,12 @@ impl Partition {
         if !leads && slice.is_some() {
             NEAR_FETCHES.increment(1);
         }
-        Ok(Read { slice, aborted, ..read })
+        Ok(LogReadResult { slice, aborted, ..read })
     }
 
     /// Serves flushed and exposed records to a replica under repair. That is safe in any role, because the
     /// repairing replica accepts only batches that its own log had.
-    fn read_for_repair(&self, request: ReadRequest) -> Result<Read, ErrorCode> {
+    fn read_for_repair(&self, request: ReadRequest) -> Result<LogReadResult, ErrorCode> {
         let end = self.follower.reportable_end();
 
         // Return an error, because a repairing leader may give offsets up as lost after an empty response.
@@ -263,20 +266,20 @@ impl Partition {
         }
 
         let slice = self.log.read(request.offset, end, (request.max_bytes, true));
-        Ok(Read { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
+        Ok(LogReadResult { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
     }
 
     /// Rejects a fetch whose response would reveal the log end, if another replica may have a longer log.
     fn check_verdict(
         &self,
-        verdict: Verdict,
+        verdict: EpochValidation,
         request: &ReadRequest,
         current_epoch: LeaderEpoch,
     ) -> Result<(), ErrorCode> {
-        let is_beyond = verdict != Verdict::Serve && request.offset >= self.log.log_start();
+        let is_beyond = verdict != EpochValidation::Serve && request.offset >= self.log.log_start();
         let is_rejected = match request.origin {
             FetchOrigin::Follower(broker, broker_epoch) => {
-                let by = Fetched { broker, broker_epoch, end: request.offset };
+                let by = FollowerPosition { broker, broker_epoch, end: request.offset };
                 is_beyond && self.leader.yields_to(by, request.last_epoch)
             }
             // The consumer would reset its position, although a newer leader may be able to serve that
@@ -294,12 +297,12 @@ impl Partition {
     }
 
     /// The partition's offsets, without records.
-    fn empty_read(&self) -> Read {
+    fn empty_read(&self) -> LogReadResult {
         let log_start = self.log.log_start();
         let high_watermark = self.high_watermark();
         let last_stable_offset =
             self.log.producer_store().last_stable_offset(high_watermark).min(high_watermark);
-        Read {
+        LogReadResult {
             slice: None,
             high_watermark,
             last_stable_offset,

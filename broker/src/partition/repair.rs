@@ -166,7 +166,7 @@ mod tests {
     use super::*;
     use crate::config::{BrokerConfig, TopicConfig};
     use crate::log::{Log, LogDirOptions};
-    use crate::partition::replication::Role;
+    use crate::partition::replication::ReplicaRole;
     use crate::partition::{FetchOrigin, ReadRequest};
 
     const EPOCH: LeaderEpoch = LeaderEpoch::new(0);
@@ -242,7 +242,7 @@ mod tests {
         let size = log.size();
 
         let partition = Partition::new(me, Arc::clone(&log), config, Arc::default());
-        partition.set_role(Role {
+        partition.set_role(ReplicaRole {
             leader: me,
             leader_epoch: EPOCH,
             isr: [me].into(),

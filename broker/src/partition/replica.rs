@@ -11,27 +11,27 @@ use loggos_registry::lease::Moment;
 use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::oneshot;
 
-use super::fencing::Fencing;
-use super::replication::{self, Policy, Replication, Role};
-use super::waiters::{Acknowledgement, Goal, Waiters};
+use super::fencing::LeaderFencing;
+use super::replication::{self, CommitPolicy, ReplicaRole, ReplicationState};
+use super::waiters::{AckCondition, ProduceAck, Purgatory};
 use crate::log::{Log, LogError, LogId, LogListener, TopicConfig};
 
 /// The minimum interval between logged errors about a failed truncation.
 const LOG_EVERY_MS: i64 = 10_000;
 
 /// A replica's log, config and replication state, which leader and follower both use.
-pub struct Replica {
+pub struct LocalReplica {
     pub(super) log: Arc<Log>,
     /// Appends and truncations check the role under this lock, so a role change waits for them.
     pub(super) turn: RwLock<()>,
-    pub(super) progress: Arc<Progress>,
+    pub(super) progress: Arc<SharedReplicaState>,
     pub(super) config: RwLock<Arc<TopicConfig>>,
 }
 
 /// A replica's replication state and waiting requests, shared with the log's thread, which reports flushes.
-pub(super) struct Progress {
-    replication: Mutex<Replication>,
-    pub fencing: Arc<Fencing>,
+pub(super) struct SharedReplicaState {
+    replication: Mutex<ReplicationState>,
+    pub fencing: Arc<LeaderFencing>,
     /// The broker epoch in which the role was last compared with a view.
     role_epoch: AtomicI64,
     /// Whether the topic allows unclean elections. After such an election, only the lease's expiry stops the
@@ -40,10 +40,10 @@ pub(super) struct Progress {
     /// A copy of the replication state's high watermark, for lock-free reads.
     high_watermark: AtomicI64,
     flushed: AtomicI64,
-    pub waiters: Waiters,
+    pub waiters: Purgatory,
 }
 
-impl Progress {
+impl SharedReplicaState {
     pub fn confirm_role(&self, epoch: BrokerEpoch) {
         self.role_epoch.fetch_max(epoch.raw(), Ordering::AcqRel);
     }
@@ -53,7 +53,7 @@ impl Progress {
     }
 
     /// Runs `change` on the replication state, and wakes the produces and fetches that can now complete.
-    pub fn change<T>(&self, change: impl FnOnce(&mut Replication) -> T) -> T {
+    pub fn change<T>(&self, change: impl FnOnce(&mut ReplicationState) -> T) -> T {
         let (result, reached, moved) = {
             let mut replication = self.replication.lock();
             let result = change(&mut replication);
@@ -77,22 +77,22 @@ impl Progress {
     }
 
     /// The offset below which all records have reached `goal`.
-    fn end_of(&self, goal: Goal, reached: replication::Progress) -> Offset {
+    fn end_of(&self, goal: AckCondition, reached: replication::CommitProgress) -> Offset {
         match goal {
-            Goal::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
-            Goal::Committed => reached.high_watermark,
-            Goal::Released => reached.released_end,
+            AckCondition::Flushed => Offset::new(self.flushed.load(Ordering::Acquire)),
+            AckCondition::Committed => reached.high_watermark,
+            AckCondition::Released => reached.released_end,
         }
     }
 
     /// The response to a produce whose records have reached `goal`.
-    fn verdict(&self, goal: Goal, reached: replication::Progress) -> Acknowledgement {
+    fn verdict(&self, goal: AckCondition, reached: replication::CommitProgress) -> ProduceAck {
         // Every possible successor has the committed records, so acknowledging them needs no lease.
-        let needs_lease = goal != Goal::Committed || self.needs_lease.load(Ordering::Relaxed);
+        let needs_lease = goal != AckCondition::Committed || self.needs_lease.load(Ordering::Relaxed);
         if needs_lease && (reached.is_resigning || !self.has_lease(clock::moment())) {
             // Another broker may lead already, so the producer has to refresh its metadata.
             Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)
-        } else if goal == Goal::Committed && !reached.enough {
+        } else if goal == AckCondition::Committed && !reached.enough {
             Err(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND)
         } else {
             Ok(())
@@ -100,21 +100,21 @@ impl Progress {
     }
 
     /// Registers a waiter for the records before `end`, unless they have reached `goal` and may be
-    /// acknowledged. `replication` comes from [`Progress::change`], which afterwards completes the waiter if
-    /// its goal was reached meanwhile. The caller then calls [`Replica::flush_for_waiter`].
+    /// acknowledged. `replication` comes from [`SharedReplicaState::change`], which afterwards completes the
+    /// waiter if its goal was reached meanwhile. The caller then calls [`LocalReplica::flush_for_waiter`].
     pub fn add_waiter(
         &self,
-        replication: &Replication,
-        goal: Goal,
+        replication: &ReplicationState,
+        goal: AckCondition,
         end: Offset,
-    ) -> Option<oneshot::Receiver<Acknowledgement>> {
+    ) -> Option<oneshot::Receiver<ProduceAck>> {
         let reached = replication.progress();
         let is_reached = self.end_of(goal, reached) >= end && self.verdict(goal, reached).is_ok();
         (!is_reached).then(|| self.waiters.wait(goal, end))
     }
 }
 
-impl LogListener for Progress {
+impl LogListener for SharedReplicaState {
     fn flushed(&self, end: Offset) {
         self.flushed.fetch_max(end.raw(), Ordering::AcqRel);
         self.change(|replication| replication.flushed(end));
@@ -125,26 +125,31 @@ impl LogListener for Progress {
     }
 }
 
-impl Replica {
-    pub(super) fn new(me: BrokerId, log: Arc<Log>, config: Arc<TopicConfig>, fencing: Arc<Fencing>) -> Self {
-        let mut replication = Replication::new(me, log.flushed_end(), log.log_end());
+impl LocalReplica {
+    pub(super) fn new(
+        me: BrokerId,
+        log: Arc<Log>,
+        config: Arc<TopicConfig>,
+        fencing: Arc<LeaderFencing>,
+    ) -> Self {
+        let mut replication = ReplicationState::new(me, log.flushed_end(), log.log_end());
         replication.restore_acknowledged_alone(log.acks_one_end());
 
-        let progress = Arc::new(Progress {
+        let progress = Arc::new(SharedReplicaState {
             replication: Mutex::new(replication),
             fencing,
             role_epoch: AtomicI64::new(0),
             needs_lease: AtomicBool::new(false),
             high_watermark: AtomicI64::new(0),
             flushed: AtomicI64::new(log.flushed_end().raw()),
-            waiters: Waiters::default(),
+            waiters: Purgatory::default(),
         });
         log.listen(Arc::clone(&progress) as Arc<dyn LogListener>);
         Self { log, turn: RwLock::new(()), progress, config: RwLock::new(config) }
     }
 
     pub(super) fn configure(&self, config: Arc<TopicConfig>) {
-        let policy = Policy {
+        let policy = CommitPolicy {
             exposes_appended: self.log.exposes_appended(&config),
             min_in_sync: config.min_insync_replicas,
         };
@@ -165,8 +170,8 @@ impl Replica {
     }
 
     /// Locks the replication state. A change that can advance the high watermark must use
-    /// [`Progress::change`] instead.
-    pub(super) fn replication(&self) -> MutexGuard<'_, Replication> {
+    /// [`SharedReplicaState::change`] instead.
+    pub(super) fn replication(&self) -> MutexGuard<'_, ReplicationState> {
         self.progress.replication.lock()
     }
 
@@ -174,7 +179,7 @@ impl Replica {
         Arc::clone(&self.config.read())
     }
 
-    pub fn role(&self) -> Role {
+    pub fn role(&self) -> ReplicaRole {
         self.replication().role().clone()
     }
 
@@ -231,8 +236,11 @@ impl Replica {
     /// A caller that acknowledges an append holds the `turn` lock from the append until this call returns. So
     /// `end` still refers to the appended records, and a later truncation or loss of the leadership finds and
     /// fails the waiter.
-    pub(super) fn wait(&self, goal: Goal, end: Offset) -> Option<oneshot::Receiver<Acknowledgement>> {
-        debug_assert!(goal == Goal::Flushed || self.turn.is_locked(), "a truncation can miss this waiter");
+    pub(super) fn wait(&self, goal: AckCondition, end: Offset) -> Option<oneshot::Receiver<ProduceAck>> {
+        debug_assert!(
+            goal == AckCondition::Flushed || self.turn.is_locked(),
+            "a truncation can miss this waiter"
+        );
 
         let response =
             self.progress.change(|replication| self.progress.add_waiter(replication, goal, end))?;
@@ -249,8 +257,8 @@ impl Replica {
     }
 
     /// Completes when the current log end is flushed, or never will be.
-    pub fn flushed(&self) -> Option<oneshot::Receiver<Acknowledgement>> {
-        self.wait(Goal::Flushed, self.log.log_end())
+    pub fn flushed(&self) -> Option<oneshot::Receiver<ProduceAck>> {
+        self.wait(AckCondition::Flushed, self.log.log_end())
     }
 
     /// Whether any record from `offset` on may have been acknowledged to a producer.

@@ -12,8 +12,8 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId, 
 use loggos_registry::clock;
 use proptest::prelude::*;
 
-use super::fencing::Fencing;
-use super::replication::Role;
+use super::fencing::LeaderFencing;
+use super::replication::ReplicaRole;
 use super::{Acks, Partition};
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::log::{LogDir, LogDirOptions};
@@ -47,13 +47,13 @@ impl BrokerProcess {
         let ids = [(TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0))];
         let log = dir.logs().pop().unwrap_or_else(|| dir.create(&ids, &config).unwrap().remove(0));
 
-        let fencing = Arc::new(Fencing::default());
+        let fencing = Arc::new(LeaderFencing::default());
         fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
         Self { disk, dir, partition: Partition::new(ME, log, config, fencing) }
     }
 
     fn elect(&self, leader: BrokerId, epoch: i32) {
-        let role = Role {
+        let role = ReplicaRole {
             leader,
             leader_epoch: LeaderEpoch::new(epoch),
             elr: Default::default(),
@@ -67,7 +67,7 @@ impl BrokerProcess {
         self.partition.set_role(role.clone());
 
         // A leader that is elected beside an in-sync follower would wait for that follower's first fetch.
-        self.partition.set_role(Role { isr: [ME, SUCCESSOR].into(), version: 2 * epoch + 1, ..role });
+        self.partition.set_role(ReplicaRole { isr: [ME, SUCCESSOR].into(), version: 2 * epoch + 1, ..role });
     }
 
     /// Appends one record with `acks=1`, and returns the log's end.

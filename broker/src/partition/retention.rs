@@ -15,10 +15,10 @@ use loggos_tier::{Head, History};
 use parking_lot::Mutex;
 
 use super::code_of;
-use super::holds::{Hold, Holds};
+use super::holds::{RetentionHold, RetentionHolds};
 use super::leader::Leader;
 use super::remote_log::{RemoteLog, TieringError};
-use super::replica::Replica;
+use super::replica::LocalReplica;
 use crate::log::{Log, LogError, TopicConfig};
 use crate::planted::Bug;
 
@@ -30,16 +30,16 @@ pub fn expiry_time() -> Timestamp {
 }
 
 /// Applies retention and DeleteRecords to one partition.
-pub struct Retention {
+pub struct PartitionRetention {
     log: Arc<Log>,
-    replica: Arc<Replica>,
+    replica: Arc<LocalReplica>,
     remote: Arc<RemoteLog>,
     leader: Arc<Leader>,
-    holds: Mutex<Holds>,
+    holds: Mutex<RetentionHolds>,
 }
 
-impl Retention {
-    pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>, leader: Arc<Leader>) -> Self {
+impl PartitionRetention {
+    pub(super) fn new(replica: Arc<LocalReplica>, remote: Arc<RemoteLog>, leader: Arc<Leader>) -> Self {
         Self { log: Arc::clone(&replica.log), replica, remote, leader, holds: Mutex::default() }
     }
 
@@ -76,7 +76,7 @@ impl Retention {
     }
 
     /// Sets the share groups' holds for the next retention check.
-    pub fn set_holds(&self, holds: Vec<Hold>) {
+    pub fn set_holds(&self, holds: Vec<RetentionHold>) {
         self.holds.lock().groups = holds;
     }
 
@@ -250,7 +250,7 @@ impl Retention {
         let holds = self.holds.lock().before(due);
         let mut start = due;
         // A filling disk lifts a hold, unless the partition is tiered and frees its disk by eviction.
-        let is_lifted = |hold: &Hold| hold.is_disk_filling && !self.remote.is_tiered();
+        let is_lifted = |hold: &RetentionHold| hold.is_disk_filling && !self.remote.is_tiered();
         for hold in holds.iter().filter(|hold| !is_lifted(hold)) {
             let mut bound = TopicConfig::clone(&self.replica.config());
             bound.retention_ms = Some(bound.retention_ms.unwrap_or(0).saturating_add(hold.max_ms));

@@ -24,14 +24,14 @@ const SURVEYS_PER_SILENCE_MIN: i64 = 3;
 
 /// How long a leader waits for its followers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timeouts {
+pub struct FollowerTimeouts {
     /// The timeout for a follower that advances, but doesn't catch up: `replica.lag.time.max.ms`.
     pub lag_ms: i64,
     /// The timeout for a follower that makes no progress.
     pub silence_ms: i64,
 }
 
-impl Timeouts {
+impl FollowerTimeouts {
     /// The silence timeout is at least the session timeout, so that a dead follower loses its registration
     /// before being judged silent.
     pub fn new(lag: Duration, session_timeout: Duration) -> Self {
@@ -49,7 +49,7 @@ impl Timeouts {
 
 /// A follower's replication progress since the last check, in one partition or summed over all.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Copying {
+pub struct FollowerProgress {
     /// The latest broker epoch in which the follower has fetched.
     pub fetched_in: Option<BrokerEpoch>,
     pub is_in_sync: bool,
@@ -62,7 +62,7 @@ pub struct Copying {
     pub owes_records: bool,
 }
 
-impl Copying {
+impl FollowerProgress {
     pub(super) fn add(&mut self, other: Self) {
         self.fetched_in = self.fetched_in.max(other.fetched_in);
         self.is_in_sync |= other.is_in_sync;
@@ -74,16 +74,16 @@ impl Copying {
 
 /// What one check has observed about a registered follower.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Evidence {
+pub(super) struct FollowerObservation {
     pub broker_epoch: BrokerEpoch,
     /// The send time of the last response that the follower has confirmed.
     pub confirmed: Option<Moment>,
-    pub copying: Copying,
+    pub copying: FollowerProgress,
 }
 
 /// The followers that failure detection has found silent or stalled, as input to ISR changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Verdicts {
+pub struct FailingFollowers {
     /// The followers without progress. They leave every ISR that is large enough without them. If all
     /// followers in an ISR are silent, `acks=1` produces wait.
     pub silent: BTreeSet<BrokerId>,
@@ -109,27 +109,27 @@ struct Follower {
 
 /// The failure detector for a broker's followers. Keeps each follower's time without progress between checks.
 #[derive(Debug, Default)]
-pub(super) struct Judge {
+pub(super) struct FollowerFailureDetector {
     followers: BTreeMap<BrokerId, Follower>,
 }
 
-impl Judge {
+impl FollowerFailureDetector {
     /// Updates the followers' state from one check, which counts as `step_ms` of time. Followers that are
     /// missing from `found` are forgotten.
     pub fn judge(
         &mut self,
-        found: &BTreeMap<BrokerId, Evidence>,
+        found: &BTreeMap<BrokerId, FollowerObservation>,
         step_ms: i64,
-        timeouts: Timeouts,
-    ) -> Verdicts {
+        timeouts: FollowerTimeouts,
+    ) -> FailingFollowers {
         self.followers.retain(|broker, known| {
             found.get(broker).is_some_and(|evidence| evidence.broker_epoch == known.broker_epoch)
         });
 
-        let mut verdicts = Verdicts::default();
+        let mut verdicts = FailingFollowers::default();
         let mut is_any_prompt = false;
         for (broker, evidence) in found {
-            let Evidence { broker_epoch, confirmed, copying } = *evidence;
+            let FollowerObservation { broker_epoch, confirmed, copying } = *evidence;
             let fresh = Follower { broker_epoch, confirmed, quiet_ms: 0, is_barred: false };
             let known = self.followers.entry(*broker).or_insert(fresh);
 
@@ -177,22 +177,22 @@ mod tests {
     const TWO: BrokerId = BrokerId::new(2);
     const THREE: BrokerId = BrokerId::new(3);
     const EPOCH: BrokerEpoch = BrokerEpoch::new(7);
-    const TIMEOUTS: Timeouts = Timeouts { lag_ms: 30_000, silence_ms: 3_000 };
+    const TIMEOUTS: FollowerTimeouts = FollowerTimeouts { lag_ms: 30_000, silence_ms: 3_000 };
 
-    const IDLE: Copying = Copying {
+    const IDLE: FollowerProgress = FollowerProgress {
         fetched_in: Some(EPOCH),
         is_in_sync: true,
         has_advanced: false,
         stalled_ms: None,
         owes_records: false,
     };
-    const STALLED: Copying = Copying { stalled_ms: Some(7_000), ..IDLE };
+    const STALLED: FollowerProgress = FollowerProgress { stalled_ms: Some(7_000), ..IDLE };
     /// A follower that stalls in one partition, and advances in another.
-    const CRAWLING: Copying = Copying { has_advanced: true, ..STALLED };
+    const CRAWLING: FollowerProgress = FollowerProgress { has_advanced: true, ..STALLED };
 
     #[derive(Default)]
     struct Leader {
-        judge: Judge,
+        judge: FollowerFailureDetector,
         now: i64,
         confirmed: [Option<Moment>; 2],
     }
@@ -200,8 +200,8 @@ mod tests {
     impl Leader {
         /// Runs one check per second for `seconds`. Each follower's flag says whether the follower confirms
         /// responses.
-        fn after(&mut self, seconds: i64, followers: [(Copying, bool); 2]) -> Verdicts {
-            let mut verdicts = Verdicts::default();
+        fn after(&mut self, seconds: i64, followers: [(FollowerProgress, bool); 2]) -> FailingFollowers {
+            let mut verdicts = FailingFollowers::default();
             for _ in 0..seconds {
                 self.now += 1_000;
                 let mut found = BTreeMap::new();
@@ -209,7 +209,8 @@ mod tests {
                     if confirms {
                         self.confirmed[at] = Some(Moment::new(self.now));
                     }
-                    let evidence = Evidence { broker_epoch: EPOCH, confirmed: self.confirmed[at], copying };
+                    let evidence =
+                        FollowerObservation { broker_epoch: EPOCH, confirmed: self.confirmed[at], copying };
                     found.insert([TWO, THREE][at], evidence);
                 }
                 verdicts = self.judge.judge(&found, 1_000, TIMEOUTS);
@@ -234,10 +235,10 @@ mod tests {
     #[test]
     fn a_stall_in_one_partition_counts_only_beside_a_prompt_follower() {
         let mut leader = Leader::default();
-        assert_eq!(leader.after(20, [(CRAWLING, true); 2]), Verdicts::default());
+        assert_eq!(leader.after(20, [(CRAWLING, true); 2]), FailingFollowers::default());
 
         let verdicts = leader.after(1, [(IDLE, true), (CRAWLING, true)]);
-        assert_eq!(verdicts, Verdicts { stall_max_ms: Some(6_000), ..Verdicts::default() });
+        assert_eq!(verdicts, FailingFollowers { stall_max_ms: Some(6_000), ..FailingFollowers::default() });
     }
 
     #[test]
@@ -245,25 +246,30 @@ mod tests {
         let mut leader = Leader::default();
         leader.after(4, [(IDLE, true), (STALLED, true)]);
 
-        let owing = Copying { is_in_sync: false, owes_records: true, ..IDLE };
+        let owing = FollowerProgress { is_in_sync: false, owes_records: true, ..IDLE };
         assert_eq!(leader.after(9, [(IDLE, true), (owing, true)]).silent, BTreeSet::from([THREE]));
 
-        let verdicts = leader.after(1, [(IDLE, true), (Copying { has_advanced: true, ..owing }, true)]);
+        let verdicts =
+            leader.after(1, [(IDLE, true), (FollowerProgress { has_advanced: true, ..owing }, true)]);
         assert_eq!((verdicts.silent, verdicts.barred), (BTreeSet::new(), BTreeSet::from([THREE])));
-        assert_eq!(leader.after(1, [(IDLE, true); 2]), Verdicts::default());
+        assert_eq!(leader.after(1, [(IDLE, true); 2]), FailingFollowers::default());
     }
 
     #[test]
     fn a_follower_that_has_not_fetched_since_its_start_gets_the_whole_lag() {
-        let starting = (Copying { fetched_in: Some(BrokerEpoch::new(6)), ..Copying::default() }, false);
+        let starting = (
+            FollowerProgress { fetched_in: Some(BrokerEpoch::new(6)), ..FollowerProgress::default() },
+            false,
+        );
         let mut leader = Leader::default();
-        assert_eq!(leader.after(30, [starting; 2]), Verdicts::default());
+        assert_eq!(leader.after(30, [starting; 2]), FailingFollowers::default());
         assert!(leader.after(1, [starting; 2]).are_all_silent);
     }
 
     #[test]
     fn a_silence_follows_the_lag_and_the_session_and_outlasts_one_late_survey() {
-        let timeouts = |lag, session| Timeouts::new(Duration::from_secs(lag), Duration::from_secs(session));
+        let timeouts =
+            |lag, session| FollowerTimeouts::new(Duration::from_secs(lag), Duration::from_secs(session));
         assert_eq!(timeouts(30, 1), TIMEOUTS);
         assert_eq!([timeouts(1, 1), timeouts(600, 1)].map(|one| one.silence_ms), [3_000, 60_000]);
         assert_eq!(timeouts(30, 18).silence_ms, 18_000);

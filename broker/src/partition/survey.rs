@@ -13,11 +13,13 @@ use tokio::sync::watch;
 use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
-use super::Table;
-use super::changes::{PartitionSet, Subscription};
-use super::fencing::Standing;
-use super::silence::{Copying, Evidence, Judge, Timeouts, Verdicts};
-use crate::metadata::{Metadata, View};
+use super::ReplicaManager;
+use super::changes::{PartitionSubscription, ReplicaMap};
+use super::fencing::BrokerLeaseState;
+use super::silence::{
+    FailingFollowers, FollowerFailureDetector, FollowerObservation, FollowerProgress, FollowerTimeouts,
+};
+use crate::metadata::{ClusterView, Metadata};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 /// With very many partitions, the pause between checks is this multiple of a check's duration, up to
@@ -28,14 +30,14 @@ const INTERVAL_MAX: Duration = Duration::from_secs(2);
 /// Runs the checks until the task is aborted. Signals `verdicts` whenever an ISR may have to change.
 pub(super) async fn run(
     metadata: &Metadata,
-    table: &Table,
+    table: &ReplicaManager,
     session_timeout: Duration,
-    verdicts: watch::Sender<Verdicts>,
+    verdicts: watch::Sender<FailingFollowers>,
 ) {
-    let mut surveyor = Surveyor::new(table);
+    let mut surveyor = FollowerMonitor::new(table);
     loop {
         let began = Instant::now();
-        let timeouts = Timeouts::new(table.configs().replica_lag_time_max, session_timeout);
+        let timeouts = FollowerTimeouts::new(table.configs().replica_lag_time_max, session_timeout);
         let found = surveyor.survey(table, &metadata.view(), timeouts).await;
         let pause = (began.elapsed() * REST_FACTOR).clamp(INTERVAL, INTERVAL_MAX);
 
@@ -57,35 +59,40 @@ pub(super) async fn run(
 }
 
 /// Periodically checks this broker's followers and its lease, and keeps the state between checks.
-pub struct Surveyor {
-    changes: Subscription,
+pub struct FollowerMonitor {
+    changes: PartitionSubscription,
     /// The partitions that this broker leads, and that have followers.
-    followed: PartitionSet,
-    judge: Judge,
+    followed: ReplicaMap,
+    judge: FollowerFailureDetector,
     /// Whether the last check found a silent follower.
     was_any_silent: bool,
     /// The broker epoch for which the state in `judge` is valid.
     broker_epoch: BrokerEpoch,
     surveyed_at: Moment,
-    standing: Standing,
+    standing: BrokerLeaseState,
 }
 
-impl Surveyor {
-    pub fn new(table: &Table) -> Self {
+impl FollowerMonitor {
+    pub fn new(table: &ReplicaManager) -> Self {
         Self {
             changes: table.subscribe(),
-            followed: PartitionSet::new(),
-            judge: Judge::default(),
+            followed: ReplicaMap::new(),
+            judge: FollowerFailureDetector::default(),
             was_any_silent: false,
             broker_epoch: table.epoch(),
             surveyed_at: clock::moment(),
-            standing: Standing::Leased,
+            standing: BrokerLeaseState::Leased,
         }
     }
 
     /// Wakes or fails waiting requests if the lease's state has changed, and detects failing followers. Waits
     /// for nothing, but yields to other tasks.
-    pub async fn survey(&mut self, table: &Table, view: &View, timeouts: Timeouts) -> Verdicts {
+    pub async fn survey(
+        &mut self,
+        table: &ReplicaManager,
+        view: &ClusterView,
+        timeouts: FollowerTimeouts,
+    ) -> FailingFollowers {
         for (key, partition) in self.changes.take() {
             if partition.leader.has_followers() {
                 self.followed.insert(key, partition);
@@ -96,7 +103,7 @@ impl Surveyor {
         }
         if self.broker_epoch != table.epoch() {
             self.broker_epoch = table.epoch();
-            self.judge = Judge::default();
+            self.judge = FollowerFailureDetector::default();
         }
 
         let now = clock::moment();
@@ -109,11 +116,11 @@ impl Surveyor {
         // Count no time against followers without a lease, since the view may list dead followers, or with an
         // unhealthy disk, since the followers may share the cause.
         let has_healthy_disk = table.disk_health().borrow().state == DiskState::Healthy;
-        let may_judge = standing == Standing::Leased && has_healthy_disk;
+        let may_judge = standing == BrokerLeaseState::Leased && has_healthy_disk;
         let step_ms = if may_judge { timeouts.counted_ms(now.since(self.surveyed_at)) } else { 0 };
         self.surveyed_at = now;
 
-        let mut copying: BTreeMap<BrokerId, Copying> = BTreeMap::new();
+        let mut copying: BTreeMap<BrokerId, FollowerProgress> = BTreeMap::new();
         for (&(topic, id), partition) in &self.followed {
             partition.leader.survey(step_ms, timeouts.lag_ms, |follower, found| {
                 if view.is_online(follower, topic, id) {
@@ -123,12 +130,13 @@ impl Surveyor {
             consume_budget().await;
         }
 
-        let evidence = |(follower, copying): (BrokerId, Copying)| {
+        let evidence = |(follower, copying): (BrokerId, FollowerProgress)| {
             let broker_epoch = view.brokers.get(&follower)?.epoch;
             let confirmed = table.fencing().confirmed_by(follower);
-            Some((follower, Evidence { broker_epoch, confirmed, copying }))
+            Some((follower, FollowerObservation { broker_epoch, confirmed, copying }))
         };
-        let found: BTreeMap<BrokerId, Evidence> = copying.into_iter().filter_map(evidence).collect();
+        let found: BTreeMap<BrokerId, FollowerObservation> =
+            copying.into_iter().filter_map(evidence).collect();
         let verdicts = self.judge.judge(&found, step_ms, timeouts);
 
         self.announce_silent(&verdicts.silent).await;
@@ -151,12 +159,12 @@ impl Surveyor {
     /// Without a lease, makes waiting requests repeat the leadership checks of a new request. Otherwise a
     /// fetch session would not read an idle partition again, and a produce would wait for its request
     /// timeout.
-    async fn end_waits(&self, table: &Table) {
-        if self.standing == Standing::Leased {
+    async fn end_waits(&self, table: &ReplicaManager) {
+        if self.standing == BrokerLeaseState::Leased {
             return;
         }
 
-        let is_cut_off = matches!(self.standing, Standing::CutOff(_));
+        let is_cut_off = matches!(self.standing, BrokerLeaseState::CutOff(_));
         for partition in table.all() {
             let waiters = &partition.replica.progress.waiters;
             if is_cut_off && partition.leads() && !partition.leader.is_confirmed() {

@@ -25,7 +25,7 @@ pub struct TrafficCounters {
 
 /// A partition's traffic between two drains of its counters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct TrafficDelta {
     pub records_in: u64,
     pub bytes_in: u64,
     /// Bytes sent to consumers.
@@ -34,7 +34,7 @@ pub struct Traffic {
     pub replication_bytes_out: u64,
 }
 
-impl Traffic {
+impl TrafficDelta {
     /// The counts that `/metrics` has for each topic.
     pub fn topic_metrics(self) -> impl IntoIterator<Item = (&'static Metric<Counter>, u64)> {
         [
@@ -45,7 +45,7 @@ impl Traffic {
     }
 }
 
-impl std::ops::AddAssign for Traffic {
+impl std::ops::AddAssign for TrafficDelta {
     fn add_assign(&mut self, more: Self) {
         let Self { records_in, bytes_in, bytes_out, replication_bytes_out } = more;
         self.records_in += records_in;
@@ -67,8 +67,8 @@ impl TrafficCounters {
         counter.fetch_add(bytes as u64, Relaxed);
     }
 
-    pub fn drain(&self) -> Traffic {
-        Traffic {
+    pub fn drain(&self) -> TrafficDelta {
+        TrafficDelta {
             records_in: self.records_in.swap(0, Relaxed),
             bytes_in: self.bytes_in.swap(0, Relaxed),
             bytes_out: self.bytes_out.swap(0, Relaxed),

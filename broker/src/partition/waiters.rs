@@ -10,11 +10,11 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
 /// The result of a delayed produce.
-pub type Acknowledgement = Result<(), ErrorCode>;
+pub type ProduceAck = Result<(), ErrorCode>;
 
 /// What a delayed produce waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Goal {
+pub enum AckCondition {
     /// The leader's own flush (`acks=1`).
     Flushed,
     /// The flush of every in-sync replica (`acks=all`).
@@ -24,27 +24,27 @@ pub enum Goal {
     Released,
 }
 
-impl Goal {
+impl AckCondition {
     const ALL: [Self; 3] = [Self::Flushed, Self::Committed, Self::Released];
 }
 
 /// A delayed produce, with the end offset of its records.
-struct Producer {
+struct WaitingProduce {
     end: Offset,
-    sender: oneshot::Sender<Acknowledgement>,
+    sender: oneshot::Sender<ProduceAck>,
 }
 
 /// Tells a waiting fetch which partitions advanced. The watch stays registered until dropped, so a fetch
 /// session registers only once.
 #[derive(Debug, Default)]
 pub struct FetchWatch {
-    moved: Mutex<Moved>,
+    moved: Mutex<AdvancedPartitions>,
     notify: Notify,
 }
 
 /// The tokens of the partitions that advanced, without duplicates and oldest first.
 #[derive(Debug, Default)]
-struct Moved {
+struct AdvancedPartitions {
     order: Vec<u32>,
     known: HashSet<u32>,
 }
@@ -75,24 +75,24 @@ impl FetchWatch {
 
 /// The delayed produces and fetches of one partition.
 #[derive(Default)]
-pub(super) struct Waiters {
-    /// A queue of delayed produces for each [`Goal`], sorted by end offset.
-    producers: Mutex<[VecDeque<Producer>; Goal::ALL.len()]>,
-    fetches: Mutex<Vec<Registered>>,
+pub(super) struct Purgatory {
+    /// A queue of delayed produces for each [`AckCondition`], sorted by end offset.
+    producers: Mutex<[VecDeque<WaitingProduce>; AckCondition::ALL.len()]>,
+    fetches: Mutex<Vec<DelayedFetch>>,
 }
 
 /// A delayed fetch's registration with one partition.
-struct Registered {
+struct DelayedFetch {
     watch: Weak<FetchWatch>,
     token: u32,
     /// Whether the fetch is a follower's. Followers are woken by appends, and consumers only by commits.
     follows: bool,
 }
 
-impl Waiters {
+impl Purgatory {
     /// Registers a produce that waits until the records before `end` reach `goal`. The caller must check the
     /// goal again afterwards, since the goal may have been reached meanwhile.
-    pub fn wait(&self, goal: Goal, end: Offset) -> oneshot::Receiver<Acknowledgement> {
+    pub fn wait(&self, goal: AckCondition, end: Offset) -> oneshot::Receiver<ProduceAck> {
         let (sender, response) = oneshot::channel();
         let producers = &mut self.producers.lock()[goal as usize];
         if producers.len() == producers.capacity() {
@@ -101,7 +101,7 @@ impl Waiters {
             producers.retain(|producer| !producer.sender.is_closed());
             producers.reserve(producers.len());
         }
-        producers.insert(producers.partition_point(|other| other.end <= end), Producer { end, sender });
+        producers.insert(producers.partition_point(|other| other.end <= end), WaitingProduce { end, sender });
         response
     }
 
@@ -114,7 +114,7 @@ impl Waiters {
             let live = fetches.len();
             fetches.reserve(live);
         }
-        fetches.push(Registered { watch: Arc::downgrade(watch), token, follows });
+        fetches.push(DelayedFetch { watch: Arc::downgrade(watch), token, follows });
     }
 
     pub fn unwatch(&self, watch: &Arc<FetchWatch>, token: u32) {
@@ -124,9 +124,13 @@ impl Waiters {
 
     /// Completes each produce that ends at or before the offset that `end_of` gives for its goal, with the
     /// result of `verdict`.
-    pub fn reached(&self, end_of: impl Fn(Goal) -> Offset, verdict: impl Fn(Goal) -> Acknowledgement) {
+    pub fn reached(
+        &self,
+        end_of: impl Fn(AckCondition) -> Offset,
+        verdict: impl Fn(AckCondition) -> ProduceAck,
+    ) {
         let mut producers = self.producers.lock();
-        for goal in Goal::ALL {
+        for goal in AckCondition::ALL {
             let reached = end_of(goal);
             let queue = &mut producers[goal as usize];
             while let Some(producer) = queue.pop_front_if(|producer| producer.end <= reached) {
@@ -146,7 +150,7 @@ impl Waiters {
         self.notify_fetches(|known| known.follows);
     }
 
-    fn notify_fetches(&self, is_selected: impl Fn(&Registered) -> bool) {
+    fn notify_fetches(&self, is_selected: impl Fn(&DelayedFetch) -> bool) {
         // The same pass removes the fetches that have ended.
         self.fetches.lock().retain(|known| {
             if !is_selected(known) {
@@ -160,7 +164,7 @@ impl Waiters {
 
     /// Fails the produces that wait for all in-sync replicas.
     pub fn fail_committed(&self, code: ErrorCode) {
-        for producer in self.producers.lock()[Goal::Committed as usize].drain(..) {
+        for producer in self.producers.lock()[AckCondition::Committed as usize].drain(..) {
             let _ = producer.sender.send(Err(code));
         }
     }

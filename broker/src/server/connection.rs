@@ -15,14 +15,14 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::gate::{Client, Gate};
-use super::limits::Slot;
+use super::gate::{AuthenticationContext, ConnectionAuthenticator};
+use super::limits::ConnectionSlot;
 use super::open_connections::OpenConnections;
-use super::pipeline::{self, End};
-use super::sockets::Accepted;
-use crate::api::{Connection, Context, LocalEndpoint};
-use crate::authentication::{Authenticator, Grant};
-use crate::rejection_log::{self, Kind, Reason};
+use super::pipeline::{self, ConnectionEnd};
+use super::sockets::AcceptedConnection;
+use crate::api::{ApiConnection, BrokerContext, LocalEndpoint};
+use crate::authentication::{AuthenticationGrant, Authenticator};
+use crate::rejection_log::{self, ClientRejection, RejectionKind};
 use crate::security::Principal;
 
 /// The idle time after which the kernel sends TCP keepalive probes.
@@ -35,17 +35,17 @@ const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
 const PROBATION_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What the connections of one listener share.
-pub(super) struct Port {
+pub(super) struct ListenerContext {
     pub index: usize,
     pub authenticator: Arc<Authenticator>,
-    pub context: Arc<Context>,
+    pub context: Arc<BrokerContext>,
     pub open: Arc<OpenConnections>,
     pub stop: watch::Receiver<bool>,
 }
 
-impl Port {
-    pub async fn serve(self: Arc<Self>, accepted: Accepted, slot: Slot) {
-        let Accepted { tcp, peer: address, local } = accepted;
+impl ListenerContext {
+    pub async fn serve(self: Arc<Self>, accepted: AcceptedConnection, slot: ConnectionSlot) {
+        let AcceptedConnection { tcp, peer: address, local } = accepted;
         let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
         // Failing to set a socket option is no reason to reject the connection.
         let _ = tcp.set_nodelay(true);
@@ -58,15 +58,15 @@ impl Port {
         let stream = registered.stream.as_ref();
 
         let context = &self.context;
-        let connection = &Arc::new(Connection::new(address, local, round_trip));
-        let client = Client {
+        let connection = &Arc::new(ApiConnection::new(address, local, round_trip));
+        let client = AuthenticationContext {
             context,
             listener: &self.authenticator,
             connection,
             address,
             is_encrypted: stream.is_tls(),
         };
-        let mut gate = Gate::new(client, slot, certificate);
+        let mut gate = ConnectionAuthenticator::new(client, slot, certificate);
 
         // `FuturesUnordered` polls the supervisor only when the supervisor itself is woken, not on every
         // request.
@@ -86,8 +86,10 @@ impl Port {
         connection.hang_up();
         match end {
             None => tracing::trace!(peer = %address, "connection closed"),
-            Some(End::Quiet(reason)) => tracing::debug!(peer = %address, reason, "connection closed"),
-            Some(End::Rejected(reason)) => gate.log(&reason),
+            Some(ConnectionEnd::Quiet(reason)) => {
+                tracing::debug!(peer = %address, reason, "connection closed")
+            }
+            Some(ConnectionEnd::Rejected(reason)) => gate.log(&reason),
         }
     }
 
@@ -97,8 +99,8 @@ impl Port {
         &self,
         tcp: TcpStream,
         address: SocketAddr,
-        slot: &Slot,
-    ) -> Option<(Stream, Option<Grant>)> {
+        slot: &ConnectionSlot,
+    ) -> Option<(Stream, Option<AuthenticationGrant>)> {
         let idle = self.context.table.configs().connections_max_idle;
         let is_open =
             self.context.trust.mode() != Mode::Required && self.authenticator.settings.admits_anonymous();
@@ -119,7 +121,11 @@ impl Port {
                 rejection_log::report(
                     address,
                     None,
-                    &Reason::new(Kind::Limit, "too many TLS handshakes are waiting", remedy),
+                    &ClientRejection::new(
+                        RejectionKind::Limit,
+                        "too many TLS handshakes are waiting",
+                        remedy,
+                    ),
                 );
                 return None;
             };
@@ -142,16 +148,16 @@ impl Port {
     /// Revoking either the certificate or the login closes the connection.
     async fn supervise(
         &self,
-        mut grants: watch::Receiver<Option<Grant>>,
-        excess: Option<Reason>,
-        admission: Option<Grant>,
+        mut grants: watch::Receiver<Option<AuthenticationGrant>>,
+        excess: Option<ClientRejection>,
+        admission: Option<AuthenticationGrant>,
         is_encrypted: bool,
-    ) -> End {
+    ) -> ConnectionEnd {
         loop {
             let grant = grants.borrow_and_update().clone();
             let end = async {
                 match &grant {
-                    None => End::Rejected(login_overdue(excess.clone()).await),
+                    None => ConnectionEnd::Rejected(login_overdue(excess.clone()).await),
                     Some(grant) => {
                         let withdrawn = |grant| self.authenticator.withdrawn(grant, is_encrypted);
                         tokio::select! {
@@ -164,7 +170,7 @@ impl Port {
 
             tokio::select! {
                 biased;
-                () = self.stopped() => return End::Quiet("the broker stops".to_owned()),
+                () = self.stopped() => return ConnectionEnd::Quiet("the broker stops".to_owned()),
                 Ok(()) = grants.changed() => {}
                 end = end => return end,
             }
@@ -177,20 +183,24 @@ impl Port {
     }
 }
 
-async fn login_overdue(excess: Option<Reason>) -> Reason {
+async fn login_overdue(excess: Option<ClientRejection>) -> ClientRejection {
     sleep(if excess.is_some() { PROBATION_DEADLINE } else { LOGIN_DEADLINE }).await;
     excess.unwrap_or_else(|| {
-        Reason::new(Kind::Sasl, "it did not log in in time", "check its security.protocol")
+        ClientRejection::new(RejectionKind::Sasl, "it did not log in in time", "check its security.protocol")
     })
 }
 
-fn withdrawal(grant: &Grant, why: &str) -> End {
+fn withdrawal(grant: &AuthenticationGrant, why: &str) -> ConnectionEnd {
     match &grant.principal {
         // This is routine for a broker, which reconnects with its current certificate.
-        Principal::Server => End::Quiet(why.to_owned()),
+        Principal::Server => ConnectionEnd::Quiet(why.to_owned()),
         principal => {
             let what = format!("{} is disconnected, as {why}", principal.to_string().escape_debug());
-            End::Rejected(Reason::new(Kind::Revoked, what, "give it current credentials"))
+            ConnectionEnd::Rejected(ClientRejection::new(
+                RejectionKind::Revoked,
+                what,
+                "give it current credentials",
+            ))
         }
     }
 }

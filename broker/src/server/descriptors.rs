@@ -13,9 +13,9 @@ const RESERVE_MAX: usize = 1024;
 /// The broker's budget of file descriptors: the process's limit, less the descriptors for the clients of a
 /// coordinator in the same process.
 #[derive(Clone, Copy)]
-pub(crate) struct Descriptors(usize);
+pub(crate) struct DescriptorBudget(usize);
 
-impl Descriptors {
+impl DescriptorBudget {
     pub fn of_process(options: &BrokerOptions) -> Self {
         let limit = loggos_platform::process::descriptor_limit();
         let limit = limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX);
@@ -47,11 +47,14 @@ mod tests {
 
     #[test]
     fn connections_and_segments_leave_the_reserve() {
-        for limit in [64, 200, 1024, 20_000, 1 << 20, usize::MAX].map(Descriptors) {
+        for limit in [64, 200, 1024, 20_000, 1 << 20, usize::MAX].map(DescriptorBudget) {
             for open in [0, limit.connections() / 2, limit.connections()] {
                 assert!(limit.segments(open) > 0 && open + limit.segments(open) <= limit.shared());
             }
         }
-        assert_eq!((Descriptors(20_000).connections(), Descriptors(20_000).segments(0)), (16_476, 10_000));
+        assert_eq!(
+            (DescriptorBudget(20_000).connections(), DescriptorBudget(20_000).segments(0)),
+            (16_476, 10_000)
+        );
     }
 }

@@ -7,15 +7,15 @@ use loggos_protocol::frame::{FrameError, PREFIX_LEN, put_frame};
 use loggos_protocol::kafka::{ApiKey, ErrorCode, RequestHeader, api};
 use loggos_trust::sasl::Mechanism;
 
-use crate::rejection_log::{Kind, Reason};
+use crate::rejection_log::{ClientRejection, RejectionKind};
 
 /// The first bytes of HTTP requests.
 const METHODS: [&[u8]; 9] = [b"GET ", b"POST", b"PUT ", b"HEAD", b"DELE", b"OPTI", b"PATC", b"CONN", b"PRI "];
 
 /// Detects another protocol than Kafka's by the first bytes of a connection.
-pub(super) fn foreign(first: &[u8]) -> Option<Reason> {
+pub(super) fn foreign(first: &[u8]) -> Option<ClientRejection> {
     let first = first.first_chunk::<PREFIX_LEN>()?;
-    let other = |what: &str, remedy: &str| Some(Reason::new(Kind::Protocol, what, remedy));
+    let other = |what: &str, remedy: &str| Some(ClientRejection::new(RejectionKind::Protocol, what, remedy));
 
     if METHODS.contains(&first.as_slice()) {
         return other("it speaks HTTP", "this port is Kafka's; metrics and health are at --http-listen");
@@ -31,24 +31,26 @@ pub(super) fn foreign(first: &[u8]) -> Option<Reason> {
 }
 
 /// Explains an oversized or negative frame length.
-pub(super) fn frame(error: &FrameError) -> Reason {
+pub(super) fn frame(error: &FrameError) -> ClientRejection {
     match error {
         FrameError::Oversize { .. } => {
             let remedy = "let it send smaller ones (max.request.size, batch.size), or raise --set \
                           socket.request.max.bytes";
-            Reason::new(Kind::Size, format_args!("{error}"), remedy)
+            ClientRejection::new(RejectionKind::Size, format_args!("{error}"), remedy)
         }
-        FrameError::Negative { .. } => {
-            Reason::new(Kind::Protocol, format_args!("{error}"), "this port speaks Kafka's protocol alone")
-        }
+        FrameError::Negative { .. } => ClientRejection::new(
+            RejectionKind::Protocol,
+            format_args!("{error}"),
+            "this port speaks Kafka's protocol alone",
+        ),
     }
 }
 
 /// Explains a request that can't be decoded or isn't served.
-pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
+pub(super) fn request(frame: &[u8], error: &WireError) -> ClientRejection {
     if is_zookeeper(frame) {
         let remedy = "this port is Kafka's, the coordinator's is at --coordinator-listen";
-        return Reason::new(Kind::Protocol, "it speaks ZooKeeper's protocol", remedy);
+        return ClientRejection::new(RejectionKind::Protocol, "it speaks ZooKeeper's protocol", remedy);
     }
 
     match error {
@@ -56,7 +58,11 @@ pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
             let name =
                 ApiKey::try_from(*key).map_or_else(|_| format!("API key {key}"), |key| format!("{key:?}"));
             let remedy = "let it use what ApiVersions offers";
-            Reason::new(Kind::Request, format_args!("it requests {name}, which isn't served"), remedy)
+            ClientRejection::new(
+                RejectionKind::Request,
+                format_args!("it requests {name}, which isn't served"),
+                remedy,
+            )
         }
         WireError::UnsupportedVersion { key, version, .. } => {
             let Some(api) = api::find(*key) else { return malformed(error) };
@@ -68,20 +74,20 @@ pub(super) fn request(frame: &[u8], error: &WireError) -> Reason {
             } else {
                 "let it negotiate versions (api.version.request), or configure an older one"
             };
-            Reason::new(Kind::Version, what, remedy)
+            ClientRejection::new(RejectionKind::Version, what, remedy)
         }
         error => malformed(error),
     }
 }
 
-fn malformed(error: &WireError) -> Reason {
-    Reason::new(Kind::Request, error, "no client that follows the protocol sends that")
+fn malformed(error: &WireError) -> ClientRejection {
+    ClientRejection::new(RejectionKind::Request, error, "no client that follows the protocol sends that")
 }
 
 /// Explains a frame that is too large for an unauthenticated client.
-pub(super) fn frame_before_login(error: &FrameError) -> Reason {
+pub(super) fn frame_before_login(error: &FrameError) -> ClientRejection {
     let remedy = "check its security.protocol, or for a large token raise sasl.server.max.receive.size";
-    Reason::new(Kind::Size, format_args!("before a login, {error}"), remedy)
+    ClientRejection::new(RejectionKind::Size, format_args!("before a login, {error}"), remedy)
 }
 
 /// The response to a first request in plaintext where TLS is required: an error code and an empty list. The
@@ -129,7 +135,7 @@ mod tests {
 
     use super::*;
 
-    fn diagnose(frame: &[u8]) -> Reason {
+    fn diagnose(frame: &[u8]) -> ClientRejection {
         let error = decode_request(Bytes::copy_from_slice(frame)).expect_err("it isn't served");
         request(frame, &error)
     }
@@ -138,9 +144,9 @@ mod tests {
     fn other_protocols_are_detected_by_their_first_bytes() {
         let kind = |first: &[u8]| foreign(first).map(|reason| reason.kind);
 
-        assert_eq!(kind(b"GET / HTTP/1.1"), Some(Kind::Protocol));
-        assert_eq!(kind(b"ruok"), Some(Kind::Protocol));
-        assert_eq!(kind(b"\r\n\r\n\0\r\nQUIT\n"), Some(Kind::Protocol));
+        assert_eq!(kind(b"GET / HTTP/1.1"), Some(RejectionKind::Protocol));
+        assert_eq!(kind(b"ruok"), Some(RejectionKind::Protocol));
+        assert_eq!(kind(b"\r\n\r\n\0\r\nQUIT\n"), Some(RejectionKind::Protocol));
         assert_eq!(kind(&[0, 0, 0, 30, 0, 18]), None);
         assert_eq!(kind(&[6, 0x3f, 0xff, 0xff]), None, "100 MB are a request");
         assert_eq!(kind(&[0x16]), None);
@@ -149,7 +155,7 @@ mod tests {
     #[test]
     fn a_request_is_named_with_what_is_served_instead() {
         let new = diagnose(&[0, 19, 0, 99, 0, 0, 0, 1, 0, 2, b'g', b'o']);
-        assert_eq!(new.kind, Kind::Version);
+        assert_eq!(new.kind, RejectionKind::Version);
         assert!(new.text.contains("CreateTopics in version 99, served are 0 to"), "{}", new.text);
         let unserved = |key| request(&[], &WireError::UnknownKey { key });
 

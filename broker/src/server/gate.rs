@@ -18,14 +18,14 @@ use loggos_trust::sasl::{Mechanism, nonce};
 use tokio::sync::watch;
 
 use super::diagnosis;
-use super::limits::{Slot, Turn};
-use super::login::{Action, Event, Login};
-use crate::api::{Connection, Context};
-use crate::authentication::{Authenticator, Basis, Failure, Grant};
+use super::limits::{ConnectionSlot, HandshakePermits};
+use super::login::{SaslAction, SaslEvent, SaslStateMachine};
+use crate::api::{ApiConnection, BrokerContext};
+use crate::authentication::{AuthenticationFailure, AuthenticationGrant, Authenticator, GrantBasis};
 use crate::dialer::{CLIENT_ID_PREFIX, TOKEN_USER};
-use crate::listeners::Protocol;
-use crate::rejection_log::{self, Kind, Reason};
-use crate::security::{Identity, Principal};
+use crate::listeners::SecurityProtocol;
+use crate::rejection_log::{self, ClientRejection, RejectionKind};
+use crate::security::{ClientIdentity, Principal};
 
 loggos_metrics::declare! {
     LOGINS_TOTAL: Counter(Count) = "loggos_logins_total",
@@ -39,7 +39,7 @@ const SMALL_FRAME: usize = 16 << 10;
 const RELOGIN_PAUSE: Duration = Duration::from_millis(500);
 
 /// What the connection does with a frame, given the state of its authentication.
-pub(super) enum Verdict {
+pub(super) enum FrameDisposition {
     /// Pass the request to the API.
     Pass,
     Reply(Bytes),
@@ -49,35 +49,39 @@ pub(super) enum Verdict {
 
 /// The properties of a client's connection that are fixed before authentication begins.
 #[derive(Clone, Copy)]
-pub(super) struct Client<'a> {
-    pub context: &'a Context,
+pub(super) struct AuthenticationContext<'a> {
+    pub context: &'a BrokerContext,
     pub listener: &'a Authenticator,
-    pub connection: &'a Connection,
+    pub connection: &'a ApiConnection,
     pub address: SocketAddr,
     pub is_encrypted: bool,
 }
 
 /// The authentication state of one connection, which decides whether its requests reach the API.
-pub(super) struct Gate<'a> {
-    client: Client<'a>,
+pub(super) struct ConnectionAuthenticator<'a> {
+    client: AuthenticationContext<'a>,
     /// The `client.id` of the connection's first request.
     pub client_id: Option<StrBytes>,
-    login: Login,
+    login: SaslStateMachine,
     logged_in_at: Option<Instant>,
     /// The client's authenticated identity; `None` until the client is accepted.
-    grant: watch::Sender<Option<Grant>>,
+    grant: watch::Sender<Option<AuthenticationGrant>>,
     is_accepted: bool,
     /// The connection's share of the connection limits; `None` for a server of the cluster, which is exempt.
-    slot: Option<Slot>,
-    turn: Option<Turn>,
+    slot: Option<ConnectionSlot>,
+    turn: Option<HandshakePermits>,
 }
 
-impl<'a> Gate<'a> {
-    pub fn new(client: Client<'a>, slot: Slot, certificate: Option<Grant>) -> Self {
+impl<'a> ConnectionAuthenticator<'a> {
+    pub fn new(
+        client: AuthenticationContext<'a>,
+        slot: ConnectionSlot,
+        certificate: Option<AuthenticationGrant>,
+    ) -> Self {
         let mut gate = Self {
             client,
             client_id: None,
-            login: Login::default(),
+            login: SaslStateMachine::default(),
             logged_in_at: None,
             grant: watch::Sender::new(None),
             is_accepted: false,
@@ -88,16 +92,16 @@ impl<'a> Gate<'a> {
         let mechanism = if certificate.is_some() { "certificate" } else { "none" };
         let anonymous = match client.listener.settings.protocol {
             _ if gate.lacks_tls() => None,
-            None => (gate.mode() != Mode::Required).then(|| Grant::new(Principal::Guest, Basis::OpenMode)),
-            Some(protocol) => {
-                (!protocol.has_sasl()).then(|| Grant::new(Principal::anonymous(), Basis::Fixed))
-            }
+            None => (gate.mode() != Mode::Required)
+                .then(|| AuthenticationGrant::new(Principal::Guest, GrantBasis::OpenMode)),
+            Some(protocol) => (!protocol.has_sasl())
+                .then(|| AuthenticationGrant::new(Principal::anonymous(), GrantBasis::Fixed)),
         };
         gate.accept(certificate.or(anonymous), mechanism);
         gate
     }
 
-    fn accept(&mut self, grant: Option<Grant>, mechanism: &'static str) {
+    fn accept(&mut self, grant: Option<AuthenticationGrant>, mechanism: &'static str) {
         if grant.as_ref().is_some_and(|grant| grant.principal == Principal::Server) {
             self.slot = None;
         }
@@ -105,14 +109,14 @@ impl<'a> Gate<'a> {
         // A connection that exceeds a limit is accepted only from a server, whose slot was released above.
         let grant = if self.excess().is_none() { grant } else { None };
         let principal = grant.as_ref().map_or(Principal::Unauthenticated, |grant| grant.principal.clone());
-        let Client { connection, listener, is_encrypted, .. } = self.client;
+        let AuthenticationContext { connection, listener, is_encrypted, .. } = self.client;
         let listener = listener.settings.name.clone();
         if grant.is_some() && mechanism != "none" {
             tracing::debug!(client = %self.client.address, %principal, mechanism, "client authenticated");
             LOGINS_TOTAL.with([("listener", listener.clone()), ("mechanism", mechanism.into())]).increment(1);
         }
 
-        connection.set_identity(Identity { principal, listener, mechanism, is_encrypted });
+        connection.set_identity(ClientIdentity { principal, listener, mechanism, is_encrypted });
         self.is_accepted = grant.is_some();
         self.turn = None;
         if grant.is_some() {
@@ -124,12 +128,12 @@ impl<'a> Gate<'a> {
         self.client.address
     }
 
-    pub fn grants(&self) -> watch::Receiver<Option<Grant>> {
+    pub fn grants(&self) -> watch::Receiver<Option<AuthenticationGrant>> {
         self.grant.subscribe()
     }
 
     /// The limit that the connection exceeds.
-    pub fn excess(&self) -> Option<&Reason> {
+    pub fn excess(&self) -> Option<&ClientRejection> {
         self.slot.as_ref()?.excess.as_ref()
     }
 
@@ -169,18 +173,18 @@ impl<'a> Gate<'a> {
         self.is_accepted && !is_sasl(key) && self.login.permits(Instant::now).is_ok()
     }
 
-    pub async fn inspect(&mut self, request: &Request) -> Result<Verdict, WireError> {
+    pub async fn inspect(&mut self, request: &Request) -> Result<FrameDisposition, WireError> {
         let key = request.header.key();
         let is_for_login = is_sasl(key) || key == ApiKey::ApiVersions;
         if let Some(excess) = self.excess()
             && !(is_for_login && self.may_try_token())
         {
             self.log(excess);
-            return Ok(Verdict::Close(None));
+            return Ok(FrameDisposition::Close(None));
         }
         if self.lacks_tls() {
-            self.log_mismatch(Kind::Plaintext, "it speaks without TLS");
-            return Ok(Verdict::Close(diagnosis::tls_required(&request.header)));
+            self.log_mismatch(RejectionKind::Plaintext, "it speaks without TLS");
+            return Ok(FrameDisposition::Close(diagnosis::tls_required(&request.header)));
         }
 
         match (key, self.login.permits(Instant::now)) {
@@ -190,18 +194,18 @@ impl<'a> Gate<'a> {
                 let response = ApiVersionsResponse::default().with_error_code(failure.code.raw());
                 Ok(self.fail(&failure, Some(encode_response(&request.header, &response)?)).await)
             }
-            (ApiKey::ApiVersions, _) => Ok(Verdict::Pass),
+            (ApiKey::ApiVersions, _) => Ok(FrameDisposition::Pass),
             (_, Err(failure)) => Ok(self.fail(&failure, None).await),
             (_, Ok(())) => {
                 // The API denies every request of this client, with errors that client libraries show to the
                 // user.
-                self.log_mismatch(Kind::Sasl, "it has not logged in");
-                Ok(Verdict::Pass)
+                self.log_mismatch(RejectionKind::Sasl, "it has not logged in");
+                Ok(FrameDisposition::Pass)
             }
         }
     }
 
-    async fn handshake(&mut self, request: &Request) -> Result<Verdict, WireError> {
+    async fn handshake(&mut self, request: &Request) -> Result<FrameDisposition, WireError> {
         let mechanism_name = request.decode::<SaslHandshakeRequest>()?.mechanism;
         let mut offered = self.offered();
         if self.may_try_token() && !offered.contains(&Mechanism::Plain) {
@@ -212,8 +216,8 @@ impl<'a> Gate<'a> {
         let reply = |code: ErrorCode| encode_response(&request.header, &response.with_error_code(code.raw()));
 
         if offered.is_empty() {
-            self.log_mismatch(Kind::Sasl, "it wants to log in by SASL");
-            return Ok(Verdict::Close(Some(reply(ErrorCode::ILLEGAL_SASL_STATE)?)));
+            self.log_mismatch(RejectionKind::Sasl, "it wants to log in by SASL");
+            return Ok(FrameDisposition::Close(Some(reply(ErrorCode::ILLEGAL_SASL_STATE)?)));
         }
 
         if let Some(last) = self.logged_in_at {
@@ -221,12 +225,12 @@ impl<'a> Gate<'a> {
         }
 
         Ok(match self.login.handshake(&mechanism_name, request.header.version, &offered) {
-            Ok(()) => Verdict::Reply(reply(ErrorCode::NONE)?),
+            Ok(()) => FrameDisposition::Reply(reply(ErrorCode::NONE)?),
             Err(failure) => self.fail(&failure, Some(reply(failure.code)?)).await,
         })
     }
 
-    async fn authenticate(&mut self, request: &Request) -> Result<Verdict, WireError> {
+    async fn authenticate(&mut self, request: &Request) -> Result<FrameDisposition, WireError> {
         let message = request.decode::<SaslAuthenticateRequest>()?.auth_bytes;
         let response = SaslAuthenticateResponse::default().with_error_message(None);
         match self.exchange(&message).await {
@@ -235,7 +239,7 @@ impl<'a> Gate<'a> {
                     if request.header.version >= 1 { expires.map(|end| end - Instant::now()) } else { None };
                 let left_ms = left.map_or(0, |left| left.as_millis().clamp(1, i32::MAX as u128) as i64);
                 let response = response.with_auth_bytes(reply.into()).with_session_lifetime_ms(left_ms);
-                Ok(Verdict::Reply(encode_response(&request.header, &response)?))
+                Ok(FrameDisposition::Reply(encode_response(&request.header, &response)?))
             }
             Err(failure) => {
                 let error_message = diagnosis::failed_login(failure.code, self.login.mechanism());
@@ -248,12 +252,12 @@ impl<'a> Gate<'a> {
     }
 
     /// Handles a bare SASL message without a Kafka header, as clients send after SaslHandshake version 0.
-    pub async fn raw_message(&mut self, message: &[u8]) -> Verdict {
+    pub async fn raw_message(&mut self, message: &[u8]) -> FrameDisposition {
         match self.exchange(message).await {
             Ok((reply, _)) => {
                 let mut frame = BytesMut::new();
                 put_frame(&mut frame, &reply);
-                Verdict::Reply(frame.freeze())
+                FrameDisposition::Reply(frame.freeze())
             }
             Err(failure) => self.fail(&failure, None).await,
         }
@@ -261,43 +265,51 @@ impl<'a> Gate<'a> {
 
     /// Feeds a SASL message to the login state machine and performs its actions until there is a reply. The
     /// final reply comes with the session's expiry.
-    async fn exchange(&mut self, message: &[u8]) -> Result<(Vec<u8>, Option<Instant>), Failure> {
+    async fn exchange(
+        &mut self,
+        message: &[u8],
+    ) -> Result<(Vec<u8>, Option<Instant>), AuthenticationFailure> {
         let listener = self.client.listener;
         if message.len() > listener.settings.frame_limit {
-            return Err(Failure::new("its SASL message is too large", "raise sasl.server.max.receive.size"));
+            return Err(AuthenticationFailure::new(
+                "its SASL message is too large",
+                "raise sasl.server.max.receive.size",
+            ));
         }
 
-        let mut event = Event::Message(message);
+        let mut event = SaslEvent::Message(message);
         loop {
             event = match self.login.step(event) {
-                Action::LookUp { user, hash } => {
+                SaslAction::LookUp { user, hash } => {
                     listener.users().sync(&user).await;
                     let found = listener.users().credential(&user, hash);
                     let decoy = listener.users().decoy(&user, hash);
-                    Event::Found {
+                    SaslEvent::Found {
                         is_decoy: found.is_none(),
                         credential: found.unwrap_or(decoy),
                         nonce: nonce(),
                     }
                 }
-                Action::CheckPassword { user, password } => {
-                    Event::Checked(self.check_password(&user, password).await)
+                SaslAction::CheckPassword { user, password } => {
+                    SaslEvent::Checked(self.check_password(&user, password).await)
                 }
-                Action::CheckToken(token) => Event::Checked(listener.check_token(token.expose()).await),
-                Action::Challenge(reply) => return Ok((reply, None)),
-                Action::Succeed(reply, grant) => {
+                SaslAction::CheckToken(token) => {
+                    SaslEvent::Checked(listener.check_token(token.expose()).await)
+                }
+                SaslAction::Challenge(reply) => return Ok((reply, None)),
+                SaslAction::Succeed(reply, grant) => {
                     return self.logged_in(grant).map(|expires| (reply, expires));
                 }
-                Action::Fail(failure) => return Err(failure),
+                SaslAction::Fail(failure) => return Err(failure),
             };
         }
     }
 
-    fn logged_in(&mut self, grant: Grant) -> Result<Option<Instant>, Failure> {
+    fn logged_in(&mut self, grant: AuthenticationGrant) -> Result<Option<Instant>, AuthenticationFailure> {
         let listener = self.client.listener;
         let now = Instant::now();
         if let Some(why) = listener.withdrawal(&grant) {
-            return Err(Failure::new(why, "let it log in again"));
+            return Err(AuthenticationFailure::new(why, "let it log in again"));
         }
 
         let mechanism = if grant.principal == Principal::Server { None } else { self.login.mechanism() };
@@ -309,25 +321,29 @@ impl<'a> Gate<'a> {
         Ok(self.login.limit(latest_expiry))
     }
 
-    async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
+    async fn check_password(
+        &self,
+        user: &str,
+        password: Password,
+    ) -> Result<AuthenticationGrant, AuthenticationFailure> {
         if user != TOKEN_USER && self.offered().contains(&Mechanism::Plain) {
             return self.client.listener.check_password(user, password).await;
         }
 
         if self.may_try_token() && self.client.context.dialer.is_registered(&password).await {
-            return Ok(Grant::new(Principal::Server, Basis::OpenMode));
+            return Ok(AuthenticationGrant::new(Principal::Server, GrantBasis::OpenMode));
         }
 
-        Err(Failure::new(
+        Err(AuthenticationFailure::new(
             "it calls itself a broker but is not registered",
             "a real one retries when it has a session again",
         ))
     }
 
-    async fn fail(&self, failure: &Failure, reply: Option<Bytes>) -> Verdict {
+    async fn fail(&self, failure: &AuthenticationFailure, reply: Option<Bytes>) -> FrameDisposition {
         let mechanism = self.login.mechanism().map_or("none", Mechanism::name);
         self.client.listener.reject(self.client.address, self.client_id.as_deref(), mechanism, failure).await;
-        Verdict::Close(reply)
+        FrameDisposition::Close(reply)
     }
 
     /// The SASL mechanisms offered to this client. PLAIN and OAUTHBEARER send secrets, so without TLS they
@@ -354,19 +370,19 @@ impl<'a> Gate<'a> {
 
     fn lacks_tls(&self) -> bool {
         let protocol = self.client.listener.settings.protocol;
-        !self.client.is_encrypted && protocol.map_or(self.mode() == Mode::Required, Protocol::has_tls)
+        !self.client.is_encrypted && protocol.map_or(self.mode() == Mode::Required, SecurityProtocol::has_tls)
     }
 
     fn mode(&self) -> Mode {
         self.client.context.trust.mode()
     }
 
-    fn log_mismatch(&self, kind: Kind, what: &str) {
-        let protocol = self.client.listener.settings.protocol.unwrap_or(Protocol::SaslSsl).name();
-        self.log(&Reason::new(kind, what, format_args!("set security.protocol={protocol} there")));
+    fn log_mismatch(&self, kind: RejectionKind, what: &str) {
+        let protocol = self.client.listener.settings.protocol.unwrap_or(SecurityProtocol::SaslSsl).name();
+        self.log(&ClientRejection::new(kind, what, format_args!("set security.protocol={protocol} there")));
     }
 
-    pub fn log(&self, reason: &Reason) {
+    pub fn log(&self, reason: &ClientRejection) {
         rejection_log::report(self.client.address, self.client_id.as_deref(), reason);
     }
 }

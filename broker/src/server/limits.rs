@@ -12,25 +12,25 @@ use loggos_limits::TokenBucket;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::rejection_log::{Kind, Reason};
+use crate::rejection_log::{ClientRejection, RejectionKind};
 
 /// The most connections on probation, in total and per IP address.
-const PROBATION: Bound = Bound { total: 256, per_address: 16 };
+const PROBATION: ConcurrencyBound = ConcurrencyBound { total: 256, per_address: 16 };
 /// The most concurrent TLS handshakes and large frames before a login, in total and per IP address. Further
 /// connections wait.
-const HANDSHAKES: Bound = Bound { total: 512, per_address: 32 };
+const HANDSHAKES: ConcurrencyBound = ConcurrencyBound { total: 512, per_address: 32 };
 /// A rate limit allows a burst of this duration. This is also the longest that a connection is delayed by its
 /// IP address's rate limit.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// A limit on concurrent use, for the whole broker and for each IP address.
-struct Bound {
+struct ConcurrencyBound {
     total: usize,
     per_address: usize,
 }
 
 /// The limits that apply to one new connection.
-pub(super) struct Allowance {
+pub(super) struct ConnectionAllowance {
     pub total: usize,
     /// The most connections that the file descriptors allow.
     pub descriptors: usize,
@@ -42,9 +42,9 @@ pub(super) struct Allowance {
 
 /// A token bucket for new connections, whose configured rate may change at any time.
 #[derive(Default)]
-pub(super) struct Rate(Option<TokenBucket>);
+pub(super) struct ConnectionRate(Option<TokenBucket>);
 
-impl Rate {
+impl ConnectionRate {
     /// Counts connections, and returns how long they must wait.
     pub fn take(&mut self, count: f64, per_second: f64, now: Instant) -> Duration {
         let bucket = self.0.get_or_insert_with(|| TokenBucket::new(per_second, RATE_WINDOW, now));
@@ -54,42 +54,42 @@ impl Rate {
 }
 
 /// The connection counts, the connection rate and the handshake permits of one IP address.
-struct Address {
+struct AddressCounts {
     open: usize,
     on_probation: usize,
-    rate: Rate,
+    rate: ConnectionRate,
     handshakes: Arc<Semaphore>,
 }
 
 /// The numbers of open connections, per listener and per IP address.
 #[derive(Default)]
-struct Counts {
+struct ConnectionCounts {
     by_listener: BTreeMap<usize, usize>,
-    by_address: HashMap<IpAddr, Address>,
+    by_address: HashMap<IpAddr, AddressCounts>,
     on_probation: usize,
     /// When `by_address` reaches this many entries, idle addresses are evicted.
     sweep_at: usize,
 }
 
 /// Counts the open connections of all listeners, to enforce the connection limits.
-pub(super) struct Limits {
-    counts: Mutex<Counts>,
+pub(super) struct ConnectionQuotas {
+    counts: Mutex<ConnectionCounts>,
     handshakes: Arc<Semaphore>,
 }
 
 /// Counts one connection against the connection limits until this value is dropped.
-pub(super) struct Slot {
-    limits: Arc<Limits>,
+pub(super) struct ConnectionSlot {
+    limits: Arc<ConnectionQuotas>,
     listener: usize,
     address: IpAddr,
     handshakes: Arc<Semaphore>,
     /// The limit that the connection exceeds, if the connection is on probation.
-    pub excess: Option<Reason>,
+    pub excess: Option<ClientRejection>,
     /// How long the connection must wait because of its IP address's connection rate limit.
     pub delay: Duration,
 }
 
-impl Limits {
+impl ConnectionQuotas {
     pub fn new() -> Arc<Self> {
         Arc::new(Self { counts: Mutex::default(), handshakes: Arc::new(Semaphore::new(HANDSHAKES.total)) })
     }
@@ -104,15 +104,15 @@ impl Limits {
         self: &Arc<Self>,
         listener: usize,
         address: IpAddr,
-        allowed: &Allowance,
+        allowed: &ConnectionAllowance,
         now: Instant,
-    ) -> Result<Slot, Reason> {
+    ) -> Result<ConnectionSlot, ClientRejection> {
         let counts = &mut *self.counts.lock();
         counts.sweep(now);
 
         let total = counts.by_listener.values().sum();
         let of_listener = counts.by_listener.entry(listener).or_default();
-        let known = counts.by_address.entry(address).or_insert_with(Address::new);
+        let known = counts.by_address.entry(address).or_insert_with(AddressCounts::new);
         let verdict = below(total, allowed.total, "max.connections")
             .and_then(|()| below(total, allowed.descriptors, "the limit of open files (ulimit -n)"))
             .and_then(|()| below(*of_listener, allowed.of_listener, "the listener's max.connections"))
@@ -135,7 +135,7 @@ impl Limits {
             Err(reason) => return Err(reason),
         };
 
-        Ok(Slot {
+        Ok(ConnectionSlot {
             limits: Arc::clone(self),
             listener,
             address,
@@ -146,15 +146,15 @@ impl Limits {
     }
 }
 
-fn below(open: usize, limit: usize, config: &str) -> Result<(), Reason> {
+fn below(open: usize, limit: usize, config: &str) -> Result<(), ClientRejection> {
     if open < limit {
         return Ok(());
     }
     let remedy = format_args!("let clients keep theirs, or raise {config}");
-    Err(Reason::new(Kind::Limit, format_args!("{limit} connections are open"), remedy))
+    Err(ClientRejection::new(RejectionKind::Limit, format_args!("{limit} connections are open"), remedy))
 }
 
-impl Counts {
+impl ConnectionCounts {
     fn sweep(&mut self, now: Instant) {
         if self.by_address.len() >= self.sweep_at {
             self.by_address.retain(|_, known| {
@@ -166,13 +166,13 @@ impl Counts {
     }
 }
 
-impl Address {
+impl AddressCounts {
     fn new() -> Self {
         let handshakes = Arc::new(Semaphore::new(HANDSHAKES.per_address));
-        Self { open: 0, on_probation: 0, rate: Rate::default(), handshakes }
+        Self { open: 0, on_probation: 0, rate: ConnectionRate::default(), handshakes }
     }
 
-    fn pace(&mut self, per_second: f64, now: Instant) -> Result<Duration, Reason> {
+    fn pace(&mut self, per_second: f64, now: Instant) -> Result<Duration, ClientRejection> {
         let delay = self.rate.take(1.0, per_second, now);
         if delay <= RATE_WINDOW {
             return Ok(delay);
@@ -182,24 +182,28 @@ impl Address {
         // in.
         self.rate.take(-1.0, per_second, now);
         let what = format_args!("it opens more than {per_second} connections a second");
-        Err(Reason::new(Kind::Limit, what, "let it keep them, or raise its connection_creation_rate"))
+        Err(ClientRejection::new(
+            RejectionKind::Limit,
+            what,
+            "let it keep them, or raise its connection_creation_rate",
+        ))
     }
 }
 
 /// The permits to do expensive work for an unauthenticated client.
-pub(super) type Turn = [Option<OwnedSemaphorePermit>; 2];
+pub(super) type HandshakePermits = [Option<OwnedSemaphorePermit>; 2];
 
-impl Slot {
+impl ConnectionSlot {
     /// Waits for the permits for a TLS handshake or a large login frame. The per-address permit is taken
     /// first, so that a stalling host can't use up the broker-wide permits.
-    pub async fn turn(&self) -> Turn {
+    pub async fn turn(&self) -> HandshakePermits {
         let of_address = Arc::clone(&self.handshakes).acquire_owned().await.ok();
         let of_broker = Arc::clone(&self.limits.handshakes).acquire_owned().await.ok();
         [of_address, of_broker]
     }
 }
 
-impl Drop for Slot {
+impl Drop for ConnectionSlot {
     fn drop(&mut self) {
         let counts = &mut *self.limits.counts.lock();
         let Some(known) = counts.by_address.get_mut(&self.address) else { return };
@@ -234,10 +238,15 @@ mod tests {
 
     #[test]
     fn each_limit_applies_and_a_closed_connection_frees_its_slot() {
-        let limits = Limits::new();
+        let limits = ConnectionQuotas::new();
         let now = Instant::now();
-        let allowed =
-            Allowance { total: 3, descriptors: 9, of_listener: 2, of_address: 1, address_rate: None };
+        let allowed = ConnectionAllowance {
+            total: 3,
+            descriptors: 9,
+            of_listener: 2,
+            of_address: 1,
+            address_rate: None,
+        };
         let admit = |(listener, host)| limits.admit(listener, [10, 0, 0, host].into(), &allowed, now);
         for _ in 0..2 {
             let slots = [(0, 1), (1, 1), (0, 2), (0, 3), (1, 3), (1, 4)].map(|new| admit(new).unwrap());
@@ -252,10 +261,15 @@ mod tests {
 
     #[test]
     fn a_client_that_retries_gets_exactly_its_rate() {
-        let limits = Limits::new();
+        let limits = ConnectionQuotas::new();
         let start = Instant::now();
-        let allowed =
-            Allowance { total: 9, descriptors: 9, of_listener: 9, of_address: 9, address_rate: Some(5.0) };
+        let allowed = ConnectionAllowance {
+            total: 9,
+            descriptors: 9,
+            of_listener: 9,
+            of_address: 9,
+            address_rate: Some(5.0),
+        };
         let admit =
             |ms| limits.admit(0, [10, 0, 0, 1].into(), &allowed, start + Duration::from_millis(ms)).unwrap();
         // Ten seconds at five per second, a burst of five, and five connections that are delayed.

@@ -11,12 +11,12 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::connection::Port;
-use super::descriptors::Descriptors;
-use super::limits::{Allowance, Limits, Rate, resolve_overrides};
+use super::connection::ListenerContext;
+use super::descriptors::DescriptorBudget;
+use super::limits::{ConnectionAllowance, ConnectionQuotas, ConnectionRate, resolve_overrides};
 use super::open_connections::OpenConnections;
-use super::sockets::{Accepted, Bound, Listening};
-use crate::api::Context;
+use super::sockets::{AcceptedConnection, BoundSockets, ListeningSockets};
+use crate::api::BrokerContext;
 use crate::authentication::Authentication;
 use crate::config::BrokerConfig;
 use crate::error::BrokerError;
@@ -35,19 +35,19 @@ const CLOSE_DEADLINE: Duration = Duration::from_secs(5);
 
 /// Sockets that are bound but not listening yet. Listening starts late because a client that connects before
 /// the broker is ready would hang, while a refused client tries another broker or retries.
-pub(crate) struct Listeners(Vec<Bound>);
+pub(crate) struct BoundListeners(Vec<BoundSockets>);
 
-impl Listeners {
+impl BoundListeners {
     /// Binds the listeners' addresses, and replaces each port 0 in `specs` by the port that the kernel chose.
     pub fn bind(specs: &mut [ListenerSpec]) -> Result<Self, BrokerError> {
         let mut listeners = Vec::new();
         for spec in specs {
-            let bound = Bound::new(spec.listen).map_err(|source| failed(spec, source))?;
+            let bound = BoundSockets::new(spec.listen).map_err(|source| failed(spec, source))?;
             spec.listen = bound.address();
             listeners.push(bound);
         }
 
-        let addresses = Vec::from_iter(listeners.iter().map(Bound::address));
+        let addresses = Vec::from_iter(listeners.iter().map(BoundSockets::address));
         for listener in &mut listeners {
             listener.complete_localhost(&addresses);
         }
@@ -57,15 +57,15 @@ impl Listeners {
     /// Starts listening. The future serves clients until `stop` is set.
     pub fn serve(
         self,
-        context: Arc<Context>,
+        context: Arc<BrokerContext>,
         authentication: &Authentication,
-        descriptors: Descriptors,
+        descriptors: DescriptorBudget,
         open: &Arc<OpenConnections>,
         stop: &watch::Receiver<bool>,
     ) -> Result<BoxFuture<'static, ()>, BrokerError> {
         warn_of_gaps(&context, authentication);
 
-        let limits = Limits::new();
+        let limits = ConnectionQuotas::new();
         let broker_rate = Arc::default();
         let mut accepting = Vec::new();
         for (index, bound) in self.0.into_iter().enumerate() {
@@ -73,8 +73,8 @@ impl Listeners {
 
             let sockets = bound.listen().map_err(|source| failed(spec, source))?;
             let authenticator = Arc::clone(&authentication.listeners()[index]);
-            let acceptor = Acceptor {
-                port: Arc::new(Port {
+            let acceptor = ConnectionAcceptor {
+                port: Arc::new(ListenerContext {
                     index,
                     authenticator,
                     context: Arc::clone(&context),
@@ -86,7 +86,7 @@ impl Listeners {
                 // A dedicated inter-broker listener is exempt from the broker-wide rate.
                 broker_rate: (!spec.is_inter_broker || context.listeners.len() == 1)
                     .then(|| Arc::clone(&broker_rate)),
-                own_rate: Rate::default(),
+                own_rate: ConnectionRate::default(),
                 overrides: Default::default(),
                 connections: JoinSet::new(),
             };
@@ -110,7 +110,7 @@ fn failed(spec: &ListenerSpec, source: std::io::Error) -> BrokerError {
 }
 
 /// Warns if the listener configs and the cluster's security mode together leave a port unprotected.
-fn warn_of_gaps(context: &Context, authentication: &Authentication) {
+fn warn_of_gaps(context: &BrokerContext, authentication: &Authentication) {
     if context.trust.mode() == Mode::Required {
         for spec in context.listeners.iter().filter(|spec| spec.protocol.is_some_and(|one| !one.has_tls())) {
             tracing::warn!(listener = spec.name, "this listener has no TLS, as configured; ACLs still apply");
@@ -124,19 +124,19 @@ fn warn_of_gaps(context: &Context, authentication: &Authentication) {
 }
 
 /// Accepts one listener's connections, within the limits on their number and rate.
-struct Acceptor {
-    port: Arc<Port>,
-    limits: Arc<Limits>,
-    descriptors: Descriptors,
-    broker_rate: Option<Arc<Mutex<Rate>>>,
-    own_rate: Rate,
+struct ConnectionAcceptor {
+    port: Arc<ListenerContext>,
+    limits: Arc<ConnectionQuotas>,
+    descriptors: DescriptorBudget,
+    broker_rate: Option<Arc<Mutex<ConnectionRate>>>,
+    own_rate: ConnectionRate,
     /// The value of `max.connections.per.ip.overrides`, and what it resolved to.
     overrides: (Vec<(String, usize)>, BTreeMap<IpAddr, usize>),
     connections: JoinSet<()>,
 }
 
-impl Acceptor {
-    async fn run(mut self, sockets: Listening) {
+impl ConnectionAcceptor {
+    async fn run(mut self, sockets: ListeningSockets) {
         let port = Arc::clone(&self.port);
         let open = CONNECTIONS.handle();
         let mut last_logged: Option<Instant> = None;
@@ -174,13 +174,13 @@ impl Acceptor {
     }
 
     /// Starts to serve a connection, unless a connection limit rejects it. Returns whether it is served.
-    async fn admit(&mut self, accepted: Accepted) -> bool {
+    async fn admit(&mut self, accepted: AcceptedConnection) -> bool {
         let peer = accepted.peer;
         let configs = self.port.context.table.configs();
         let host = peer.ip().to_canonical();
         self.wait_for_rate(&configs).await;
 
-        let allowed = Allowance {
+        let allowed = ConnectionAllowance {
             of_address: self.override_for(host, &configs).await.unwrap_or(configs.max_connections_per_ip),
             total: configs.max_connections,
             descriptors: self.descriptors.connections(),

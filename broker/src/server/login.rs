@@ -8,20 +8,20 @@ use loggos_trust::password::Password;
 use loggos_trust::sasl::scram::{self, ClientFirst, Credential, Hash};
 use loggos_trust::sasl::{Mechanism, bearer, plain};
 
-use crate::authentication::{Failure, Grant};
+use crate::authentication::{AuthenticationFailure, AuthenticationGrant};
 
 /// An input of the SASL state machine.
-pub(super) enum Event<'a> {
+pub(super) enum SaslEvent<'a> {
     /// The client sent a SASL message.
     Message(&'a [u8]),
-    /// The result of [`Action::LookUp`]; a decoy if the user has no credential.
+    /// The result of [`SaslAction::LookUp`]; a decoy if the user has no credential.
     Found { credential: Credential, is_decoy: bool, nonce: String },
-    /// The result of [`Action::CheckPassword`] or [`Action::CheckToken`].
-    Checked(Result<Grant, Failure>),
+    /// The result of [`SaslAction::CheckPassword`] or [`SaslAction::CheckToken`].
+    Checked(Result<AuthenticationGrant, AuthenticationFailure>),
 }
 
 /// What the SASL state machine asks its caller to do next.
-pub(super) enum Action {
+pub(super) enum SaslAction {
     LookUp {
         user: String,
         hash: Hash,
@@ -34,9 +34,9 @@ pub(super) enum Action {
     /// Send this challenge, and wait for the client's next message.
     Challenge(Vec<u8>),
     /// Send this final message; the client is logged in.
-    Succeed(Vec<u8>, Grant),
+    Succeed(Vec<u8>, AuthenticationGrant),
     /// Send the error and close.
-    Fail(Failure),
+    Fail(AuthenticationFailure),
 }
 
 #[derive(Default)]
@@ -45,28 +45,33 @@ enum Stage {
     Idle,
     First(Mechanism),
     LookingUp(Hash, ClientFirst),
-    Proof(Box<(scram::Server, Result<Grant, Failure>)>),
+    Proof(Box<(scram::Server, Result<AuthenticationGrant, AuthenticationFailure>)>),
     CheckingPassword,
     CheckingToken {
         claimed: Option<String>,
     },
     /// The OAUTHBEARER token was rejected, and the client has yet to acknowledge the error.
-    Rejected(Failure),
+    Rejected(AuthenticationFailure),
 }
 
 /// The SASL state machine of one connection, and the session that it has established.
 #[derive(Default)]
-pub(super) struct Login {
+pub(super) struct SaslStateMachine {
     stage: Stage,
     /// The mechanism of the first handshake. Re-authentication must use the same mechanism and user.
     mechanism: Option<Mechanism>,
-    grant: Option<Grant>,
+    grant: Option<AuthenticationGrant>,
     is_raw: bool,
 }
 
-impl Login {
+impl SaslStateMachine {
     /// Handles a SaslHandshake. After version 0, the SASL messages are raw frames without Kafka headers.
-    pub fn handshake(&mut self, name: &str, version: i16, offered: &[Mechanism]) -> Result<(), Failure> {
+    pub fn handshake(
+        &mut self,
+        name: &str,
+        version: i16,
+        offered: &[Mechanism],
+    ) -> Result<(), AuthenticationFailure> {
         if !matches!(self.stage, Stage::Idle) {
             return Err(out_of_order());
         }
@@ -77,12 +82,14 @@ impl Login {
             let what =
                 format!("it asks for the SASL mechanism '{name:.40}', offered are {}", names.join(", "));
             let remedy = "set sasl.mechanism there; PLAIN and OAUTHBEARER need TLS unless the listener is SASL_PLAINTEXT";
-            return Err(Failure::new(what, remedy).with_code(ErrorCode::UNSUPPORTED_SASL_MECHANISM));
+            return Err(
+                AuthenticationFailure::new(what, remedy).with_code(ErrorCode::UNSUPPORTED_SASL_MECHANISM)
+            );
         };
 
         let first_mechanism = *self.mechanism.get_or_insert(mechanism);
         if first_mechanism != mechanism {
-            return Err(Failure::new(
+            return Err(AuthenticationFailure::new(
                 "it re-authenticates with another mechanism",
                 "let it reconnect instead",
             ));
@@ -93,54 +100,63 @@ impl Login {
         Ok(())
     }
 
-    pub fn step(&mut self, event: Event<'_>) -> Action {
-        let (stage, action) = self.next(event).unwrap_or_else(|failure| (Stage::Idle, Action::Fail(failure)));
+    pub fn step(&mut self, event: SaslEvent<'_>) -> SaslAction {
+        let (stage, action) =
+            self.next(event).unwrap_or_else(|failure| (Stage::Idle, SaslAction::Fail(failure)));
         self.stage = stage;
         action
     }
 
-    fn next(&mut self, event: Event<'_>) -> Result<(Stage, Action), Failure> {
+    fn next(&mut self, event: SaslEvent<'_>) -> Result<(Stage, SaslAction), AuthenticationFailure> {
         match (std::mem::take(&mut self.stage), event) {
-            (Stage::First(mechanism), Event::Message(message)) => first(mechanism, message),
-            (Stage::LookingUp(hash, first), Event::Found { credential, is_decoy, nonce }) => {
+            (Stage::First(mechanism), SaslEvent::Message(message)) => first(mechanism, message),
+            (Stage::LookingUp(hash, first), SaslEvent::Found { credential, is_decoy, nonce }) => {
                 let outcome = match is_decoy {
-                    true => Err(Failure::unknown_user(first.user(), hash.mechanism())),
-                    false => Ok(Grant::by_credential(first.user(), hash, credential.clone())),
+                    true => Err(AuthenticationFailure::unknown_user(first.user(), hash.mechanism())),
+                    false => Ok(AuthenticationGrant::by_credential(first.user(), hash, credential.clone())),
                 };
                 let server = first.challenge(hash, credential, &nonce);
-                let challenge = Action::Challenge(server.first());
+                let challenge = SaslAction::Challenge(server.first());
                 Ok((Stage::Proof(Box::new((server, outcome))), challenge))
             }
-            (Stage::Proof(pending), Event::Message(message)) => {
+            (Stage::Proof(pending), SaslEvent::Message(message)) => {
                 let (server, outcome) = *pending;
-                let signature =
-                    server.verify(message).map_err(|error| Failure::from(error).of(server.user()));
+                let signature = server
+                    .verify(message)
+                    .map_err(|error| AuthenticationFailure::from(error).of(server.user()));
                 // For an unknown user, `outcome` is always an error. The proof is still verified, against a
                 // decoy, so that the timing doesn't reveal whether the user exists.
                 self.succeed(outcome?, signature?)
             }
-            (Stage::CheckingPassword, Event::Checked(outcome)) => self.succeed(outcome?, Vec::new()),
-            (Stage::CheckingToken { claimed }, Event::Checked(Ok(grant))) => match claimed {
+            (Stage::CheckingPassword, SaslEvent::Checked(outcome)) => self.succeed(outcome?, Vec::new()),
+            (Stage::CheckingToken { claimed }, SaslEvent::Checked(Ok(grant))) => match claimed {
                 Some(user) if grant.user() != Some(&user) => {
                     Err(loggos_trust::sasl::SaslError::OtherUser.into())
                 }
                 _ => self.succeed(grant, Vec::new()),
             },
-            (Stage::CheckingToken { .. }, Event::Checked(Err(failure))) => {
-                Ok((Stage::Rejected(failure), Action::Challenge(bearer::INVALID_TOKEN.into())))
+            (Stage::CheckingToken { .. }, SaslEvent::Checked(Err(failure))) => {
+                Ok((Stage::Rejected(failure), SaslAction::Challenge(bearer::INVALID_TOKEN.into())))
             }
             (Stage::Rejected(failure), _) => Err(failure),
             _ => Err(out_of_order()),
         }
     }
 
-    fn succeed(&mut self, grant: Grant, message: Vec<u8>) -> Result<(Stage, Action), Failure> {
+    fn succeed(
+        &mut self,
+        grant: AuthenticationGrant,
+        message: Vec<u8>,
+    ) -> Result<(Stage, SaslAction), AuthenticationFailure> {
         if self.grant.as_ref().is_some_and(|before| before.user() != grant.user()) {
-            return Err(Failure::new("it re-authenticates as another user", "let it reconnect instead"));
+            return Err(AuthenticationFailure::new(
+                "it re-authenticates as another user",
+                "let it reconnect instead",
+            ));
         }
 
         self.grant = Some(grant.clone());
-        Ok((Stage::Idle, Action::Succeed(message, grant)))
+        Ok((Stage::Idle, SaslAction::Succeed(message, grant)))
     }
 
     /// Ends the session at `latest`, unless its token expires earlier. Returns the session's expiry.
@@ -155,12 +171,13 @@ impl Login {
     ///
     /// A client that has not begun a login passes this check. The caller decides which identity such a client
     /// has.
-    pub fn permits(&self, now: impl FnOnce() -> Instant) -> Result<(), Failure> {
+    pub fn permits(&self, now: impl FnOnce() -> Instant) -> Result<(), AuthenticationFailure> {
         match (&self.grant, self.mechanism) {
             (None, Some(_)) => Err(out_of_order()),
             (Some(grant), _) if grant.expires.is_some_and(|end| end <= now()) => {
                 let remedy = "use a client that re-authenticates (KIP-368), or let it reconnect";
-                Err(Failure::new("its SASL session has expired", remedy).of(grant.user().unwrap_or_default()))
+                Err(AuthenticationFailure::new("its SASL session has expired", remedy)
+                    .of(grant.user().unwrap_or_default()))
             }
             _ => Ok(()),
         }
@@ -176,30 +193,31 @@ impl Login {
     }
 }
 
-fn first(mechanism: Mechanism, message: &[u8]) -> Result<(Stage, Action), Failure> {
+fn first(mechanism: Mechanism, message: &[u8]) -> Result<(Stage, SaslAction), AuthenticationFailure> {
     Ok(match mechanism.scram() {
         Some(hash) => {
             let first = ClientFirst::parse(message)?;
             let user = first.user().to_owned();
-            (Stage::LookingUp(hash, first), Action::LookUp { user, hash })
+            (Stage::LookingUp(hash, first), SaslAction::LookUp { user, hash })
         }
         None if mechanism == Mechanism::Plain => {
             let plain::Login { user, password } = plain::parse(message)?;
             (
                 Stage::CheckingPassword,
-                Action::CheckPassword { user: user.to_owned(), password: password.into() },
+                SaslAction::CheckPassword { user: user.to_owned(), password: password.into() },
             )
         }
         None => {
             let bearer::Login { user, token } = bearer::parse(message)?;
-            (Stage::CheckingToken { claimed: user }, Action::CheckToken(token.into()))
+            (Stage::CheckingToken { claimed: user }, SaslAction::CheckToken(token.into()))
         }
     })
 }
 
-fn out_of_order() -> Failure {
+fn out_of_order() -> AuthenticationFailure {
     let remedy = "a login is SaslHandshake, then SaslAuthenticate; without one, set security.protocol=PLAINTEXT or SSL";
-    Failure::new("its SASL requests are out of order", remedy).with_code(ErrorCode::ILLEGAL_SASL_STATE)
+    AuthenticationFailure::new("its SASL requests are out of order", remedy)
+        .with_code(ErrorCode::ILLEGAL_SASL_STATE)
 }
 
 #[cfg(test)]
@@ -211,21 +229,23 @@ mod tests {
     const HASH: Hash = Hash::Sha256;
 
     /// Sends a handshake, or a message to a server whose only password and token is "right".
-    fn send(login: &mut Login, credential: &Credential, input: &[u8]) -> Action {
+    fn send(login: &mut SaslStateMachine, credential: &Credential, input: &[u8]) -> SaslAction {
         if let Some(name) = input.strip_prefix(b"use ") {
             let outcome = login.handshake(str::from_utf8(name).unwrap(), 1, &Mechanism::ALL);
-            return outcome.map_or_else(Action::Fail, |()| Action::Challenge(Vec::new()));
+            return outcome.map_or_else(SaslAction::Fail, |()| SaslAction::Challenge(Vec::new()));
         }
         let check = |user: &str, secret: Password| match secret.expose() {
-            "right" => Event::Checked(Ok(Grant::by_credential(user, HASH, credential.clone()))),
-            _ => Event::Checked(Err(Failure::new("wrong", ""))),
-        };
-        let event = match login.step(Event::Message(input)) {
-            Action::LookUp { .. } => {
-                Event::Found { credential: credential.clone(), is_decoy: false, nonce: "s".into() }
+            "right" => {
+                SaslEvent::Checked(Ok(AuthenticationGrant::by_credential(user, HASH, credential.clone())))
             }
-            Action::CheckPassword { user, password } => check(&user, password),
-            Action::CheckToken(token) => check("ann", token),
+            _ => SaslEvent::Checked(Err(AuthenticationFailure::new("wrong", ""))),
+        };
+        let event = match login.step(SaslEvent::Message(input)) {
+            SaslAction::LookUp { .. } => {
+                SaslEvent::Found { credential: credential.clone(), is_decoy: false, nonce: "s".into() }
+            }
+            SaslAction::CheckPassword { user, password } => check(&user, password),
+            SaslAction::CheckToken(token) => check("ann", token),
             action => return action,
         };
         login.step(event)
@@ -247,7 +267,7 @@ mod tests {
             bearer::ACKNOWLEDGE.to_vec(),
         ];
         let logs_in = |sequence: &usize| {
-            let mut login = Login::default();
+            let mut login = SaslStateMachine::default();
             (0..5)
                 .for_each(|step| drop(send(&mut login, &credential, &inputs[(sequence >> (3 * step)) % 8])));
             login.grant.is_some() || (login.mechanism.is_some() && login.permits(Instant::now).is_ok())
@@ -268,7 +288,7 @@ mod tests {
         for (mechanism, user, is_renewed) in
             [("PLAIN", "ann", true), ("PLAIN", "bob", false), ("OAUTHBEARER", "ann", false)]
         {
-            let mut login = Login::default();
+            let mut login = SaslStateMachine::default();
             send(&mut login, &credential, b"use PLAIN");
             send(&mut login, &credential, &plain::message("ann", "right"));
             let end = login.limit(Some(now + Duration::from_secs(1))).unwrap();

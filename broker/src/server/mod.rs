@@ -31,6 +31,6 @@ mod send;
 mod sockets;
 mod window;
 
-pub(crate) use descriptors::Descriptors;
-pub(crate) use listener::Listeners;
+pub(crate) use descriptors::DescriptorBudget;
+pub(crate) use listener::BoundListeners;
 pub(crate) use open_connections::OpenConnections;

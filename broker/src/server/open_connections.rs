@@ -13,16 +13,16 @@ use parking_lot::Mutex;
 pub(crate) struct OpenConnections(Mutex<HashMap<usize, Arc<Stream>>>);
 
 /// Keeps a stream in [`OpenConnections`] until this value is dropped.
-pub(super) struct Registered<'a> {
+pub(super) struct OpenConnectionGuard<'a> {
     pub stream: Arc<Stream>,
     all: &'a OpenConnections,
 }
 
 impl OpenConnections {
-    pub(super) fn register(&self, stream: Stream) -> Registered<'_> {
+    pub(super) fn register(&self, stream: Stream) -> OpenConnectionGuard<'_> {
         let stream = Arc::new(stream);
         self.0.lock().insert(Arc::as_ptr(&stream).addr(), Arc::clone(&stream));
-        Registered { stream, all: self }
+        OpenConnectionGuard { stream, all: self }
     }
 
     pub fn close_all(&self) {
@@ -32,7 +32,7 @@ impl OpenConnections {
     }
 }
 
-impl Drop for Registered<'_> {
+impl Drop for OpenConnectionGuard<'_> {
     fn drop(&mut self) {
         self.all.0.lock().remove(&Arc::as_ptr(&self.stream).addr());
     }

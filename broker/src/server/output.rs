@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use loggos_protocol::kafka::fetch_response::Part;
 
-use super::send::Sender;
+use super::send::ResponseSender;
 use crate::api::ConvertedResponse;
 use crate::log::LogSlice;
 
@@ -19,8 +19,8 @@ pub(super) const JOINED_BYTES: usize = 16 << 10;
 const KEPT_BYTES: usize = 512;
 
 /// The finished responses of a connection that have not been sent yet.
-pub(super) struct Output<'a> {
-    sender: Sender<'a>,
+pub(super) struct ResponseBuffer<'a> {
+    sender: ResponseSender<'a>,
     /// Small responses, which are sent before `parts`.
     frames: Vec<u8>,
     parts: Vec<Part<LogSlice>>,
@@ -28,8 +28,8 @@ pub(super) struct Output<'a> {
     bytes: usize,
 }
 
-impl<'a> Output<'a> {
-    pub(super) const fn new(sender: Sender<'a>) -> Self {
+impl<'a> ResponseBuffer<'a> {
+    pub(super) const fn new(sender: ResponseSender<'a>) -> Self {
         Self { sender, frames: Vec::new(), parts: Vec::new(), bytes: 0 }
     }
 

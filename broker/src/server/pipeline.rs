@@ -17,40 +17,43 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use super::gate::{Gate, Verdict};
-use super::output::{JOINED_BYTES, Output};
-use super::send::Sender;
-use super::window::{PRODUCE_REQUESTS_MAX, REQUESTS_MAX, Slot, Window};
+use super::gate::{ConnectionAuthenticator, FrameDisposition};
+use super::output::{JOINED_BYTES, ResponseBuffer};
+use super::send::ResponseSender;
+use super::window::{InFlightRequests, InFlightSlot, PRODUCE_REQUESTS_MAX, REQUESTS_MAX};
 use super::{diagnosis, request_metrics};
-use crate::api::{self, Connection, Context, Lease, Outcome, Progress, Source};
-use crate::rejection_log::{Kind, Reason};
+use crate::api::{
+    self, ApiConnection, BrokerContext, HandlerResult, MemoryLease, RequestSource, ResponseAction,
+};
+use crate::rejection_log::{ClientRejection, RejectionKind};
 
 /// How long the broker waits for a rejected client to close first. kafka-python drops a response that arrives
 /// together with the close.
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a client has to read its last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request of at least this size keeps its memory permit, as a [`Lease`], until its response is ready.
+/// A request of at least this size keeps its memory permit, as a [`MemoryLease`], until its response is
+/// ready.
 const HELD_BYTES: usize = 16 << 10;
 /// After this many requests, the reader yields to the writer and to the thread's other connections.
 const REQUESTS_PER_TURN: usize = 64;
 
 struct InFlight {
-    progress: Progress,
+    progress: HandlerResult,
     /// The request's API key, size and arrival time, for the metrics; `None` if the request didn't reach the
     /// API.
     stats: Option<(ApiKey, usize, Instant)>,
 }
 
 /// Why the broker closes a connection.
-pub(super) enum End {
+pub(super) enum ConnectionEnd {
     /// An ordinary end, logged at debug level.
     Quiet(String),
     /// The client was rejected, which is logged.
-    Rejected(Reason),
+    Rejected(ClientRejection),
 }
 
-impl From<io::Error> for End {
+impl From<io::Error> for ConnectionEnd {
     fn from(error: io::Error) -> Self {
         Self::Quiet(error.to_string())
     }
@@ -59,25 +62,25 @@ impl From<io::Error> for End {
 /// Serves requests until the client closes the connection or is rejected.
 pub(super) async fn run(
     stream: &Stream,
-    gate: &mut Gate<'_>,
-    context: &Arc<Context>,
-    connection: &Arc<Connection>,
-) -> Result<(), End> {
-    let window = &Window::new();
-    let reader = Reader { gate, context, connection, window, requests_in_turn: 0 };
+    gate: &mut ConnectionAuthenticator<'_>,
+    context: &Arc<BrokerContext>,
+    connection: &Arc<ApiConnection>,
+) -> Result<(), ConnectionEnd> {
+    let window = &InFlightRequests::new();
+    let reader = ConnectionReader { gate, context, connection, window, requests_in_turn: 0 };
     let idle = context.table.configs().connections_max_idle;
-    let mut writing = std::pin::pin!(write(Sender { stream, timeout: idle }, window));
+    let mut writing = std::pin::pin!(write(ResponseSender { stream, timeout: idle }, window));
 
     // When the reader ends, the remaining responses are still sent. A failed send ends both halves.
     tokio::select! {
-        // The reader must be polled first, because `Window` doesn't wake the writer.
+        // The reader must be polled first, because `InFlightRequests` doesn't wake the writer.
         biased;
         reason = reader.read(stream, idle) => {
             connection.hang_up();
             window.close();
             let written = writing.await;
 
-            if matches!(reason, Err(End::Quiet(_))) {
+            if matches!(reason, Err(ConnectionEnd::Quiet(_))) {
                 let _ = tokio::time::timeout(DRAIN_TIMEOUT, drain(stream.tcp())).await;
             }
             reason.and(written)?;
@@ -99,17 +102,17 @@ async fn drain(tcp: &TcpStream) -> io::Result<()> {
 
 /// The half of a connection that reads and begins requests. Its methods return whether the connection stays
 /// open.
-struct Reader<'a, 'client> {
-    gate: &'a mut Gate<'client>,
-    context: &'a Arc<Context>,
-    connection: &'a Arc<Connection>,
-    window: &'a Window<InFlight>,
+struct ConnectionReader<'a, 'client> {
+    gate: &'a mut ConnectionAuthenticator<'client>,
+    context: &'a Arc<BrokerContext>,
+    connection: &'a Arc<ApiConnection>,
+    window: &'a InFlightRequests<InFlight>,
     /// The requests since the reader last yielded.
     requests_in_turn: usize,
 }
 
-impl Reader<'_, '_> {
-    async fn read(mut self, stream: &Stream, idle: Duration) -> Result<(), End> {
+impl ConnectionReader<'_, '_> {
+    async fn read(mut self, stream: &Stream, idle: Duration) -> Result<(), ConnectionEnd> {
         let limit = self.context.table.configs().socket_request_max_bytes;
         let mut received = FrameReader::new(Budget::of_process(), idle).with_quick_acks();
         let mut is_new = true;
@@ -119,7 +122,7 @@ impl Reader<'_, '_> {
         loop {
             if is_new && received.bytes().len() >= PREFIX_LEN {
                 if let Some(reason) = diagnosis::foreign(received.bytes()) {
-                    return Err(End::Rejected(reason));
+                    return Err(ConnectionEnd::Rejected(reason));
                 }
                 is_new = false;
             }
@@ -128,7 +131,7 @@ impl Reader<'_, '_> {
             let decoder = FrameDecoder::new(before_login.unwrap_or(limit));
             let explain =
                 if before_login.is_some() { diagnosis::frame_before_login } else { diagnosis::frame };
-            let no_frame = |error| End::Rejected(explain(&error));
+            let no_frame = |error| ConnectionEnd::Rejected(explain(&error));
             if let Some(len) = received.head(decoder).map_err(no_frame)? {
                 let connection = self.connection;
                 let stays_open = tokio::select! {
@@ -152,7 +155,7 @@ impl Reader<'_, '_> {
 
                 let left = idle.checked_sub(waiting_since.elapsed());
                 if left.is_none() && self.window.is_idle() {
-                    return Err(End::Quiet("idle for too long".to_owned()));
+                    return Err(ConnectionEnd::Quiet("idle for too long".to_owned()));
                 }
                 timer.set(sleep(left.unwrap_or(idle)));
             }
@@ -166,7 +169,7 @@ impl Reader<'_, '_> {
         stream: &Stream,
         received: &mut FrameReader,
         len: usize,
-    ) -> Result<bool, End> {
+    ) -> Result<bool, ConnectionEnd> {
         // The caller watches for a hang-up during this yield, so the offset commits of a client that has
         // disconnected are still dropped.
         if self.requests_in_turn == REQUESTS_PER_TURN {
@@ -179,7 +182,7 @@ impl Reader<'_, '_> {
         let is_client = self.gate.is_accepted_client();
         let is_produce = head.starts_with(&(ApiKey::Produce as i16).to_be_bytes());
 
-        let Context { table, far_followers, .. } = self.context.as_ref();
+        let BrokerContext { table, far_followers, .. } = self.context.as_ref();
         let bytes_max = table.dirs().connection_bytes_max() + far_followers.connection_bytes();
         let requests_max = if is_client && is_produce { PRODUCE_REQUESTS_MAX } else { REQUESTS_MAX };
         let slot = self.window.reserve(len, bytes_max, requests_max).await;
@@ -200,7 +203,12 @@ impl Reader<'_, '_> {
 
     /// Decodes a frame, checks the client's authentication, and begins the request. The futures of
     /// authentication are boxed to keep every connection's task small.
-    async fn take(&mut self, frame: Bytes, slot: Slot, mut permit: Option<Permit>) -> Result<bool, End> {
+    async fn take(
+        &mut self,
+        frame: Bytes,
+        slot: InFlightSlot,
+        mut permit: Option<Permit>,
+    ) -> Result<bool, ConnectionEnd> {
         if self.gate.expects_raw() {
             let verdict = Box::pin(self.gate.raw_message(&frame)).await;
             return Ok(self.follow(verdict, slot));
@@ -218,13 +226,13 @@ impl Reader<'_, '_> {
 
         if !self.gate.is_open_for(request.header.key()) {
             match Box::pin(self.gate.inspect(&request)).await {
-                Ok(Verdict::Pass) => {}
+                Ok(FrameDisposition::Pass) => {}
                 Ok(verdict) => return Ok(self.follow(verdict, slot)),
                 Err(error) => return self.reject(&frame, &error, slot),
             }
         }
         if api::must_reconnect(self.context, self.connection, &request) {
-            return Err(End::Quiet(
+            return Err(ConnectionEnd::Quiet(
                 "the client needs new metadata, as a broker is silent or cut off".to_owned(),
             ));
         }
@@ -241,7 +249,7 @@ impl Reader<'_, '_> {
         let mut progress = if older::is_older(&request.header) {
             Box::pin(api::begin_older(self.context, self.connection, request, &mut permit)).await
         } else {
-            api::begin(self.context, self.connection, request, Source::Client, &mut permit).await
+            api::begin(self.context, self.connection, request, RequestSource::Client, &mut permit).await
         };
         if bytes < HELD_BYTES {
             drop(permit);
@@ -252,23 +260,23 @@ impl Reader<'_, '_> {
 
         if key == ApiKey::Produce && self.connection.producer_order.is_full(|| self.context.table.all().len())
         {
-            return Err(End::Quiet("too many refused batches await their retry".to_owned()));
+            return Err(ConnectionEnd::Quiet("too many refused batches await their retry".to_owned()));
         }
         Ok(true)
     }
 
     /// Responds to a request that can't be decoded, if the protocol has a response for it.
-    fn reject(&self, frame: &Bytes, error: &WireError, slot: Slot) -> Result<bool, End> {
+    fn reject(&self, frame: &Bytes, error: &WireError, slot: InFlightSlot) -> Result<bool, ConnectionEnd> {
         // An ApiVersions request that is too new is routine: this response tells the client which version to
         // use.
         if let Some(response) = refuse(frame, error) {
-            return Ok(self.follow(Verdict::Reply(response), slot));
+            return Ok(self.follow(FrameDisposition::Reply(response), slot));
         }
 
         let reason = diagnosis::request(frame, error);
         // Only accepted clients are recorded. Otherwise anyone could raise `loggos doctor` findings, or evict
         // the findings about real clients.
-        if reason.kind == Kind::Version && self.gate.is_accepted_client() {
+        if reason.kind == RejectionKind::Version && self.gate.is_accepted_client() {
             let client_id = diagnosis::client_id(frame).unwrap_or_default();
             self.context.facts.refused.note(
                 client_id,
@@ -277,43 +285,47 @@ impl Reader<'_, '_> {
                 Instant::now(),
             );
         }
-        Err(End::Rejected(reason))
+        Err(ConnectionEnd::Rejected(reason))
     }
 
-    fn follow(&self, verdict: Verdict, slot: Slot) -> bool {
-        let stays_open = !matches!(verdict, Verdict::Close(_));
-        let (Verdict::Reply(bytes) | Verdict::Close(Some(bytes))) = verdict else {
+    fn follow(&self, verdict: FrameDisposition, slot: InFlightSlot) -> bool {
+        let stays_open = !matches!(verdict, FrameDisposition::Close(_));
+        let (FrameDisposition::Reply(bytes) | FrameDisposition::Close(Some(bytes))) = verdict else {
             self.window.release(slot);
             return stays_open;
         };
 
-        let progress = Progress::Complete(Outcome::Frame(bytes));
+        let progress = HandlerResult::Complete(ResponseAction::Frame(bytes));
         self.window.push(InFlight { progress, stats: None }, slot);
         stays_open
     }
 }
 
-fn unfinished(error: io::Error) -> End {
+fn unfinished(error: io::Error) -> ConnectionEnd {
     if error.kind() != io::ErrorKind::TimedOut {
         return error.into();
     }
-    End::Rejected(Reason::new(Kind::Limit, error, "check its network, or raise queued.max.request.bytes"))
+    ConnectionEnd::Rejected(ClientRejection::new(
+        RejectionKind::Limit,
+        error,
+        "check its network, or raise queued.max.request.bytes",
+    ))
 }
 
 /// Keeps a request's memory permit until its response is ready. Produce is exempt because appended records
 /// count as the disk's backlog instead. Fetches and JoinGroup are exempt because they wait for other clients,
 /// whose requests need the memory.
-fn holding(key: ApiKey, progress: Progress, permit: Permit) -> Progress {
+fn holding(key: ApiKey, progress: HandlerResult, permit: Permit) -> HandlerResult {
     match (key, progress) {
         (ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup, progress)
-        | (_, progress @ Progress::Complete(_)) => progress,
-        (_, progress) => progress.holding(Some(Lease::of(permit))),
+        | (_, progress @ HandlerResult::Complete(_)) => progress,
+        (_, progress) => progress.holding(Some(MemoryLease::of(permit))),
     }
 }
 
 /// Detects that the client has disconnected even while requests are unread, so that its stale offset commits
 /// are dropped and can't rewind a group.
-async fn report_hang_up(stream: &Stream, connection: &Connection) -> Infallible {
+async fn report_hang_up(stream: &Stream, connection: &ApiConnection) -> Infallible {
     if loggos_platform::socket::wait_for_hang_up(stream.tcp()).await.is_ok() {
         connection.hang_up();
     }
@@ -332,25 +344,25 @@ fn served(request: Request) -> Result<Request, WireError> {
     if api::is_served(key) { Ok(request) } else { Err(WireError::UnknownKey { key: key as i16 }) }
 }
 
-async fn write(sender: Sender<'_>, window: &Window<InFlight>) -> Result<(), End> {
-    let mut output = Output::new(sender);
+async fn write(sender: ResponseSender<'_>, window: &InFlightRequests<InFlight>) -> Result<(), ConnectionEnd> {
+    let mut output = ResponseBuffer::new(sender);
     while let Some((InFlight { progress, stats }, slot)) = output.wait_for(window.next()).await? {
         let outcome = match progress {
-            Progress::Complete(outcome) => outcome,
-            Progress::Pending(pending) => output.wait_for(pending).await?,
+            HandlerResult::Complete(outcome) => outcome,
+            HandlerResult::Pending(pending) => output.wait_for(pending).await?,
         };
 
         let sent = match outcome {
-            Outcome::Frame(frame) => output.push_frame(frame),
-            Outcome::Reply(parts) => output.push_parts(parts),
-            Outcome::Converted(response) => Box::pin(output.send_converted(*response)).await?,
-            Outcome::NoResponse => 0,
-            Outcome::Close(reason) => {
+            ResponseAction::Frame(frame) => output.push_frame(frame),
+            ResponseAction::Reply(parts) => output.push_parts(parts),
+            ResponseAction::Converted(response) => Box::pin(output.send_converted(*response)).await?,
+            ResponseAction::NoResponse => 0,
+            ResponseAction::Close(reason) => {
                 output.flush().await?;
                 let name = stats.map_or_else(|| "a request".to_owned(), |(key, ..)| format!("{key:?}"));
                 let remedy = "the protocol has no response for this error";
-                return Err(End::Rejected(Reason::new(
-                    Kind::Request,
+                return Err(ConnectionEnd::Rejected(ClientRejection::new(
+                    RejectionKind::Request,
                     format_args!("{name} failed, {reason}"),
                     remedy,
                 )));

@@ -30,14 +30,14 @@ const PIECE_BYTES: usize = 1 << 20;
 
 /// Sends responses on a client's socket.
 #[derive(Clone, Copy)]
-pub(super) struct Sender<'a> {
+pub(super) struct ResponseSender<'a> {
     pub stream: &'a Stream,
     /// How long a send may wait for a client that doesn't read. The wait is bounded because an unsent
     /// response keeps deleted segment files open, and so their disk space in use.
     pub timeout: Duration,
 }
 
-impl Sender<'_> {
+impl ResponseSender<'_> {
     /// Sends all parts.
     ///
     /// # Errors

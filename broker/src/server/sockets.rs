@@ -16,28 +16,28 @@ use tokio::net::{TcpListener, TcpStream};
 const BACKLOG: i32 = 16 << 10;
 
 /// A listener's sockets, before they listen.
-pub(super) struct Bound {
+pub(super) struct BoundSockets {
     configured: Socket,
     address: SocketAddr,
     ipv6_loopback: Option<Socket>,
 }
 
 /// A listener's sockets, while they listen.
-pub(super) struct Listening {
+pub(super) struct ListeningSockets {
     configured: TcpListener,
     ipv6_loopback: Option<TcpListener>,
 }
 
 /// A newly accepted connection, with the addresses that are used for ACLs, connection limits and the
 /// advertised address.
-pub(super) struct Accepted {
+pub(super) struct AcceptedConnection {
     pub tcp: TcpStream,
     pub peer: SocketAddr,
     /// The broker's end of the connection; `None` if the socket doesn't report it.
     pub local: Option<SocketAddr>,
 }
 
-impl Bound {
+impl BoundSockets {
     pub fn new(address: SocketAddr) -> io::Result<Self> {
         let configured = bind(address)?;
         let address = configured.local_addr()?.as_socket().ok_or(io::ErrorKind::AddrNotAvailable)?;
@@ -58,27 +58,27 @@ impl Bound {
         }
     }
 
-    pub fn listen(self) -> io::Result<Listening> {
+    pub fn listen(self) -> io::Result<ListeningSockets> {
         let configured = listen(self.configured)?;
         // Another program may have begun to listen on that port of `::1` since the bind.
         let port = self.address.port();
         let ipv6_loopback = self.ipv6_loopback.and_then(|socket| optional(listen(socket), port));
-        Ok(Listening { configured, ipv6_loopback })
+        Ok(ListeningSockets { configured, ipv6_loopback })
     }
 }
 
-impl Listening {
+impl ListeningSockets {
     /// Waits for a client of either socket. No connection is lost if the future is dropped.
-    pub async fn accept(&self) -> io::Result<Accepted> {
+    pub async fn accept(&self) -> io::Result<AcceptedConnection> {
         let Some(ipv6_loopback) = &self.ipv6_loopback else { return accept(&self.configured).await };
         tokio::select! {
             accepted = accept(&self.configured) => accepted,
-            accepted = accept(ipv6_loopback) => accepted.map(Accepted::into_ipv4_loopback),
+            accepted = accept(ipv6_loopback) => accepted.map(AcceptedConnection::into_ipv4_loopback),
         }
     }
 }
 
-impl Accepted {
+impl AcceptedConnection {
     /// Presents a connection to `::1` as a connection to `127.0.0.1`, so that ACLs and limits for `127.0.0.1`
     /// apply to all clients of `localhost`. This grants nothing new, since whoever reaches `::1` also reaches
     /// `127.0.0.1`.
@@ -127,8 +127,8 @@ fn listen(socket: Socket) -> io::Result<TcpListener> {
     TcpListener::from_std(socket.into())
 }
 
-async fn accept(socket: &TcpListener) -> io::Result<Accepted> {
+async fn accept(socket: &TcpListener) -> io::Result<AcceptedConnection> {
     let (tcp, peer) = socket.accept().await?;
     let local = tcp.local_addr().ok();
-    Ok(Accepted { tcp, peer, local })
+    Ok(AcceptedConnection { tcp, peer, local })
 }

@@ -15,10 +15,10 @@ pub(super) const REQUESTS_MAX: usize = 64;
 pub(super) const PRODUCE_REQUESTS_MAX: usize = 1024;
 
 /// The requests in flight on one connection, in order, bounded by count and by size.
-pub(super) struct Window<T>(Mutex<Occupancy<T>>);
+pub(super) struct InFlightRequests<T>(Mutex<Occupancy<T>>);
 
 struct Occupancy<T> {
-    queue: VecDeque<(T, Slot)>,
+    queue: VecDeque<(T, InFlightSlot)>,
     /// The number of requests in flight; `kib` is their total size.
     requests: usize,
     kib: usize,
@@ -27,13 +27,13 @@ struct Occupancy<T> {
     is_closed: bool,
 }
 
-/// A request's share of the window, until [`Window::release`].
+/// A request's share of the window, until [`InFlightRequests::release`].
 #[must_use]
-pub(super) struct Slot {
+pub(super) struct InFlightSlot {
     kib: usize,
 }
 
-impl<T> Window<T> {
+impl<T> InFlightRequests<T> {
     pub(super) fn new() -> Self {
         Self(Mutex::new(Occupancy {
             queue: VecDeque::new(),
@@ -52,7 +52,7 @@ impl<T> Window<T> {
         bytes: usize,
         bytes_max: usize,
         requests_max: usize,
-    ) -> impl Future<Output = Slot> {
+    ) -> impl Future<Output = InFlightSlot> {
         let kib = bytes >> 10;
         poll_fn(move |task| {
             let mut state = self.0.lock();
@@ -64,16 +64,16 @@ impl<T> Window<T> {
 
             state.requests += 1;
             state.kib += kib;
-            Poll::Ready(Slot { kib })
+            Poll::Ready(InFlightSlot { kib })
         })
     }
 
-    pub(super) fn push(&self, request: T, slot: Slot) {
+    pub(super) fn push(&self, request: T, slot: InFlightSlot) {
         self.0.lock().queue.push_back((request, slot));
     }
 
     /// Takes the oldest request. Returns `None` once the window is closed and empty.
-    pub(super) fn next(&self) -> impl Future<Output = Option<(T, Slot)>> + Unpin {
+    pub(super) fn next(&self) -> impl Future<Output = Option<(T, InFlightSlot)>> + Unpin {
         poll_fn(|_| {
             let mut state = self.0.lock();
             match state.queue.pop_front() {
@@ -87,7 +87,7 @@ impl<T> Window<T> {
         })
     }
 
-    pub(super) fn release(&self, slot: Slot) {
+    pub(super) fn release(&self, slot: InFlightSlot) {
         let mut state = self.0.lock();
         state.requests -= 1;
         state.kib -= slot.kib;
@@ -114,7 +114,7 @@ mod tests {
 
     #[test]
     fn requests_are_bounded_by_bytes_and_by_count() {
-        let window = Window::<()>::new();
+        let window = InFlightRequests::<()>::new();
         let reserve = |kib: usize| window.reserve(kib << 10, 8 << 10, REQUESTS_MAX).now_or_never();
         let fetch = reserve(0).expect("empty");
         let large = reserve(20).expect("beside a small one");
@@ -130,7 +130,7 @@ mod tests {
 
     #[test]
     fn produce_requests_fill_the_window_further_and_others_wait_for_them() {
-        let window = Window::<()>::new();
+        let window = InFlightRequests::<()>::new();
         let reserve = |requests_max| window.reserve(100, 8 << 10, requests_max).now_or_never();
         let mut produces: Vec<_> = std::iter::from_fn(|| reserve(PRODUCE_REQUESTS_MAX)).collect();
         assert_eq!(produces.len(), PRODUCE_REQUESTS_MAX);

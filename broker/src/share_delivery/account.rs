@@ -14,9 +14,9 @@ use loggos_registry::Registry;
 use loggos_share::Tally;
 use parking_lot::Mutex;
 
-use super::{Shares, states};
+use super::{SharePartitionManager, states};
 use crate::config::{DeliveryOrder, GroupConfig, IsolationLevel};
-use crate::partition::{Partition, Table};
+use crate::partition::{Partition, ReplicaManager};
 
 loggos_metrics::declare! {
     ACCEPTED: Counter(Count) = "loggos_share_records_accepted_total", "Records that a share group accepted";
@@ -58,7 +58,7 @@ pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 9] {
 }
 
 /// One share group's configs, memory use and record counts on this broker.
-pub(super) struct Account {
+pub(super) struct ShareGroupAccount {
     pub group: GroupId,
     pub is_over_budget: AtomicBool,
     /// Whether the group only stores a redrive's position in a dead-letter topic, as of the view that
@@ -96,16 +96,16 @@ fn lock_configs(config: &GroupConfig) -> (DeliveryOrder, Duration, u32) {
 
 /// The memory that the states of all share partitions use.
 #[derive(Default)]
-pub(super) struct Memory {
+pub(super) struct ShareStateMemory {
     bytes: AtomicUsize,
     /// How many groups take any memory.
     groups: AtomicUsize,
     lines: Mutex<LineBudget>,
 }
 
-impl Memory {
+impl ShareStateMemory {
     /// Records that one of a group's share partitions has changed its size from `before` to `after`.
-    pub fn resize(&self, account: &Account, before: usize, after: usize) {
+    pub fn resize(&self, account: &ShareGroupAccount, before: usize, after: usize) {
         // A decrease wraps around to a huge number, which the wrapping additions below turn into a
         // subtraction.
         let change = after.wrapping_sub(before);
@@ -119,7 +119,7 @@ impl Memory {
     }
 
     /// Whether the total memory exceeds `limit`, and this group uses more than an equal share of the limit.
-    pub fn check(&self, account: &Account, limit: usize) -> bool {
+    pub fn check(&self, account: &ShareGroupAccount, limit: usize) -> bool {
         let bytes = account.memory.load(Relaxed);
         let is_over = self.bytes.load(Relaxed) > limit && bytes > limit / self.groups.load(Relaxed).max(1);
         let was_over = account.is_over_budget.swap(is_over, Relaxed);
@@ -130,8 +130,8 @@ impl Memory {
     }
 }
 
-impl Account {
-    pub fn config(&self, table: &Table) -> Arc<GroupConfig> {
+impl ShareGroupAccount {
+    pub fn config(&self, table: &ReplicaManager) -> Arc<GroupConfig> {
         let view = table.view();
         let mut known = self.config.lock();
         let outdated = known.take_if(|(version, _)| *version != view.version);
@@ -216,10 +216,10 @@ impl Account {
     }
 }
 
-impl Shares {
-    pub(super) fn account(&self, group: &GroupId) -> Arc<Account> {
+impl SharePartitionManager {
+    pub(super) fn account(&self, group: &GroupId) -> Arc<ShareGroupAccount> {
         let new = || {
-            Arc::new(Account {
+            Arc::new(ShareGroupAccount {
                 group: group.clone(),
                 is_over_budget: AtomicBool::new(false),
                 is_bookmark: AtomicBool::new(false),

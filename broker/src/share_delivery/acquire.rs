@@ -13,13 +13,13 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::fetch_response::Part;
 use loggos_share::{Acquired, LogBatch, Offer, Portion, SharePartition, len};
 
-use super::claim::{Claim, LOST};
-use super::excerpts::Excerpt;
-use super::{Session, Shares, now};
+use super::claim::{LOST, SharePartitionClaim};
+use super::excerpts::BatchExcerpt;
+use super::{SharePartitionManager, ShareSession, now};
 use crate::config::IsolationLevel;
 use crate::log::{AbortedTransaction, LogSlice};
-use crate::partition::remote_log::cold::{ColdReads, Unready};
-use crate::partition::{FetchOrigin, Partition, Read, ReadRequest};
+use crate::partition::remote_log::cold::{ColdReads, RemoteReadError};
+use crate::partition::{FetchOrigin, LogReadResult, Partition, ReadRequest};
 use crate::planted::Bug;
 
 /// The most bytes that one read covers, since their checksums may have to be verified first.
@@ -28,7 +28,7 @@ const READ_BYTES: usize = 1 << 20;
 const READS_MAX: usize = 128;
 
 /// The records, bytes and reads that a ShareFetch response may still use.
-pub struct Budget {
+pub struct ShareFetchBudget {
     pub(super) portion: Portion,
     /// The request's `batch_size`: an acquired range with this many records is not extended by a further
     /// batch.
@@ -44,7 +44,7 @@ pub struct Budget {
     pub must_respond_soon: bool,
 }
 
-impl Budget {
+impl ShareFetchBudget {
     pub const fn new(max_records: i32, batch_size: i32, is_strict: bool, max_bytes: usize) -> Self {
         let batch_size = if is_strict || batch_size <= 0 { i64::MAX } else { batch_size as i64 };
         Self {
@@ -76,43 +76,43 @@ impl Budget {
 
 /// The acquired records of one partition in a ShareFetch response.
 #[derive(Default)]
-pub struct Delivery {
+pub struct ShareDelivery {
     pub records: Vec<Part<LogSlice>>,
     pub acquired: Vec<Acquired>,
     /// The claim that holds the records' locks.
-    pub(super) claim: Option<Arc<Claim>>,
+    pub(super) claim: Option<Arc<SharePartitionClaim>>,
 }
 
 /// Collects the offset ranges and the bytes that `walk` acquires from a window.
 struct WalkOutput<'a> {
     acquired: &'a mut Vec<Acquired>,
-    pieces: &'a mut Vec<Piece>,
+    pieces: &'a mut Vec<AcquiredBatches>,
 }
 
 /// A verified slice of the log, starting with the batch that covers `offset`. Any offsets before the first
 /// batch have no record.
-pub(super) struct Window {
+pub(super) struct ReadWindow {
     pub offset: Offset,
     pub slice: LogSlice,
     aborted: Vec<AbortedTransaction>,
 }
 
 /// Consecutive batches with acquired records.
-struct Piece {
+struct AcquiredBatches {
     bytes: Range<usize>,
     /// Set if this is a single batch of which only the acquired records are sent.
-    excerpt: Option<Excerpt>,
+    excerpt: Option<BatchExcerpt>,
 }
 
 /// Reads from the local log or remote storage, as a consumer does. The slice's checksums are not verified
 /// yet.
 pub(super) fn read(
     cold: &ColdReads,
-    claim: &Claim,
+    claim: &SharePartitionClaim,
     offset: Offset,
     max_bytes: usize,
     read_committed: bool,
-) -> Result<Read, Unready> {
+) -> Result<LogReadResult, RemoteReadError> {
     let request = ReadRequest {
         offset,
         last_epoch: LeaderEpoch::NONE,
@@ -125,28 +125,28 @@ pub(super) fn read(
     };
     match cold.read(&claim.partition, request, claim.epoch()) {
         Ok(read) if !read.is_pending => Ok(read),
-        Ok(_) | Err(ErrorCode::FENCED_LEADER_EPOCH) => Err(Unready::Pending),
+        Ok(_) | Err(ErrorCode::FENCED_LEADER_EPOCH) => Err(RemoteReadError::Pending),
         Err(code) => Err(code.into()),
     }
 }
 
-impl Shares {
+impl SharePartitionManager {
     /// Acquires a partition's records for a session, lowest offsets first. An error is returned only if no
     /// record was acquired; otherwise the next fetch meets the error again. The caller must then call
-    /// [`Shares::wait_for_locks`].
+    /// [`SharePartitionManager::wait_for_locks`].
     pub async fn acquire(
         &self,
-        session: &Session,
+        session: &ShareSession,
         partition: &Arc<Partition>,
-        budget: &mut Budget,
-    ) -> Result<Delivery, Unready> {
+        budget: &mut ShareFetchBudget,
+    ) -> Result<ShareDelivery, RemoteReadError> {
         let claim = self.ready_claim(session, partition)?;
         self.configure(&claim);
         let now = now();
         claim.touch(now);
         budget.portion.session_age_ms = now.ms_since(session.opened_at);
 
-        let mut delivery = Delivery::default();
+        let mut delivery = ShareDelivery::default();
         if self.is_draining(&claim) {
             budget.must_respond_soon = true;
             return Ok(delivery);
@@ -159,7 +159,7 @@ impl Shares {
         if delivery.acquired.is_empty() {
             return match filled.and(prepared) {
                 // This broker still leads, so the fetch retries, with a new claim if the old claim has ended.
-                Err(Unready::Failed(LOST)) if claim.is_current() => Err(Unready::Pending),
+                Err(RemoteReadError::Failed(LOST)) if claim.is_current() => Err(RemoteReadError::Pending),
                 result => result.map(|()| delivery),
             };
         }
@@ -177,7 +177,11 @@ impl Shares {
 
     /// Reads the keys that a key-ordered fetch needs, and computes the fetch's share of the partition's
     /// available records.
-    async fn prepare(&self, claim: &Arc<Claim>, budget: &mut Budget) -> Result<(), Unready> {
+    async fn prepare(
+        &self,
+        claim: &Arc<SharePartitionClaim>,
+        budget: &mut ShareFetchBudget,
+    ) -> Result<(), RemoteReadError> {
         let sessions = claim.sessions();
         let (share, unread) =
             claim.change(|state| (state.share_of(sessions), state.next_unread(&budget.portion, sessions)))?;
@@ -193,11 +197,11 @@ impl Shares {
 
     pub(super) async fn fill(
         &self,
-        session: &Session,
-        claim: &Arc<Claim>,
-        budget: &mut Budget,
-        delivery: &mut Delivery,
-    ) -> Result<(), Unready> {
+        session: &ShareSession,
+        claim: &Arc<SharePartitionClaim>,
+        budget: &mut ShareFetchBudget,
+        delivery: &mut ShareDelivery,
+    ) -> Result<(), RemoteReadError> {
         let mut from = Some(Offset::ZERO);
         while let Some(at_least) = from
             && !budget.is_spent()
@@ -206,7 +210,7 @@ impl Shares {
             let mut pieces = Vec::new();
             let output = WalkOutput { acquired: &mut delivery.acquired, pieces: &mut pieces };
             let walked = self.walk(&window, session, claim, budget, output).await;
-            for Piece { bytes, excerpt } in pieces {
+            for AcquiredBatches { bytes, excerpt } in pieces {
                 let slice = window.slice.narrow(bytes);
                 let excerpt = match excerpt {
                     Some(excerpt) => self.excerpts.encode(&claim.partition, &slice, &excerpt).await,
@@ -222,10 +226,10 @@ impl Shares {
     /// Reads and verifies the batches at the offset that `next` chooses from the state.
     pub(super) async fn window(
         &self,
-        claim: &Arc<Claim>,
-        budget: &mut Budget,
+        claim: &Arc<SharePartitionClaim>,
+        budget: &mut ShareFetchBudget,
         next: impl Fn(&SharePartition) -> Option<Offset>,
-    ) -> Result<Option<Window>, Unready> {
+    ) -> Result<Option<ReadWindow>, RemoteReadError> {
         let partition = &claim.partition;
         let now = now();
         let log_start = partition.log_start();
@@ -243,11 +247,14 @@ impl Shares {
 
         let read_committed =
             matches!(claim.account.config(&self.table).share_isolation_level, IsolationLevel::ReadCommitted);
-        let Read { slice, aborted, .. } = match read(&self.cold, claim, offset, READ_BYTES, read_committed) {
-            // Retention has just moved the log start, which wakes the fetch.
-            Err(Unready::Failed(ErrorCode::OFFSET_OUT_OF_RANGE)) => return Err(Unready::Pending),
-            read => read?,
-        };
+        let LogReadResult { slice, aborted, .. } =
+            match read(&self.cold, claim, offset, READ_BYTES, read_committed) {
+                // Retention has just moved the log start, which wakes the fetch.
+                Err(RemoteReadError::Failed(ErrorCode::OFFSET_OUT_OF_RANGE)) => {
+                    return Err(RemoteReadError::Pending);
+                }
+                read => read?,
+            };
         let Some(mut slice) = slice else { return Ok(None) };
         budget.reads += 1;
 
@@ -263,18 +270,18 @@ impl Shares {
             };
             slice = checked.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))??;
             // The lease may have expired while the batches were verified.
-            claim.partition.leader.check_leased(claim.epoch()).or(Err(Unready::Pending))?;
+            claim.partition.leader.check_leased(claim.epoch()).or(Err(RemoteReadError::Pending))?;
         }
-        Ok(Some(Window { offset, slice, aborted }))
+        Ok(Some(ReadWindow { offset, slice, aborted }))
     }
 
     /// Acquires records from a window's batches. Returns the offset at which the fetch may continue.
     async fn walk(
         &self,
-        window: &Window,
-        session: &Session,
-        claim: &Arc<Claim>,
-        budget: &mut Budget,
+        window: &ReadWindow,
+        session: &ShareSession,
+        claim: &Arc<SharePartitionClaim>,
+        budget: &mut ShareFetchBudget,
         WalkOutput { acquired, pieces }: WalkOutput<'_>,
     ) -> Result<Option<Offset>, ErrorCode> {
         let mut position = window.offset;
@@ -325,15 +332,16 @@ impl Shares {
 
             if !taken.is_empty() {
                 let is_sparse = is_ordered && !Bug::SendsWholeBatches.is_planted();
-                let excerpt = Excerpt::of(header, taken.iter().map(|taken| taken.offsets.clone()), is_sparse);
-                budget.bytes += excerpt.as_ref().map_or(bytes.len(), Excerpt::estimated_len);
+                let excerpt =
+                    BatchExcerpt::of(header, taken.iter().map(|taken| taken.offsets.clone()), is_sparse);
+                budget.bytes += excerpt.as_ref().map_or(bytes.len(), BatchExcerpt::estimated_len);
                 match pieces.last_mut() {
                     Some(last)
                         if last.bytes.end == bytes.start && last.excerpt.is_none() && excerpt.is_none() =>
                     {
                         last.bytes.end = bytes.end;
                     }
-                    _ => pieces.push(Piece { bytes, excerpt }),
+                    _ => pieces.push(AcquiredBatches { bytes, excerpt }),
                 }
             }
 
@@ -353,7 +361,7 @@ impl Shares {
     }
 }
 
-impl Window {
+impl ReadWindow {
     /// Makes the next read verify the bytes and report their corruption. Returns the error for the current
     /// read.
     pub fn invalidate(&self) -> ErrorCode {

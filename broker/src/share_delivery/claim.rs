@@ -1,7 +1,7 @@
 //! A *claim* is one share group's delivery state of one partition (Kafka's share partition), while this
-//! broker leads the partition. Every change goes through [`Claim::change`], which queues the write, sets the
-//! timer and wakes the fetches. A panic ends the claim, and the next fetch or sweep loads a new claim from
-//! the registry.
+//! broker leads the partition. Every change goes through [`SharePartitionClaim::change`], which queues the
+//! write, sets the timer and wakes the fetches. A panic ends the claim, and the next fetch or sweep loads a
+//! new claim from the registry.
 //!
 //! The state is stored in one node of the registry. A claim numbers its writes of that node from 1, and such
 //! a number is a *sequence*. An acknowledgement is confirmed only once its sequence is durable, so a claim
@@ -15,7 +15,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use loggos_control::quarantine::{Panicked, Quarantine, Subject};
+use loggos_control::quarantine::{CaughtPanic, Quarantine, QuarantineSubject};
 use loggos_control::timers::Timers;
 use loggos_protocol::ids::{GroupId, LeaderEpoch, Offset, ProducerId, Sequence, TopicPartition};
 use loggos_protocol::kafka::ErrorCode;
@@ -26,7 +26,7 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout_at};
 
-use super::account::{Account, Memory};
+use super::account::{ShareGroupAccount, ShareStateMemory};
 use super::close_counts::UnloadedCloseCounts;
 use super::{ClaimKey, REPORT_INTERVAL, TICK, now};
 
@@ -42,24 +42,24 @@ pub(super) const LOST: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
 /// The error code and message for a share request, or for one of its partitions.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct ShareRequestError {
     pub code: ErrorCode,
     pub message: Option<String>,
 }
 
-impl Failure {
+impl ShareRequestError {
     pub fn new(code: ErrorCode, message: impl ToString) -> Self {
         Self { code, message: Some(message.to_string()) }
     }
 }
 
-impl From<ErrorCode> for Failure {
+impl From<ErrorCode> for ShareRequestError {
     fn from(code: ErrorCode) -> Self {
         Self { code, message: None }
     }
 }
 
-impl From<AcknowledgeError> for Failure {
+impl From<AcknowledgeError> for ShareRequestError {
     fn from(error: AcknowledgeError) -> Self {
         let code = match error {
             AcknowledgeError::NotHeld(_) | AcknowledgeError::RenewalDisabled => {
@@ -74,35 +74,38 @@ impl From<AcknowledgeError> for Failure {
 
 /// The state of a claim's attempts to write records to the group's dead-letter topic.
 #[derive(Default)]
-pub(super) struct Attempts {
+pub(super) struct DeadLetterAttempts {
     pub error: Option<String>,
     pub is_running: bool,
     pub failed_at: Option<Instant>,
 }
 
 /// The write queue, timers and accounting that all claims of a broker share.
-pub(super) struct Queues {
+pub(super) struct ClaimContext {
     /// The queue of claims with a pending write. A claim is queued at most once.
-    pub writes: mpsc::UnboundedSender<Arc<Claim>>,
+    pub writes: mpsc::UnboundedSender<Arc<SharePartitionClaim>>,
     pub timers: Timers<ClaimKey>,
-    pub memory: Memory,
+    pub memory: ShareStateMemory,
     pub close_counts: UnloadedCloseCounts,
     pub quarantine: Arc<Quarantine>,
 }
 
-pub(super) fn subject(group: &GroupId, partition: &Partition) -> Subject {
-    Subject::SharePartition(group.clone(), TopicPartition::new(partition.topic().clone(), partition.id()))
+pub(super) fn subject(group: &GroupId, partition: &Partition) -> QuarantineSubject {
+    QuarantineSubject::SharePartition(
+        group.clone(),
+        TopicPartition::new(partition.topic().clone(), partition.id()),
+    )
 }
 
 /// A share session's use of a claim. An idle claim is removed some time after its last attachment is dropped.
-pub(super) struct Attachment {
-    pub claim: Arc<Claim>,
+pub(super) struct ClaimAttachment {
+    pub claim: Arc<SharePartitionClaim>,
     /// The write that must be durable before the session acquires records. That write proves that the group's
     /// offsets were not reset while the group had no members, or was paused.
     pub sequence: u64,
 }
 
-impl Drop for Attachment {
+impl Drop for ClaimAttachment {
     fn drop(&mut self) {
         self.claim.inner.lock().sessions -= 1;
         self.claim.schedule(REPORT_INTERVAL);
@@ -113,12 +116,12 @@ impl Drop for Attachment {
 struct Inner {
     /// The share partition's state and its node's path; `None` while loading, and after the claim has ended.
     loaded: Option<(SharePartition, String)>,
-    /// Whether the claim is in [`Queues::writes`].
+    /// Whether the claim is in [`ClaimContext::writes`].
     is_queued: bool,
     /// Whether the timer is already set, so that the next change need not set it.
     is_scheduled: bool,
     reported_at: Option<Instant>,
-    /// The bytes that this claim contributes to [`Queues::memory`].
+    /// The bytes that this claim contributes to [`ClaimContext::memory`].
     memory: usize,
     sessions: usize,
     /// The highest write sequence that a session waits for.
@@ -130,17 +133,17 @@ struct Inner {
 }
 
 /// One share group's delivery state of one partition, while this broker leads the partition.
-pub struct Claim {
+pub struct SharePartitionClaim {
     pub(super) group: GroupId,
     pub partition: Arc<Partition>,
     /// The leader epoch in which the claim began.
     first_epoch: LeaderEpoch,
-    pub(super) account: Arc<Account>,
+    pub(super) account: Arc<ShareGroupAccount>,
     /// The [`Uptime`] at which a member last fetched or acknowledged.
     used_at: AtomicI64,
     /// The version of the settings from which the claim's policy was built.
     pub(super) configured_at: AtomicU64,
-    pub(super) letters: Mutex<Attempts>,
+    pub(super) letters: Mutex<DeadLetterAttempts>,
     /// The producer id for the claim's dead letters, and that producer's next sequence; `None` while a batch
     /// is pending.
     pub(super) producer: Mutex<Option<(ProducerId, Sequence)>>,
@@ -150,15 +153,15 @@ pub struct Claim {
     /// The last durable sequence, which is 0 until the node is claimed; or the error with which the claim has
     /// ended.
     durable: watch::Sender<Result<u64, ErrorCode>>,
-    queues: Arc<Queues>,
+    queues: Arc<ClaimContext>,
 }
 
-impl Claim {
+impl SharePartitionClaim {
     pub(super) fn new(
-        account: Arc<Account>,
+        account: Arc<ShareGroupAccount>,
         partition: Arc<Partition>,
         first_epoch: LeaderEpoch,
-        queues: Arc<Queues>,
+        queues: Arc<ClaimContext>,
     ) -> Arc<Self> {
         Arc::new(Self {
             group: account.group.clone(),
@@ -182,7 +185,7 @@ impl Claim {
         let inner = &mut *self.inner.lock();
         match self.queues.quarantine.catch(|| work(inner)) {
             Ok(result) => Ok(result),
-            Err(Panicked) => {
+            Err(CaughtPanic) => {
                 self.end_after_panic(inner);
                 Err(LOST)
             }
@@ -319,7 +322,7 @@ impl Claim {
         self: &Arc<Self>,
         member: &MemberId,
         acknowledgements: &Acknowledgements,
-    ) -> Result<u64, Failure> {
+    ) -> Result<u64, ShareRequestError> {
         let now = now();
         self.touch(now);
         let applied = self.change(|state| {
@@ -336,12 +339,12 @@ impl Claim {
         self: &Arc<Self>,
         ranges: &Acknowledgements,
         arrived: Instant,
-    ) -> Result<(), Failure> {
+    ) -> Result<(), ShareRequestError> {
         self.wait_until_durable(FIRST_WRITE, arrived).await?;
         let log_start = self.log_start().ok_or(LOST)?;
         if let Some(first) = ranges.ranges().next().filter(|first| first.start < log_start) {
             let message = format!("offset {} is deleted; the log starts at {log_start}", first.start);
-            return Err(Failure::new(ErrorCode::OFFSET_OUT_OF_RANGE, message));
+            return Err(ShareRequestError::new(ErrorCode::OFFSET_OUT_OF_RANGE, message));
         }
 
         if let Some(first) = ranges.ranges().next() {
@@ -373,7 +376,7 @@ impl Claim {
     }
 
     /// Attaches a share session to this claim, and registers the session's `watch` for wake-ups.
-    pub(super) fn attach(self: Arc<Self>, watch: &Arc<FetchWatch>) -> Attachment {
+    pub(super) fn attach(self: Arc<Self>, watch: &Arc<FetchWatch>) -> ClaimAttachment {
         let mut inner = self.inner.lock();
         inner.sessions += 1;
         let watch = Arc::downgrade(watch);
@@ -389,7 +392,7 @@ impl Claim {
         // An empty change queues the write that `recheck` has made due.
         let _ = self.change(|_| ());
         // Nothing becomes durable in a claim that has ended.
-        Attachment { claim: self, sequence: rechecked.unwrap_or(u64::MAX) }
+        ClaimAttachment { claim: self, sequence: rechecked.unwrap_or(u64::MAX) }
     }
 
     /// Installs the state that was loaded from the node at `path`.
@@ -523,7 +526,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for SharePartitionClaim {
     fn drop(&mut self) {
         self.queues.memory.resize(&self.account, self.inner.get_mut().memory, 0);
     }

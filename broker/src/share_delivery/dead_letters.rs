@@ -17,14 +17,14 @@ use tokio::sync::{Semaphore, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::claim::{Attempts, Claim};
+use super::claim::{DeadLetterAttempts, SharePartitionClaim};
 use super::letter::{self, LetterBatch, LetterError, LetterLimits};
-use super::{Services, Shares};
+use super::{SharePartitionManager, ShareServices};
 use crate::config::TopicConfig;
 use crate::config::keys::topic::{errors_deadletterqueue_group_enable as ENABLE, max_message_bytes};
 use crate::controller::TopicSpec;
 use crate::metadata::TopicView;
-use crate::partition::remote_log::cold::Unready;
+use crate::partition::remote_log::cold::RemoteReadError;
 use crate::tasks;
 
 /// The most batches that are built concurrently. Each needs the memory of one source batch and one record.
@@ -39,36 +39,40 @@ const RETRY_PAUSE: Duration = Duration::from_millis(500);
 type Target = (TopicName, PartitionId);
 
 /// Builds and produces the batches of dead letters for all target partitions.
-struct Writer {
-    shares: Arc<Shares>,
-    services: Arc<Services>,
+struct DeadLetterWriter {
+    shares: Arc<SharePartitionManager>,
+    services: Arc<ShareServices>,
     builders: Semaphore,
     targets: AtomicUsize,
 }
 
 pub(super) struct DeadLetters {
-    writer: Arc<Writer>,
+    writer: Arc<DeadLetterWriter>,
     /// A claim is in at most one queue, and only once.
-    queues: HashMap<Target, mpsc::UnboundedSender<Arc<Claim>>>,
+    queues: HashMap<Target, mpsc::UnboundedSender<Arc<SharePartitionClaim>>>,
     tasks: JoinSet<()>,
 }
 
 impl DeadLetters {
-    pub fn new(shares: Arc<Shares>, services: Arc<Services>) -> Self {
-        let writer =
-            Writer { shares, services, builders: Semaphore::new(BUILDERS), targets: AtomicUsize::new(0) };
+    pub fn new(shares: Arc<SharePartitionManager>, services: Arc<ShareServices>) -> Self {
+        let writer = DeadLetterWriter {
+            shares,
+            services,
+            builders: Semaphore::new(BUILDERS),
+            targets: AtomicUsize::new(0),
+        };
         Self { writer: Arc::new(writer), queues: HashMap::new(), tasks: JoinSet::new() }
     }
 
     /// Queues a claim for its target's task, if the claim has dead letters to write.
-    pub fn poll(&mut self, claim: &Arc<Claim>) {
+    pub fn poll(&mut self, claim: &Arc<SharePartitionClaim>) {
         let table = &self.writer.shares.table;
         let mut attempts = claim.letters.lock();
         if attempts.is_running || attempts.failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return;
         }
         if letter::due(claim, 1).is_none() {
-            *attempts = Attempts::default();
+            *attempts = DeadLetterAttempts::default();
             return;
         }
 
@@ -81,7 +85,7 @@ impl DeadLetters {
                     state.archive_letters(&letters, &vec![Fate::Dropped; letters.records.len()]);
                 }
             });
-            *attempts = Attempts::default();
+            *attempts = DeadLetterAttempts::default();
             return;
         };
 
@@ -101,7 +105,7 @@ impl DeadLetters {
     }
 }
 
-fn end_turn(claim: &Claim, error: Option<&LetterError>) {
+fn end_turn(claim: &SharePartitionClaim, error: Option<&LetterError>) {
     let error = error.map(LetterError::to_string);
     let mut attempts = claim.letters.lock();
     if error != attempts.error
@@ -113,12 +117,17 @@ fn end_turn(claim: &Claim, error: Option<&LetterError>) {
         tracing::warn!(%group, %topic, %partition, error, "can't write dead letters; keeping their records and retrying");
     }
 
-    *attempts = Attempts { failed_at: error.as_ref().map(|_| Instant::now()), error, is_running: false };
+    *attempts =
+        DeadLetterAttempts { failed_at: error.as_ref().map(|_| Instant::now()), error, is_running: false };
     claim.schedule(Duration::ZERO);
 }
 
-impl Writer {
-    async fn run(self: Arc<Self>, target: Target, mut claims: mpsc::UnboundedReceiver<Arc<Claim>>) {
+impl DeadLetterWriter {
+    async fn run(
+        self: Arc<Self>,
+        target: Target,
+        mut claims: mpsc::UnboundedReceiver<Arc<SharePartitionClaim>>,
+    ) {
         loop {
             match timeout(IDLE_TIME, claims.recv()).await {
                 Ok(Some(claim)) => {
@@ -138,7 +147,11 @@ impl Writer {
     }
 
     /// Sends the claim's pending batch of dead letters again, or else its next batch.
-    async fn write_next(&self, (name, partition): &Target, claim: &Arc<Claim>) -> Result<(), LetterError> {
+    async fn write_next(
+        &self,
+        (name, partition): &Target,
+        claim: &Arc<SharePartitionClaim>,
+    ) -> Result<(), LetterError> {
         let (topic, limits) = self.topic(name).await?;
         let Some(mut letters) = self.build(claim, limits).await? else { return Ok(()) };
         let (producer_id, sequence) = match letters.take_producer(claim) {
@@ -162,7 +175,7 @@ impl Writer {
 
     async fn build(
         &self,
-        claim: &Arc<Claim>,
+        claim: &Arc<SharePartitionClaim>,
         limits: LetterLimits,
     ) -> Result<Option<LetterBatch>, LetterError> {
         let _permit = self.builders.acquire().await;
@@ -174,8 +187,8 @@ impl Writer {
         let built = tokio::task::spawn_blocking(move || shares.build_letters(&claim, batch_bytes, limits));
         built.await.or(Err(LetterError::Read(ErrorCode::UNKNOWN_SERVER_ERROR)))?.map_err(
             |error| match error {
-                Unready::Failed(code) => LetterError::Read(code),
-                Unready::Pending => LetterError::Downloading,
+                RemoteReadError::Failed(code) => LetterError::Read(code),
+                RemoteReadError::Pending => LetterError::Downloading,
             },
         )
     }

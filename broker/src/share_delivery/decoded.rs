@@ -10,7 +10,7 @@ use loggos_protocol::batch::{Batch, BatchHeader, Record, RecordHeader, RecordStr
 use loggos_protocol::ids::Offset;
 use loggos_share::Offsets;
 
-use super::PartitionKey;
+use super::SharePartitionKey;
 use crate::log::LogSlice;
 
 /// Decoded batches are kept for the next fetches up to this size and this age, and then decoded again.
@@ -26,8 +26,8 @@ const ENTRY_BYTES: usize = 384;
 /// Identifies a batch in the cache, with the size limit for decoding. The checksum distinguishes the batch
 /// from its compacted version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Source {
-    partition: PartitionKey,
+pub(super) struct DecodedBatchKey {
+    partition: SharePartitionKey,
     base_offset: Offset,
     next_offset: Offset,
     crc: u32,
@@ -36,8 +36,8 @@ pub(super) struct Source {
     is_only_gaps: bool,
 }
 
-impl Source {
-    pub fn new(partition: PartitionKey, header: &BatchHeader, decompressed_max: usize) -> Self {
+impl DecodedBatchKey {
+    pub fn new(partition: SharePartitionKey, header: &BatchHeader, decompressed_max: usize) -> Self {
         let BatchHeader { base_offset, crc, .. } = *header;
         Self {
             partition,
@@ -55,7 +55,7 @@ impl Source {
 }
 
 /// The decoded records of a range of one batch.
-pub(super) struct Window {
+pub(super) struct DecodedWindow {
     pub offsets: Offsets,
     bytes: usize,
     /// `None` if the records can't be decoded within the limits.
@@ -64,10 +64,10 @@ pub(super) struct Window {
     gaps: Vec<Offsets>,
 }
 
-impl Window {
+impl DecodedWindow {
     /// Decodes the window that contains `offset`. A batch's window boundaries don't depend on which window is
     /// decoded first, since key-ordered delivery needs the records in any order. Waits for the disk.
-    pub fn decode(source: Source, slice: &LogSlice, offset: Offset) -> Self {
+    pub fn decode(source: DecodedBatchKey, slice: &LogSlice, offset: Offset) -> Self {
         Self::try_decode(source, slice, offset)
             .unwrap_or_else(|| Self { records: None, ..Self::empty(source.base_offset..source.next_offset) })
     }
@@ -76,7 +76,7 @@ impl Window {
         Self { offsets, bytes: ENTRY_BYTES, records: Some(Vec::new()), gaps: Vec::new() }
     }
 
-    fn try_decode(source: Source, slice: &LogSlice, offset: Offset) -> Option<Self> {
+    fn try_decode(source: DecodedBatchKey, slice: &LogSlice, offset: Offset) -> Option<Self> {
         let batch = Batch::from_bytes(&slice.read().ok()?).ok()?;
         // Verify the batch, so that the excerpt's new checksum can't hide a corruption.
         batch.check_crc().ok()?;
@@ -140,24 +140,24 @@ impl Window {
 }
 
 /// A window's batch, and the window's first offset.
-type WindowKey = (Source, Offset);
+type WindowKey = (DecodedBatchKey, Offset);
 
 /// The recently decoded windows of batches, limited by size and age.
 #[derive(Default)]
-pub(super) struct Cache {
-    windows: BTreeMap<WindowKey, Arc<Window>>,
+pub(super) struct DecodedBatchCache {
+    windows: BTreeMap<WindowKey, Arc<DecodedWindow>>,
     /// When each window was decoded, oldest first.
     ages: VecDeque<(Instant, WindowKey)>,
     bytes: usize,
 }
 
-impl Cache {
-    pub fn get(&self, source: Source, offset: Offset) -> Option<Arc<Window>> {
+impl DecodedBatchCache {
+    pub fn get(&self, source: DecodedBatchKey, offset: Offset) -> Option<Arc<DecodedWindow>> {
         let (_, window) = self.windows.range((source, Offset::ZERO)..=(source, offset)).next_back()?;
         window.offsets.contains(&offset).then(|| Arc::clone(window))
     }
 
-    pub fn insert(&mut self, source: Source, window: Arc<Window>) {
+    pub fn insert(&mut self, source: DecodedBatchKey, window: Arc<DecodedWindow>) {
         let key = (source, window.offsets.start);
         if let Entry::Vacant(entry) = self.windows.entry(key) {
             self.bytes += window.bytes;

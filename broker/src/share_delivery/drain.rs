@@ -3,20 +3,20 @@
 //! next leader would otherwise block those records' keys until the locks expire.
 //!
 //! A handover drains once its successor has caught up, and waits while a claim has a handover hold on the
-//! partition's leader. A shutdown waits in [`Shares::drain`].
+//! partition's leader. A shutdown waits in [`SharePartitionManager::drain`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::Shares;
-use super::claim::Claim;
+use super::SharePartitionManager;
+use super::claim::SharePartitionClaim;
 use crate::partition::replication::ACKNOWLEDGEMENT_WAIT_MS;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
-impl Shares {
+impl SharePartitionManager {
     /// Drains all partitions for a shutdown. Returns when no acknowledgement is awaited, or after a timeout.
     pub(crate) async fn drain(&self) {
         self.drains_all.store(true, Ordering::SeqCst);
@@ -35,13 +35,13 @@ impl Shares {
 
     /// Whether a claim must deliver no more records. A fetch checks again after acquiring, so that either the
     /// drain sees the fetch's locks, or the fetch sees the drain.
-    pub(super) fn is_draining(&self, claim: &Claim) -> bool {
+    pub(super) fn is_draining(&self, claim: &SharePartitionClaim) -> bool {
         claim.is_ordered()
             && (self.drains_all.load(Ordering::SeqCst) || claim.partition.leader.has_ready_successor())
     }
 
     /// Wakes a draining claim's fetches, because clients send no acknowledgement while their fetch waits.
-    pub(super) fn wake_if_draining(&self, claim: &Claim) {
+    pub(super) fn wake_if_draining(&self, claim: &SharePartitionClaim) {
         if self.is_draining(claim) {
             claim.wake_fetches();
         }

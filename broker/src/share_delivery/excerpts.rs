@@ -13,7 +13,7 @@ use loggos_share::Offsets;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::decoded::{CACHE_BYTES, Cache, Source, Window};
+use super::decoded::{CACHE_BYTES, DecodedBatchCache, DecodedBatchKey, DecodedWindow};
 use crate::log::LogSlice;
 use crate::partition::Partition;
 use crate::planted::Bug;
@@ -26,7 +26,7 @@ const EXPANSION_MAX: usize = 12;
 const DECODERS: usize = 2;
 
 /// The acquired records of a batch, which are sent instead of the whole batch.
-pub(super) struct Excerpt {
+pub(super) struct BatchExcerpt {
     header: BatchHeader,
     ranges: Vec<Offsets>,
     records: usize,
@@ -34,7 +34,7 @@ pub(super) struct Excerpt {
     decompressed_max: usize,
 }
 
-impl Excerpt {
+impl BatchExcerpt {
     /// Returns `None` if the whole batch is to be sent: the batch is small, or at least a quarter of it is
     /// acquired.
     ///
@@ -76,22 +76,28 @@ fn has_exactly(excerpt: &Batch, acquired: &[Offsets], gaps: &[Offsets]) -> bool 
 }
 
 /// Encodes excerpts of batches, with a cache of decoded batches.
-pub(super) struct Excerpts {
-    cache: Mutex<Cache>,
+pub(super) struct ExcerptEncoder {
+    cache: Mutex<DecodedBatchCache>,
     pub decoders: Arc<Semaphore>,
 }
 
-impl Default for Excerpts {
+impl Default for ExcerptEncoder {
     fn default() -> Self {
         Self { cache: Mutex::default(), decoders: Arc::new(Semaphore::new(DECODERS)) }
     }
 }
 
-impl Excerpts {
+impl ExcerptEncoder {
     /// A batch with only the excerpt's records; `None` if the whole batch, `slice`, must be sent after all.
-    pub async fn encode(&self, partition: &Partition, slice: &LogSlice, excerpt: &Excerpt) -> Option<Bytes> {
+    pub async fn encode(
+        &self,
+        partition: &Partition,
+        slice: &LogSlice,
+        excerpt: &BatchExcerpt,
+    ) -> Option<Bytes> {
         let header = excerpt.header;
-        let source = Source::new((partition.topic_id(), partition.id()), &header, excerpt.decompressed_max);
+        let source =
+            DecodedBatchKey::new((partition.topic_id(), partition.id()), &header, excerpt.decompressed_max);
         let is_wrong = Bug::SendsWrongExcerpts.is_planted();
 
         let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -150,13 +156,19 @@ impl Excerpts {
         partition: &Partition,
         slice: &LogSlice,
         header: &BatchHeader,
-    ) -> Option<Arc<Window>> {
-        let source = Source::new((partition.topic_id(), partition.id()), header, DEFAULT_RECORDS_LIMIT);
+    ) -> Option<Arc<DecodedWindow>> {
+        let source =
+            DecodedBatchKey::new((partition.topic_id(), partition.id()), header, DEFAULT_RECORDS_LIMIT);
         self.window(source.only_gaps(), slice, header.base_offset).await
     }
 
     /// The decoded window that contains `offset`, from the cache if possible.
-    async fn window(&self, source: Source, slice: &LogSlice, offset: Offset) -> Option<Arc<Window>> {
+    async fn window(
+        &self,
+        source: DecodedBatchKey,
+        slice: &LogSlice,
+        offset: Offset,
+    ) -> Option<Arc<DecodedWindow>> {
         let cached = || self.cache.lock().get(source, offset);
         if let Some(window) = cached() {
             return Some(window);
@@ -169,7 +181,8 @@ impl Excerpts {
         }
 
         let slice = slice.clone();
-        let decoding = tokio::task::spawn_blocking(move || (Window::decode(source, &slice, offset), permit));
+        let decoding =
+            tokio::task::spawn_blocking(move || (DecodedWindow::decode(source, &slice, offset), permit));
         let (window, _permit) = decoding.await.ok()?;
 
         let window = Arc::new(window);

@@ -9,27 +9,27 @@ use loggos_protocol::ids::{GroupId, Offset, TopicName};
 use loggos_registry::Registry;
 use tokio::time::{Instant, timeout_at};
 
-use super::PartitionKey;
-use super::states::{self, ByTopic, States};
+use super::SharePartitionKey;
+use super::states::{self, PartitionsByTopic, StoredShareStates};
 use crate::config::keys::group::loggos_share_retention_hold_topics as TOPICS;
 use crate::config::{GroupConfig, OffsetReset};
 use crate::disk_health::usage;
-use crate::partition::holds::Hold;
-use crate::partition::{Partition, Table};
+use crate::partition::holds::RetentionHold;
+use crate::partition::{Partition, ReplicaManager};
 use crate::tasks;
 
 /// After this time, retention continues without the unread states, and keeps every record that their groups
 /// may hold.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Arc<Partition>]) {
+pub(crate) async fn refresh(registry: &Registry, table: &ReplicaManager, partitions: &[Arc<Partition>]) {
     let view = table.view();
     let broker = table.configs();
     let deadline = Instant::now() + READ_TIMEOUT;
     let holders = view.group_configs.iter().filter(|(_, configs)| configs.contains_key(TOPICS.name));
     let holders: Vec<GroupId> = holders.map(|(group, _)| group.clone()).collect();
 
-    let mut local = ByTopic::new();
+    let mut local = PartitionsByTopic::new();
     let mut filling = Vec::new();
     if !holders.is_empty() {
         partitions.iter().for_each(|one| local.entry(one.topic_id()).or_default().push(one.id()));
@@ -42,7 +42,7 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
         filling = tasks::spawn_blocking(measure).await.unwrap_or_default();
     }
 
-    let mut holds: BTreeMap<PartitionKey, Vec<Hold>> = BTreeMap::new();
+    let mut holds: BTreeMap<SharePartitionKey, Vec<RetentionHold>> = BTreeMap::new();
     for group in holders {
         let config = view.group_config(&group, &broker);
         let held = held_partitions(&config, table, &local);
@@ -67,7 +67,11 @@ pub(crate) async fn refresh(registry: &Registry, table: &Table, partitions: &[Ar
 }
 
 /// Those of the `local` partitions whose retention waits for a group with this `config`.
-pub fn held_partitions(config: &GroupConfig, table: &Table, local: &ByTopic) -> ByTopic {
+pub fn held_partitions(
+    config: &GroupConfig,
+    table: &ReplicaManager,
+    local: &PartitionsByTopic,
+) -> PartitionsByTopic {
     let topics = config.loggos_share_retention_hold_topics.iter();
     let ids = topics.filter_map(|name| table.topic_id(&TopicName::new(name.as_str())));
     ids.filter_map(|id| Some((id, local.get(&id)?.clone()))).collect()
@@ -76,12 +80,12 @@ pub fn held_partitions(config: &GroupConfig, table: &Table, local: &ByTopic) -> 
 /// A group's retention hold on one partition; `None` if the group needs no record there. `states` is `None`
 /// if the group's states couldn't be read.
 pub fn hold_on(
-    key: PartitionKey,
+    key: SharePartitionKey,
     group: &GroupId,
     config: &GroupConfig,
-    states: Option<&States>,
+    states: Option<&StoredShareStates>,
     is_disk_filling: bool,
-) -> Option<Hold> {
+) -> Option<RetentionHold> {
     let start = match states.map(|states| states.get(&key)) {
         // The group has no state in this partition.
         Some(None) => return None,
@@ -94,7 +98,7 @@ pub fn hold_on(
         _ => Offset::ZERO,
     };
 
-    Some(Hold {
+    Some(RetentionHold {
         group: group.clone(),
         start,
         max_ms: config.loggos_share_retention_hold_ms,

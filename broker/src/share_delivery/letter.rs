@@ -20,12 +20,12 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use loggos_share::{Cause, Fate, Letters, SharePartition, len};
 
-use super::claim::{Claim, LOST};
-use super::{Shares, acquire};
+use super::claim::{LOST, SharePartitionClaim};
+use super::{SharePartitionManager, acquire};
 use crate::config::GroupConfig;
 use crate::controller::AdminError;
 use crate::partition::Partition;
-use crate::partition::remote_log::cold::Unready;
+use crate::partition::remote_log::cold::RemoteReadError;
 use crate::planted::Bug;
 use crate::transaction::PeerError;
 
@@ -109,7 +109,7 @@ pub struct LetterBatch {
 
 impl LetterBatch {
     /// The producer id and sequence with which to send the batch; `None` if a new producer id is needed.
-    pub fn take_producer(&self, claim: &Claim) -> Option<(ProducerId, Sequence)> {
+    pub fn take_producer(&self, claim: &SharePartitionClaim) -> Option<(ProducerId, Sequence)> {
         match &self.letters.pending {
             Some(pending) => Some((pending.producer_id, pending.base_sequence)),
             None => claim.producer.lock().take(),
@@ -118,7 +118,12 @@ impl LetterBatch {
 
     /// Stores the batch as pending. Returns the write that must be durable before the batch is sent, or
     /// `None` if the batch is outdated.
-    pub fn prepare(&mut self, claim: &Arc<Claim>, id: ProducerId, sequence: Sequence) -> Option<u64> {
+    pub fn prepare(
+        &mut self,
+        claim: &Arc<SharePartitionClaim>,
+        id: ProducerId,
+        sequence: Sequence,
+    ) -> Option<u64> {
         self.batch.restamp_producer(id, ProducerEpoch::new(0), sequence);
         claim.change(|state| state.prepare_letters(&self.letters, &self.fates, id, sequence)).ok()?
     }
@@ -129,7 +134,7 @@ impl LetterBatch {
     /// If the target has rejected the batch, or hasn't responded.
     pub fn conclude(
         &self,
-        claim: &Arc<Claim>,
+        claim: &Arc<SharePartitionClaim>,
         target: &TopicName,
         produced: Result<(), PeerError>,
     ) -> Result<(), LetterError> {
@@ -150,7 +155,7 @@ impl LetterBatch {
     }
 
     /// Finishes the records, once the target has the batch.
-    fn confirm(&self, claim: &Arc<Claim>) {
+    fn confirm(&self, claim: &Arc<SharePartitionClaim>) {
         // Only the claim that allocated a producer id numbers new batches with it, so no new batch is
         // mistaken for a duplicate.
         let next = (self.batch.header.producer_id, self.batch.header.last_sequence().plus(1));
@@ -169,21 +174,21 @@ pub(super) fn target(config: &GroupConfig, source: &Partition) -> Option<TopicNa
 
 /// A claim's next dead letters, at most `most`. A leader without a lease leaves the letters to its possible
 /// successor.
-pub(super) fn due(claim: &Arc<Claim>, most: usize) -> Option<Letters> {
+pub(super) fn due(claim: &Arc<SharePartitionClaim>, most: usize) -> Option<Letters> {
     let letters = claim.change(|state| state.letters(most)).ok()?;
     (!letters.records.is_empty() && claim.partition.leader.check_leased(claim.epoch()).is_ok())
         .then_some(letters)
 }
 
-impl Shares {
+impl SharePartitionManager {
     /// Builds a claim's next batch of dead letters: up to `batch_bytes`, or a single letter within `limits`.
     /// Waits for the disk.
     pub fn build_letters(
         &self,
-        claim: &Arc<Claim>,
+        claim: &Arc<SharePartitionClaim>,
         batch_bytes: usize,
         limits: LetterLimits,
-    ) -> Result<Option<LetterBatch>, Unready> {
+    ) -> Result<Option<LetterBatch>, RemoteReadError> {
         let Some(mut letters) = due(claim, BATCH_LETTERS) else { return Ok(None) };
         let is_repeated = letters.pending.is_some();
         let batch_bytes = if is_repeated { BATCH_BYTES } else { batch_bytes.min(BATCH_BYTES) };
@@ -194,7 +199,7 @@ impl Shares {
         let copies = claim.account.config(&self.table).errors_deadletterqueue_copy_record_enable;
         let log_start = claim.log_start().ok_or(LOST)?;
 
-        let mut draft = Draft {
+        let mut draft = LetterBatchBuilder {
             claim,
             left: &letters.records,
             earlier: earlier.take(BATCH_LETTERS).collect(),
@@ -222,7 +227,7 @@ impl Shares {
             }
         }
 
-        let Draft { builder, single, fates, .. } = draft;
+        let LetterBatchBuilder { builder, single, fates, .. } = draft;
         if fates.len() < letters.records.len() {
             // After a change of configs, a pending batch may no longer fit.
             letters.pending = None;
@@ -231,7 +236,7 @@ impl Shares {
     }
 
     /// The first batch that ends after `offset`.
-    fn read_batch(&self, claim: &Claim, offset: Offset) -> Result<Batch, Unready> {
+    fn read_batch(&self, claim: &SharePartitionClaim, offset: Offset) -> Result<Batch, RemoteReadError> {
         // Just after an election, the high watermark may be behind.
         let mut slice = acquire::read(&self.cold, claim, offset, 1, false)?
             .slice
@@ -249,8 +254,8 @@ impl Shares {
 }
 
 /// A batch of dead letters that is being built.
-struct Draft<'a> {
-    claim: &'a Claim,
+struct LetterBatchBuilder<'a> {
+    claim: &'a SharePartitionClaim,
     /// The letters that may still be added.
     left: &'a [(Offset, u16, Cause)],
     /// The records' outcomes in the earlier attempt, if this batch repeats a pending batch.
@@ -265,7 +270,7 @@ struct Draft<'a> {
     fates: Vec<Fate>,
 }
 
-impl Draft<'_> {
+impl LetterBatchBuilder<'_> {
     fn next_offset(&self) -> Option<Offset> {
         self.left.first().map(|(offset, ..)| *offset)
     }
@@ -335,7 +340,7 @@ impl Draft<'_> {
             if record.is_some()
                 && (batch.len() > self.limits.max_bytes || plain_bytes > DEFAULT_RECORDS_LIMIT)
             {
-                let Claim { group, partition, .. } = self.claim;
+                let SharePartitionClaim { group, partition, .. } = self.claim;
                 tracing::warn!(%group, topic = %partition.topic(), partition = %partition.id(), offset = offset.raw(), "a record exceeds max.message.bytes of the dead-letter topic; its letter has no copy");
                 self.push(None, Fate::Dropped);
                 return;
@@ -347,7 +352,7 @@ impl Draft<'_> {
     }
 }
 
-fn headers(claim: &Claim, offset: Offset, count: u16, cause: Cause) -> Vec<RecordHeader> {
+fn headers(claim: &SharePartitionClaim, offset: Offset, count: u16, cause: Cause) -> Vec<RecordHeader> {
     let message = match cause {
         Cause::Rejected => "The consumer rejected the record.",
         Cause::DeliveryLimit => "The record reached the delivery count limit.",

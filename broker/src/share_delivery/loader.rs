@@ -22,10 +22,10 @@ use loggos_registry::{Registry, RegistryError, Znode, clock};
 use loggos_share::{NodeStat, SharePartition, Stored, StoredError};
 use tokio::sync::mpsc;
 
-use super::claim::{Claim, LOST};
-use super::{Shares, now};
+use super::claim::{LOST, SharePartitionClaim};
+use super::{SharePartitionManager, now};
 use crate::config::OffsetReset;
-use crate::partition::remote_log::cold::{ColdReads, Unready};
+use crate::partition::remote_log::cold::{ColdReads, RemoteReadError};
 use crate::planted::Bug;
 use crate::tasks;
 
@@ -42,9 +42,9 @@ struct Nodes {
 }
 
 pub(super) async fn run(
-    shares: &Arc<Shares>,
+    shares: &Arc<SharePartitionManager>,
     registry: &Registry,
-    mut queue: mpsc::UnboundedReceiver<Arc<Claim>>,
+    mut queue: mpsc::UnboundedReceiver<Arc<SharePartitionClaim>>,
 ) {
     let mut claims = Vec::new();
     let mut lines = LineBudget::default();
@@ -92,7 +92,10 @@ pub(super) async fn run(
 }
 
 /// Reads each claim's nodes; `None` if the group coordinator has not created them.
-async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<Nodes>>, RegistryError> {
+async fn read(
+    registry: &Registry,
+    claims: &[Arc<SharePartitionClaim>],
+) -> Result<Vec<Option<Nodes>>, RegistryError> {
     let session = registry.session();
     session.sync().await?;
 
@@ -101,7 +104,7 @@ async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<N
     let listings: Vec<_> = parents.iter().map(|parent| session.children(parent)).collect();
     let topics: BTreeMap<_, _> = groups.into_iter().zip(try_join_all(listings).await?).collect();
 
-    let path_of = |claim: &Arc<Claim>| {
+    let path_of = |claim: &Arc<SharePartitionClaim>| {
         let is_its_own = |name: &&String| path::share_topic_of(name) == Some(claim.partition.topic_id());
         let name = topics.get(&claim.group)?.iter().find(is_its_own)?;
         Some(path::share_partition(&claim.group, name, claim.partition.id()))
@@ -120,13 +123,25 @@ async fn read(registry: &Registry, claims: &[Arc<Claim>]) -> Result<Vec<Option<N
     Ok(nodes.collect())
 }
 
-impl Shares {
+impl SharePartitionManager {
     /// Activates a claim with the state that was read from `node`. Waits for the disk.
-    pub fn activate(&self, claim: &Arc<Claim>, stored: Option<Stored>, node: NodeStat, path: String) {
+    pub fn activate(
+        &self,
+        claim: &Arc<SharePartitionClaim>,
+        stored: Option<Stored>,
+        node: NodeStat,
+        path: String,
+    ) {
         claim.contain(|| self.restore(claim, stored, node, path));
     }
 
-    fn restore(&self, claim: &Arc<Claim>, stored: Option<Stored>, node: NodeStat, path: String) {
+    fn restore(
+        &self,
+        claim: &Arc<SharePartitionClaim>,
+        stored: Option<Stored>,
+        node: NodeStat,
+        path: String,
+    ) {
         self.queues.quarantine.fail_point("share-load");
         let fitted = match stored {
             Some(stored) => fit(&self.cold, claim, stored),
@@ -150,19 +165,23 @@ impl Shares {
                 claim.activate(state, path);
                 claim.advance();
             }
-            Err(Unready::Failed(code)) => claim.end(code),
-            Err(Unready::Pending) => claim.end(LOST),
+            Err(RemoteReadError::Failed(code)) => claim.end(code),
+            Err(RemoteReadError::Pending) => claim.end(LOST),
         }
     }
 }
 
 /// Applies `share.auto.offset.reset`.
-fn resolve_start(cold: &ColdReads, claim: &Claim, reset: OffsetReset) -> Result<Offset, Unready> {
+fn resolve_start(
+    cold: &ColdReads,
+    claim: &SharePartitionClaim,
+    reset: OffsetReset,
+) -> Result<Offset, RemoteReadError> {
     let partition = &claim.partition;
-    partition.leader.check_leased(claim.epoch()).or(Err(Unready::Pending))?;
+    partition.leader.check_leased(claim.epoch()).or(Err(RemoteReadError::Pending))?;
     Ok(match reset {
         OffsetReset::Earliest => partition.log_start(),
-        _ if !partition.replica.knows_high_watermark() => return Err(Unready::Pending),
+        _ if !partition.replica.knows_high_watermark() => return Err(RemoteReadError::Pending),
         OffsetReset::Latest => partition.high_watermark(),
         OffsetReset::ByDuration(age) => {
             let age = i64::try_from(age.as_millis()).unwrap_or(i64::MAX);
@@ -175,7 +194,7 @@ fn resolve_start(cold: &ColdReads, claim: &Claim, reset: OffsetReset) -> Result<
 
 /// Cuts the stored state back to where an unclean election truncated the log, so that the records that reuse
 /// those offsets are delivered.
-fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Unready> {
+fn fit(cold: &ColdReads, claim: &SharePartitionClaim, mut stored: Stored) -> Result<Stored, RemoteReadError> {
     let partition = &claim.partition;
     let mut end = partition.log().log_end();
 
@@ -188,9 +207,9 @@ fn fit(cold: &ColdReads, claim: &Claim, mut stored: Stored) -> Result<Stored, Un
     if end < stored.end {
         // Truncate only on a confirmed leader: a leader that is about to hand over to a longer log doesn't
         // know the true end.
-        partition.leader.check_latest(claim.epoch()).or(Err(Unready::Pending))?;
+        partition.leader.check_latest(claim.epoch()).or(Err(RemoteReadError::Pending))?;
         if !partition.replica.knows_high_watermark() {
-            return Err(Unready::Pending);
+            return Err(RemoteReadError::Pending);
         }
 
         let group = &claim.group;

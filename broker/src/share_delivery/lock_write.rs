@@ -7,9 +7,9 @@ use std::time::Duration;
 use loggos_protocol::kafka::ErrorCode;
 use tokio::time::{Instant, timeout_at};
 
-use super::acquire::Delivery;
-use super::claim::Claim;
-use super::{Session, Shares, now};
+use super::acquire::ShareDelivery;
+use super::claim::SharePartitionClaim;
+use super::{SharePartitionManager, ShareSession, now};
 use crate::planted::Bug;
 
 /// The write may take the lock's duration divided by this number. The limit is tight, because the member
@@ -17,21 +17,21 @@ use crate::planted::Bug;
 const LOCK_PARTS: u32 = 10;
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
-/// The registry write that stores the locks of a [`Delivery`].
+/// The registry write that stores the locks of a [`ShareDelivery`].
 pub struct LockWrite {
-    pub claim: Arc<Claim>,
+    pub claim: Arc<SharePartitionClaim>,
     pub sequence: u64,
     began: Instant,
     timeout: Duration,
 }
 
-impl Delivery {
+impl ShareDelivery {
     /// Restarts the locks' timers, and returns the write that must be durable before the response. A group
     /// without key order needs no write.
     ///
     /// # Errors
     /// If the member has lost a lock already. The caller must then `take_back` the rest.
-    pub fn store_locks(&self, session: &Session) -> Result<Option<LockWrite>, ErrorCode> {
+    pub fn store_locks(&self, session: &ShareSession) -> Result<Option<LockWrite>, ErrorCode> {
         let Some(claim) = &self.claim else { return Ok(None) };
         if Bug::SendsUnstoredLocks.is_planted() {
             return Ok(None);
@@ -49,7 +49,7 @@ impl Delivery {
     }
 
     /// Empties a delivery that the member won't get, and makes its records available again.
-    pub fn take_back(&mut self, session: &Session) {
+    pub fn take_back(&mut self, session: &ShareSession) {
         let Self { claim, acquired, .. } = std::mem::take(self);
         if let Some(claim) = claim {
             // An error means that the claim has ended, and its locks with it.
@@ -71,10 +71,14 @@ impl LockWrite {
     }
 }
 
-impl Shares {
+impl SharePartitionManager {
     /// Waits until the deliveries of one response may be sent, and empties the deliveries whose locks weren't
     /// stored in time. If the cause persists, the member's next fetch gets the error.
-    pub async fn wait_for_locks(&self, session: &Session, deliveries: impl Iterator<Item = &mut Delivery>) {
+    pub async fn wait_for_locks(
+        &self,
+        session: &ShareSession,
+        deliveries: impl Iterator<Item = &mut ShareDelivery>,
+    ) {
         // Begin all writes before the first wait, so that they share one registry request.
         let writes = Vec::from_iter(deliveries.map(|delivery| (delivery.store_locks(session), delivery)));
 

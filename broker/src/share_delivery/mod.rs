@@ -4,7 +4,7 @@
 //!
 //! | File | Job |
 //! |---|---|
-//! | `mod` | [`Shares`]: the claims of this broker, their configs and their timer |
+//! | `mod` | [`SharePartitionManager`]: the claims of this broker, their configs and their timer |
 //! | `claim` | One group's state of one partition, and who waits for it |
 //! | `session` | Share sessions |
 //! | `acquire` | Reading batches and acquiring their records |
@@ -19,7 +19,8 @@
 //! | `sweep`, `holds` | A leader's work for groups without members; what retention keeps for them |
 //! | `survey` | A coordinator's work that needs the lag: assignment by backlog, and expiry |
 //!
-//! [`Shares`] itself uses neither the registry nor a socket, so that the cluster simulation can run it.
+//! [`SharePartitionManager`] itself uses neither the registry nor a socket, so that the cluster simulation
+//! can run it.
 
 mod account;
 mod acquire;
@@ -58,19 +59,19 @@ use tokio::sync::mpsc;
 
 use crate::config::{DeliveryOrder, GroupConfig};
 use crate::controller::Admin;
-use crate::group::ownership::table::Groups;
+use crate::group::ownership::table::GroupCoordinator;
 use crate::partition::remote_log::cold::ColdReads;
-use crate::partition::{Partition, Table};
-use crate::transaction::Peers;
-use account::Account;
-use claim::Queues;
+use crate::partition::{Partition, ReplicaManager};
+use crate::transaction::BrokerConnectionPool;
+use account::ShareGroupAccount;
+use claim::ClaimContext;
 use dead_letters::DeadLetters;
 
 pub use account::counters;
-pub use acquire::{Budget, Delivery};
-pub use claim::{Claim, Failure};
+pub use acquire::{ShareDelivery, ShareFetchBudget};
+pub use claim::{SharePartitionClaim, ShareRequestError};
 pub use lock_write::LockWrite;
-pub use session::{Session, SessionGuard};
+pub use session::{ShareSession, ShareSessionGuard};
 
 /// With key order, this many records of a partition may wait even if the group is over its memory budget.
 /// Healthy backlogs can exceed the budget, and one slow job must not stop its partition then.
@@ -81,8 +82,8 @@ const TICK: Duration = Duration::from_millis(50);
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A partition from which share groups fetch, by topic id and partition.
-pub(crate) type PartitionKey = (TopicId, PartitionId);
-type ClaimKey = (GroupId, PartitionKey);
+pub(crate) type SharePartitionKey = (TopicId, PartitionId);
+type ClaimKey = (GroupId, SharePartitionKey);
 
 /// The status of a share group's delivery from one partition.
 pub struct ShareStatus {
@@ -110,34 +111,34 @@ impl ShareStatus {
 }
 
 /// The receiving ends of the queues of claims whose states must be loaded from or written to the registry.
-pub struct Inbox {
-    pub loads: mpsc::UnboundedReceiver<Arc<Claim>>,
-    pub writes: mpsc::UnboundedReceiver<Arc<Claim>>,
+pub struct ClaimReceivers {
+    pub loads: mpsc::UnboundedReceiver<Arc<SharePartitionClaim>>,
+    pub writes: mpsc::UnboundedReceiver<Arc<SharePartitionClaim>>,
 }
 
 /// The registry, group coordinator and connections that the share groups' background tasks use.
-pub(crate) struct Services {
+pub(crate) struct ShareServices {
     pub registry: Registry,
     pub admin: Admin,
-    pub groups: Arc<Groups>,
-    pub peers: Peers,
+    pub groups: Arc<GroupCoordinator>,
+    pub peers: BrokerConnectionPool,
 }
 
 /// This broker's share sessions, and the share partitions that it leads, as in Kafka's
 /// `SharePartitionManager`.
-pub struct Shares {
-    table: Arc<Table>,
+pub struct SharePartitionManager {
+    table: Arc<ReplicaManager>,
     cold: Arc<ColdReads>,
     /// Whether a shutdown has begun to wait for outstanding acknowledgements.
     drains_all: AtomicBool,
     is_stopping: AtomicBool,
-    accounts: Mutex<BTreeMap<GroupId, Arc<Account>>>,
-    claims: Mutex<BTreeMap<ClaimKey, Arc<Claim>>>,
+    accounts: Mutex<BTreeMap<GroupId, Arc<ShareGroupAccount>>>,
+    claims: Mutex<BTreeMap<ClaimKey, Arc<SharePartitionClaim>>>,
     /// The queue of claims to load. A claim is queued at most once.
-    loads: mpsc::UnboundedSender<Arc<Claim>>,
-    queues: Arc<Queues>,
-    sessions: session::Sessions,
-    excerpts: excerpts::Excerpts,
+    loads: mpsc::UnboundedSender<Arc<SharePartitionClaim>>,
+    queues: Arc<ClaimContext>,
+    sessions: session::ShareSessionCache,
+    excerpts: excerpts::ExcerptEncoder,
     /// Rate-limits the warnings about key order.
     lines: Arc<Mutex<LineBudget>>,
 }
@@ -146,8 +147,12 @@ fn now() -> Now {
     Now { wall: clock::now(), monotonic: Uptime(clock::moment().since(Moment::new(0))) }
 }
 
-impl Shares {
-    pub fn new(table: Arc<Table>, cold: Arc<ColdReads>, quarantine: Arc<Quarantine>) -> (Arc<Self>, Inbox) {
+impl SharePartitionManager {
+    pub fn new(
+        table: Arc<ReplicaManager>,
+        cold: Arc<ColdReads>,
+        quarantine: Arc<Quarantine>,
+    ) -> (Arc<Self>, ClaimReceivers) {
         let (loads, to_load) = mpsc::unbounded_channel();
         let (writes, to_write) = mpsc::unbounded_channel();
         let shares = Arc::new(Self {
@@ -158,21 +163,21 @@ impl Shares {
             accounts: Mutex::default(),
             claims: Mutex::default(),
             loads,
-            queues: Arc::new(Queues {
+            queues: Arc::new(ClaimContext {
                 writes,
                 timers: Timers::default(),
-                memory: account::Memory::default(),
+                memory: account::ShareStateMemory::default(),
                 close_counts: close_counts::UnloadedCloseCounts::default(),
                 quarantine,
             }),
             sessions: Mutex::default(),
-            excerpts: excerpts::Excerpts::default(),
+            excerpts: excerpts::ExcerptEncoder::default(),
             lines: Arc::default(),
         });
-        (shares, Inbox { loads: to_load, writes: to_write })
+        (shares, ClaimReceivers { loads: to_load, writes: to_write })
     }
 
-    pub(crate) async fn run(self: Arc<Self>, inbox: Inbox, services: Services) {
+    pub(crate) async fn run(self: Arc<Self>, inbox: ClaimReceivers, services: ShareServices) {
         let services = Arc::new(services);
         let registry = &services.registry;
 
@@ -223,7 +228,7 @@ impl Shares {
                 .collect()
         };
 
-        let status = |claim: &Arc<Claim>| {
+        let status = |claim: &Arc<SharePartitionClaim>| {
             self.configure(claim);
             claim.advance();
             Some(ShareStatus {
@@ -239,7 +244,11 @@ impl Shares {
 
     /// Returns the group's claim on the partition for this broker's current leadership. A new claim begins to
     /// load.
-    pub fn claim(&self, group: &GroupId, partition: &Arc<Partition>) -> Result<Arc<Claim>, ErrorCode> {
+    pub fn claim(
+        &self,
+        group: &GroupId,
+        partition: &Arc<Partition>,
+    ) -> Result<Arc<SharePartitionClaim>, ErrorCode> {
         let epoch = partition.leader.check_leased(LeaderEpoch::NONE)?;
         let key = (group.clone(), (partition.topic_id(), partition.id()));
         let mut claims = self.claims.lock();
@@ -251,7 +260,12 @@ impl Shares {
             return Err(ErrorCode::KAFKA_STORAGE_ERROR);
         }
 
-        let claim = Claim::new(self.account(group), Arc::clone(partition), epoch, Arc::clone(&self.queues));
+        let claim = SharePartitionClaim::new(
+            self.account(group),
+            Arc::clone(partition),
+            epoch,
+            Arc::clone(&self.queues),
+        );
         if let Some(replaced) = claims.insert(key, Arc::clone(&claim)) {
             replaced.count_locks_left_behind();
             replaced.report();
@@ -264,7 +278,11 @@ impl Shares {
 
     /// The claim that acknowledgements apply to. Acknowledgements need no lease, because their write is
     /// fenced.
-    pub fn existing_claim(&self, group: &GroupId, partition: &Partition) -> Result<Arc<Claim>, ErrorCode> {
+    pub fn existing_claim(
+        &self,
+        group: &GroupId,
+        partition: &Partition,
+    ) -> Result<Arc<SharePartitionClaim>, ErrorCode> {
         if !partition.leads() {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
@@ -284,7 +302,7 @@ impl Shares {
     }
 
     /// Updates a claim's policy if the group's configs or its memory shortage may have changed.
-    fn configure(&self, claim: &Arc<Claim>) {
+    fn configure(&self, claim: &Arc<SharePartitionClaim>) {
         let limit = self.table.configs().loggos_share_state_max_bytes;
         // One version covers both: the view's version in the upper bits, and the memory shortage in the
         // lowest bit.
@@ -296,7 +314,7 @@ impl Shares {
         }
     }
 
-    fn policy(&self, claim: &Claim) -> Policy {
+    fn policy(&self, claim: &SharePartitionClaim) -> Policy {
         let config = claim.account.config(&self.table);
         let view = self.table.view();
         let millis = |duration: Duration| i64::from(u32::try_from(duration.as_millis()).unwrap_or(u32::MAX));
@@ -338,7 +356,7 @@ impl Shares {
     }
 
     /// Runs a claim's timed work, and passes the claim to `write_letters`.
-    pub fn visit(&self, key: &ClaimKey, write_letters: &mut dyn FnMut(&Arc<Claim>)) {
+    pub fn visit(&self, key: &ClaimKey, write_letters: &mut dyn FnMut(&Arc<SharePartitionClaim>)) {
         if let Some(claim) = self.retain_claim(key) {
             claim.contain(|| {
                 claim.on_timer(|| {
@@ -366,7 +384,7 @@ impl Shares {
 
     /// Returns the claim for `key`, or removes the claim if it has ended, belongs to an earlier leadership,
     /// or is idle and unused.
-    fn retain_claim(&self, key: &ClaimKey) -> Option<Arc<Claim>> {
+    fn retain_claim(&self, key: &ClaimKey) -> Option<Arc<SharePartitionClaim>> {
         let mut claims = self.claims.lock();
         let claim = claims.get(key)?;
         // Sessions and queues hold references. Under the lock, nobody can clone a new reference from the map.

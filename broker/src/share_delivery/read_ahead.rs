@@ -9,10 +9,10 @@ use loggos_protocol::ids::Offset;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_share::{KeyHash, KeyedBatch, LogBatch, SharePartition, WAITING_MAX};
 
-use super::acquire::{Budget, Window};
-use super::claim::Claim;
-use super::{Shares, now};
-use crate::partition::remote_log::cold::Unready;
+use super::acquire::{ReadWindow, ShareFetchBudget};
+use super::claim::SharePartitionClaim;
+use super::{SharePartitionManager, now};
+use crate::partition::remote_log::cold::RemoteReadError;
 use crate::planted::Bug;
 
 /// One step decodes whole batches until it has this many records.
@@ -30,21 +30,21 @@ type Keys = Vec<(Offset, Option<KeyHash>)>;
 
 /// The record keys that one step has decoded.
 #[derive(Default)]
-struct Decoded {
+struct DecodedKeys {
     batches: Vec<KeyedBatch>,
     /// The offset from which a batch can't be decoded, and the error.
     undecodable: Option<(Offset, BatchError)>,
 }
 
-impl Shares {
+impl SharePartitionManager {
     /// Reads keys until a fetch finds enough available records, given that `sessions` share the partition, or
     /// until no more records may wait.
     pub(super) async fn read_ahead(
         &self,
-        claim: &Arc<Claim>,
+        claim: &Arc<SharePartitionClaim>,
         sessions: usize,
-        budget: &mut Budget,
-    ) -> Result<(), Unready> {
+        budget: &mut ShareFetchBudget,
+    ) -> Result<(), RemoteReadError> {
         // A new record wakes all fetches. The lock lets one fetch read the record's key for all.
         let _reader = claim.key_reader.lock().await;
 
@@ -57,7 +57,7 @@ impl Shares {
             let permit = Arc::clone(&self.excerpts.decoders).acquire_owned().await;
             let decoding = tokio::task::spawn_blocking(move || (decode(&window), permit));
             let (decoded, _) = decoding.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))?;
-            let Decoded { mut batches, undecodable } = decoded?;
+            let DecodedKeys { mut batches, undecodable } = decoded?;
 
             if let Some((offset, error)) = undecodable
                 && self.lines.lock().take(Instant::now())
@@ -87,8 +87,8 @@ impl Shares {
 ///
 /// The state finishes each offset that the result covers without a record. So a `KeyedBatch` covers only
 /// decoded offsets, from the end of the previous batch or from the window's offset.
-fn decode(window: &Window) -> Result<Decoded, ErrorCode> {
-    let mut decoded = Decoded::default();
+fn decode(window: &ReadWindow) -> Result<DecodedKeys, ErrorCode> {
+    let mut decoded = DecodedKeys::default();
     let mut position = window.offset;
     let mut total = 0;
     for batch in window.slice.batches() {

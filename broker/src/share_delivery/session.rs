@@ -15,10 +15,10 @@ use loggos_registry::clock;
 use loggos_share::{MemberId, SessionEnd, Suspect, Uptime};
 use parking_lot::Mutex;
 
-use super::claim::{Attachment, Claim, Failure, LOST};
-use super::{PartitionKey, Shares, now};
+use super::claim::{ClaimAttachment, LOST, SharePartitionClaim, ShareRequestError};
+use super::{SharePartitionKey, SharePartitionManager, now};
 use crate::partition::Partition;
-use crate::partition::remote_log::cold::Unready;
+use crate::partition::remote_log::cold::RemoteReadError;
 use crate::partition::waiters::FetchWatch;
 use crate::planted::Bug;
 
@@ -26,11 +26,11 @@ use crate::planted::Bug;
 const UNKNOWN_PARTITIONS_MAX: usize = 1000;
 
 /// This broker's share sessions, by group and member.
-pub(super) type Sessions = Mutex<HashMap<(GroupId, MemberId), Arc<Session>>>;
+pub(super) type ShareSessionCache = Mutex<HashMap<(GroupId, MemberId), Arc<ShareSession>>>;
 
 #[derive(Default)]
 struct Entry {
-    claim: Option<Attachment>,
+    claim: Option<ClaimAttachment>,
     /// Whether the partition has left the session, and stays only because the member may hold records.
     is_forgotten: bool,
     last_error: Option<ErrorCode>,
@@ -43,16 +43,16 @@ struct SessionState {
     /// The epoch of the last request.
     epoch: i32,
     has_ended: bool,
-    entries: BTreeMap<PartitionKey, Entry>,
+    entries: BTreeMap<SharePartitionKey, Entry>,
     /// Counts the fetches, to rotate the partition with which a fetch begins.
     turn: usize,
     /// The partition in which the member last acquired a suspected poison record, or found such a record next
     /// in line.
-    suspect: Option<(PartitionKey, Suspect)>,
+    suspect: Option<(SharePartitionKey, Suspect)>,
 }
 
 /// The partitions that one member of a share group fetches from this broker.
-pub struct Session {
+pub struct ShareSession {
     pub group: GroupId,
     pub member: MemberId,
     /// Notified when a partition may have records to acquire.
@@ -62,12 +62,12 @@ pub struct Session {
 }
 
 /// Owned by a connection, and closes the share session when dropped.
-pub struct SessionGuard {
-    shares: Arc<Shares>,
-    pub session: Arc<Session>,
+pub struct ShareSessionGuard {
+    shares: Arc<SharePartitionManager>,
+    pub session: Arc<ShareSession>,
 }
 
-impl Drop for SessionGuard {
+impl Drop for ShareSessionGuard {
     fn drop(&mut self) {
         // A broker that stops, or whose disk has failed or hangs, closes connections itself, which is not the
         // member's fault.
@@ -81,16 +81,20 @@ impl Drop for SessionGuard {
     }
 }
 
-impl Shares {
+impl SharePartitionManager {
     /// Opens a share session. If the member's earlier session is replaced, the member keeps its locks.
-    pub fn open_session(self: &Arc<Self>, group: GroupId, member: MemberId) -> Result<SessionGuard, Failure> {
+    pub fn open_session(
+        self: &Arc<Self>,
+        group: GroupId,
+        member: MemberId,
+    ) -> Result<ShareSessionGuard, ShareRequestError> {
         let key = (group.clone(), member.clone());
         let limit = self.table.configs().group_share_max_share_sessions;
         let mut sessions = self.sessions.lock();
         if sessions.len() >= limit && !sessions.contains_key(&key) {
             let message =
                 format!("this broker has {limit} share sessions; see group.share.max.share.sessions");
-            return Err(Failure::new(ErrorCode::SHARE_SESSION_LIMIT_REACHED, message));
+            return Err(ShareRequestError::new(ErrorCode::SHARE_SESSION_LIMIT_REACHED, message));
         }
 
         // The new session fetches only the partitions that it names, but must release the old session's
@@ -100,10 +104,15 @@ impl Shares {
         let mut entries = replaced.map(|replaced| replaced.end()).unwrap_or_default();
         entries.values_mut().for_each(|entry| entry.is_forgotten = true);
         let state = Mutex::new(SessionState { entries, suspect, ..SessionState::default() });
-        let session =
-            Arc::new(Session { group, member, watch: Arc::default(), opened_at: now().monotonic, state });
+        let session = Arc::new(ShareSession {
+            group,
+            member,
+            watch: Arc::default(),
+            opened_at: now().monotonic,
+            state,
+        });
         sessions.insert(key, Arc::clone(&session));
-        Ok(SessionGuard { shares: Arc::clone(self), session })
+        Ok(ShareSessionGuard { shares: Arc::clone(self), session })
     }
 
     /// Looks up a request's share session, and checks that `epoch` is the session's next epoch or -1.
@@ -112,7 +121,7 @@ impl Shares {
         group: GroupId,
         member: MemberId,
         epoch: i32,
-    ) -> Result<Arc<Session>, ErrorCode> {
+    ) -> Result<Arc<ShareSession>, ErrorCode> {
         let session = self.sessions.lock().get(&(group, member)).cloned();
         let session = session.ok_or(ErrorCode::SHARE_SESSION_NOT_FOUND)?;
 
@@ -125,7 +134,7 @@ impl Shares {
         Ok(session)
     }
 
-    pub(crate) fn close_session(&self, session: &Arc<Session>) {
+    pub(crate) fn close_session(&self, session: &Arc<ShareSession>) {
         let held_several_partitions = session.held_partitions().nth(1).is_some();
         session.close(&self.sessions, SessionEnd::Closed { held_several_partitions });
     }
@@ -133,10 +142,10 @@ impl Shares {
     /// Adds partitions to a session and removes others.
     pub fn update_session(
         &self,
-        session: &Session,
-        added: impl Iterator<Item = PartitionKey>,
-        forgotten: impl Iterator<Item = PartitionKey>,
-    ) -> Result<(), Failure> {
+        session: &ShareSession,
+        added: impl Iterator<Item = SharePartitionKey>,
+        forgotten: impl Iterator<Item = SharePartitionKey>,
+    ) -> Result<(), ShareRequestError> {
         let entries = &mut session.state.lock().entries;
         let mut limit = None;
         for key in added {
@@ -149,12 +158,12 @@ impl Shares {
                     })
             {
                 let message = "the session names too many partitions that this broker doesn't have";
-                return Err(Failure::new(ErrorCode::INVALID_REQUEST, message));
+                return Err(ShareRequestError::new(ErrorCode::INVALID_REQUEST, message));
             }
 
             let entry = entries.entry(key).or_default();
             if std::mem::take(&mut entry.is_forgotten)
-                && let Some(Attachment { claim, .. }) = &entry.claim
+                && let Some(ClaimAttachment { claim, .. }) = &entry.claim
             {
                 entry.claim = Some(session.attach(Arc::clone(claim)));
             }
@@ -167,7 +176,7 @@ impl Shares {
             if !*is_forgotten {
                 return true;
             }
-            let Some(Attachment { claim, .. }) = claim.as_ref() else { return false };
+            let Some(ClaimAttachment { claim, .. }) = claim.as_ref() else { return false };
             claim.partition.unwatch(&session.watch, 0);
             claim.is_current() && !claim.is_idle()
         });
@@ -178,22 +187,24 @@ impl Shares {
     /// would keep delivering records that its successor has finished.
     pub(super) fn ready_claim(
         &self,
-        session: &Session,
+        session: &ShareSession,
         partition: &Arc<Partition>,
-    ) -> Result<Arc<Claim>, Unready> {
+    ) -> Result<Arc<SharePartitionClaim>, RemoteReadError> {
         // A paused group's members keep their sessions while the offsets are reset, and a claim notices a
         // reset only when writing. So nothing is delivered during a pause, and a session attaches again after
         // any change of the group's configs, which makes the claim write.
         let view = self.table.view();
         if view.group_paused_until(&session.group, clock::now).is_some() {
-            return Err(Unready::Pending);
+            return Err(RemoteReadError::Pending);
         }
         let configs_read_at = view.group_configs_read_at.get(&session.group).copied();
 
         let mut state = session.state.lock();
-        let entry = state.entries.get_mut(&(partition.topic_id(), partition.id())).ok_or(Unready::Pending)?;
-        let is_usable =
-            |claim: &Claim| !claim.has_ended() && claim.partition.leader.check_leased(claim.epoch()).is_ok();
+        let entry =
+            state.entries.get_mut(&(partition.topic_id(), partition.id())).ok_or(RemoteReadError::Pending)?;
+        let is_usable = |claim: &SharePartitionClaim| {
+            !claim.has_ended() && claim.partition.leader.check_leased(claim.epoch()).is_ok()
+        };
         let is_attached = entry.claim.as_ref().is_some_and(|attached| is_usable(&attached.claim));
         if !is_attached || entry.configs_read_at != configs_read_at {
             let claim = self.claim(&session.group, partition)?;
@@ -201,21 +212,21 @@ impl Shares {
             entry.configs_read_at = configs_read_at;
         }
 
-        let Attachment { claim, sequence } = entry.claim.as_ref().ok_or(Unready::Pending)?;
+        let ClaimAttachment { claim, sequence } = entry.claim.as_ref().ok_or(RemoteReadError::Pending)?;
 
         // Wait for the attachment's write, whose success shows that the group's offsets were not reset before
         // this session attached. A lost claim is replaced at the next call.
         match claim.durable() {
             Ok(durable) if durable >= *sequence => Ok(Arc::clone(claim)),
-            Ok(_) | Err(LOST) => Err(Unready::Pending),
+            Ok(_) | Err(LOST) => Err(RemoteReadError::Pending),
             Err(code) => Err(code.into()),
         }
     }
 }
 
-impl Session {
+impl ShareSession {
     /// The session's partitions, rotated at each call so that no partition starves.
-    pub fn partitions(&self) -> Vec<PartitionKey> {
+    pub fn partitions(&self) -> Vec<SharePartitionKey> {
         let mut state = self.state.lock();
         let mut keys: Vec<_> =
             state.entries.iter().filter(|(_, entry)| !entry.is_forgotten).map(|(key, _)| *key).collect();
@@ -233,7 +244,7 @@ impl Session {
 
     /// Records whether a fetch from `claim` has acquired a suspected poison record, or found such a record
     /// next in line.
-    pub(super) fn note_suspect(&self, claim: &Claim, suspect: Option<Suspect>) {
+    pub(super) fn note_suspect(&self, claim: &SharePartitionClaim, suspect: Option<Suspect>) {
         let key = (claim.partition.topic_id(), claim.partition.id());
         let mut state = self.state.lock();
         match suspect {
@@ -260,7 +271,7 @@ impl Session {
     }
 
     /// The claims in which the member holds a record.
-    fn held_partitions(&self) -> impl Iterator<Item = Arc<Claim>> {
+    fn held_partitions(&self) -> impl Iterator<Item = Arc<SharePartitionClaim>> {
         let claim_of = |entry: &Entry| entry.claim.as_ref().map(|attached| Arc::clone(&attached.claim));
         let claims = Vec::from_iter(self.state.lock().entries.values().filter_map(claim_of));
         claims.into_iter().filter(|claim| claim.change(|state| state.is_holder(&self.member)) == Ok(true))
@@ -268,7 +279,7 @@ impl Session {
 
     /// Records a partition's error or success. Returns whether `error` is an error that differs from the last
     /// result.
-    pub fn is_new_error(&self, key: PartitionKey, error: Option<ErrorCode>) -> bool {
+    pub fn is_new_error(&self, key: SharePartitionKey, error: Option<ErrorCode>) -> bool {
         let mut state = self.state.lock();
         let last =
             state.entries.get_mut(&key).and_then(|entry| std::mem::replace(&mut entry.last_error, error));
@@ -279,7 +290,7 @@ impl Session {
         self.state.lock().has_ended
     }
 
-    fn attach(&self, claim: Arc<Claim>) -> Attachment {
+    fn attach(&self, claim: Arc<SharePartitionClaim>) -> ClaimAttachment {
         // A woken fetch checks all its partitions, so they share the token 0.
         claim.partition.unwatch(&self.watch, 0);
         claim.partition.watch(&self.watch, 0, false);
@@ -287,14 +298,14 @@ impl Session {
     }
 
     /// Marks the session as ended, wakes its waiting fetch, and returns its partitions.
-    fn end(&self) -> BTreeMap<PartitionKey, Entry> {
+    fn end(&self) -> BTreeMap<SharePartitionKey, Entry> {
         let mut state = self.state.lock();
         state.has_ended = true;
         self.watch.advanced(0);
         std::mem::take(&mut state.entries)
     }
 
-    fn close(self: &Arc<Self>, sessions: &Sessions, end: SessionEnd) {
+    fn close(self: &Arc<Self>, sessions: &ShareSessionCache, end: SessionEnd) {
         let key = (self.group.clone(), self.member.clone());
         let mut sessions = sessions.lock();
         if sessions.get(&key).is_some_and(|current| Arc::ptr_eq(current, self)) {

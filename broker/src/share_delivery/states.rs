@@ -11,9 +11,9 @@ use loggos_protocol::registry::path;
 use loggos_registry::{RegistryError, Session};
 use loggos_share::{Offsets, Stored, StoredError};
 
-use super::PartitionKey;
-use crate::partition::Table;
-use crate::transaction::Peers;
+use super::SharePartitionKey;
+use crate::partition::ReplicaManager;
+use crate::transaction::BrokerConnectionPool;
 
 const LIST_OFFSETS_VERSION: i16 = 4;
 const EARLIEST: i64 = -2;
@@ -25,9 +25,9 @@ const ATTEMPTS: usize = 5;
 
 /// A group's stored states by partition. A state is `None` until its start offset is resolved. A partition
 /// without a node is left out.
-pub(crate) type States = BTreeMap<PartitionKey, Result<Option<Stored>, StoredError>>;
+pub(crate) type StoredShareStates = BTreeMap<SharePartitionKey, Result<Option<Stored>, StoredError>>;
 /// Partition ids, grouped by topic id.
-pub(super) type ByTopic = BTreeMap<TopicId, Vec<PartitionId>>;
+pub(super) type PartitionsByTopic = BTreeMap<TopicId, Vec<PartitionId>>;
 
 /// Those of `groups` that have had share partitions.
 pub(super) async fn share_groups(
@@ -46,8 +46,8 @@ pub(super) async fn share_groups(
 pub(super) async fn of_group(
     session: &Session,
     group: &GroupId,
-    partitions: &ByTopic,
-) -> Result<States, RegistryError> {
+    partitions: &PartitionsByTopic,
+) -> Result<StoredShareStates, RegistryError> {
     let mut paths = Vec::new();
     for name in session.children(&path::shares(group)).await? {
         if let Some((topic, ids)) = path::share_topic_of(&name).and_then(|id| partitions.get_key_value(&id)) {
@@ -60,9 +60,9 @@ pub(super) async fn of_group(
 /// Reads states that include every acknowledgement confirmed so far.
 pub(crate) async fn read(
     session: &Session,
-    paths: &[(PartitionKey, String)],
-) -> Result<States, RegistryError> {
-    let mut states = States::new();
+    paths: &[(SharePartitionKey, String)],
+) -> Result<StoredShareStates, RegistryError> {
+    let mut states = StoredShareStates::new();
     if !paths.is_empty() {
         session.sync().await?;
     }
@@ -89,10 +89,10 @@ pub(crate) async fn read(
 /// Each partition's offsets from the log start to the high watermark. A partition whose leader doesn't
 /// respond is left out.
 pub(crate) async fn log_offsets(
-    table: &Table,
-    peers: &Peers,
-    partitions: &[PartitionKey],
-) -> BTreeMap<PartitionKey, Offsets> {
+    table: &ReplicaManager,
+    peers: &BrokerConnectionPool,
+    partitions: &[SharePartitionKey],
+) -> BTreeMap<SharePartitionKey, Offsets> {
     let mut offsets = BTreeMap::new();
     let mut remote = Vec::new();
     for &key @ (topic, id) in partitions {
@@ -114,11 +114,11 @@ pub(crate) async fn log_offsets(
 }
 
 async fn list_offsets(
-    table: &Table,
-    peers: &Peers,
-    partitions: &[PartitionKey],
+    table: &ReplicaManager,
+    peers: &BrokerConnectionPool,
+    partitions: &[SharePartitionKey],
     timestamp: i64,
-) -> BTreeMap<PartitionKey, Offset> {
+) -> BTreeMap<SharePartitionKey, Offset> {
     let view = table.view();
     let mut requests: BTreeMap<BrokerId, ListOffsetsRequest> = BTreeMap::new();
     for (id, index) in partitions {

@@ -2,9 +2,9 @@
 //! partitions accumulate for the next. A claim that is fenced doesn't affect the others.
 //!
 //! A *claim* is one share group's state of one partition, while this broker leads the partition. The state is
-//! stored in one node, and a large state also in that node's child, the *base*. Only `Claim::written`
-//! confirms acknowledgements. So ending a claim as `LOST` is always safe: the next claim reads the node, and
-//! at worst delivers records again.
+//! stored in one node, and a large state also in that node's child, the *base*. Only
+//! `SharePartitionClaim::written` confirms acknowledgements. So ending a claim as `LOST` is always safe: the
+//! next claim reads the node, and at worst delivers records again.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -15,8 +15,8 @@ use loggos_registry::{Op, Registry, RegistryError};
 use loggos_share::{BaseChange, Outcome, Write};
 use tokio::sync::mpsc;
 
-use super::Shares;
-use super::claim::{Claim, LOST};
+use super::SharePartitionManager;
+use super::claim::{LOST, SharePartitionClaim};
 
 loggos_metrics::declare! {
     WRITE_SECONDS: Histogram(Seconds) = "loggos_share_state_write_seconds",
@@ -38,16 +38,16 @@ const PAUSE_MIN: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// A claim's write that waits for the registry's response.
-struct Pending {
-    claim: Arc<Claim>,
+struct PendingStateWrite {
+    claim: Arc<SharePartitionClaim>,
     write: Write,
     path: String,
 }
 
 pub(super) async fn run(
-    shares: &Shares,
+    shares: &SharePartitionManager,
     registry: &Registry,
-    mut queue: mpsc::UnboundedReceiver<Arc<Claim>>,
+    mut queue: mpsc::UnboundedReceiver<Arc<SharePartitionClaim>>,
 ) {
     let mut budget = TokenBucket::paced(CLUSTER_BUDGET, Instant::now());
     let mut lines = LineBudget::default();
@@ -59,7 +59,7 @@ pub(super) async fn run(
         while let Some(claim) = next.take() {
             if let Some((write, path)) = claim.take_write() {
                 bytes += write.bytes() + path.len();
-                round.push(Pending { claim, write, path });
+                round.push(PendingStateWrite { claim, write, path });
             }
             if round.len() < round_nodes && bytes < ROUND_BYTES {
                 next = queue.try_recv().ok();
@@ -98,7 +98,7 @@ pub(super) async fn run(
 
 /// Sends a round once, and removes the writes whose outcome is then known. A repetition is safe, because each
 /// write needs its node's version.
-async fn attempt(registry: &Registry, round: &mut Vec<Pending>) -> Result<(), RegistryError> {
+async fn attempt(registry: &Registry, round: &mut Vec<PendingStateWrite>) -> Result<(), RegistryError> {
     let session = registry.session();
     let mut ops = Vec::new();
     let mut owners = Vec::new();
@@ -132,7 +132,7 @@ async fn attempt(registry: &Registry, round: &mut Vec<Pending>) -> Result<(), Re
     Ok(())
 }
 
-impl Pending {
+impl PendingStateWrite {
     fn ops(&self) -> impl Iterator<Item = Op> {
         let Self { claim, write, path } = self;
         let node = Op::Set { path: path.clone(), data: write.node.clone(), version: Some(write.version) };
@@ -150,7 +150,7 @@ impl Pending {
     }
 }
 
-impl Claim {
+impl SharePartitionClaim {
     /// The condition on `write` that this broker still leads. Only the first write needs the condition: that
     /// write raises the node's version, which fences the writes of every earlier leader.
     pub fn leadership_check(&self, write: &Write) -> Option<Op> {

@@ -12,11 +12,11 @@ use loggos_protocol::kafka::redrive;
 use loggos_registry::clock;
 use loggos_share::Offsets;
 
-use super::{PartitionKey, Services, Shares, states};
+use super::{SharePartitionKey, SharePartitionManager, ShareServices, states};
 use crate::config::DeliveryOrder;
 use crate::group::share_membership::Backlogs;
-use crate::partition::Table;
-use crate::transaction::Peers;
+use crate::partition::ReplicaManager;
+use crate::transaction::BrokerConnectionPool;
 
 /// The interval between lag checks. Records count as a backlog once they have waited from one check to the
 /// next.
@@ -25,7 +25,7 @@ const INTERVAL: Duration = Duration::from_secs(2);
 const INTERVAL_PER_PARTITION: Duration = Duration::from_millis(1);
 const EXPIRIES_PER_PRUNING: usize = 1000;
 
-pub(super) async fn run(shares: &Shares, services: &Services) {
+pub(super) async fn run(shares: &SharePartitionManager, services: &ShareServices) {
     let table = &*shares.table;
 
     // The assignor assigns partitions with a backlog to further members of their group.
@@ -64,9 +64,9 @@ pub(super) async fn run(shares: &Shares, services: &Services) {
 /// Finds backlogs by comparing the states with the `logs` offsets of the last check, and then refreshes
 /// `logs`. Returns the number of states.
 async fn find_backlogs(
-    shares: &Shares,
-    services: &Services,
-    logs: &mut BTreeMap<PartitionKey, Offsets>,
+    shares: &SharePartitionManager,
+    services: &ShareServices,
+    logs: &mut BTreeMap<SharePartitionKey, Offsets>,
 ) -> u32 {
     let mut partitions = BTreeSet::new();
     let mut count = 0;
@@ -97,9 +97,15 @@ async fn find_backlogs(
 
 /// Removes the records that wait behind an earlier record of their key from the backlogs. Keys aren't stored,
 /// so only the leaders know these records. A backlog stays whole if its leader doesn't report on it.
-async fn keep_free_records(shares: &Shares, peers: &Peers, group: &GroupId, backlogs: &mut Backlogs) {
+async fn keep_free_records(
+    shares: &SharePartitionManager,
+    peers: &BrokerConnectionPool,
+    group: &GroupId,
+    backlogs: &mut Backlogs,
+) {
     let view = shares.table.view();
-    let leader_of = |(topic, id): &PartitionKey| Some(view.topic_by_id(*topic)?.partitions.get(id)?.leader);
+    let leader_of =
+        |(topic, id): &SharePartitionKey| Some(view.topic_by_id(*topic)?.partitions.get(id)?.leader);
     let leaders = BTreeSet::from_iter(backlogs.keys().filter_map(leader_of));
 
     let reports = leaders.into_iter().map(|leader| free_records(shares, peers, group, leader));
@@ -111,11 +117,11 @@ async fn keep_free_records(shares: &Shares, peers: &Peers, group: &GroupId, back
 
 /// The records that further members could get, in each partition that `leader` delivers to `group`.
 async fn free_records(
-    shares: &Shares,
-    peers: &Peers,
+    shares: &SharePartitionManager,
+    peers: &BrokerConnectionPool,
     group: &GroupId,
     leader: BrokerId,
-) -> Option<Vec<(PartitionKey, i64)>> {
+) -> Option<Vec<(SharePartitionKey, i64)>> {
     if leader == shares.table.me() {
         let statuses = shares.statuses(group).into_iter();
         let free =
@@ -138,8 +144,8 @@ async fn free_records(
 
 /// Expires an empty share group, unless the group has its own configs or an unfinished record.
 async fn expire_if_abandoned(
-    table: &Table,
-    services: &Services,
+    table: &ReplicaManager,
+    services: &ShareServices,
     group: &GroupId,
     oldest: Timestamp,
 ) -> Option<()> {

@@ -10,21 +10,21 @@ use std::sync::Arc;
 
 use loggos_share::Suspect;
 
-use super::Shares;
-use super::acquire::{Budget, Delivery};
-use super::claim::Claim;
-use super::session::Session;
-use crate::partition::remote_log::cold::Unready;
+use super::SharePartitionManager;
+use super::acquire::{ShareDelivery, ShareFetchBudget};
+use super::claim::SharePartitionClaim;
+use super::session::ShareSession;
+use crate::partition::remote_log::cold::RemoteReadError;
 
-impl Shares {
+impl SharePartitionManager {
     /// Fills a delivery, unless the member holds a suspect, or must first finish its records to get one.
     pub(super) async fn fill_isolating_suspects(
         &self,
-        session: &Session,
-        claim: &Arc<Claim>,
-        budget: &mut Budget,
-        delivery: &mut Delivery,
-    ) -> Result<(), Unready> {
+        session: &ShareSession,
+        claim: &Arc<SharePartitionClaim>,
+        budget: &mut ShareFetchBudget,
+        delivery: &mut ShareDelivery,
+    ) -> Result<(), RemoteReadError> {
         if budget.is_withheld || session.holds_suspect() {
             budget.withhold();
             return Ok(());

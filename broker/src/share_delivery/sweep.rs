@@ -19,8 +19,8 @@ use loggos_protocol::kafka::messages::ListGroupsRequest;
 use loggos_registry::RegistryError;
 use loggos_share::Stored;
 
-use super::states::{self, ByTopic};
-use super::{Services, Shares};
+use super::states::{self, PartitionsByTopic};
+use super::{SharePartitionManager, ShareServices};
 use crate::partition::Partition;
 use crate::planted::Bug;
 
@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(2);
 const LIST_GROUPS_VERSION: i16 = 5;
 
-pub(super) async fn run(shares: &Shares, services: &Services) {
+pub(super) async fn run(shares: &SharePartitionManager, services: &ShareServices) {
     let mut applied = shares.table.applied();
     let mut known = BTreeSet::new();
     loop {
@@ -57,7 +57,7 @@ pub(super) async fn run(shares: &Shares, services: &Services) {
 }
 
 /// Lists at least the share groups that the live brokers coordinate; `None` unless all brokers respond.
-async fn list_groups(shares: &Shares, services: &Services) -> Option<Vec<GroupId>> {
+async fn list_groups(shares: &SharePartitionManager, services: &ShareServices) -> Option<Vec<GroupId>> {
     let mut groups = services.groups.share_group_ids().await.ok()?;
 
     let kind = StrBytes::from_static_str(GroupKind::Share.name());
@@ -76,12 +76,12 @@ async fn list_groups(shares: &Shares, services: &Services) -> Option<Vec<GroupId
 
 /// Sweeps `partitions`, and refreshes the set of `known` share groups. Returns the number of groups examined.
 async fn sweep(
-    shares: &Shares,
-    services: &Services,
+    shares: &SharePartitionManager,
+    services: &ShareServices,
     partitions: &[Arc<Partition>],
     known: &mut BTreeSet<GroupId>,
 ) -> Result<u32, RegistryError> {
-    let mut by_topic = ByTopic::new();
+    let mut by_topic = PartitionsByTopic::new();
     partitions.iter().for_each(|one| by_topic.entry(one.topic_id()).or_default().push(one.id()));
 
     let listed = match list_groups(shares, services).await {
@@ -105,7 +105,7 @@ async fn sweep(
     Ok(all.len() as u32)
 }
 
-impl Shares {
+impl SharePartitionManager {
     /// The partitions that this broker has begun to lead, or whose log start has moved, since the last call.
     pub fn take_unswept(&self) -> Vec<Arc<Partition>> {
         let mut partitions = self.table.all();

@@ -19,9 +19,9 @@ const DELAY: Duration = Duration::from_secs(15);
 const QUEUED_PARTS_MAX: usize = 2048;
 
 /// The cached parts that wait to be written to the disk.
-pub(super) struct Queue(mpsc::Sender<(Instant, Weak<CachedPart>)>);
+pub(super) struct WritebackQueue(mpsc::Sender<(Instant, Weak<CachedPart>)>);
 
-impl Queue {
+impl WritebackQueue {
     /// Returns the queue, and a future that performs the writeback until the queue is dropped.
     pub(super) fn new() -> (Self, impl Future<Output = ()>) {
         let (sender, receiver) = mpsc::channel(QUEUED_PARTS_MAX);

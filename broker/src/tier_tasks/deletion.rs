@@ -16,10 +16,10 @@ use loggos_protocol::tiering::{TierQuery, Undo};
 use loggos_tier::unsaved::{self, LastSnapshot};
 use tokio::time::{Instant, sleep};
 
-use super::Tier;
+use super::RemoteLogManager;
 use super::facts::FENCE_LEASE;
 use super::peers::TierPeers;
-use super::safeguard::{SNAPSHOT_TIMEOUT, Safeguard};
+use super::safeguard::{PreDeletionSnapshot, SNAPSHOT_TIMEOUT};
 use crate::metadata::Metadata;
 
 /// How long a fence waits for all leaders to confirm.
@@ -33,8 +33,8 @@ type FencedEnds = BTreeMap<TopicId, BTreeMap<PartitionId, Offset>>;
 
 /// What is known of the snapshot that precedes a request's deletions.
 pub struct DeletionSnapshot<'a> {
-    tier: &'a Tier,
-    safeguard: Safeguard,
+    tier: &'a RemoteLogManager,
+    safeguard: PreDeletionSnapshot,
     /// The topics whose logs have not grown since the snapshot was requested.
     confirmed: BTreeSet<TopicId>,
     /// Until when a deletion can rely on the last fence.
@@ -44,7 +44,7 @@ pub struct DeletionSnapshot<'a> {
 impl<'a> DeletionSnapshot<'a> {
     /// Fences the `topics`, and waits for their snapshot. The topics' deletion must have passed every check.
     pub async fn take(
-        tier: &'a Tier,
+        tier: &'a RemoteLogManager,
         mut peers: TierPeers<'_>,
         metadata: &Metadata,
         topics: &[(TopicName, TopicId)],

@@ -8,7 +8,7 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_tier::heads;
 use tokio::time::{Instant, sleep};
 
-use super::Tier;
+use super::RemoteLogManager;
 use crate::config::Configs;
 use crate::config::keys::topic::{remote_log_delete_on_disable, remote_storage_enable};
 use crate::controller::AdminError;
@@ -32,7 +32,7 @@ pub(crate) fn check(configs: Configs, must_stay: bool) -> Result<Configs, AdminE
     Ok(configs)
 }
 
-impl Tier {
+impl RemoteLogManager {
     /// Whether a topic may have tiered records. Waits up to `TIMEOUT` for a deletion of such records that is
     /// under way.
     pub(crate) async fn has_history(&self, topic: &TopicView) -> bool {

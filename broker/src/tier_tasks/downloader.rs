@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use tokio::task::JoinSet;
 
-use super::{Tier, cache_writeback};
-use crate::log_dirs::Directory;
+use super::{RemoteLogManager, cache_writeback};
+use crate::log_dirs::OnlineDirectory;
 use crate::partition::remote_log::cold::{CacheLimits, REQUESTS_MAX};
 use crate::tasks;
 
@@ -14,12 +14,12 @@ use crate::tasks;
 /// while a directory store hangs.
 const THREADS_MAX: usize = 2 * REQUESTS_MAX;
 
-pub(super) async fn run(tier: Arc<Tier>) {
-    let (writeback, writing_out) = cache_writeback::Queue::new();
+pub(super) async fn run(tier: Arc<RemoteLogManager>) {
+    let (writeback, writing_out) = cache_writeback::WritebackQueue::new();
     tokio::join!(download(&tier, writeback), writing_out);
 }
 
-async fn download(tier: &Tier, writeback: cache_writeback::Queue) {
+async fn download(tier: &RemoteLogManager, writeback: cache_writeback::WritebackQueue) {
     let finish = |job: Result<Option<_>, _>| {
         if let Ok(Some(downloaded)) = job {
             writeback.push(downloaded);
@@ -53,6 +53,6 @@ async fn download(tier: &Tier, writeback: cache_writeback::Queue) {
 }
 
 /// The cache's share of the disk: a tenth, and less on a nearly full disk, since the logs have priority.
-fn share_of_disk(dir: &Directory) -> u64 {
+fn share_of_disk(dir: &OnlineDirectory) -> u64 {
     dir.space().map_or(u64::MAX, |disk| (disk.total / 10).min(disk.available / 2))
 }

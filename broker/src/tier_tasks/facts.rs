@@ -13,9 +13,9 @@ use loggos_tier::catalog::{self, CATALOG, Catalog, Purpose, STATUS, Status};
 use loggos_tier::snapshot::Summary;
 use parking_lot::Mutex;
 
-use super::{Ownership, Tier};
+use super::{RemoteLogManager, StoreOwnership};
 use crate::partition::Partition;
-use crate::partition::remote_log::Obstacle;
+use crate::partition::remote_log::TieringObstacle;
 
 /// How long a query waits for the registry, before falling back to the last state that was read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
@@ -35,23 +35,23 @@ pub enum SnapshotRequestError {
 }
 
 /// Answers queries about this broker's tiered partitions and its object store.
-pub struct Reporter {
-    pub(super) tier: Arc<Tier>,
+pub struct TierStatusReporter {
+    pub(super) tier: Arc<RemoteLogManager>,
     /// The store's URL, without credentials.
     url: String,
     is_in_data_dir: bool,
     last_read: Mutex<(Catalog, Status)>,
 }
 
-impl Reporter {
-    pub fn new(tier: Arc<Tier>, url: String, is_in_data_dir: bool) -> Self {
+impl TierStatusReporter {
+    pub fn new(tier: Arc<RemoteLogManager>, url: String, is_in_data_dir: bool) -> Self {
         Self { tier, url, is_in_data_dir, last_read: Mutex::default() }
     }
 
     fn is_used(&self) -> bool {
         !self.is_in_data_dir
             || *self.tier.is_used.borrow()
-            || *self.tier.ownership.borrow() != Ownership::Unknown
+            || *self.tier.ownership.borrow() != StoreOwnership::Unknown
     }
 
     /// Requests a snapshot, and waits for a round that begins after the call.
@@ -96,12 +96,9 @@ impl Reporter {
                 lost.extend(
                     losses.iter().take(LOSSES_MAX).map(|loss| format!("{topic}-{}, {loss}", partition.id())),
                 );
-                lost.extend(
-                    partition
-                        .remote
-                        .lost_object()
-                        .map(|error| format!("{topic}-{}: {}", partition.id(), Obstacle::LostObject(error))),
-                );
+                lost.extend(partition.remote.lost_object().map(|error| {
+                    format!("{topic}-{}: {}", partition.id(), TieringObstacle::LostObject(error))
+                }));
                 facts.topics.entry(topic.clone()).or_default().insert(partition.id(), measured);
             }
         }
@@ -142,10 +139,10 @@ impl Reporter {
         store.is_in_data_dir = self.is_in_data_dir;
         store.backlog_bytes = backlog_bytes;
         match &*self.tier.ownership.borrow() {
-            Ownership::Owner { .. } => store.is_owner = true,
-            Ownership::Refused(why) => store.refusal = Some(why.clone()),
-            Ownership::Unreachable(why) => store.outage = Some(why.clone()),
-            Ownership::Unknown => {}
+            StoreOwnership::Owner { .. } => store.is_owner = true,
+            StoreOwnership::Refused(why) => store.refusal = Some(why.clone()),
+            StoreOwnership::Unreachable(why) => store.outage = Some(why.clone()),
+            StoreOwnership::Unknown => {}
         }
         store.lost_objects = lost_objects;
         store.snapshots = catalog.newest.kept.iter().map(snapshot_facts).collect();

@@ -17,27 +17,27 @@ pub(super) fn affordable_parts() -> usize {
 }
 
 /// The memory budget for uploads, as a semaphore with one permit per byte.
-pub(super) struct Memory(Arc<Semaphore>);
+pub(super) struct UploadMemory(Arc<Semaphore>);
 
 /// The memory reserved for one part, released when dropped.
-pub(super) struct Reservation(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
+pub(super) struct PartReservation(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
-impl Memory {
+impl UploadMemory {
     /// A budget for the given number of full `parts`.
     pub fn new(parts: usize) -> Self {
         Self(Arc::new(Semaphore::new(parts * PART_BYTES)))
     }
 
     /// Waits for the memory of the next part of a backlog of `bytes`.
-    pub async fn reserve(&self, bytes: u64) -> Reservation {
+    pub async fn reserve(&self, bytes: u64) -> PartReservation {
         let permits = if bytes >= LARGE_PART_BYTES as u64 { PART_BYTES as u32 } else { bytes as u32 };
         let permit = Arc::clone(&self.0).acquire_many_owned(permits).await;
         let permit = permit.expect("the budget is never closed");
-        Reservation(Arc::new(Mutex::new(Some(permit))))
+        PartReservation(Arc::new(Mutex::new(Some(permit))))
     }
 }
 
-impl Reservation {
+impl PartReservation {
     /// A function that returns this memory to the budget while a hung read still has the buffer.
     pub fn revoker(&self) -> impl FnOnce() + use<> {
         let permit = Arc::clone(&self.0);
@@ -45,7 +45,7 @@ impl Reservation {
     }
 }
 
-impl Drop for Reservation {
+impl Drop for PartReservation {
     fn drop(&mut self) {
         // A revoker that is never called must not keep the permit.
         *self.0.lock() = None;
@@ -60,7 +60,7 @@ mod tests {
 
     #[test]
     fn large_parts_fill_the_budget_until_one_is_dropped() {
-        let memory = Memory::new(PARTS_MIN);
+        let memory = UploadMemory::new(PARTS_MIN);
         let reserve = || memory.reserve(LARGE_PART_BYTES as u64).now_or_never();
         let mut held: Vec<_> = std::iter::from_fn(reserve).collect();
         assert_eq!(held.len(), PARTS_MIN);
@@ -72,7 +72,7 @@ mod tests {
 
     #[test]
     fn a_revoked_reservation_frees_the_budget_once() {
-        let memory = Memory::new(1);
+        let memory = UploadMemory::new(1);
         let hung = memory.reserve(LARGE_PART_BYTES as u64).now_or_never().expect("an unused budget");
         hung.revoker()();
         assert_eq!(memory.0.available_permits(), PART_BYTES);

@@ -3,7 +3,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | [`Tier`]: what the tasks share; commits of heads |
+//! | `mod` | [`RemoteLogManager`]: what the tasks share; commits of heads |
 //! | `settling` | follows the tiered partitions, and reads their heads |
 //! | `uploader` | uploads parts, in turns |
 //! | `memory`, `window` | how many parts the machine affords in flight, and how many the link carries |
@@ -44,18 +44,18 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
 use crate::log::LogError;
-use crate::partition::changes::PartitionSet;
+use crate::partition::changes::ReplicaMap;
 use crate::partition::remote_log::cold::ColdReads;
-use crate::partition::remote_log::{Obstacle, TieringError};
-use crate::partition::{Partition, Table};
-use crate::tasks::{self, Tasks};
+use crate::partition::remote_log::{TieringError, TieringObstacle};
+use crate::partition::{Partition, ReplicaManager};
+use crate::tasks::{self, SupervisedTasks};
 
-pub use backup::{Backup, is_tiered};
+pub use backup::{BackupTasks, is_tiered};
 pub use deletion::DeletionSnapshot;
-pub use facts::{Reporter, SnapshotRequestError};
-pub use fork::{Forker, Source};
+pub use facts::{SnapshotRequestError, TierStatusReporter};
+pub use fork::{ForkSource, Forker};
 pub use peers::TierPeers;
-pub use safeguard::{Safeguard, SharedSafeguard, log_undo};
+pub use safeguard::{PreDeletionSnapshot, SharedPreDeletionSnapshot, log_undo};
 
 /// The most attempts to commit a head, which give this broker time to learn of a new partition state.
 const COMMIT_ATTEMPTS: usize = 5;
@@ -65,7 +65,7 @@ const WORK_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Whether this cluster owns the object store, and so may write to it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Ownership {
+pub enum StoreOwnership {
     /// Not checked yet.
     Unknown,
     /// Not checked yet, because the store has failed with this error.
@@ -102,23 +102,23 @@ impl TaskError {
 
 /// This broker's object store and tiered partitions, which the background tasks share, as in Kafka's
 /// `RemoteLogManager`.
-pub struct Tier {
+pub struct RemoteLogManager {
     history: Arc<History>,
     cold: Arc<ColdReads>,
     registry: Registry,
-    table: Arc<Table>,
-    ownership: watch::Sender<Ownership>,
+    table: Arc<ReplicaManager>,
+    ownership: watch::Sender<StoreOwnership>,
     /// The time of the store's last listing, if that listing lacked expected objects. Leaders then evict only
     /// after checking their parts.
     incomplete_listing: Mutex<Option<Timestamp>>,
     /// This broker's replicas that may have a head.
-    partitions: Mutex<PartitionSet>,
+    partitions: Mutex<ReplicaMap>,
     /// Whether `partitions` has any replica. The tasks sleep otherwise.
     is_used: watch::Sender<bool>,
 }
 
-impl Tier {
-    pub fn new(store: Arc<dyn Store>, registry: Registry, table: Arc<Table>) -> Arc<Self> {
+impl RemoteLogManager {
+    pub fn new(store: Arc<dyn Store>, registry: Registry, table: Arc<ReplicaManager>) -> Arc<Self> {
         let history = Arc::new(History::new(store));
         // Until the first ownership check, a missing object must not count as lost.
         history.set_right_store(false);
@@ -127,7 +127,7 @@ impl Tier {
             history,
             registry,
             table,
-            ownership: watch::Sender::new(Ownership::Unknown),
+            ownership: watch::Sender::new(StoreOwnership::Unknown),
             incomplete_listing: Mutex::default(),
             partitions: Mutex::default(),
             is_used: watch::Sender::new(false),
@@ -135,7 +135,7 @@ impl Tier {
     }
 
     /// Starts the tasks, which run until they are aborted.
-    pub(crate) fn spawn(self: &Arc<Self>, tasks: &mut Tasks) {
+    pub(crate) fn spawn(self: &Arc<Self>, tasks: &mut SupervisedTasks) {
         tasks.spawn("tier-settling", settling::run(Arc::clone(self)));
         tasks.spawn("tier-uploader", uploader::run(Arc::clone(self)));
         tasks.spawn("tier-downloader", downloader::run(Arc::clone(self)));
@@ -161,7 +161,7 @@ impl Tier {
     /// The owner's generation, if this cluster may write to the store.
     fn generation(&self) -> Option<u32> {
         match *self.ownership.borrow() {
-            Ownership::Owner { generation } => Some(generation),
+            StoreOwnership::Owner { generation } => Some(generation),
             _ => None,
         }
     }
@@ -232,7 +232,7 @@ fn report(partition: &Partition, what: &str, error: &TaskError) {
     let topic = partition.topic();
     let id = partition.id();
     if !error.is_expected()
-        && partition.remote.set_obstacle(Some(Obstacle::Task(format!("can't {what}: {error}"))))
+        && partition.remote.set_obstacle(Some(TieringObstacle::Task(format!("can't {what}: {error}"))))
     {
         tracing::warn!(%topic, partition = %id, %error, "tiered storage can't {what}; retrying");
     }

@@ -9,18 +9,18 @@ use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::tiering::{self, Tagged, TierFacts, TierQuery};
 use tokio::time::{Instant, timeout_at};
 
-use super::facts::Reporter;
+use super::facts::TierStatusReporter;
 use crate::dialer::Dialer;
 
 pub struct TierPeers<'a> {
     me: BrokerId,
-    reporter: &'a Reporter,
+    reporter: &'a TierStatusReporter,
     dialer: &'a Dialer,
     connections: BTreeMap<BrokerId, Connection>,
 }
 
 impl<'a> TierPeers<'a> {
-    pub const fn new(me: BrokerId, reporter: &'a Reporter, dialer: &'a Dialer) -> Self {
+    pub const fn new(me: BrokerId, reporter: &'a TierStatusReporter, dialer: &'a Dialer) -> Self {
         Self { me, reporter, dialer, connections: BTreeMap::new() }
     }
 

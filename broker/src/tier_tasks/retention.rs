@@ -12,9 +12,9 @@ use loggos_tier::retention::newest_before;
 use loggos_tier::{Head, History};
 use parking_lot::Mutex;
 
-use super::{TaskError, Tier, blocking, report, settling};
+use super::{RemoteLogManager, TaskError, blocking, report, settling};
 use crate::disk_health::{UNKNOWN_DISK, usage};
-use crate::log_dirs::Directory;
+use crate::log_dirs::OnlineDirectory;
 use crate::partition::Partition;
 use crate::partition::remote_log::{DiskSpace, TieringError};
 use crate::partition::retention::expiry_time;
@@ -24,12 +24,12 @@ const EVICTION_INTERVAL: Duration = Duration::from_secs(1);
 /// The most partitions whose retention is checked concurrently.
 const CHECKS_MAX: usize = 8;
 
-pub(super) async fn run(tier: Arc<Tier>) {
+pub(super) async fn run(tier: Arc<RemoteLogManager>) {
     let dirs = tier.table.dirs().open.iter();
     futures::future::join_all(dirs.map(|dir| run_in(Arc::clone(&tier), Arc::clone(dir)))).await;
 }
 
-async fn run_in(tier: Arc<Tier>, dir: Arc<Directory>) {
+async fn run_in(tier: Arc<RemoteLogManager>, dir: Arc<OnlineDirectory>) {
     let evict_all = async {
         loop {
             let partitions = tier.next_round_in(&dir, EVICTION_INTERVAL).await;
@@ -126,8 +126,8 @@ fn by_parts(partition: &Partition, head: Head, history: &History) -> Result<Opti
     Ok(Some(Expiry { head: expired, bytes: head.bytes.saturating_sub(expired.bytes), newest }))
 }
 
-impl Tier {
-    async fn next_round_in(&self, dir: &Directory, pause: Duration) -> Vec<Arc<Partition>> {
+impl RemoteLogManager {
+    async fn next_round_in(&self, dir: &OnlineDirectory, pause: Duration) -> Vec<Arc<Partition>> {
         let mut partitions = self.next_round(pause).await;
         partitions.retain(|partition| dir.owns(partition.log()));
         partitions

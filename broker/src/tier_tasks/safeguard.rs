@@ -13,7 +13,7 @@ use loggos_tier::catalog::{self, PIN_REQUEST, Pinned, Purpose, Status};
 use loggos_tier::snapshot::RETENTION_KEYS;
 use tokio::sync::OnceCell;
 
-use super::{Ownership, Tier, disabling};
+use super::{RemoteLogManager, StoreOwnership, disabling};
 use crate::config::Configs;
 
 /// The longest that a deletion or a shutdown waits for its snapshot.
@@ -26,7 +26,7 @@ const LEASE_POLL: Duration = Duration::from_millis(20);
 
 /// Why no snapshot could be taken before a deletion.
 #[derive(Debug, thiserror::Error)]
-enum SafeguardError {
+enum PreDeletionError {
     #[error("{0}")]
     Obstacle(String),
     #[error("no round has ended in time")]
@@ -37,13 +37,13 @@ enum SafeguardError {
 
 /// The snapshot that precedes a request's deletions, if there is one.
 #[derive(Debug, Default)]
-pub struct Safeguard {
+pub struct PreDeletionSnapshot {
     snapshot: Option<Pinned>,
     /// Whether an older snapshot substitutes for a failed snapshot, and so lacks the newest records.
     is_older: bool,
 }
 
-impl Safeguard {
+impl PreDeletionSnapshot {
     pub const fn has_snapshot(&self) -> bool {
         self.snapshot.is_some()
     }
@@ -71,9 +71,9 @@ pub fn log_undo(topic: &TopicName, undo: Undo, step: &str) {
 
 /// The snapshot that all topics of one request share, since a request may alter hundreds. The first topic
 /// that needs the snapshot takes it.
-pub type SharedSafeguard = OnceCell<Safeguard>;
+pub type SharedPreDeletionSnapshot = OnceCell<PreDeletionSnapshot>;
 
-impl Tier {
+impl RemoteLogManager {
     /// Waits for a snapshot before this broker stops.
     pub async fn snapshot_before_shutdown(&self) {
         if self.generation().is_none() {
@@ -111,7 +111,7 @@ impl Tier {
         &self,
         topics: &[TopicName],
         timeout: Duration,
-    ) -> Safeguard {
+    ) -> PreDeletionSnapshot {
         let round =
             || async { Ok(catalog::request_snapshot(&self.registry, Purpose::Deletion, timeout).await?) };
         let status = self.await_round(topics, timeout, round).await;
@@ -122,13 +122,13 @@ impl Tier {
             unreported: status.unreported,
             ..Pinned::default()
         });
-        Safeguard { snapshot, is_older: false }
+        PreDeletionSnapshot { snapshot, is_older: false }
     }
 
     /// Waits for a snapshot before records of these `topics` are deleted, and pins the snapshot. Later rounds
     /// would pin the last snapshot before the deletion anyway, but the client must be told now which snapshot
     /// that is.
-    pub async fn pin_snapshot(&self, topics: &[TopicName], timeout: Duration) -> Safeguard {
+    pub async fn pin_snapshot(&self, topics: &[TopicName], timeout: Duration) -> PreDeletionSnapshot {
         let round = || async {
             let request = catalog::overwrite(&self.registry, PIN_REQUEST, &[]).await?;
             let mut status = catalog::request_snapshot(&self.registry, Purpose::Deletion, timeout).await?;
@@ -143,7 +143,7 @@ impl Tier {
 
         let status = self.await_round(topics, timeout.min(SNAPSHOT_TIMEOUT), round).await;
         if let Some(pinned) = status.and_then(|status| status.pinned) {
-            return Safeguard { snapshot: Some(pinned), is_older: false };
+            return PreDeletionSnapshot { snapshot: Some(pinned), is_older: false };
         }
 
         // Fall back to the newest snapshot, which has all that is backed up. Name it, since a fork by time
@@ -154,7 +154,7 @@ impl Tier {
             _ => None,
         };
         let snapshot = newest.map(|one| Pinned { number: one.number, time: one.time, ..Pinned::default() });
-        Safeguard { snapshot, is_older: true }
+        PreDeletionSnapshot { snapshot, is_older: true }
     }
 
     /// Pins a snapshot before a change of a tiered topic's configs, if the change can delete records.
@@ -163,7 +163,7 @@ impl Tier {
         topic: &TopicName,
         before: &Configs,
         after: &Configs,
-        shared: &SharedSafeguard,
+        shared: &SharedPreDeletionSnapshot,
     ) -> Option<Undo> {
         let deletes = disabling::is_under_way(after)
             || RETENTION_KEYS.iter().any(|key| before.get(*key) != after.get(*key));
@@ -180,22 +180,22 @@ impl Tier {
 
     /// Repeats `round` until all leaders of the `topics` have reported. Returns the status after the last
     /// round that has succeeded.
-    async fn await_round<F: Future<Output = Result<Status, SafeguardError>>>(
+    async fn await_round<F: Future<Output = Result<Status, PreDeletionError>>>(
         &self,
         topics: &[TopicName],
         timeout: Duration,
         round: impl Fn() -> F,
     ) -> Option<Status> {
-        if matches!(*self.ownership.borrow(), Ownership::Refused(_)) {
+        if matches!(*self.ownership.borrow(), StoreOwnership::Refused(_)) {
             return None;
         }
 
         let deadline = tokio::time::Instant::now() + timeout;
-        let mut outcome = Err(SafeguardError::Timeout);
+        let mut outcome = Err(PreDeletionError::Timeout);
         for _ in 0..ROUNDS_MAX {
             let Ok(latest) = tokio::time::timeout_at(deadline, round()).await else { break };
             let latest = latest.and_then(|mut status| match status.obstacle.take() {
-                Some(obstacle) => Err(SafeguardError::Obstacle(obstacle)),
+                Some(obstacle) => Err(PreDeletionError::Obstacle(obstacle)),
                 None => Ok(status),
             });
 

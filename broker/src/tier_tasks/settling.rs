@@ -4,8 +4,9 @@
 //!
 //! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. A new
 //! leader serves only once *settled*: its log continues the head, so that no tiered offset is assigned to
-//! another record. After a clean election that is true already. Otherwise `Settler` restarts the log, and
-//! downloads a compacted log. After any failure the leader stays unsettled, so the next pass tries again.
+//! another record. After a clean election that is true already. Otherwise `RemoteLogReconciler` restarts the
+//! log, and downloads a compacted log. After any failure the leader stays unsettled, so the next pass tries
+//! again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,10 +22,10 @@ use loggos_tier::tails::PendingTail;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
-use super::{TaskError, Tier, blocking, report};
+use super::{RemoteLogManager, TaskError, blocking, report};
 use crate::partition::Partition;
-use crate::partition::changes::PartitionSet;
-use crate::partition::remote_log::{Settler, Settling};
+use crate::partition::changes::ReplicaMap;
+use crate::partition::remote_log::{ReconciliationStep, RemoteLogReconciler};
 use crate::tasks;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
@@ -34,7 +35,7 @@ const RESTARTS_MAX: usize = 32;
 /// The most compacted logs that are downloaded concurrently, each with a part in memory.
 const DOWNLOADS_MAX: usize = 4;
 
-pub(super) async fn run(tier: Arc<Tier>) {
+pub(super) async fn run(tier: Arc<RemoteLogManager>) {
     let changes = tier.table.subscribe();
     let mut applied = tier.table.applied();
     let restarts = Semaphore::new(RESTARTS_MAX);
@@ -95,7 +96,7 @@ fn key(partition: &Partition) -> (TopicId, PartitionId) {
     (partition.topic_id(), partition.id())
 }
 
-fn track(tier: &Tier, changed: PartitionSet) {
+fn track(tier: &RemoteLogManager, changed: ReplicaMap) {
     let mut partitions = tier.partitions.lock();
     for (key, partition) in changed {
         if partition.remote.has_head() && !partition.is_closed() {
@@ -111,9 +112,9 @@ fn track(tier: &Tier, changed: PartitionSet) {
 
 /// Reads the partitions' heads, and returns the new leaders whose logs must change to match their heads.
 pub(super) async fn read(
-    tier: &Tier,
+    tier: &RemoteLogManager,
     partitions: Vec<Arc<Partition>>,
-) -> Result<Vec<(Arc<Partition>, Settler)>, RegistryError> {
+) -> Result<Vec<(Arc<Partition>, RemoteLogReconciler)>, RegistryError> {
     if partitions.is_empty() {
         return Ok(Vec::new());
     }
@@ -129,7 +130,7 @@ pub(super) async fn read(
     let unsettled = move || {
         let all = partitions.into_iter().zip(epochs).zip(heads);
         let unsettled = all.filter_map(|((partition, epoch), stored)| {
-            let settler = Settler::after_read(&partition.remote, epoch, stored)?;
+            let settler = RemoteLogReconciler::after_read(&partition.remote, epoch, stored)?;
             Some((partition, settler))
         });
         unsettled.collect()
@@ -139,9 +140,9 @@ pub(super) async fn read(
 }
 
 async fn settle(
-    tier: &Tier,
+    tier: &RemoteLogManager,
     partition: Arc<Partition>,
-    settler: Settler,
+    settler: RemoteLogReconciler,
     restarts: &Semaphore,
     downloads: &Semaphore,
 ) -> (TopicId, PartitionId) {
@@ -153,9 +154,9 @@ async fn settle(
             let settling = settler.clone();
             let history = Arc::clone(&tier.history);
             match blocking(move || settling.settle(&history, clock::now())).await? {
-                Settling::Done => return Ok(()),
-                Settling::Downloading => {}
-                Settling::LacksTail => load_tail(tier, &partition, settler.clone()).await?,
+                ReconciliationStep::Done => return Ok(()),
+                ReconciliationStep::Downloading => {}
+                ReconciliationStep::LacksTail => load_tail(tier, &partition, settler.clone()).await?,
             }
             if let Some(flushed) = partition.replica.flushed() {
                 let _ = tokio::time::timeout(super::WORK_DEADLINE, flushed).await;
@@ -171,7 +172,11 @@ async fn settle(
     key(&partition)
 }
 
-async fn load_tail(tier: &Tier, partition: &Partition, settler: Settler) -> Result<(), TaskError> {
+async fn load_tail(
+    tier: &RemoteLogManager,
+    partition: &Partition,
+    settler: RemoteLogReconciler,
+) -> Result<(), TaskError> {
     let node =
         tier.registry.session().get_latest(&PendingTail::path(partition.topic_id(), partition.id())).await?;
     let tail =

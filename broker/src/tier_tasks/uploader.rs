@@ -23,11 +23,11 @@ use loggos_tier::{Head, LARGE_PART_BYTES, TierError};
 use parking_lot::Mutex;
 use tokio::task::JoinSet;
 
-use super::memory::{self, Memory, Reservation};
-use super::window::{Put, Slot, Window};
-use super::{TaskError, Tier, WORK_DEADLINE, blocking, in_background, report};
+use super::memory::{self, PartReservation, UploadMemory};
+use super::window::{PartPutResult, UploadSlot, UploadWindow};
+use super::{RemoteLogManager, TaskError, WORK_DEADLINE, blocking, in_background, report};
 use crate::partition::Partition;
-use crate::partition::remote_log::{Backlog, TieringError, Upload, UploadKind};
+use crate::partition::remote_log::{PartUpload, TieringError, UploadBacklog, UploadKind};
 use crate::tasks;
 
 loggos_metrics::declare! {
@@ -57,25 +57,25 @@ const PUT_RETRIES: u32 = 2;
 const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
 struct Uploader {
-    tier: Arc<Tier>,
-    memory: Memory,
-    window: Arc<Window>,
+    tier: Arc<RemoteLogManager>,
+    memory: UploadMemory,
+    window: Arc<UploadWindow>,
     quota: Mutex<TokenBucket>,
 }
 
 /// The memory and the window slot that a part needs before being read from the log.
 struct Admission {
-    memory: Reservation,
+    memory: PartReservation,
     /// `None` for a small part, which hardly loads the link.
-    slot: Option<Slot>,
+    slot: Option<UploadSlot>,
 }
 
-pub(super) async fn run(tier: Arc<Tier>) {
+pub(super) async fn run(tier: Arc<RemoteLogManager>) {
     let quota = Mutex::new(TokenBucket::paced(1.0, Instant::now()));
     let parts_max = memory::affordable_parts();
     let partitions_max = PARTITIONS.max(parts_max);
-    let memory = Memory::new(parts_max);
-    let window = Window::new(parts_max);
+    let memory = UploadMemory::new(parts_max);
+    let window = UploadWindow::new(parts_max);
     let uploader = Arc::new(Uploader { tier, memory, window, quota });
 
     let tier = &uploader.tier;
@@ -135,7 +135,7 @@ pub(super) async fn run(tier: Arc<Tier>) {
 }
 
 /// The partitions that have an upload due, except for partitions on hung disks.
-async fn due(tier: &Tier, mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
+async fn due(tier: &RemoteLogManager, mut partitions: Vec<Arc<Partition>>) -> Vec<Arc<Partition>> {
     let mut due = Vec::new();
     let mut total = 0;
     for dir in &tier.table.dirs().open {
@@ -204,12 +204,12 @@ impl Uploader {
         let leader = Arc::clone(partition);
         let history = Arc::clone(&self.tier.history);
         let begun = blocking(move || {
-            let Backlog { bytes, due: Some(kind) } = leader.remote.backlog(clock::now())? else {
+            let UploadBacklog { bytes, due: Some(kind) } = leader.remote.backlog(clock::now())? else {
                 return Ok(None);
             };
             let bytes = if kind == UploadKind::Rewrite { leader.log().size() } else { bytes };
             Ok::<_, TieringError>(
-                Upload::begin(&leader, kind, generation, &history)?.map(|upload| (upload, kind, bytes)),
+                PartUpload::begin(&leader, kind, generation, &history)?.map(|upload| (upload, kind, bytes)),
             )
         });
         let dir = self.tier.table.dirs().of(partition.log());
@@ -315,7 +315,7 @@ impl Uploader {
         let Admission { memory, slot } = admission;
         let history = Arc::clone(&self.tier.history);
         let window = Arc::clone(&self.window);
-        let timeout = Upload::put_timeout(&history, WORK_DEADLINE);
+        let timeout = PartUpload::put_timeout(&history, WORK_DEADLINE);
         let bytes = built.content.len();
         let began_alone = slot.as_ref().is_some_and(|slot| slot.began_alone);
 
@@ -326,7 +326,7 @@ impl Uploader {
             let put = store::retry(PUT_RETRIES, || {
                 // The previous attempt was refused.
                 if attempts > 0 {
-                    refusals.note(Put::Failed);
+                    refusals.note(PartPutResult::Failed);
                 }
                 attempts += 1;
 
@@ -351,8 +351,8 @@ impl Uploader {
             let outcome = put.await;
 
             match outcome {
-                Ok(took) => window.note(Put::Done { bytes, took, began_alone }),
-                Err(_) => window.note(Put::Failed),
+                Ok(took) => window.note(PartPutResult::Done { bytes, took, began_alone }),
+                Err(_) => window.note(PartPutResult::Failed),
             }
             drop(slot);
             outcome.map(drop)
@@ -363,7 +363,7 @@ impl Uploader {
     async fn commit(
         &self,
         partition: &Partition,
-        upload: &mut Upload,
+        upload: &mut PartUpload,
         head: Head,
         put: Result<Result<(), TaskError>, tokio::task::JoinError>,
     ) -> Result<bool, TaskError> {

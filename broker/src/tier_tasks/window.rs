@@ -24,14 +24,14 @@ const DELAYED_PUTS_MAX: u32 = 200;
 
 /// How the PUT of a part has ended.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Put {
+pub(super) enum PartPutResult {
     Done { bytes: usize, took: Duration, began_alone: bool },
     Failed,
 }
 
 /// The window's rules. Pure.
 #[derive(Debug)]
-struct Policy {
+struct UploadWindowPolicy {
     parts: usize,
     parts_max: usize,
     in_flight: usize,
@@ -41,7 +41,7 @@ struct Policy {
     is_store_behind: bool,
 }
 
-impl Policy {
+impl UploadWindowPolicy {
     const fn new(parts_max: usize) -> Self {
         Self { parts: 1, parts_max, in_flight: 0, fastest: None, delayed_puts: 0, is_store_behind: false }
     }
@@ -57,9 +57,9 @@ impl Policy {
     }
 
     /// Adjusts the window for a finished PUT, which must still count as in flight.
-    fn note(&mut self, put: Put) {
+    fn note(&mut self, put: PartPutResult) {
         match put {
-            Put::Done { bytes, took, began_alone } if took < SLOW_PUT => {
+            PartPutResult::Done { bytes, took, began_alone } if took < SLOW_PUT => {
                 if bytes >= PART_BYTES / 2 {
                     self.note_large(took.mul_f64(PART_BYTES as f64 / bytes as f64), began_alone);
                 } else {
@@ -67,7 +67,7 @@ impl Policy {
                     self.is_store_behind = false;
                 }
             }
-            Put::Done { .. } | Put::Failed => {
+            PartPutResult::Done { .. } | PartPutResult::Failed => {
                 self.is_store_behind = true;
                 self.parts = self.parts.div_ceil(2);
             }
@@ -108,40 +108,40 @@ impl Policy {
 }
 
 /// Limits the number of large parts that are in flight to the object store.
-pub(super) struct Window {
-    policy: Mutex<Policy>,
+pub(super) struct UploadWindow {
+    policy: Mutex<UploadWindowPolicy>,
     /// Orders the waiting parts, so that no partition starves. The lock's holder gets the next slot.
     queue: tokio::sync::Mutex<()>,
     changed: Notify,
 }
 
 /// One part's slot in the upload window, released when dropped.
-pub(super) struct Slot {
-    window: Arc<Window>,
+pub(super) struct UploadSlot {
+    window: Arc<UploadWindow>,
     /// Whether no other part had a slot when this slot was taken.
     pub began_alone: bool,
 }
 
-impl Window {
+impl UploadWindow {
     pub fn new(parts_max: usize) -> Arc<Self> {
-        let policy = Mutex::new(Policy::new(parts_max));
+        let policy = Mutex::new(UploadWindowPolicy::new(parts_max));
         Arc::new(Self { policy, queue: tokio::sync::Mutex::new(()), changed: Notify::new() })
     }
 
     /// Waits for a free slot in the window.
-    pub async fn enter(self: &Arc<Self>) -> Slot {
+    pub async fn enter(self: &Arc<Self>) -> UploadSlot {
         let _first_in_queue = self.queue.lock().await;
         loop {
             let entered = self.policy.lock().try_enter();
             match entered {
-                Some(began_alone) => return Slot { window: Arc::clone(self), began_alone },
+                Some(began_alone) => return UploadSlot { window: Arc::clone(self), began_alone },
                 None => self.changed.notified().await,
             }
         }
     }
 
     /// Notes the end of a PUT, before its slot is dropped.
-    pub fn note(&self, put: Put) {
+    pub fn note(&self, put: PartPutResult) {
         self.policy.lock().note(put);
         self.changed.notify_one();
     }
@@ -162,7 +162,7 @@ impl Window {
     }
 }
 
-impl Drop for Slot {
+impl Drop for UploadSlot {
     fn drop(&mut self) {
         self.window.policy.lock().in_flight -= 1;
         self.window.changed.notify_one();
@@ -178,11 +178,12 @@ mod tests {
     use super::super::WORK_DEADLINE;
     use super::*;
 
-    const FAST: Put = Put::Done { bytes: PART_BYTES, took: Duration::from_millis(100), began_alone: true };
+    const FAST: PartPutResult =
+        PartPutResult::Done { bytes: PART_BYTES, took: Duration::from_millis(100), began_alone: true };
 
     /// Fills the window, and finishes each PUT with the result that `put` gives for the number of parts.
     /// Returns that number.
-    fn round(policy: &mut Policy, put: impl Fn(usize) -> Put) -> usize {
+    fn round(policy: &mut UploadWindowPolicy, put: impl Fn(usize) -> PartPutResult) -> usize {
         while policy.try_enter().is_some() {}
 
         let parts = policy.in_flight;
@@ -194,26 +195,26 @@ mod tests {
     }
 
     /// A link on which a full part takes `alone`, and that carries up to `connections` parts at that speed.
-    fn link(alone: Duration, connections: usize) -> impl Fn(usize) -> Put {
+    fn link(alone: Duration, connections: usize) -> impl Fn(usize) -> PartPutResult {
         move |parts| {
             let took = alone.mul_f64((parts as f64 / connections as f64).max(1.0));
-            Put::Done { bytes: PART_BYTES, took, began_alone: parts == 1 }
+            PartPutResult::Done { bytes: PART_BYTES, took, began_alone: parts == 1 }
         }
     }
 
     #[test]
     fn the_window_grows_to_the_machines_limit_and_shrinks_when_the_store_throttles() {
-        let mut policy = Policy::new(32);
+        let mut policy = UploadWindowPolicy::new(32);
         let sizes: Vec<usize> = (0..20).map(|_| round(&mut policy, |_| FAST)).collect();
         assert!(sizes.is_sorted(), "{sizes:?}");
         assert_eq!((sizes[0], sizes[19]), (1, 32));
         assert!(!policy.is_store_behind);
 
-        policy.note(Put::Failed);
+        policy.note(PartPutResult::Failed);
         assert_eq!(policy.parts, 16);
         assert!(policy.is_store_behind);
 
-        round(&mut policy, |_| Put::Failed);
+        round(&mut policy, |_| PartPutResult::Failed);
         assert_eq!(round(&mut policy, |_| FAST), 1);
         for _ in 0..20 {
             round(&mut policy, |_| FAST);
@@ -223,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_saturated_link_keeps_the_window_small_for_good_and_is_blamed() {
-        let mut policy = Policy::new(32);
+        let mut policy = UploadWindowPolicy::new(32);
         let mut blamed = 0;
         for _ in 0..1000 {
             let parts = round(&mut policy, link(Duration::from_millis(280), 1));
@@ -235,7 +236,7 @@ mod tests {
 
     #[test]
     fn slow_connections_fill_the_window_also_after_the_link_has_become_slower() {
-        let mut policy = Policy::new(32);
+        let mut policy = UploadWindowPolicy::new(32);
         for alone in [Duration::from_millis(100), Duration::from_secs(4)] {
             let sizes = Vec::from_iter((0..100).map(|_| round(&mut policy, link(alone, 1000))));
             assert_eq!(sizes[99], 32, "{sizes:?}");
@@ -245,9 +246,13 @@ mod tests {
 
     #[test]
     fn small_parts_and_a_trickle_of_large_ones_open_no_wide_window() {
-        let mut policy = Policy::new(32);
+        let mut policy = UploadWindowPolicy::new(32);
         for _ in 0..100 {
-            round(&mut policy, |_| Put::Done { bytes: 1000, took: Duration::ZERO, began_alone: true });
+            round(&mut policy, |_| PartPutResult::Done {
+                bytes: 1000,
+                took: Duration::ZERO,
+                began_alone: true,
+            });
         }
         assert_eq!(policy.parts, 1);
 
@@ -263,7 +268,7 @@ mod tests {
         for seed in 0..200 {
             let mut random = StdRng::seed_from_u64(seed);
             let alone = WORK_DEADLINE / random.random_range(2..400);
-            let mut policy = Policy::new(random.random_range(4..=32));
+            let mut policy = UploadWindowPolicy::new(random.random_range(4..=32));
 
             for _ in 0..100 {
                 let parts = round(&mut policy, link(alone, 1));
@@ -275,7 +280,7 @@ mod tests {
 
     #[test]
     fn slots_are_given_in_the_order_of_arrival() {
-        let window = Window::new(4);
+        let window = UploadWindow::new(4);
         let held = window.enter().now_or_never().expect("an empty window");
         let mut first = Box::pin(window.enter());
         let mut second = Box::pin(window.enter());

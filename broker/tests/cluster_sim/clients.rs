@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use loggos_broker::log::{AbortedTransaction, MarkerSource};
-use loggos_broker::partition::{Acks, FetchOrigin, Partition, ProducerOrder, ReadRequest, Ticket};
+use loggos_broker::partition::{Acks, DelayedProduce, FetchOrigin, Partition, ProducerOrder, ReadRequest};
 use loggos_protocol::batch::{
     Batch, BatchBuilder, BatchOptions, BatchProducer, Marker, Record, RecordView, records, split,
 };
@@ -86,7 +86,7 @@ fn append(
     partition: &Partition,
     batch: Batch,
     acks: Acks,
-) -> Result<Ticket, ErrorCode> {
+) -> Result<DelayedProduce, ErrorCode> {
     let target = Target { topic: Topic::Id(partition.topic_id()), partition: partition.id() };
     let order = connection.of(&target);
     let header = batch.header;
@@ -110,7 +110,7 @@ pub struct Request {
 pub struct Attempt {
     pub leader: Address,
     pub epoch: LeaderEpoch,
-    pub ticket: Ticket,
+    pub ticket: DelayedProduce,
     sent: i64,
 }
 

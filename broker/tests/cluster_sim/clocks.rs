@@ -2,7 +2,7 @@
 //! time may expire.
 
 use loggos_broker::clock_survey;
-use loggos_broker::metadata::View;
+use loggos_broker::metadata::ClusterView;
 use loggos_clock::{Reading, Reference};
 use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_registry::clock;
@@ -48,7 +48,7 @@ impl World {
     }
 
     /// Delivers the other brokers' clocks at once, if a survey is due.
-    pub fn survey_clocks(&mut self, broker: BrokerId, view: &View) {
+    pub fn survey_clocks(&mut self, broker: BrokerId, view: &ClusterView) {
         let responds = |peer: &&BrokerId| {
             **peer != broker
                 && !self.faults.broken_links.contains(&(broker, **peer))

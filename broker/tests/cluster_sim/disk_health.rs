@@ -1,7 +1,7 @@
 //! A broker's watchdog, its demotion, and its restart once a failed disk works again.
 
-use loggos_broker::disk_health::{self, Monitor, PeerDisks};
-use loggos_broker::metadata::View;
+use loggos_broker::disk_health::{self, DiskHealthMonitor, PeerDisks};
+use loggos_broker::metadata::ClusterView;
 use loggos_protocol::ids::BrokerId;
 use loggos_registry::clock;
 
@@ -9,20 +9,20 @@ use crate::process::election_write;
 use crate::world::World;
 
 pub struct Watchdog {
-    monitor: Monitor,
+    monitor: DiskHealthMonitor,
     /// The simulated disk never blocks, so a probe of a hung one is held here.
     is_probing: bool,
 }
 
 impl Watchdog {
     pub fn new() -> Self {
-        Self { monitor: Monitor::new(clock::moment()), is_probing: false }
+        Self { monitor: DiskHealthMonitor::new(clock::moment()), is_probing: false }
     }
 }
 
 impl World {
     /// Takes one sample of the disk, and leaves the partitions that are due.
-    pub fn watch_disk(&mut self, broker: BrokerId, view: &View) {
+    pub fn watch_disk(&mut self, broker: BrokerId, view: &ClusterView) {
         let reachable = self.running.iter().filter(|(other, process)| {
             **other != broker
                 && process.paused_until <= self.now

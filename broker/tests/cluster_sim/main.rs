@@ -1,7 +1,7 @@
-//! A cluster's data path in one thread and in virtual time. Each broker is the production `Table` over a real
-//! `LogDir` on a simulated disk, with its journal, checkpoints, recovery, replication, elections, compaction
-//! and producer state. It decides by the functions that the real tasks call. The coordinator, the network,
-//! the timers and the order of each task's requests are modelled.
+//! A cluster's data path in one thread and in virtual time. Each broker is the production `ReplicaManager`
+//! over a real `LogDir` on a simulated disk, with its journal, checkpoints, recovery, replication, elections,
+//! compaction and producer state. It decides by the functions that the real tasks call. The coordinator, the
+//! network, the timers and the order of each task's requests are modelled.
 //!
 //! | file | job |
 //! |---|---|

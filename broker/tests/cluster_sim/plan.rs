@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use loggos_broker::partition::Acks;
-use loggos_broker::partition::silence::Timeouts;
+use loggos_broker::partition::silence::FollowerTimeouts;
 use loggos_seeds::FRESH_SEEDS;
 use rand::prelude::*;
 use rand::rngs::SmallRng;
@@ -96,13 +96,13 @@ impl Plan {
         has_link_faults && !self.is_tiered && (self.seed / 4).is_multiple_of(2)
     }
 
-    pub fn timeouts(&self) -> Timeouts {
+    pub fn timeouts(&self) -> FollowerTimeouts {
         if self.judges_by_progress() {
-            return Timeouts { lag_ms: 30_000, silence_ms: 400 };
+            return FollowerTimeouts { lag_ms: 30_000, silence_ms: 400 };
         }
 
         let lag_ms = self.scenario.lag_ms();
-        Timeouts { lag_ms, silence_ms: 2 * lag_ms }
+        FollowerTimeouts { lag_ms, silence_ms: 2 * lag_ms }
     }
 
     /// Never true in a fixed plan.

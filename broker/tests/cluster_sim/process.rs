@@ -8,15 +8,17 @@ use std::time::Duration;
 
 use futures::FutureExt;
 use loggos_broker::config::BrokerConfig;
-use loggos_broker::controller::states::{self, Due};
+use loggos_broker::controller::states::{self, ElectionWrite};
 use loggos_broker::controller::{election, reassignment, unclean};
-use loggos_broker::lifecycle::custody::{Custody, Holding};
+use loggos_broker::lifecycle::custody::{DirectoryContents, ReplicaInventory};
 use loggos_broker::lifecycle::deferred_logs::recover_contested;
-use loggos_broker::lifecycle::replaced_directory::{Withdrawal, running_state};
-use loggos_broker::log::{CleanerResources, JournalMode, LogDir, LogDirOptions, Prefetched, Scrubbed};
-use loggos_broker::metadata::{Link, LinkFailure, LinkReport, View};
-use loggos_broker::partition::survey::Surveyor;
-use loggos_broker::partition::{Partition, Table, isr};
+use loggos_broker::lifecycle::replaced_directory::{ReplicaWithdrawal, running_state};
+use loggos_broker::log::{
+    CleanerResources, JournalMode, LogDir, LogDirOptions, PrefetchedBatches, ScrubResult,
+};
+use loggos_broker::metadata::{BrokerLink, ClusterView, LinkFailure, LinkReport};
+use loggos_broker::partition::survey::FollowerMonitor;
+use loggos_broker::partition::{Partition, ReplicaManager, isr};
 use loggos_clock::Agreement;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, Offset, PartitionId};
 use loggos_registry::lease::Moment;
@@ -36,19 +38,19 @@ const PROBE_MS: i64 = 400;
 
 pub struct Process {
     pub address: Address,
-    pub table: Arc<Table>,
+    pub table: Arc<ReplicaManager>,
     pub session: u64,
     /// Its newest view, once it has registered.
-    pub view: Option<Arc<View>>,
+    pub view: Option<Arc<ClusterView>>,
     pub paused_until: i64,
     /// Its connections to leaders, by their broker epochs.
     pub fetchers: BTreeMap<(BrokerId, BrokerEpoch), Fetcher>,
     /// Its followers' connections.
     pub fetch_sessions: BTreeMap<u64, FetchSession>,
     /// The direct reads that wait for a fetch at an offset.
-    pub direct_reads: BTreeMap<PartitionId, (Offset, Prefetched)>,
+    pub direct_reads: BTreeMap<PartitionId, (Offset, PrefetchedBatches)>,
     pub watchdog: Watchdog,
-    surveyor: Surveyor,
+    surveyor: FollowerMonitor,
     pub agreement: Agreement,
     pub tier: Tasks,
     /// For how many ticks it has kept the log of a deleted topic.
@@ -63,7 +65,7 @@ pub struct Process {
     withdrawn: Option<i32>,
     /// What it has to leave before its first registration.
     /// What its start has found, until it has registered.
-    holding: Holding,
+    holding: DirectoryContents,
     is_flush_scheduled: bool,
 }
 
@@ -108,19 +110,19 @@ impl World {
                 }
             };
         directory.begin_incarnation(address.incarnation);
-        let holding = Holding::recovered(directory.incarnations.clone(), &dir);
+        let holding = DirectoryContents::recovered(directory.incarnations.clone(), &dir);
         self.trace(format_args!("broker {broker} starts with {:?}", dir.logs()));
         dir.step_journal();
         let tier = Tasks::new(&self.tier, &dir);
         // A queue with order by key waits out its locks, so they must be short.
         let short_locks = ("group.share.min.record.lock.duration.ms".to_owned(), "1".to_owned());
         let configs = BrokerConfig::from_startup([short_locks].into()).unwrap();
-        let table = Arc::new(Table::new(broker, Arc::new(dir), configs, BrokerEpoch::new(-1)));
+        let table = Arc::new(ReplicaManager::new(broker, Arc::new(dir), configs, BrokerEpoch::new(-1)));
         let process = Process {
             address,
             holding,
             tier,
-            surveyor: Surveyor::new(&table),
+            surveyor: FollowerMonitor::new(&table),
             table,
             session: 0,
             view: None,
@@ -153,7 +155,10 @@ impl World {
             BrokerEvent::Written(write, fate) => match (*write, fate) {
                 (Write::State(due, Some(_)), Fate::Written) => self.process(broker).table.learn(&[due.state]),
                 (Write::State(_, Some(state)), Fate::Unfit) => {
-                    self.request(broker, Some(Write::State(Due { state, checks: Vec::new() }, None)));
+                    self.request(
+                        broker,
+                        Some(Write::State(ElectionWrite { state, checks: Vec::new() }, None)),
+                    );
                 }
                 _ => {}
             },
@@ -250,7 +255,7 @@ impl World {
         }
     }
 
-    fn apply(&mut self, broker: BrokerId, view: Arc<View>) {
+    fn apply(&mut self, broker: BrokerId, view: Arc<ClusterView>) {
         let process = self.process(broker);
         if process.view.as_ref().is_none_or(|known| known.version <= view.version) {
             let applied = process.table.apply(&view);
@@ -275,7 +280,8 @@ impl World {
             return;
         }
 
-        let mut custody = Custody { holdings: vec![process.holding.clone()], ..Custody::default() };
+        let mut custody =
+            ReplicaInventory { holdings: vec![process.holding.clone()], ..ReplicaInventory::default() };
         if !self.write_withdrawal(broker, &custody) {
             return;
         }
@@ -292,7 +298,7 @@ impl World {
     }
 
     /// The broker epoch that a registration continues, if its directory has a clean stop.
-    fn continued_epoch(&mut self, broker: BrokerId, custody: &Custody) -> Option<BrokerEpoch> {
+    fn continued_epoch(&mut self, broker: BrokerId, custody: &ReplicaInventory) -> Option<BrokerEpoch> {
         let (stop, stopped) = self.directories.get_mut(&broker).unwrap().clean_stop.take()?;
 
         // For the oracle, this process and the one that has stopped cleanly are one leader.
@@ -304,7 +310,7 @@ impl World {
         }
 
         let (_, incarnation) = self.registry.last_incarnation(broker);
-        if Withdrawal::due(broker, &incarnation, custody).is_some() {
+        if ReplicaWithdrawal::due(broker, &incarnation, custody).is_some() {
             return None;
         }
 
@@ -314,10 +320,10 @@ impl World {
     }
 
     /// Makes the next write of a broker's withdrawal; true once there is none.
-    fn write_withdrawal(&mut self, broker: BrokerId, custody: &Custody) -> bool {
+    fn write_withdrawal(&mut self, broker: BrokerId, custody: &ReplicaInventory) -> bool {
         let (version, incarnation) = self.registry.last_incarnation(broker);
         let process = self.running.get_mut(&broker).unwrap();
-        let Some(withdrawal) = Withdrawal::due(broker, &incarnation, custody) else {
+        let Some(withdrawal) = ReplicaWithdrawal::due(broker, &incarnation, custody) else {
             return true;
         };
         if process.withdrawn == Some(version) {
@@ -335,7 +341,7 @@ impl World {
         false
     }
 
-    fn change_isr(&mut self, broker: BrokerId, view: &View) {
+    fn change_isr(&mut self, broker: BrokerId, view: &ClusterView) {
         let timeouts = self.plan.timeouts();
         let process = self.process(broker);
         let verdicts = process.surveyor.survey(&process.table, view, timeouts).now_or_never().unwrap();
@@ -346,17 +352,17 @@ impl World {
         }
 
         for partition in self.process(broker).partitions() {
-            if let Some(isr::Due { state, unchanged, checks, .. }) =
+            if let Some(isr::IsrWrite { state, unchanged, checks, .. }) =
                 isr::due(view, &partition, timeouts.lag_ms, &verdicts)
             {
-                self.request(broker, Some(Write::State(Due { state, checks }, Some(unchanged))));
+                self.request(broker, Some(Write::State(ElectionWrite { state, checks }, Some(unchanged))));
             }
         }
     }
 
     /// Adds what the probes find, as far as it replaces a leader: a broker that no other reaches is
     /// demoted.
-    fn judge_links(&self, view: &mut View) {
+    fn judge_links(&self, view: &mut ClusterView) {
         let others = |broker: BrokerId| self.brokers().into_iter().filter(move |other| *other != broker);
         let is_unreachable = |broker: &BrokerId| {
             others(*broker).all(|other| self.faults.broken_links.contains(&(other, *broker)))
@@ -376,12 +382,12 @@ impl World {
                 running_despite: BTreeMap::new(),
             };
             view.links.reports.insert(reporter, report);
-            view.links.verdict.links.insert(Link::between(reporter, unreachable));
+            view.links.verdict.links.insert(BrokerLink::between(reporter, unreachable));
             view.links.verdict.demoted.insert(unreachable);
         }
     }
 
-    fn control(&mut self, broker: BrokerId, view: &View) {
+    fn control(&mut self, broker: BrokerId, view: &ClusterView) {
         let mut judged = view.clone();
         self.judge_links(&mut judged);
         let mut elections = states::due_elections(&judged, topic(view), 0);
@@ -431,7 +437,7 @@ impl World {
         }
     }
 
-    fn compact(&mut self, table: &Table, partition: &Partition) {
+    fn compact(&mut self, table: &ReplicaManager, partition: &Partition) {
         if partition.cleaner.prepare(None).is_none() || table.dir().checkpoint().is_err() {
             return;
         }
@@ -462,7 +468,7 @@ impl World {
             let (name, version) =
                 (topic(&view).name.clone(), self.registry.partition(id).state_version.unwrap());
             let state = NewState { topic: name, topic_id: TOPIC_ID, partition: id, state, version };
-            self.request(broker, Some(Write::State(Due { state, checks: Vec::new() }, None)));
+            self.request(broker, Some(Write::State(ElectionWrite { state, checks: Vec::new() }, None)));
         }
         let holes = log.integrity().holes();
         let repaired = partition
@@ -485,18 +491,22 @@ fn scrub(partition: &Partition) {
     let mut from = partition.log().log_start();
     loop {
         match partition.log().repairer().scrub(from, 1 << 20) {
-            Ok(Scrubbed::Intact { next, .. }) if next > from => from = next,
+            Ok(ScrubResult::Intact { next, .. }) if next > from => from = next,
             _ => return,
         }
     }
 }
 
-pub fn election_write(view: &View, id: PartitionId, elected: election::Elected) -> Write {
+pub fn election_write(view: &ClusterView, id: PartitionId, elected: election::LeaderAndIsr) -> Write {
     let state = states::new_state(view, topic(view), id, elected, 0).unwrap();
-    Write::State(Due { state, checks: Vec::new() }, None)
+    Write::State(ElectionWrite { state, checks: Vec::new() }, None)
 }
 
-pub fn reassignment_write(view: &View, id: PartitionId, step: reassignment::Step) -> Write {
+pub fn reassignment_write(
+    view: &ClusterView,
+    id: PartitionId,
+    step: reassignment::ReassignmentStep,
+) -> Write {
     let state = step.state.and_then(|elected| states::new_state(view, topic(view), id, elected, 0));
     Write::Reassign { id, assignment: step.assignment, version: topic(view).version, state }
 }

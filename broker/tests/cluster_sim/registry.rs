@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use loggos_broker::config::Configs;
-use loggos_broker::controller::states::Due;
+use loggos_broker::controller::states::ElectionWrite;
 use loggos_broker::features;
-use loggos_broker::metadata::{BrokerView, PartitionView, TopicView, View};
+use loggos_broker::metadata::{BrokerView, ClusterView, PartitionView, TopicView};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
 use loggos_protocol::registry::deletion::Deletion;
 use loggos_protocol::registry::path;
@@ -24,13 +24,13 @@ pub const TOPIC_ID: TopicId = TopicId::from_bytes([1; 16]);
 #[derive(Clone, Debug)]
 pub enum Write {
     /// A state, and the one that its leader writes instead if a check fails.
-    State(Due, Option<NewState>),
+    State(ElectionWrite, Option<NewState>),
     /// An assignment at this version of the topic, and the state that goes with it.
     Reassign { id: PartitionId, assignment: Assignment, version: i32, state: Option<NewState> },
 }
 
 pub struct Registry {
-    pub view: Arc<View>,
+    pub view: Arc<ClusterView>,
     pub states: BTreeMap<PartitionId, PartitionState>,
     /// When a partition's state or a registration changed last.
     pub changed_at: i64,
@@ -48,7 +48,7 @@ pub struct Registry {
 }
 
 /// The topic that the oracle follows.
-pub fn topic(view: &View) -> &TopicView {
+pub fn topic(view: &ClusterView) -> &TopicView {
     view.topics.values().find(|topic| topic.id == TOPIC_ID).unwrap()
 }
 
@@ -69,7 +69,7 @@ impl Registry {
         };
         let (names, topics) = (vec![(TOPIC_ID, name.clone())].into(), vec![(name, Arc::new(topic))].into());
         let mut registry = Self {
-            view: Arc::new(View { session: Some(1), names, topics, ..View::default() }),
+            view: Arc::new(ClusterView { session: Some(1), names, topics, ..ClusterView::default() }),
             states: BTreeMap::new(),
             changed_at: 0,
             deleted_topics: Vec::new(),
@@ -90,7 +90,7 @@ impl Registry {
         &topic(&self.view).partitions[&id]
     }
 
-    fn edit(&mut self) -> &mut View {
+    fn edit(&mut self) -> &mut ClusterView {
         self.zxid += 1;
         self.changed_at = loggos_registry::clock::now().raw();
         let view = Arc::make_mut(&mut self.view);
@@ -249,7 +249,7 @@ impl Registry {
     pub fn write(&mut self, write: &Write) -> Fate {
         let is_current = |new: &NewState| self.partition(new.partition).state_version == Some(new.version);
         match write {
-            Write::State(Due { state, checks }, _) => {
+            Write::State(ElectionWrite { state, checks }, _) => {
                 let holding = || {
                     self.incarnations
                         .iter()

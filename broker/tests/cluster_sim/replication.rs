@@ -1,5 +1,6 @@
-//! Fetch sessions between brokers: the production `FollowerSession` on one side, and the production `Session`
-//! and `fetch_result` on the other. A connection keeps its messages in order, so a lost one stalls it.
+//! Fetch sessions between brokers: the production `FollowerSession` on one side, and the production
+//! `CachedFetchSession` and `fetch_result` on the other. A connection keeps its messages in order, so a lost
+//! one stalls it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, LazyLock};
@@ -7,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_broker::api::fetch_result::{self, FetchResult};
-use loggos_broker::api::fetch_session::{FetchPartition, PartitionKey, Session, is_full};
+use loggos_broker::api::fetch_session::{CachedFetchSession, FetchPartition, FetchPartitionKey, is_full};
 use loggos_broker::log::Log;
-use loggos_broker::partition::changes::Subscription;
+use loggos_broker::partition::changes::PartitionSubscription;
 use loggos_broker::partition::fencing::IDLE_FETCH_INTERVAL;
 use loggos_broker::partition::follower_session::FollowerSession;
-use loggos_broker::partition::pipelining::{Header, Pipeline};
+use loggos_broker::partition::pipelining::{LeaderPipeline, PipelineHeader};
 use loggos_broker::partition::{
-    FetchOrigin, Partition, Read, ReadRequest, RepairResponse, Table, arrival, follower,
+    FetchOrigin, LogReadResult, Partition, ReadRequest, RepairResponse, ReplicaManager, arrival, follower,
 };
 use loggos_broker::repair_request;
 use loggos_protocol::frame::PREFIX_LEN;
@@ -60,7 +61,7 @@ impl<T> Inbox<T> {
 pub struct Fetcher {
     connection: u64,
     session: FollowerSession,
-    changes: Subscription,
+    changes: PartitionSubscription,
     responses: Inbox<FetchResponse>,
     in_flight: usize,
     /// Since when it expects the next response.
@@ -77,8 +78,8 @@ pub struct FetchSession {
     queue: VecDeque<(FetchRequest, u64)>,
     /// Whether the first of them has been applied to the session, and waits for records.
     is_parked: bool,
-    partitions: Session,
-    pipeline: Pipeline,
+    partitions: CachedFetchSession,
+    pipeline: LeaderPipeline,
 }
 
 impl FetchSession {
@@ -90,7 +91,7 @@ impl FetchSession {
 /// The reads for one response.
 #[derive(Default)]
 struct Reads {
-    results: BTreeMap<PartitionKey, FetchResult>,
+    results: BTreeMap<FetchPartitionKey, FetchResult>,
     /// The bytes of the results' slices, in their order.
     records: VecDeque<Bytes>,
     /// Whether any records were read at a cursor, ahead of the fetch offset.
@@ -99,7 +100,13 @@ struct Reads {
 
 impl Reads {
     /// Reads up to `max_bytes` of every partition. The fetch handler reads only those that are due.
-    fn of(session: &mut Session, table: &Table, me: BrokerId, origin: FetchOrigin, max_bytes: usize) -> Self {
+    fn of(
+        session: &mut CachedFetchSession,
+        table: &ReplicaManager,
+        me: BrokerId,
+        origin: FetchOrigin,
+        max_bytes: usize,
+    ) -> Self {
         let mut all = Vec::from_iter(session.partitions().map(|cached| cached.requested.clone()));
         all.sort_by_key(|requested| (requested.topic_id, requested.partition));
 
@@ -131,7 +138,7 @@ impl Reads {
     }
 
     /// The response as its receiver decodes it.
-    fn into_response(self, request: &FetchRequest, session: &Session) -> FetchResponse {
+    fn into_response(self, request: &FetchRequest, session: &CachedFetchSession) -> FetchResponse {
         let Self { results, mut records, .. } = self;
         let api = api::find(ApiKey::Fetch as i16).unwrap();
         let header = RequestHeader { api, version: FETCH_VERSION, correlation_id: 0, client_id: None };
@@ -153,7 +160,7 @@ impl Reads {
     }
 }
 
-fn find_replica(table: &Table, requested: &FetchPartition) -> Option<Arc<Partition>> {
+fn find_replica(table: &ReplicaManager, requested: &FetchPartition) -> Option<Arc<Partition>> {
     table.get_by_id(requested.topic_id, requested.partition)
 }
 
@@ -167,11 +174,11 @@ pub fn read(
     partition: &Partition,
     read_request: ReadRequest,
     epoch: LeaderEpoch,
-) -> Result<(Read, Bytes), ErrorCode> {
+) -> Result<(LogReadResult, Bytes), ErrorCode> {
     checked(partition, partition.read(read_request, epoch)?)
 }
 
-pub fn checked(partition: &Partition, mut read: Read) -> Result<(Read, Bytes), ErrorCode> {
+pub fn checked(partition: &Partition, mut read: LogReadResult) -> Result<(LogReadResult, Bytes), ErrorCode> {
     let Some(slice) = &mut read.slice else { return Ok((read, Bytes::new())) };
     if !slice.is_checked() {
         partition.check(slice)?;
@@ -253,8 +260,8 @@ impl World {
                 requests: Inbox::new(),
                 queue: VecDeque::new(),
                 is_parked: false,
-                partitions: Session::new(0),
-                pipeline: Pipeline::default(),
+                partitions: CachedFetchSession::new(0),
+                pipeline: LeaderPipeline::default(),
             };
             process.fetch_sessions.insert(connection, session);
         }
@@ -262,7 +269,7 @@ impl World {
         session.requests.early.insert(request.session_epoch, request);
         while let Some(request) = session.requests.pop() {
             let table = &process.table;
-            let header = Header::of(&request).expect("a follower's request has a header");
+            let header = PipelineHeader::of(&request).expect("a follower's request has a header");
             let number = arrival::note_request(table, &mut session.pipeline, from.broker, header);
             arrival::apply_reports(table, &request, session.origin(&request));
             session.queue.push_back((request, number));
@@ -311,7 +318,7 @@ impl World {
 
         let table = &self.running[&source].table;
         let (request, origin) = (repair_request(&partition, offset), FetchOrigin::Repairer);
-        let mut session = Session::new(0);
+        let mut session = CachedFetchSession::new(0);
         session.update(FETCH_VERSION, &request, origin, |requested| find_replica(table, requested));
 
         let reads = Reads::of(&mut session, table, source, origin, REPAIR_BYTES);

@@ -1,7 +1,7 @@
 //! Topics that come and go under one name, with any flush policy and one replica on each broker. They share
 //! the journal and the checkpoints with the topic that the oracle follows.
 
-use loggos_broker::log::{Evidence, Log};
+use loggos_broker::log::{DeletionReason, Log};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, TopicId};
 use loggos_registry::clock;
@@ -51,7 +51,8 @@ impl World {
         for stray in dir.strays() {
             let Some(id) = &stray.id else { continue };
             let mut deletions = self.registry.deleted_topics.iter();
-            if let Some(evidence) = deletions.find_map(|deletion| Evidence::of_deletion(id, *deletion)) {
+            if let Some(evidence) = deletions.find_map(|deletion| DeletionReason::of_deletion(id, *deletion))
+            {
                 let _ = dir.drop_stray(&stray, evidence);
             }
         }

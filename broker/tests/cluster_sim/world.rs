@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use loggos_broker::config::Configs;
-use loggos_broker::metadata::View;
+use loggos_broker::metadata::ClusterView;
 use loggos_clock::Reference;
 use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::kafka::messages::{FetchRequest, FetchResponse};
@@ -112,7 +112,7 @@ pub enum Event {
 pub enum BrokerEvent {
     Tick,
     Flush,
-    View(Arc<View>),
+    View(Arc<ClusterView>),
     Probed { session: u64, sent: i64, is_live: bool },
     Written(Box<Write>, Fate),
     Head(Box<HeadRequest>, Box<StoredHead>),

@@ -18,8 +18,8 @@ use crate::{Bug, group, partition};
 
 #[derive(Default)]
 pub struct Broker {
-    machine: Coordinator,
-    replies: BTreeMap<Ticket, oneshot::Sender<Reply>>,
+    machine: TransactionStateMachine,
+    replies: BTreeMap<TransactionTicket, oneshot::Sender<TransactionReply>>,
     restarts: u64,
     timer: Option<Instant>,
     /// What it wrote last, until a write fails.
@@ -42,26 +42,30 @@ fn process(sim: &Sim, broker: usize) -> Process {
 pub async fn request(
     sim: &Sim,
     id: &TransactionalId,
-    operation: Operation,
+    operation: TransactionOperation,
     connection: Option<Connection>,
 ) -> Result<Producer, ErrorCode> {
     let broker = if sim.is_faulty() { sim.index(BROKERS) } else { sim.coordinator.get() };
     let connection = connection.filter(|_| !sim.has(Bug::LateEndTxnAccepted));
-    let mut request =
-        Request { id: id.clone(), operation, connection: None, max_wait: Duration::from_millis(100) };
-    if let Operation::Init(init) = &mut request.operation
+    let mut request = TransactionRequest {
+        id: id.clone(),
+        operation,
+        connection: None,
+        max_wait: Duration::from_millis(100),
+    };
+    if let TransactionOperation::Init(init) = &mut request.operation
         && sim.has(Bug::OneBumpAtInit)
     {
         init.expected = init.expected.or(sim.registry.borrow().get(id).map(|stored| stored.record.producer));
     }
     sim.call(|sim| async move {
-        let is_close_missed =
-            sim.has(Bug::CloseOfConnectionIgnored) && matches!(request.operation, Operation::End(..));
+        let is_close_missed = sim.has(Bug::CloseOfConnectionIgnored)
+            && matches!(request.operation, TransactionOperation::End(..));
         request.connection = connection
             .map(|connection| connection.arrive(&sim, if is_close_missed { 5000 } else { ROUND_TRIP }));
-        let (ticket, (reply, response)) = (Ticket(sim.serial()), oneshot::channel());
+        let (ticket, (reply, response)) = (TransactionTicket(sim.serial()), oneshot::channel());
         sim.brokers[broker].borrow_mut().replies.insert(ticket, reply);
-        step(&sim, process(&sim, broker), Some(Event::Request(ticket, request))).await;
+        step(&sim, process(&sim, broker), Some(TransactionEvent::Request(ticket, request))).await;
         Ok(response.await.map_err(|_| ErrorCode::REQUEST_TIMED_OUT)??.producer)
     })
     .await
@@ -76,13 +80,13 @@ pub fn crash(sim: &Sim, broker: usize) {
         let nodes = sim.registry.borrow().clone();
         for (id, stored) in nodes {
             if stored.record.state.is_unfinished() && !sim.has(Bug::NoScanAfterTakeover) {
-                step(&sim, process(&sim, sim.coordinator.get()), Some(Event::Found(id))).await;
+                step(&sim, process(&sim, sim.coordinator.get()), Some(TransactionEvent::Found(id))).await;
             }
         }
     });
 }
 
-async fn step(sim: &Sim, process: Process, event: Option<Event>) {
+async fn step(sim: &Sim, process: Process, event: Option<TransactionEvent>) {
     let pause = sim.brokers[process.broker].borrow().paused_until.saturating_sub(sim.millis());
     if pause > 0 {
         sim.sleep(pause).await;
@@ -90,7 +94,7 @@ async fn step(sim: &Sim, process: Process, event: Option<Event>) {
     step_now(sim, process, event);
 }
 
-fn step_now(sim: &Sim, process: Process, event: Option<Event>) {
+fn step_now(sim: &Sim, process: Process, event: Option<TransactionEvent>) {
     let (mut broker, now, mut actions) = (sim.brokers[process.broker].borrow_mut(), sim.now(), Vec::new());
     if broker.restarts != process.restarts {
         return;
@@ -98,8 +102,9 @@ fn step_now(sim: &Sim, process: Process, event: Option<Event>) {
     if let Some(event) = event {
         broker.machine.handle(now, event);
     }
-    let route =
-        |_: &Participant| (!sim.is_faulty()).then(|| Destination::Leader(BrokerId::new(sim.index(2) as i32)));
+    let route = |_: &Participant| {
+        (!sim.is_faulty()).then(|| MarkerDestination::Leader(BrokerId::new(sim.index(2) as i32)))
+    };
     broker.machine.poll(now, &route, &mut actions);
     broker.timer.take_if(|at| *at <= now.instant);
     if let Some(at) = broker.machine.next_deadline().filter(|at| broker.timer.is_none_or(|set| *at < set)) {
@@ -112,31 +117,32 @@ fn step_now(sim: &Sim, process: Process, event: Option<Event>) {
     }
     for action in actions {
         match action {
-            Action::Reply(ticket, reply) => {
+            TransactionAction::Reply(ticket, reply) => {
                 drop(broker.replies.remove(&ticket).expect("one reply per request").send(reply))
             }
-            Action::Report(_, Report::TimedOut(_)) => sim.saw("timeout"),
+            TransactionAction::Report(_, TransactionNotice::TimedOut(_)) => sim.saw("timeout"),
             action => sim.spawn(|sim| perform(sim, process, action)),
         }
     }
 }
 
-async fn perform(sim: Sim, process: Process, action: Action) {
+async fn perform(sim: Sim, process: Process, action: TransactionAction) {
     sim.latency().await;
     let event = match action {
-        Action::Read(ids) => {
-            Event::Read(ids.into_iter().map(|id| (id.clone(), read(&sim, process, &id))).collect())
+        TransactionAction::Read(ids) => {
+            TransactionEvent::Read(ids.into_iter().map(|id| (id.clone(), read(&sim, process, &id))).collect())
         }
-        Action::Write(writes) => {
-            Event::Written(writes.iter().map(|one| one.id.clone()).collect(), write(&sim, process, writes))
+        TransactionAction::Write(writes) => TransactionEvent::Written(
+            writes.iter().map(|one| one.id.clone()).collect(),
+            write(&sim, process, writes),
+        ),
+        TransactionAction::AllocateProducerId(id) => {
+            TransactionEvent::Allocated(id, (!sim.is_faulty()).then(|| ProducerId::new(sim.serial() as i64)))
         }
-        Action::AllocateProducerId(id) => {
-            Event::Allocated(id, (!sim.is_faulty()).then(|| ProducerId::new(sim.serial() as i64)))
+        TransactionAction::SendMarkers(to, markers) => {
+            TransactionEvent::Delivered(to, join_all(markers.into_iter().map(|one| deliver(&sim, one))).await)
         }
-        Action::SendMarkers(to, markers) => {
-            Event::Delivered(to, join_all(markers.into_iter().map(|one| deliver(&sim, one))).await)
-        }
-        Action::Reply(..) | Action::Report(..) => return,
+        TransactionAction::Reply(..) | TransactionAction::Report(..) => return,
     };
     sim.latency().await;
     step(&sim, process, Some(event)).await;
@@ -180,7 +186,7 @@ fn write(sim: &Sim, process: Process, writes: Vec<TransactionWrite>) -> WriteRes
     WriteResult::Durable
 }
 
-async fn deliver(sim: &Sim, Delivery { marker, participant, .. }: Delivery) -> bool {
+async fn deliver(sim: &Sim, MarkerDelivery { marker, participant, .. }: MarkerDelivery) -> bool {
     let is_decided = sim.history.borrow().is_decided(marker);
     sim.check(is_decided, Invariant::MarkerHasDurableDecision, &marker);
     let delivered = sim.call(|sim| async move {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use loggos_broker::group::{ClientConnection, CommitGuards};
-use loggos_broker::transaction::machine::{Operation, Protocol, verify};
+use loggos_broker::transaction::machine::{TransactionOperation, TransactionVersion, verify};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, TopicId, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionKey};
@@ -71,15 +71,16 @@ pub async fn commit(
     let Attempt { next_offset: offset, transaction, .. } = sim.history.borrow().attempts[attempt];
     let presence = connection.arrive(&sim, ROUND_TRIP);
     let Sender { id, producer, protocol } = sender.clone();
-    if protocol == Protocol::V2 {
-        broker::request(&sim, &id, Operation::Add(producer, vec![participant()]), None).await?;
+    if protocol == TransactionVersion::V2 {
+        broker::request(&sim, &id, TransactionOperation::Add(producer, vec![participant()]), None).await?;
     }
     let guard = sim.group.borrow_mut().guards.take(producer.id);
     let record = read(&sim, &id).await.ok_or(ErrorCode::INVALID_PRODUCER_ID_MAPPING)?;
     verify(&record, producer, &participant())?;
     let goes_back =
         sim.group.borrow().offsets.get(&id).is_some_and(|latest| latest.last_accepted().raw() > offset);
-    let may_be_late = sim.group.borrow().guards.may_be_late(producer.id, &presence, protocol == Protocol::V2);
+    let may_be_late =
+        sim.group.borrow().guards.may_be_late(producer.id, &presence, protocol == TransactionVersion::V2);
     if goes_back || (may_be_late && !sim.has(Bug::OnlyLowerOffsetsHeld)) {
         sim.sleep(ClientConnection::HOLD.as_millis() as u64).await;
         if !presence.is_open() {

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::pin::pin;
 
 use futures::future::{Either, select};
-use loggos_broker::transaction::machine::{Init, Operation, Protocol};
+use loggos_broker::transaction::machine::{InitProducerParams, TransactionOperation, TransactionVersion};
 use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::{Outcome, Producer};
@@ -24,7 +24,7 @@ const RETRIES: u64 = 50;
 pub struct Sender {
     pub id: TransactionalId,
     pub producer: Producer,
-    pub protocol: Protocol,
+    pub protocol: TransactionVersion,
 }
 
 /// One process of a job.
@@ -42,8 +42,11 @@ pub struct Instance {
 
 impl Instance {
     pub async fn start(sim: Sim, id: TransactionalId) -> Result<Self, ErrorCode> {
-        let sender =
-            Sender { id, producer: Producer::NONE, protocol: [Protocol::V1, Protocol::V2][sim.index(2)] };
+        let sender = Sender {
+            id,
+            producer: Producer::NONE,
+            protocol: [TransactionVersion::V1, TransactionVersion::V2][sim.index(2)],
+        };
         let mut instance = Self {
             serial: sim.serial(),
             sim,
@@ -74,10 +77,10 @@ impl Instance {
         let outcome = if is_written { intended } else { Outcome::Abort };
         self.sim.history.borrow_mut().attempts[attempt].requested = Some(outcome);
         let Sender { producer, protocol, .. } = self.sender;
-        self.adopt(self.request(Operation::End(producer, outcome, protocol)).await?);
+        self.adopt(self.request(TransactionOperation::End(producer, outcome, protocol)).await?);
         if is_written {
             self.sim.history.borrow_mut().acknowledged(attempt, outcome);
-        } else if protocol == Protocol::V1 && self.is_producing {
+        } else if protocol == TransactionVersion::V1 && self.is_producing {
             // An abandoned record may still arrive, so the epoch has to change (KIP-360).
             self.sim.sleep(self.sim.pick(0..300)).await;
             self.init(Some(producer)).await?;
@@ -105,8 +108,9 @@ impl Instance {
         self.is_producing = true;
         for input in self.position..next_offset {
             let (index, record) = (sim.index(PARTITIONS), Record { attempt, input });
-            if sender.protocol == Protocol::V1 {
-                self.request(Operation::Add(sender.producer, vec![partition::participant(index)])).await?;
+            if sender.protocol == TransactionVersion::V1 {
+                self.request(TransactionOperation::Add(sender.producer, vec![partition::participant(index)]))
+                    .await?;
             }
             let sequence = self.sequences[index];
             retry(sim, sim.pick(1..4), || {
@@ -116,8 +120,8 @@ impl Instance {
             self.sequences[index] += 1;
         }
         self.is_producing = false;
-        if sender.protocol == Protocol::V1 {
-            self.request(Operation::Add(sender.producer, vec![group::participant()])).await?;
+        if sender.protocol == TransactionVersion::V1 {
+            self.request(TransactionOperation::Add(sender.producer, vec![group::participant()])).await?;
         }
         let commit =
             |connection| sim.call(move |sim| group::commit(sim, sender.clone(), attempt, connection));
@@ -135,13 +139,22 @@ impl Instance {
     /// Sends one EndTxn, as a client does that never retries it.
     pub async fn commit_once(&self, attempt: usize) -> Result<Producer, ErrorCode> {
         self.sim.history.borrow_mut().attempts[attempt].requested = Some(Outcome::Commit);
-        self.request_once(Operation::End(self.sender.producer, Outcome::Commit, self.sender.protocol)).await
+        self.request_once(TransactionOperation::End(
+            self.sender.producer,
+            Outcome::Commit,
+            self.sender.protocol,
+        ))
+        .await
     }
 
     async fn init(&mut self, expected: Option<Producer>) -> Result<(), ErrorCode> {
         self.adopt(
-            self.request(Operation::Init(Init { timeout_ms: TIMEOUT_MS, expected, may_create: true }))
-                .await?,
+            self.request(TransactionOperation::Init(InitProducerParams {
+                timeout_ms: TIMEOUT_MS,
+                expected,
+                may_create: true,
+            }))
+            .await?,
         );
         Ok(())
     }
@@ -153,11 +166,11 @@ impl Instance {
         }
     }
 
-    async fn request(&self, operation: Operation) -> Result<Producer, ErrorCode> {
+    async fn request(&self, operation: TransactionOperation) -> Result<Producer, ErrorCode> {
         retry(&self.sim, RETRIES, || self.request_once(operation.clone())).await
     }
 
-    async fn request_once(&self, operation: Operation) -> Result<Producer, ErrorCode> {
+    async fn request_once(&self, operation: TransactionOperation) -> Result<Producer, ErrorCode> {
         on(&self.connections[0], |connection| {
             broker::request(&self.sim, &self.sender.id, operation, Some(connection))
         })

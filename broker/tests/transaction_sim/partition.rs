@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use loggos_broker::log::{MarkerSource, MarkerVerdict, Producers, Verdict};
-use loggos_broker::partition::admission::Guard;
-use loggos_broker::transaction::machine::{Operation, Protocol};
+use loggos_broker::log::{MarkerCheck, MarkerSource, ProducerStateManager, SequenceCheck};
+use loggos_broker::partition::admission::VerificationGuard;
+use loggos_broker::transaction::machine::{TransactionOperation, TransactionVersion};
 use loggos_protocol::batch::{self, Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
@@ -21,7 +21,7 @@ use crate::{Bug, broker};
 pub struct Partition {
     /// One record or one marker per offset.
     log: Vec<(Batch, Option<Record>)>,
-    producers: Producers,
+    producers: ProducerStateManager,
     leader_epoch: LeaderEpoch,
     high_watermark: Offset,
     /// The position of a read_committed consumer.
@@ -79,10 +79,11 @@ impl Partition {
         self.producers.truncate(end);
         self.leader_epoch = self.leader_epoch.next();
         self.expose(sim, end);
-        let mut scanned = Producers::default();
+        let mut scanned = ProducerStateManager::default();
         self.log.iter().for_each(|(batch, _)| scanned.appended(batch, Timestamp::new(0)));
-        let summary =
-            |state: &mut Producers| (state.last_stable_offset(end), state.aborted(Offset::ZERO..end));
+        let summary = |state: &mut ProducerStateManager| {
+            (state.last_stable_offset(end), state.aborted(Offset::ZERO..end))
+        };
         sim.check(
             summary(&mut scanned) == summary(&mut self.producers),
             Invariant::StateEqualsFullScan,
@@ -96,7 +97,7 @@ impl Partition {
         sim: &Sim,
         batch: &Batch,
         record: Record,
-        verified: Option<Guard>,
+        verified: Option<VerificationGuard>,
     ) -> Result<Admitted, ErrorCode> {
         let (header, now) = (&batch.header, Moment::new(sim.millis() as i64));
         let state = self.producers.state(header.producer_id);
@@ -104,9 +105,11 @@ impl Partition {
             guard.holds(self.leader_epoch, state, now) || sim.has(Bug::NoPartitionGuard)
         });
         if self.producers.needs_verification(header) && !is_verified {
-            return Ok(Admitted::Unverified(Guard::new(self.leader_epoch, self.end(), now)));
+            return Ok(Admitted::Unverified(VerificationGuard::new(self.leader_epoch, self.end(), now)));
         }
-        if self.producers.check(header).map_err(|_| ErrorCode::INVALID_PRODUCER_EPOCH)? != Verdict::Append {
+        if self.producers.check(header).map_err(|_| ErrorCode::INVALID_PRODUCER_EPOCH)?
+            != SequenceCheck::Append
+        {
             return Ok(Admitted::Duplicate);
         }
         let last_marker = state.and_then(|state| state.last_marker).map(|marker| marker.coordinator_epoch);
@@ -116,7 +119,7 @@ impl Partition {
 }
 
 enum Admitted {
-    Unverified(Guard),
+    Unverified(VerificationGuard),
     Duplicate,
     Appended { last_marker: Option<i32> },
 }
@@ -152,9 +155,9 @@ pub async fn produce(
             }
         }
         let operation = match sender.protocol {
-            Protocol::V1 if sim.has(Bug::NoVerification) => continue,
-            Protocol::V1 => Operation::Verify(sender.producer, participant(index)),
-            Protocol::V2 => Operation::Add(sender.producer, vec![participant(index)]),
+            TransactionVersion::V1 if sim.has(Bug::NoVerification) => continue,
+            TransactionVersion::V1 => TransactionOperation::Verify(sender.producer, participant(index)),
+            TransactionVersion::V2 => TransactionOperation::Add(sender.producer, vec![participant(index)]),
         };
         broker::request(&sim, &sender.id, operation, None).await?;
     }
@@ -174,10 +177,10 @@ pub async fn write_marker(sim: &Sim, index: usize, marker: Marker) -> Result<(),
     };
     let verdict = sim.partitions[index].borrow().producers.check_marker(&marker, MarkerSource::CoordinatorV1);
     match verdict {
-        Ok(MarkerVerdict::Append) => {
+        Ok(MarkerCheck::Append) => {
             sim.partitions[index].borrow_mut().append(marker.to_batch(Timestamp::new(0)), None)
         }
-        Ok(MarkerVerdict::Duplicate) => sim.saw("repeated marker"),
+        Ok(MarkerCheck::Duplicate) => sim.saw("repeated marker"),
         // The coordinator takes a fenced marker for delivered.
         Err(_) => return Ok(()),
     }

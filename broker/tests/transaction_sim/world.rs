@@ -10,7 +10,7 @@ use futures::channel::oneshot;
 use futures::executor::{LocalPool, LocalSpawner};
 use futures::future::{Either, select};
 use futures::task::LocalSpawnExt;
-use loggos_broker::transaction::machine::Now;
+use loggos_broker::transaction::machine::TransactionTime;
 use loggos_protocol::ids::{Timestamp, TransactionalId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::StoredTransaction;
@@ -97,8 +97,8 @@ impl World {
         self.millis.get()
     }
 
-    pub fn now(&self) -> Now {
-        Now {
+    pub fn now(&self) -> TransactionTime {
+        TransactionTime {
             instant: self.start + Duration::from_millis(self.millis()),
             wall: Timestamp::new(self.millis() as i64),
         }

@@ -2,7 +2,7 @@
 //! *body*), then producer state, the manifest's new pages and its root. Pure.
 
 use bytes::{Buf, Bytes};
-use loggos_log::{AbortedTransaction, Epochs};
+use loggos_log::{AbortedTransaction, LeaderEpochCache};
 use loggos_protocol::batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, ProducerId, Timestamp, TopicId};
 
@@ -83,7 +83,7 @@ impl Builder {
     ) -> Option<Built> {
         let batches: PartBuffer = batches.into();
         let Self { topic_id, partition, writer: (generation, leader_epoch), head, .. } = *self;
-        let mut epochs = Epochs::new(self.root.epochs.iter().copied());
+        let mut epochs = LeaderEpochCache::new(self.root.epochs.iter().copied());
         let mut end = head.end;
         let mut last_epoch = head.last_epoch;
         let mut max_timestamp = Timestamp::NONE;

@@ -9,7 +9,7 @@ use loggos_client::lock::{LeaseState, LockOptions, LockService, Mode};
 use loggos_client::{
     ConsumerConnector, ConsumerError, MessageStream, Offset, OffsetReset, OffsetSpec, Offsets, StreamsConfig,
 };
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{CoordinationServer, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicId};
 use loggos_protocol::registry::group::OffsetRecord;
 use loggos_protocol::registry::path;
@@ -38,7 +38,7 @@ impl Server {
             peer_listen: any_port,
             ..CoordinatorOptions::default()
         };
-        let coordinator = Coordinator::start(options).await.expect("a coordinator");
+        let coordinator = CoordinationServer::start(options).await.expect("a coordinator");
         let address = coordinator.client_addr().to_string();
         let registry = Registry::connect(&address, DEADLINE).await.expect("a session");
         registry.ensure_roots("cluster").await.expect("a new tree");

@@ -12,7 +12,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use loggos_client::Znode;
 use loggos_client::lock::{Cache, LeaseState, LockOptions, LockService};
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{CoordinationServer, CoordinatorHandle, CoordinatorOptions};
 use loggos_harness::{DEADLINE, free_address};
 use tempfile::TempDir;
 
@@ -40,7 +40,7 @@ impl Server {
             unused_check: Duration::from_millis(200),
             ..CoordinatorOptions::default()
         };
-        let coordinator = Coordinator::start(options).await.expect("a coordinator");
+        let coordinator = CoordinationServer::start(options).await.expect("a coordinator");
         Self { address: client_listen.to_string(), coordinator, dir }
     }
 

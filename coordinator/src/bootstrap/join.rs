@@ -8,15 +8,15 @@ use std::sync::Arc;
 
 use loggos_storage::disk::{Disk, FsDisk};
 
-use super::own_name::{Found, NameFinder};
-use super::{Joiner, Listening, POLL_INTERVAL, adopted, on_disk};
+use super::own_name::{NameFinder, NameProbeResult};
+use super::{Joiner, ListenAddresses, POLL_INTERVAL, adopted, on_disk};
 use crate::config::CoordinatorOptions;
-use crate::error::{CoordinatorError, Unusable, UnusableCause};
-use crate::ledger::{Identity, IdentityFile, aside, store_last_membership};
+use crate::error::{CoordinatorError, UnusableCause, UnusableMember};
+use crate::ledger::{IdentityFile, StoredServerIdentity, aside, store_last_membership};
 use crate::paxos::ballot::{EnsembleId, ServerId};
-use crate::paxos::membership::{Change, Config, Member, Standing};
+use crate::paxos::membership::{EnsembleConfig, EnsembleMember, MembershipChange, VoteProvenance};
 use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
-use crate::peer::listener::Shared;
+use crate::peer::listener::PeerListenerContext;
 use crate::peer::send_request;
 
 /// Joins under a new id in place of the member `former`, and then moves the old files aside.
@@ -24,12 +24,12 @@ use crate::peer::send_request;
 /// That loses nothing: a majority has chosen the admission while the former id was silent, so that majority
 /// holds all that was ever chosen. Without such a majority the files stay, for `loggos coordinator recover`.
 pub(crate) async fn rejoin(
-    shared: &Shared,
+    shared: &PeerListenerContext,
     options: &CoordinatorOptions,
-    listening: &Listening,
+    listening: &ListenAddresses,
     info: &ServerInfo,
-    former: &Identity,
-    unusable: Unusable,
+    former: &StoredServerIdentity,
+    unusable: UnusableMember,
 ) -> Result<IdentityFile, CoordinatorError> {
     tracing::warn!("{unusable}; it joins anew as soon as a leader with a majority responds");
     let dir = options.data_dir.as_path();
@@ -45,7 +45,7 @@ pub(crate) async fn rejoin(
         let moved_to = aside::set_aside(&disk, &path)?;
 
         let mut file = IdentityFile::open(&disk, &path, identity.token)?;
-        file.store(Identity { incarnation: file.get().incarnation, ..identity })?;
+        file.store(StoredServerIdentity { incarnation: file.get().incarnation, ..identity })?;
         tracing::warn!(
             server = %file.get().server,
             path = %moved_to.display(),
@@ -58,7 +58,11 @@ pub(crate) async fn rejoin(
 
 impl Joiner<'_> {
     /// Retries until the ensemble of `target` has admitted this server.
-    pub(super) async fn join(&mut self, target: &str, token: u64) -> Result<Identity, CoordinatorError> {
+    pub(super) async fn join(
+        &mut self,
+        target: &str,
+        token: u64,
+    ) -> Result<StoredServerIdentity, CoordinatorError> {
         tracing::info!(target, "requesting to join the coordinator");
         loop {
             match send_request(self.trust, target, None, &PeerRequest::Info).await {
@@ -89,9 +93,9 @@ impl Joiner<'_> {
     async fn join_anew(
         &mut self,
         options: &CoordinatorOptions,
-        former: &Identity,
-        unusable: &Unusable,
-    ) -> Result<Identity, CoordinatorError> {
+        former: &StoredServerIdentity,
+        unusable: &UnusableMember,
+    ) -> Result<StoredServerIdentity, CoordinatorError> {
         let stored = former.entry.members.iter().map(|member| &member.peer);
         let all = stored.chain(&unusable.contacts).chain(&options.servers).chain(&options.join);
         let mut named: BTreeSet<String> = all.cloned().collect();
@@ -136,7 +140,7 @@ impl Joiner<'_> {
             };
 
             if let Some(identity) = adopted(info, token) {
-                return Ok(Identity { token, ..identity });
+                return Ok(StoredServerIdentity { token, ..identity });
             }
 
             // This directory may be a copy of a server that still runs, and must not displace that server. So
@@ -193,7 +197,7 @@ impl Joiner<'_> {
             return Ok(None);
         }
         if let [only] = members
-            && !matches!(finder.probe(&only.peer).await, Found::Another(_))
+            && !matches!(finder.probe(&only.peer).await, NameProbeResult::Another(_))
         {
             let name = &only.peer;
             self.warn(&format!(
@@ -219,7 +223,7 @@ impl Joiner<'_> {
             return Ok(Some(inherited));
         }
         if let Some(name) = preferred
-            && !matches!(finder.probe(name).await, Found::Another(_))
+            && !matches!(finder.probe(name).await, NameProbeResult::Another(_))
         {
             return Ok(Some(name.clone()));
         }
@@ -241,8 +245,8 @@ impl Joiner<'_> {
     }
 
     /// Sends one join request, and follows redirects to the leader.
-    pub(super) async fn request_join(&mut self, target: &str, member: Member) {
-        let request = PeerRequest::Change(Change::Join { member });
+    pub(super) async fn request_join(&mut self, target: &str, member: EnsembleMember) {
+        let request = PeerRequest::Change(MembershipChange::Join { member });
         let mut at = target.to_owned();
         // The server that a redirect names may have lost the leadership since.
         for _ in 0..3 {
@@ -264,14 +268,14 @@ impl Joiner<'_> {
 
 /// The standing of the server that had the id `former`, and now joins `config` as `name`. Joining again must
 /// not undo an operator's removal, so a removed server is `Dismissed`, and isn't promoted automatically.
-fn standing(config: &Config, former: ServerId, name: &str) -> Standing {
+fn standing(config: &EnsembleConfig, former: ServerId, name: &str) -> VoteProvenance {
     let namesake = config.members.iter().find(|member| member.peer == name);
     let is_dismissed = match namesake.or_else(|| config.member(former)) {
         // A dismissal is inherited, unless an operator has given the predecessor a vote since.
-        Some(predecessor) => predecessor.standing == Standing::Dismissed && !predecessor.role.votes(),
+        Some(predecessor) => predecessor.standing == VoteProvenance::Dismissed && !predecessor.role.votes(),
         // The former id was removed. The leader records its automatic replacements, so any other removal was
         // an operator's.
         None => !config.has_replaced(former),
     };
-    if is_dismissed { Standing::Dismissed } else { Standing::Ordinary }
+    if is_dismissed { VoteProvenance::Dismissed } else { VoteProvenance::Ordinary }
 }

@@ -25,11 +25,11 @@ use loggos_trust::{Mode, Trust};
 
 use crate::config::{CoordinatorOptions, WaitingObserver};
 use crate::error::{CoordinatorError, LedgerError};
-use crate::ledger::{Identity, IdentityFile, remove_seed, seed_path, write_seed};
+use crate::ledger::{IdentityFile, StoredServerIdentity, remove_seed, seed_path, write_seed};
 use crate::paxos::ballot::{EnsembleId, ServerId};
-use crate::paxos::membership::{Config, Member, Role, Standing};
+use crate::paxos::membership::{EnsembleConfig, EnsembleMember, EnsembleRole, VoteProvenance};
 use crate::peer::handshake::{PeerRequest, PeerResponse, SeedId, ServerInfo};
-use crate::peer::listener::{ListenerState, NEEDS_SECRET, Shared};
+use crate::peer::listener::{ListenerState, NEEDS_SECRET, PeerListenerContext};
 use crate::peer::send_request;
 use crate::seed::Seed;
 pub(crate) use join::rejoin;
@@ -44,7 +44,7 @@ const SECRET_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// This server's listen addresses and zone.
 #[derive(Clone, Debug)]
-pub(crate) struct Listening {
+pub(crate) struct ListenAddresses {
     pub peer: SocketAddr,
     /// The name from `--peer-advertise`, if any.
     pub given_name: Option<String>,
@@ -54,16 +54,16 @@ pub(crate) struct Listening {
     pub zone: String,
 }
 
-impl Listening {
+impl ListenAddresses {
     /// This server as a member; `peer` is where the others reach it.
-    pub fn member(&self, peer: String, token: u64) -> Member {
+    pub fn member(&self, peer: String, token: u64) -> EnsembleMember {
         let host = address::host(&peer);
         let client = self.client.map(|client| advertised(host, client)).unwrap_or_default();
-        let role = if self.is_witness() { Role::Witness } else { Role::Voter };
+        let role = if self.is_witness() { EnsembleRole::Witness } else { EnsembleRole::Voter };
         let id = ServerId::NONE;
         let bulk_port = self.bulk.port();
         let zone = self.zone.clone();
-        Member { id, role, peer, bulk_port, client, zone, token, standing: Standing::Ordinary }
+        EnsembleMember { id, role, peer, bulk_port, client, zone, token, standing: VoteProvenance::Ordinary }
     }
 
     fn is_witness(&self) -> bool {
@@ -77,7 +77,7 @@ impl Listening {
 
     /// This server's description for its peers, before it serves. If the client address has no host, the peer
     /// fills that in.
-    pub fn info(&self, options: &CoordinatorOptions, identity: &Identity) -> ServerInfo {
+    pub fn info(&self, options: &CoordinatorOptions, identity: &StoredServerIdentity) -> ServerInfo {
         ServerInfo {
             boot: rand::random(),
             token: identity.token,
@@ -100,9 +100,9 @@ fn advertised(host: &str, listen: SocketAddr) -> String {
 
 /// Forms or joins an ensemble, and stores the new identity.
 pub(crate) async fn ensure_member(
-    shared: &Shared,
+    shared: &PeerListenerContext,
     options: &CoordinatorOptions,
-    listening: &Listening,
+    listening: &ListenAddresses,
     info: &ServerInfo,
     mut file: IdentityFile,
     seed: Option<Seed>,
@@ -126,7 +126,7 @@ pub(crate) async fn ensure_member(
     let identity = if let Some(target) = &options.join {
         joiner.join(target, token).await?
     } else if options.servers.is_empty() {
-        let config = Config::founding(vec![Member {
+        let config = EnsembleConfig::founding(vec![EnsembleMember {
             id: ServerId::FIRST,
             ..listening.member(listening.lone_name(), token)
         }]);
@@ -143,7 +143,7 @@ pub(crate) async fn ensure_member(
         if let Some(seed) = &seed {
             seed.install(&path, &identity.founding)?;
         }
-        file.store(Identity { incarnation, token, ..identity })?;
+        file.store(StoredServerIdentity { incarnation, token, ..identity })?;
 
         // The seed is now the ledger's first snapshot, so the seed file is no longer needed.
         if seed.is_some() {
@@ -154,9 +154,9 @@ pub(crate) async fn ensure_member(
     on_disk(dir, store).await
 }
 
-fn founder(now: &Identity, server: ServerId, config: Config) -> Identity {
+fn founder(now: &StoredServerIdentity, server: ServerId, config: EnsembleConfig) -> StoredServerIdentity {
     let ensemble = EnsembleId::new(rand::random::<u128>() | 1);
-    Identity { ensemble, server, founding: config.clone(), entry: config, ..now.clone() }
+    StoredServerIdentity { ensemble, server, founding: config.clone(), entry: config, ..now.clone() }
 }
 
 /// Runs `work` on a blocking thread.
@@ -173,9 +173,9 @@ pub(crate) async fn on_disk<T: Send + 'static>(
 /// A server that belongs to no ensemble yet.
 struct Joiner<'a> {
     trust: &'a Trust,
-    shared: &'a Shared,
+    shared: &'a PeerListenerContext,
     dir: &'a Path,
-    listening: &'a Listening,
+    listening: &'a ListenAddresses,
     info: &'a ServerInfo,
     seed: Option<Seed>,
     on_waiting: &'a WaitingObserver,
@@ -187,9 +187,9 @@ struct Joiner<'a> {
 
 impl<'a> Joiner<'a> {
     fn new(
-        shared: &'a Shared,
+        shared: &'a PeerListenerContext,
         options: &'a CoordinatorOptions,
-        listening: &'a Listening,
+        listening: &'a ListenAddresses,
         info: &'a ServerInfo,
         seed: Option<Seed>,
     ) -> Self {
@@ -220,7 +220,11 @@ impl<'a> Joiner<'a> {
     }
 
     /// Polls the listed servers until an ensemble with this server is formed or found.
-    async fn form(&mut self, servers: &[String], now: &Identity) -> Result<Identity, CoordinatorError> {
+    async fn form(
+        &mut self,
+        servers: &[String],
+        now: &StoredServerIdentity,
+    ) -> Result<StoredServerIdentity, CoordinatorError> {
         tracing::info!(?servers, "waiting for the servers of a new coordinator");
         loop {
             let infos = self.poll_all(servers).await;
@@ -254,7 +258,7 @@ impl<'a> Joiner<'a> {
             } else if own == Some(0) {
                 match founding(servers, &infos) {
                     Ok(members) => {
-                        let config = Config::founding(members);
+                        let config = EnsembleConfig::founding(members);
                         let identity = founder(now, ServerId::FIRST, config);
                         tracing::info!(cell = %identity.ensemble, servers = servers.len(), "forms a coordinator");
                         return Ok(identity);
@@ -374,14 +378,14 @@ fn newest_seed<'a>(servers: &'a [String], infos: &[Option<ServerInfo>]) -> Optio
 }
 
 /// This directory's identity in the ensemble of `info`, if that ensemble has assigned an id to `token`.
-fn adopted(info: &ServerInfo, token: u64) -> Option<Identity> {
+fn adopted(info: &ServerInfo, token: u64) -> Option<StoredServerIdentity> {
     let member = info.config.members.iter().find(|member| member.token == token)?;
-    Some(Identity {
+    Some(StoredServerIdentity {
         ensemble: info.ensemble,
         server: member.id,
         founding: info.founding.clone(),
         entry: info.config.clone(),
-        ..Identity::default()
+        ..StoredServerIdentity::default()
     })
 }
 
@@ -405,7 +409,7 @@ enum FoundingError {
     TooManyWitnesses { witnesses: usize, servers: usize },
 }
 
-fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Member>, FoundingError> {
+fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<EnsembleMember>, FoundingError> {
     let mut members = Vec::new();
     for (at, (server, info)) in servers.iter().zip(infos).enumerate() {
         let Some(info) = info else { return Err(FoundingError::Unavailable { server: server.clone() }) };
@@ -428,19 +432,19 @@ fn founding(servers: &[String], infos: &[Option<ServerInfo>]) -> Result<Vec<Memb
         let host = host_and_port(server).map_or("", |(host, _)| host);
         let client =
             if info.client.starts_with(':') { format!("{host}{}", info.client) } else { info.client.clone() };
-        members.push(Member {
+        members.push(EnsembleMember {
             id: ServerId::new(at as u16 + 1),
-            role: if info.witness { Role::Witness } else { Role::Voter },
+            role: if info.witness { EnsembleRole::Witness } else { EnsembleRole::Voter },
             peer: server.clone(),
             bulk_port: info.bulk_port,
             client,
             zone: info.zone.clone(),
             token: info.token,
-            standing: Standing::Ordinary,
+            standing: VoteProvenance::Ordinary,
         });
     }
 
-    let witnesses = members.iter().filter(|member| member.role == Role::Witness).count();
+    let witnesses = members.iter().filter(|member| member.role == EnsembleRole::Witness).count();
     if witnesses * 2 >= members.len() {
         return Err(FoundingError::TooManyWitnesses { witnesses, servers: members.len() });
     }
@@ -470,7 +474,8 @@ mod tests {
         let members = founding(&servers, &infos).expect("all agree");
         let clients: Vec<&str> = members.iter().map(|member| member.client.as_str()).collect();
         assert_eq!(clients, ["a:2181", "10.0.0.9:2181", "10.0.0.9:2181"]);
-        let identity = founder(&Identity::default(), ServerId::FIRST, Config::founding(members));
+        let identity =
+            founder(&StoredServerIdentity::default(), ServerId::FIRST, EnsembleConfig::founding(members));
         let formed = ServerInfo {
             ensemble: identity.ensemble,
             founding: identity.founding.clone(),
@@ -507,12 +512,18 @@ mod tests {
     #[test]
     fn a_member_that_is_still_starting_is_no_founder() {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        let listening =
-            Listening { peer: any, given_name: None, bulk: any, client: Some(any), zone: String::new() };
+        let listening = ListenAddresses {
+            peer: any,
+            given_name: None,
+            bulk: any,
+            client: Some(any),
+            zone: String::new(),
+        };
         let info = |ensemble| {
-            Some(
-                listening.info(&CoordinatorOptions::default(), &Identity { ensemble, ..Identity::default() }),
-            )
+            Some(listening.info(
+                &CoordinatorOptions::default(),
+                &StoredServerIdentity { ensemble, ..StoredServerIdentity::default() },
+            ))
         };
         let servers = ["a:2888", "b:2888"].map(str::to_owned);
         assert!(formed(&servers, &[info(EnsembleId::NONE), info(EnsembleId::NONE)]).is_none());
@@ -533,8 +544,8 @@ mod tests {
         };
         make_witness(&mut infos[0]);
         let members = founding(&servers, &infos).expect("two full servers and a witness");
-        assert_eq!((members[0].role, members[0].client.as_str()), (Role::Witness, ""));
-        assert_eq!(members[1].role, Role::Voter);
+        assert_eq!((members[0].role, members[0].client.as_str()), (EnsembleRole::Witness, ""));
+        assert_eq!(members[1].role, EnsembleRole::Voter);
         make_witness(&mut infos[1]);
         assert!(founding(&servers, &infos).is_err_and(|error| error.to_string().contains("full servers")));
     }

@@ -12,13 +12,13 @@ use loggos_protocol::address::{self, host_and_port};
 use loggos_trust::Trust;
 use tokio::time::timeout;
 
-use super::{Listening, WARNING_INTERVAL};
+use super::{ListenAddresses, WARNING_INTERVAL};
 use crate::config::{CoordinatorOptions, has_loopback_host, ip_of};
 use crate::error::CoordinatorError;
-use crate::ledger::Identity;
-use crate::paxos::membership::{Config, Member};
+use crate::ledger::StoredServerIdentity;
+use crate::paxos::membership::{EnsembleConfig, EnsembleMember};
 use crate::peer::exchange::request_data;
-use crate::peer::handshake::{PeerRequest, PeerResponse, Resolution, ServerInfo};
+use crate::peer::handshake::{HostResolution, PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::send_request;
 
 /// How long a restarting server waits for each name that it probes. DNS often lags, and other machines may be
@@ -28,7 +28,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_millis(300);
 const NO_TIMEOUT: Duration = Duration::MAX;
 
 /// Which server responds at a probed name.
-pub(super) enum Found {
+pub(super) enum NameProbeResult {
     ThisServer,
     Another(Box<ServerInfo>),
     Nobody,
@@ -37,7 +37,7 @@ pub(super) enum Found {
 /// Finds this server's name by probing candidates. The server's peer port must already be open.
 pub(crate) struct NameFinder<'a> {
     pub trust: &'a Trust,
-    pub listening: &'a Listening,
+    pub listening: &'a ListenAddresses,
     pub boot: u64,
 }
 
@@ -45,8 +45,8 @@ impl NameFinder<'_> {
     /// The name that a member of `config` announces at this start.
     pub async fn of_member(
         &self,
-        identity: &Identity,
-        config: &Config,
+        identity: &StoredServerIdentity,
+        config: &EnsembleConfig,
         options: &CoordinatorOptions,
     ) -> Result<String, CoordinatorError> {
         let Some(own) = config.member(identity.server) else { return Ok(self.listening.lone_name()) };
@@ -58,7 +58,7 @@ impl NameFinder<'_> {
 
         self.check_for_twin(identity, config).await?;
         if let Some(given) = given {
-            if *given != own.peer && matches!(self.check_given_name(given).await?, Found::Nobody) {
+            if *given != own.peer && matches!(self.check_given_name(given).await?, NameProbeResult::Nobody) {
                 tracing::warn!(name = given, "this server can't reach itself at its --peer-advertise");
             }
             return Ok(given.clone());
@@ -89,13 +89,17 @@ impl NameFinder<'_> {
     }
 
     /// Refuses to start a copy of a running server, even if the original has moved since the copy was made.
-    async fn check_for_twin(&self, identity: &Identity, config: &Config) -> Result<(), CoordinatorError> {
+    async fn check_for_twin(
+        &self,
+        identity: &StoredServerIdentity,
+        config: &EnsembleConfig,
+    ) -> Result<(), CoordinatorError> {
         let known: Vec<String> = config.members.iter().map(|member| member.peer.clone()).collect();
         let mut probed = self.probe_all(known.clone(), RESTART_TIMEOUT).await;
 
         let mut moved_to = Vec::new();
         for (_, found) in &probed {
-            if let Found::Another(peer) = found
+            if let NameProbeResult::Another(peer) = found
                 && peer.ensemble == identity.ensemble
                 && let Some(own) = peer.config.member(identity.server)
                 && !known.contains(&own.peer)
@@ -106,7 +110,7 @@ impl NameFinder<'_> {
         probed.extend(self.probe_all(moved_to, RESTART_TIMEOUT).await);
 
         for (name, found) in probed {
-            if let Found::Another(twin) = found
+            if let NameProbeResult::Another(twin) = found
                 && (twin.ensemble, twin.server) == (identity.ensemble, identity.server)
             {
                 return Err(CoordinatorError::RunsElsewhere { server: identity.server.raw(), name });
@@ -134,7 +138,12 @@ impl NameFinder<'_> {
     }
 
     /// Searches for a member's name when neither `--peer-advertise` nor `--servers` settles it.
-    async fn search(&self, own: &Member, config: &Config, options: &CoordinatorOptions) -> Option<String> {
+    async fn search(
+        &self,
+        own: &EnsembleMember,
+        config: &EnsembleConfig,
+        options: &CoordinatorOptions,
+    ) -> Option<String> {
         // Version 0.3.0 let a replacement join by its IP address, without replacing the voter that has its
         // host name. Such a non-voter takes the voter's name now.
         let voters = config.members.iter().filter(|voter| voter.role.votes() && !own.role.votes());
@@ -152,16 +161,16 @@ impl NameFinder<'_> {
             return Some(name);
         }
 
-        if matches!(self.probe(&own.peer).await, Found::ThisServer) {
+        if matches!(self.probe(&own.peer).await, NameProbeResult::ThisServer) {
             return Some(own.peer.clone());
         }
         self.after_move(own, config).await
     }
 
     /// A new name for a member whose recorded name no longer leads to it.
-    async fn after_move(&self, own: &Member, config: &Config) -> Option<String> {
+    async fn after_move(&self, own: &EnsembleMember, config: &EnsembleConfig) -> Option<String> {
         let at_new_port = address::with_port(&own.peer, self.listening.peer.port());
-        if at_new_port != own.peer && matches!(self.probe(&at_new_port).await, Found::ThisServer) {
+        if at_new_port != own.peer && matches!(self.probe(&at_new_port).await, NameProbeResult::ThisServer) {
             return Some(at_new_port);
         }
         if config.members.len() == 1 {
@@ -181,7 +190,7 @@ impl NameFinder<'_> {
 
     /// This machine's host name, if `peer` is a name too and the members resolve it. Otherwise the IP address
     /// from which this machine reaches `peer`. `None` if `peer` doesn't respond.
-    pub(super) async fn as_seen_by(&self, peer: &str, config: &Config) -> Option<String> {
+    pub(super) async fn as_seen_by(&self, peer: &str, config: &EnsembleConfig) -> Option<String> {
         let listen = self.listening.peer;
         if !listen.ip().is_unspecified() {
             return Some(listen.to_string());
@@ -195,24 +204,28 @@ impl NameFinder<'_> {
     }
 
     /// Whether every responding member resolves this machine's host name to this machine.
-    async fn is_known_by_host_name(&self, config: &Config) -> bool {
+    async fn is_known_by_host_name(&self, config: &EnsembleConfig) -> bool {
         let names = config.members.iter().map(|member| member.peer.clone()).collect();
         let mut resolutions = Vec::new();
         for (peer, found) in self.probe_all(names, NO_TIMEOUT).await {
-            if matches!(found, Found::Another(_)) {
+            if matches!(found, NameProbeResult::Another(_)) {
                 resolutions.push(self.resolve_at(&peer, host_name()).await);
             }
         }
-        !resolutions.is_empty() && resolutions.iter().all(|found| *found == Some(Resolution::Caller))
+        !resolutions.is_empty() && resolutions.iter().all(|found| *found == Some(HostResolution::Caller))
     }
 
     /// The host name of a member that `peer` resolves and this machine doesn't. This server could never
     /// connect to that member, which no health check shows while a third server leads.
-    pub(super) async fn unresolved_member<'m>(&self, peer: &str, members: &'m [Member]) -> Option<&'m str> {
+    pub(super) async fn unresolved_member<'m>(
+        &self,
+        peer: &str,
+        members: &'m [EnsembleMember],
+    ) -> Option<&'m str> {
         for member in members {
             let Some((host, port)) = host_and_port(&member.peer) else { continue };
             let is_unknown = loggos_dial::lookup(host, port, Addresses::Current, NO_TIMEOUT).await.is_err();
-            if is_unknown && self.resolve_at(peer, host.to_owned()).await == Some(Resolution::Elsewhere) {
+            if is_unknown && self.resolve_at(peer, host.to_owned()).await == Some(HostResolution::Elsewhere) {
                 return Some(host);
             }
         }
@@ -221,15 +234,16 @@ impl NameFinder<'_> {
 
     /// Asks `peer` how it resolves `host`; `None` if `peer` doesn't respond, or its version doesn't know the
     /// request.
-    async fn resolve_at(&self, peer: &str, host: String) -> Option<Resolution> {
+    async fn resolve_at(&self, peer: &str, host: String) -> Option<HostResolution> {
         let data = request_data(self.trust, peer, &PeerRequest::Resolve { host }).await.ok()?;
         serde_json::from_slice(&data).ok()
     }
 
     /// The name of a member that doesn't respond, and has this machine's host name and this server's port.
-    pub(super) async fn silent_namesake<'m>(&self, members: &'m [Member]) -> Option<&'m str> {
-        for Member { peer: name, .. } in members {
-            if self.is_named_after_this_machine(name) && !matches!(self.probe(name).await, Found::Another(_))
+    pub(super) async fn silent_namesake<'m>(&self, members: &'m [EnsembleMember]) -> Option<&'m str> {
+        for EnsembleMember { peer: name, .. } in members {
+            if self.is_named_after_this_machine(name)
+                && !matches!(self.probe(name).await, NameProbeResult::Another(_))
             {
                 return Some(name);
             }
@@ -247,21 +261,21 @@ impl NameFinder<'_> {
     /// Whether `peer`'s DNS shows that a joiner's `--peer-advertise` is mistyped, or is a stopped member's
     /// name. The joiner could not correct the name later, because an open ensemble sends its secret only to
     /// that name.
-    pub(super) async fn is_mistaken(&self, name: &str, peer: &str, members: &[Member]) -> bool {
+    pub(super) async fn is_mistaken(&self, name: &str, peer: &str, members: &[EnsembleMember]) -> bool {
         let (host, _) = host_and_port(name).unwrap_or_default();
         match self.resolve_at(peer, host.to_owned()).await {
-            Some(Resolution::Nowhere) => true,
-            Some(Resolution::Elsewhere) => {
+            Some(HostResolution::Nowhere) => true,
+            Some(HostResolution::Elsewhere) => {
                 self.trust.credentials().is_none() && members.iter().any(|member| member.peer == name)
             }
-            Some(Resolution::Caller) | None => false,
+            Some(HostResolution::Caller) | None => false,
         }
     }
 
     /// Refuses a `--peer-advertise` at which another server responds, as happens with a copied config file.
-    pub(super) async fn check_given_name(&self, name: &str) -> Result<Found, CoordinatorError> {
+    pub(super) async fn check_given_name(&self, name: &str) -> Result<NameProbeResult, CoordinatorError> {
         match self.probe(name).await {
-            Found::Another(_) => Err(CoordinatorError::NameTaken { name: name.to_owned() }),
+            NameProbeResult::Another(_) => Err(CoordinatorError::NameTaken { name: name.to_owned() }),
             found => Ok(found),
         }
     }
@@ -272,37 +286,37 @@ impl NameFinder<'_> {
     }
 
     /// Probes all names at once, because each dead machine costs a timeout. The results keep their order.
-    async fn probe_all(&self, names: Vec<String>, limit: Duration) -> Vec<(String, Found)> {
+    async fn probe_all(&self, names: Vec<String>, limit: Duration) -> Vec<(String, NameProbeResult)> {
         let mut probes = Vec::new();
         for name in names.clone() {
             let trust = self.trust.clone();
             let boot = self.boot;
             probes.push(tokio::spawn(async move {
-                timeout(limit, probe(&trust, boot, &name)).await.unwrap_or(Found::Nobody)
+                timeout(limit, probe(&trust, boot, &name)).await.unwrap_or(NameProbeResult::Nobody)
             }));
         }
 
         let mut results = Vec::new();
         for (name, probe) in names.into_iter().zip(probes) {
-            results.push((name, probe.await.unwrap_or(Found::Nobody)));
+            results.push((name, probe.await.unwrap_or(NameProbeResult::Nobody)));
         }
         results
     }
 
-    pub(super) async fn probe(&self, name: &str) -> Found {
+    pub(super) async fn probe(&self, name: &str) -> NameProbeResult {
         probe(self.trust, self.boot, name).await
     }
 }
 
-fn first_own(probed: Vec<(String, Found)>) -> Option<String> {
-    probed.into_iter().find(|(_, found)| matches!(found, Found::ThisServer)).map(|(name, _)| name)
+fn first_own(probed: Vec<(String, NameProbeResult)>) -> Option<String> {
+    probed.into_iter().find(|(_, found)| matches!(found, NameProbeResult::ThisServer)).map(|(name, _)| name)
 }
 
-async fn probe(trust: &Trust, boot: u64, name: &str) -> Found {
+async fn probe(trust: &Trust, boot: u64, name: &str) -> NameProbeResult {
     match send_request(trust, name, None, &PeerRequest::Info).await {
-        Ok((PeerResponse::ServerInfo(info), _)) if info.boot == boot => Found::ThisServer,
-        Ok((PeerResponse::ServerInfo(info), _)) => Found::Another(info),
-        _ => Found::Nobody,
+        Ok((PeerResponse::ServerInfo(info), _)) if info.boot == boot => NameProbeResult::ThisServer,
+        Ok((PeerResponse::ServerInfo(info), _)) => NameProbeResult::Another(info),
+        _ => NameProbeResult::Nobody,
     }
 }
 

@@ -5,55 +5,55 @@ use std::time::Instant;
 use bytes::Bytes;
 
 use super::Driver;
-use super::fingerprints::Fingerprints;
+use super::fingerprints::HistoryFingerprints;
 use super::lock_delays::LockDelays;
 use super::membership::{config_text, summary};
 use crate::error::{DriverError, UnusableCause};
 use crate::metrics;
 use crate::paxos::ballot::{Ballot, Slot};
-use crate::paxos::event::{Action, LeaderView, Violation};
-use crate::paxos::value::Value;
-use crate::tree::{Command, Entry};
+use crate::paxos::event::{LeaderView, PaxosAction, SafetyViolation};
+use crate::paxos::value::SlotValue;
+use crate::tree::{TreeCommand, TreeEntry};
 
 impl Driver {
-    pub(super) fn perform(&mut self, action: Action) {
+    pub(super) fn perform(&mut self, action: PaxosAction) {
         let replica = &self.replica;
         match action {
-            Action::Persist(write) => {
+            PaxosAction::Persist(write) => {
                 // Proposals are sent before the local write, so that the peers write to their disks in
                 // parallel.
                 self.links.flush();
                 self.storage.persist(write);
             }
-            Action::Send(envelope) => {
+            PaxosAction::Send(envelope) => {
                 if self.roster.admits(envelope.to, envelope.to_incarnation.raw()) {
                     self.links.send(&envelope);
                 }
             }
-            Action::Apply { slot, value } => self.apply(slot, value),
-            Action::Leader(view) => self.on_leader(view),
-            Action::ReadReady(id) => self.clients.on_barrier_reached(replica, id),
-            Action::ReadRejected(id) => self.clients.on_barrier_rejected(id),
-            Action::Touched { from: _, payload } => self.sessions.on_touched(replica, &payload),
-            Action::TouchesRegistered { batch } => {
+            PaxosAction::Apply { slot, value } => self.apply(slot, value),
+            PaxosAction::Leader(view) => self.on_leader(view),
+            PaxosAction::ReadReady(id) => self.clients.on_barrier_reached(replica, id),
+            PaxosAction::ReadRejected(id) => self.clients.on_barrier_rejected(id),
+            PaxosAction::Touched { from: _, payload } => self.sessions.on_touched(replica, &payload),
+            PaxosAction::TouchesRegistered { batch } => {
                 for ping in self.sessions.on_registered(batch) {
                     self.clients.respond_to_ping(replica, ping.connection, ping.at);
                 }
             }
-            Action::Reconfigured { id, outcome } => self.membership.on_outcome(replica, id, outcome),
-            Action::Peers(config) => {
+            PaxosAction::Reconfigured { id, outcome } => self.membership.on_outcome(replica, id, outcome),
+            PaxosAction::Peers(config) => {
                 self.publish_position();
                 self.links.set(&config);
                 self.update_witness_membership();
             }
-            Action::TakeSnapshot { slot, head } => self.storage.take_snapshot(&replica.tree, slot, head),
-            Action::Release { upto } => self.storage.release(upto),
-            Action::SendSnapshotChunk { envelope } => self.storage.read_chunk(envelope),
-            Action::StoreSnapshotChunk { slot, offset, total, bytes } => {
+            PaxosAction::TakeSnapshot { slot, head } => self.storage.take_snapshot(&replica.tree, slot, head),
+            PaxosAction::Release { upto } => self.storage.release(upto),
+            PaxosAction::SendSnapshotChunk { envelope } => self.storage.read_chunk(envelope),
+            PaxosAction::StoreSnapshotChunk { slot, offset, total, bytes } => {
                 self.storage.store_chunk(slot, offset, total, bytes)
             }
-            Action::Repaired { upto } => self.storage.finish_repair(upto),
-            Action::StatesDiffer { slot } => {
+            PaxosAction::Repaired { upto } => self.storage.finish_repair(upto),
+            PaxosAction::StatesDiffer { slot } => {
                 metrics::STATES_DIFFER.increment(1);
                 tracing::error!(
                     %slot,
@@ -61,12 +61,12 @@ impl Driver {
                      of each, and give the wrong one an empty directory"
                 );
             }
-            Action::Restore { slot } => self.install_snapshot(slot),
-            Action::Stop(violation @ Violation::StateDiffers { .. }) => {
+            PaxosAction::Restore { slot } => self.install_snapshot(slot),
+            PaxosAction::Stop(violation @ SafetyViolation::StateDiffers { .. }) => {
                 tracing::error!("{violation}; check this machine's memory, and please report it");
                 self.fail_as_unusable(UnusableCause::Diverged);
             }
-            Action::Stop(violation) => self.fail(DriverError::Violation(violation)),
+            PaxosAction::Stop(violation) => self.fail(DriverError::Violation(violation)),
         }
     }
 
@@ -95,24 +95,24 @@ impl Driver {
         self.replica.applied = slot;
 
         self.lock_delays = LockDelays::restore(&self.replica.tree, self.replica.uptime());
-        self.fingerprints = Fingerprints::new(slot, &self.replica.tree);
+        self.fingerprints = HistoryFingerprints::new(slot, &self.replica.tree);
         self.roster.on_snapshot_installed();
         self.clients.disconnect_all();
         self.check_removal();
     }
 
-    fn apply(&mut self, slot: Slot, value: Value) {
+    fn apply(&mut self, slot: Slot, value: SlotValue) {
         let replica = &mut self.replica;
         assert!(slot > replica.applied, "I8: slots are applied in order, each once");
         replica.applied = slot;
 
         match value {
-            Value::LeaderStart { ballot, time } => {
+            SlotValue::LeaderStart { ballot, time } => {
                 // Read before `lead` replaces the tree's epoch, which is the previous leader's ballot.
                 self.sessions.set_former_leader(Ballot::from_raw(replica.tree.epoch()).owner());
                 replica.tree.lead(ballot.raw(), time.raw());
             }
-            Value::Config { config, time } if replica.configs.admits(slot) => {
+            SlotValue::Config { config, time } if replica.configs.admits(slot) => {
                 let applied = replica.tree.configure(time.raw(), |zxid| config_text(&config, zxid));
                 tracing::info!(%slot, members = %summary(&config), "the membership has changed");
                 replica.configs.push(slot, config);
@@ -123,8 +123,8 @@ impl Driver {
             }
             // A membership change that a new leader re-proposed before the previous change took effect is
             // ignored, like a no-op.
-            Value::Noop | Value::Config { .. } => {}
-            Value::Batch(batch) => {
+            SlotValue::Noop | SlotValue::Config { .. } => {}
+            SlotValue::Batch(batch) => {
                 for bytes in &batch.entries {
                     self.apply_entry(batch.time.raw(), bytes);
                 }
@@ -137,8 +137,8 @@ impl Driver {
     }
 
     fn apply_entry(&mut self, time_ms: i64, bytes: &Bytes) {
-        let entry = match Command::decode(bytes) {
-            Ok(command) => Entry { time_ms, command },
+        let entry = match TreeCommand::decode(bytes) {
+            Ok(command) => TreeEntry { time_ms, command },
             Err(error) => {
                 let slot = self.replica.applied;
                 tracing::error!(%error, %slot, "a log entry is malformed; every server skips it");

@@ -8,44 +8,44 @@ use bytes::Bytes;
 use loggos_clock::{Agreement, Reading, TOLERANCE_MS};
 use tokio::task::JoinSet;
 
-use super::replica::Replica;
+use super::replica::TreeReplica;
 use crate::metrics;
 use crate::paxos::ballot::ServerId;
-use crate::paxos::membership::Config;
-use crate::paxos::moment::Now;
+use crate::paxos::membership::EnsembleConfig;
+use crate::paxos::moment::ClockReadings;
 use crate::peer::handshake::{PeerRequest, PeerResponse};
 use crate::peer::send_request;
-use crate::tree::Command;
+use crate::tree::TreeCommand;
 
 /// The time on which a majority of the voters' wall clocks agree, and the polls that establish it.
 #[derive(Default)]
-pub(super) struct ClockSurvey {
+pub(super) struct EnsembleClock {
     agreement: Agreement,
     /// The membership whose clocks were last polled.
-    config: Arc<Config>,
+    config: Arc<EnsembleConfig>,
     requests: JoinSet<Option<(ServerId, i64)>>,
     /// The servers that responded to the last poll. A response shows that the server's version can apply
-    /// [`Command::Rewind`].
+    /// [`TreeCommand::Rewind`].
     responders: BTreeSet<ServerId>,
 }
 
-fn reading(now: Now) -> Reading {
+fn reading(now: ClockReadings) -> Reading {
     Reading { wall: now.wall.raw(), monotonic: (now.at.as_micros() / 1000).cast_signed() }
 }
 
-impl ClockSurvey {
+impl EnsembleClock {
     /// The ensemble's time, once a majority has agreed.
-    pub fn time_ms(&self, now: Now) -> Option<i64> {
+    pub fn time_ms(&self, now: ClockReadings) -> Option<i64> {
         self.agreement.reference().time(reading(now))
     }
 
     /// The time for a new entry.
-    pub fn timestamp_ms(&self, now: Now) -> i64 {
+    pub fn timestamp_ms(&self, now: ClockReadings) -> i64 {
         self.agreement.reference().timestamp(reading(now))
     }
 
     /// Collects the peers' clock readings, and starts the next poll if it is due.
-    pub fn tick(&mut self, replica: &Replica, now: Now) {
+    pub fn tick(&mut self, replica: &TreeReplica, now: ClockReadings) {
         let now = reading(now);
         let identity = replica.identity;
         while let Some(response) = self.requests.try_join_next() {
@@ -77,7 +77,7 @@ impl ClockSurvey {
     }
 
     /// The entry that sets the tree's time back, if a wrong clock has put it ahead.
-    pub fn rewind(&self, replica: &Replica, now: Now) -> Option<Bytes> {
+    pub fn rewind(&self, replica: &TreeReplica, now: ClockReadings) -> Option<Bytes> {
         let time_ms = self.time_ms(now)?.max(self.timestamp_ms(now));
         let is_ahead = replica.tree.time_ms().saturating_sub(time_ms) > TOLERANCE_MS;
         let mut peers = replica.config().members.iter().filter(|member| member.id != replica.identity.server);
@@ -87,10 +87,10 @@ impl ClockSurvey {
 
         // A version that doesn't know the entry would skip it as malformed, and its tree would differ.
         let all_can_apply_it = peers.all(|member| self.responders.contains(&member.id));
-        all_can_apply_it.then(|| Command::Rewind.encode())
+        all_can_apply_it.then(|| TreeCommand::Rewind.encode())
     }
 
-    pub fn set_gauge(&self, now: Now) {
+    pub fn set_gauge(&self, now: ClockReadings) {
         let confirmed = self.agreement.reference().confirmed(reading(now));
         metrics::CLOCK_UNCONFIRMED.set(f64::from(confirmed.is_none()));
     }

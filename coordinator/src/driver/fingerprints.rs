@@ -8,16 +8,16 @@
 use std::collections::VecDeque;
 
 use crate::paxos::ballot::Slot;
-use crate::peer::notice::Position;
+use crate::peer::notice::HistoryPosition;
 use crate::tree::Tree;
 
 /// The tree's fingerprint after each slot that is still in the log.
-pub(super) struct Fingerprints {
+pub(super) struct HistoryFingerprints {
     first_slot: u64,
     values: VecDeque<u32>,
 }
 
-impl Fingerprints {
+impl HistoryFingerprints {
     /// Begins with the tree of a snapshot.
     pub fn new(slot: Slot, tree: &Tree) -> Self {
         Self { first_slot: slot.raw(), values: [fingerprint(tree)].into() }
@@ -38,13 +38,13 @@ impl Fingerprints {
         }
     }
 
-    pub fn newest(&self) -> Position {
+    pub fn newest(&self) -> HistoryPosition {
         let last = self.values.len() - 1;
-        Position { slot: self.first_slot + last as u64, fingerprint: self.values[last] }
+        HistoryPosition { slot: self.first_slot + last as u64, fingerprint: self.values[last] }
     }
 
     /// Whether this server's fingerprint for the slot of `position` is known, and differs.
-    pub fn contradicts(&self, position: Position) -> bool {
+    pub fn contradicts(&self, position: HistoryPosition) -> bool {
         let index = position.slot.checked_sub(self.first_slot).and_then(|index| usize::try_from(index).ok());
         index.and_then(|index| self.values.get(index)).is_some_and(|own| *own != position.fingerprint)
     }

@@ -3,11 +3,11 @@
 
 use std::time::{Duration, Instant};
 
-use super::replica::{Replica, clocks};
+use super::replica::{TreeReplica, clocks};
 use crate::health::{EnsembleHealth, MemberHealth};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::Event;
-use crate::peer::notice::Notice;
+use crate::paxos::event::PaxosEvent;
+use crate::peer::notice::PeerNotice;
 
 /// The interval between the leader's reports.
 const REPORT_INTERVAL: Duration = Duration::from_millis(200);
@@ -15,7 +15,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(200);
 const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The latest health report from a leader, with that leader's ballot and the time of arrival.
-struct Received {
+struct ReceivedHealthReport {
     ballot: Ballot,
     at: Instant,
     health: EnsembleHealth,
@@ -24,7 +24,7 @@ struct Received {
 #[derive(Default)]
 pub(super) struct HealthReports {
     sent_at: Option<Instant>,
-    received: Option<Received>,
+    received: Option<ReceivedHealthReport>,
     /// The current leader's ballot, and the leader's commit index when this server began to follow it. This
     /// server is in sync only after reaching that slot.
     goal: (Ballot, Slot),
@@ -32,7 +32,7 @@ pub(super) struct HealthReports {
 
 impl HealthReports {
     /// The report to send, if this server leads others and one is due.
-    pub fn tick(&mut self, replica: &Replica) -> Option<Notice> {
+    pub fn tick(&mut self, replica: &TreeReplica) -> Option<PeerNotice> {
         self.goal = (replica.view.ballot, self.goal_slot(replica));
 
         let is_due = self.sent_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL);
@@ -41,19 +41,19 @@ impl HealthReports {
         }
 
         self.sent_at = Some(Instant::now());
-        Some(Notice::Health { ballot: replica.view.ballot.raw(), health: measure(replica) })
+        Some(PeerNotice::Health { ballot: replica.view.ballot.raw(), health: measure(replica) })
     }
 
     /// Keeps the report of the leader at `ballot`.
     pub fn on_report(&mut self, ballot: Ballot, health: EnsembleHealth) {
         if self.received.as_ref().is_none_or(|received| received.ballot <= ballot) {
-            self.received = Some(Received { ballot, at: Instant::now(), health });
+            self.received = Some(ReceivedHealthReport { ballot, at: Instant::now(), health });
         }
     }
 
     /// The members' health as the current leader sees it, if known. The report's age is added to the
     /// durations.
-    pub fn current(&self, replica: &Replica) -> Option<EnsembleHealth> {
+    pub fn current(&self, replica: &TreeReplica) -> Option<EnsembleHealth> {
         if replica.view.leading {
             return Some(measure(replica));
         }
@@ -74,7 +74,7 @@ impl HealthReports {
 
     /// Whether this server has caught up with a leader. The leader's report alone is not enough: an older
     /// version sends no report, and the first report may describe this server's previous process.
-    pub fn is_in_sync(&self, replica: &Replica) -> bool {
+    pub fn is_in_sync(&self, replica: &TreeReplica) -> bool {
         let has_reached_goal = replica.engine.status().chosen_upto >= self.goal_slot(replica);
         // A distant learner always trails the voters, and no quorum waits for it.
         let is_confirmed = self.current(replica).is_none_or(|health| {
@@ -83,7 +83,7 @@ impl HealthReports {
         replica.leaderless.is_none() && has_reached_goal && is_confirmed
     }
 
-    fn goal_slot(&self, replica: &Replica) -> Slot {
+    fn goal_slot(&self, replica: &TreeReplica) -> Slot {
         let (ballot, slot) = self.goal;
         if ballot == replica.view.ballot { slot } else { replica.engine.known_chosen() }
     }
@@ -91,14 +91,14 @@ impl HealthReports {
 
 /// The event that tells the engine how long each member has been silent according to the leader, so that this
 /// server can continue the count if it becomes leader.
-pub(super) fn silences(ballot: Ballot, health: &EnsembleHealth) -> Event {
+pub(super) fn silences(ballot: Ballot, health: &EnsembleHealth) -> PaxosEvent {
     let silence =
         |member: &MemberHealth| (ServerId::new(member.server), Duration::from_millis(member.silent_ms));
-    Event::Silences { ballot, silences: health.members.iter().map(silence).collect() }
+    PaxosEvent::Silences { ballot, silences: health.members.iter().map(silence).collect() }
 }
 
 /// The members as this server sees them while it leads.
-fn measure(replica: &Replica) -> EnsembleHealth {
+fn measure(replica: &TreeReplica) -> EnsembleHealth {
     let now = clocks().at;
     let members = replica.config().members.iter().filter_map(|member| {
         let state = replica.engine.member_state(member, now)?;

@@ -9,10 +9,10 @@ use loggos_trust::Trust;
 use tokio::task::JoinSet;
 
 use super::health::HealthReports;
-use super::replica::Replica;
+use super::replica::TreeReplica;
 use crate::paxos::ballot::{EnsembleId, ServerId};
-use crate::paxos::membership::Config;
-use crate::peer::exchange::{Announcement, announcement_of};
+use crate::paxos::membership::EnsembleConfig;
+use crate::peer::exchange::{SecurityAnnouncement, announcement_of};
 use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::send_request;
 
@@ -26,7 +26,7 @@ const SILENT_MS: u64 = 5000;
 
 /// What a probe has found at an address in `--servers`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum ListedServerStatus {
     /// A server of this ensemble. A server that is still starting reports no id.
     Own(ServerId),
     OtherEnsemble,
@@ -36,7 +36,7 @@ enum Found {
     Nobody,
 }
 
-impl Found {
+impl ListedServerStatus {
     fn of_info(info: &ServerInfo, own: EnsembleId) -> Self {
         if info.ensemble == own {
             return Self::Own(info.server);
@@ -47,7 +47,7 @@ impl Found {
         if info.ensemble == EnsembleId::NONE || is_related { Self::Nobody } else { Self::OtherEnsemble }
     }
 
-    fn of_announcement(announcement: &Announcement, own_secret_ids: &[String]) -> Self {
+    fn of_announcement(announcement: &SecurityAnnouncement, own_secret_ids: &[String]) -> Self {
         let shares_secret = announcement.secret_ids.iter().any(|id| own_secret_ids.contains(id));
         if announcement.is_member && announcement.has_secret() && !shares_secret {
             Self::OtherSecret
@@ -59,8 +59,8 @@ impl Found {
 
 /// The latest results of the probes, by listed name.
 #[derive(Default)]
-struct Results {
-    found: BTreeMap<String, Found>,
+struct ProbeResults {
+    found: BTreeMap<String, ListedServerStatus>,
     /// The listed names at which this process has seen a server of this ensemble. `--servers` may spell a
     /// name differently from the membership.
     aliases: BTreeMap<String, ServerId>,
@@ -68,38 +68,38 @@ struct Results {
     founders: BTreeSet<String>,
 }
 
-impl Results {
-    fn member(&self, name: &str, config: &Config) -> Option<ServerId> {
+impl ProbeResults {
+    fn member(&self, name: &str, config: &EnsembleConfig) -> Option<ServerId> {
         let namesake = config.members.iter().find(|member| member.peer == name);
         namesake.or_else(|| config.member(*self.aliases.get(name)?)).map(|member| member.id)
     }
 
-    fn record(&mut self, name: String, found: Found) {
-        if let Found::Own(server) = found {
+    fn record(&mut self, name: String, found: ListedServerStatus) {
+        if let ListedServerStatus::Own(server) = found {
             self.aliases.insert(name.clone(), server);
         }
         self.found.insert(name, found);
     }
 
-    fn is_in_other_ensemble(&self, name: &str, config: &Config) -> bool {
+    fn is_in_other_ensemble(&self, name: &str, config: &EnsembleConfig) -> bool {
         match self.found.get(name) {
-            Some(Found::OtherEnsemble) => true,
+            Some(ListedServerStatus::OtherEnsemble) => true,
             // A member may only have missed a replacement of the secret.
-            Some(Found::OtherSecret) => self.member(name, config).is_none(),
-            Some(Found::Own(_) | Found::Nobody) | None => false,
+            Some(ListedServerStatus::OtherSecret) => self.member(name, config).is_none(),
+            Some(ListedServerStatus::Own(_) | ListedServerStatus::Nobody) | None => false,
         }
     }
 
-    fn has_not_joined(&self, name: &str, config: &Config) -> bool {
+    fn has_not_joined(&self, name: &str, config: &EnsembleConfig) -> bool {
         self.is_absent(name, config) && !self.has_ever_joined(name)
     }
 
-    fn has_left(&self, name: &str, config: &Config) -> bool {
+    fn has_left(&self, name: &str, config: &EnsembleConfig) -> bool {
         self.is_absent(name, config) && self.has_ever_joined(name)
     }
 
-    fn is_absent(&self, name: &str, config: &Config) -> bool {
-        self.found.get(name) == Some(&Found::Nobody) && self.member(name, config).is_none()
+    fn is_absent(&self, name: &str, config: &EnsembleConfig) -> bool {
+        self.found.get(name) == Some(&ListedServerStatus::Nobody) && self.member(name, config).is_none()
     }
 
     fn has_ever_joined(&self, name: &str) -> bool {
@@ -109,17 +109,17 @@ impl Results {
 
 /// Probes the servers in `--servers`. Nothing is sent while all of them are members that respond.
 pub(super) struct ListedServers {
-    results: Results,
-    probes: JoinSet<(String, Found)>,
+    results: ProbeResults,
+    probes: JoinSet<(String, ListedServerStatus)>,
     probed_at: Option<Instant>,
     rounds: u64,
 }
 
 impl ListedServers {
-    pub fn new(founding: &Config) -> Self {
+    pub fn new(founding: &EnsembleConfig) -> Self {
         let founders = founding.members.iter().map(|founder| founder.peer.clone()).collect();
         Self {
-            results: Results { founders, ..Results::default() },
+            results: ProbeResults { founders, ..ProbeResults::default() },
             probes: JoinSet::new(),
             probed_at: None,
             rounds: 0,
@@ -127,19 +127,19 @@ impl ListedServers {
     }
 
     /// The listed servers that belong to another ensemble.
-    pub fn in_other_ensembles(&self, replica: &Replica) -> Vec<String> {
+    pub fn in_other_ensembles(&self, replica: &TreeReplica) -> Vec<String> {
         let listed = replica.options.servers.iter();
         listed.filter(|name| self.results.is_in_other_ensemble(name, replica.config())).cloned().collect()
     }
 
     /// The other listed servers that have not joined, as far as this server knows.
-    pub fn not_joined(&self, replica: &Replica) -> Vec<String> {
+    pub fn not_joined(&self, replica: &TreeReplica) -> Vec<String> {
         let listed = replica.options.servers.iter();
         listed.filter(|name| self.results.has_not_joined(name, replica.config())).cloned().collect()
     }
 
     /// Collects the probes' results, and starts the next round of probes if it is due.
-    pub fn tick(&mut self, replica: &Replica, health: &HealthReports) {
+    pub fn tick(&mut self, replica: &TreeReplica, health: &HealthReports) {
         while let Some(outcome) = self.probes.try_join_next() {
             let Ok((name, found)) = outcome else { continue };
             self.record(name, found, replica.config());
@@ -153,7 +153,7 @@ impl ListedServers {
         }
     }
 
-    fn record(&mut self, name: String, found: Found, config: &Config) {
+    fn record(&mut self, name: String, found: ListedServerStatus, config: &EnsembleConfig) {
         let was_known = self.results.is_in_other_ensemble(&name, config);
         self.results.record(name.clone(), found);
 
@@ -166,7 +166,7 @@ impl ListedServers {
         }
     }
 
-    fn begin_probes(&mut self, replica: &Replica, health: &HealthReports) {
+    fn begin_probes(&mut self, replica: &TreeReplica, health: &HealthReports) {
         let health = health.current(replica);
         let is_silent = |server: ServerId| {
             let member = health.as_ref().and_then(|health| health.member(server.raw()));
@@ -177,7 +177,7 @@ impl ListedServers {
             if let Some(server) = self.results.member(name, replica.config())
                 && !is_silent(server)
             {
-                self.results.record(name.clone(), Found::Own(server));
+                self.results.record(name.clone(), ListedServerStatus::Own(server));
                 continue;
             }
             if self.results.has_left(name, replica.config())
@@ -199,21 +199,21 @@ impl ListedServers {
 
 /// Finds out who responds at `name`. A server with another secret fails the TLS handshake, but announces its
 /// secret's id to anybody, and describes itself without TLS if its cluster is open.
-async fn probe(trust: &Trust, name: &str, own: EnsembleId) -> Found {
+async fn probe(trust: &Trust, name: &str, own: EnsembleId) -> ListedServerStatus {
     if let Some(info) = request_info(trust, name).await {
-        return Found::of_info(&info, own);
+        return ListedServerStatus::of_info(&info, own);
     }
 
-    let Ok(announcement) = announcement_of(name, false).await else { return Found::Nobody };
+    let Ok(announcement) = announcement_of(name, false).await else { return ListedServerStatus::Nobody };
     if !announcement.is_required
         && !announcement.is_supplied
         && let Some(info) = request_info(&Trust::default(), name).await
     {
-        return Found::of_info(&info, own);
+        return ListedServerStatus::of_info(&info, own);
     }
 
     let own_secret_ids = trust.policy().map(|policy| policy.secret.ids()).unwrap_or_default();
-    Found::of_announcement(&announcement, &own_secret_ids)
+    ListedServerStatus::of_announcement(&announcement, &own_secret_ids)
 }
 
 async fn request_info(trust: &Trust, name: &str) -> Option<Box<ServerInfo>> {
@@ -226,18 +226,18 @@ async fn request_info(trust: &Trust, name: &str) -> Option<Box<ServerInfo>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::membership::{Member, Role, Standing};
+    use crate::paxos::membership::{EnsembleMember, EnsembleRole, VoteProvenance};
 
-    fn lone(name: &str) -> Config {
-        Config::founding(vec![Member {
+    fn lone(name: &str) -> EnsembleConfig {
+        EnsembleConfig::founding(vec![EnsembleMember {
             id: ServerId::FIRST,
-            role: Role::Voter,
+            role: EnsembleRole::Voter,
             peer: name.to_owned(),
             bulk_port: 0,
             client: String::new(),
             zone: String::new(),
             token: 0,
-            standing: Standing::Ordinary,
+            standing: VoteProvenance::Ordinary,
         }])
     }
 
@@ -245,43 +245,48 @@ mod tests {
     fn neither_an_empty_server_nor_one_from_before_a_recovery_is_in_another_ensemble() {
         let before_recovery = EnsembleId::new((7 << 64) | 1);
         let own = EnsembleId::new((7 << 64) | (1 << 32) | 1);
-        let found = |ensemble| Found::of_info(&ServerInfo { ensemble, ..ServerInfo::default() }, own);
+        let found =
+            |ensemble| ListedServerStatus::of_info(&ServerInfo { ensemble, ..ServerInfo::default() }, own);
 
-        assert_eq!(found(own), Found::Own(ServerId::NONE));
-        assert_eq!(found(EnsembleId::NONE), Found::Nobody);
-        assert_eq!(found(before_recovery), Found::Nobody);
-        assert_eq!(found(EnsembleId::new((8 << 64) | 1)), Found::OtherEnsemble);
+        assert_eq!(found(own), ListedServerStatus::Own(ServerId::NONE));
+        assert_eq!(found(EnsembleId::NONE), ListedServerStatus::Nobody);
+        assert_eq!(found(before_recovery), ListedServerStatus::Nobody);
+        assert_eq!(found(EnsembleId::new((8 << 64) | 1)), ListedServerStatus::OtherEnsemble);
     }
 
     #[test]
     fn a_server_that_joins_with_a_wrong_secret_is_in_no_ensemble() {
         let found = |is_member, id: &str| {
-            let announced =
-                Announcement { is_member, secret_ids: vec![id.to_owned()], ..Announcement::default() };
-            Found::of_announcement(&announced, &["own".to_owned()])
+            let announced = SecurityAnnouncement {
+                is_member,
+                secret_ids: vec![id.to_owned()],
+                ..SecurityAnnouncement::default()
+            };
+            ListedServerStatus::of_announcement(&announced, &["own".to_owned()])
         };
 
-        assert_eq!(found(true, "other"), Found::OtherSecret);
-        assert_eq!(found(false, "other"), Found::Nobody);
-        assert_eq!(found(true, "own"), Found::Nobody);
+        assert_eq!(found(true, "other"), ListedServerStatus::OtherSecret);
+        assert_eq!(found(false, "other"), ListedServerStatus::Nobody);
+        assert_eq!(found(true, "own"), ListedServerStatus::Nobody);
     }
 
     #[test]
     fn only_a_name_that_was_never_a_members_has_not_joined() {
         let config = lone("member:2888");
-        let mut results = Results { founders: ["retired:2888".to_owned()].into(), ..Results::default() };
-        results.record("alias:2888".to_owned(), Found::Own(ServerId::FIRST));
+        let mut results =
+            ProbeResults { founders: ["retired:2888".to_owned()].into(), ..ProbeResults::default() };
+        results.record("alias:2888".to_owned(), ListedServerStatus::Own(ServerId::FIRST));
         assert!(!results.has_not_joined("absent:2888", &config), "it is not probed yet");
 
         let names = ["member:2888", "alias:2888", "retired:2888", "absent:2888"];
         for name in names {
-            results.record(name.to_owned(), Found::Nobody);
+            results.record(name.to_owned(), ListedServerStatus::Nobody);
         }
         assert_eq!(names.map(|name| results.has_not_joined(name, &config)), [false, false, false, true]);
         assert_eq!(names.map(|name| results.has_left(name, &config)), [false, false, true, false]);
 
         for name in names {
-            results.record(name.to_owned(), Found::OtherSecret);
+            results.record(name.to_owned(), ListedServerStatus::OtherSecret);
         }
         assert_eq!(names.map(|name| results.is_in_other_ensemble(name, &config)), [false, false, true, true]);
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_protocol::ids::SessionId;
 
-use crate::tree::{Command, Tree};
+use crate::tree::{Tree, TreeCommand};
 
 /// The most nodes that one sweep removes.
 const SWEEP_NODES: usize = 10_000;
@@ -35,9 +35,9 @@ impl LockDelays {
     }
 
     /// Starts the delay of a session that `command` is about to expire.
-    pub fn before_apply(&mut self, tree: &Tree, command: &Command, now: impl FnOnce() -> Duration) {
+    pub fn before_apply(&mut self, tree: &Tree, command: &TreeCommand, now: impl FnOnce() -> Duration) {
         // The tree ignores an expiry that an earlier leader proposed.
-        if let Command::Expire { session, epoch } = *command
+        if let TreeCommand::Expire { session, epoch } = *command
             && epoch == tree.epoch()
             && let Some((delay, paths)) = tree.lock_delay(session)
         {
@@ -59,7 +59,7 @@ impl LockDelays {
 
         due.truncate(SWEEP_NODES);
         self.earliest_ms = due.iter().map(|(until_ms, _)| *until_ms).max();
-        due.into_iter().map(|(_, path)| Command::Remove { path: path.to_string() }.encode()).collect()
+        due.into_iter().map(|(_, path)| TreeCommand::Remove { path: path.to_string() }.encode()).collect()
     }
 
     /// The earliest timestamp with which the tree accepts all `Remove` entries of the last sweep.
@@ -73,45 +73,54 @@ mod tests {
     use loggos_protocol::zookeeper::Acl;
 
     use super::*;
-    use crate::tree::{CreateKind, Entry, Fence, Stamp, Write};
+    use crate::tree::{ConnectionFence, CreateKind, SessionStamp, TreeEntry, TreeWrite};
 
     const DAY_MS: i64 = 86_400_000;
 
     fn holder(tree: &mut Tree) -> SessionId {
-        let mut apply = |command| tree.apply(&Entry { time_ms: DAY_MS, command });
-        let fence = Fence(1);
-        let created = apply(Command::CreateSession { timeout_ms: 4000, password: [1; 16], fence });
+        let mut apply = |command| tree.apply(&TreeEntry { time_ms: DAY_MS, command });
+        let fence = ConnectionFence(1);
+        let created = apply(TreeCommand::CreateSession { timeout_ms: 4000, password: [1; 16], fence });
         let session = created.session().expect("a session");
         let writes = [
-            Write::SetData { path: "/zookeeper/loggos/linger".into(), data: Some("500".into()), version: -1 },
-            Write::Create { path: "/lock".into(), data: None, acl: Acl::open(), kind: CreateKind::Ephemeral },
+            TreeWrite::SetData {
+                path: "/zookeeper/loggos/linger".into(),
+                data: Some("500".into()),
+                version: -1,
+            },
+            TreeWrite::Create {
+                path: "/lock".into(),
+                data: None,
+                acl: Acl::open(),
+                kind: CreateKind::Ephemeral,
+            },
         ];
         for (number, write) in (1..).zip(writes) {
-            let stamp = Stamp { fence, number };
-            apply(Command::Write { session, stamp, ids: Vec::new(), write }).outcome.expect("written");
+            let stamp = SessionStamp { fence, number };
+            apply(TreeCommand::Write { session, stamp, ids: Vec::new(), write }).outcome.expect("written");
         }
         session
     }
 
     #[test]
     fn a_delay_keeps_its_length_whatever_the_trees_time_does() {
-        let steps = [(0, Command::Noop), (0, Command::Rewind), (2 * DAY_MS, Command::Noop)];
+        let steps = [(0, TreeCommand::Noop), (0, TreeCommand::Rewind), (2 * DAY_MS, TreeCommand::Noop)];
         for ((time_ms, command), restarts) in
             steps.into_iter().flat_map(|step| [(step.clone(), false), (step, true)])
         {
             let mut tree = Tree::default();
             let mut delays = LockDelays::default();
-            let expire = Command::Expire { session: holder(&mut tree), epoch: 0 };
+            let expire = TreeCommand::Expire { session: holder(&mut tree), epoch: 0 };
             delays.before_apply(&tree, &expire, Duration::default);
-            tree.apply(&Entry { time_ms: DAY_MS, command: expire });
+            tree.apply(&TreeEntry { time_ms: DAY_MS, command: expire });
             if restarts {
                 delays = LockDelays::restore(&tree, Duration::ZERO);
             }
-            tree.apply(&Entry { time_ms, command });
+            tree.apply(&TreeEntry { time_ms, command });
             assert!(delays.sweep(&tree, Duration::from_millis(499)).is_empty());
             let command =
-                Command::decode(&delays.sweep(&tree, Duration::from_millis(500))[0]).expect("valid");
-            tree.apply(&Entry { time_ms: delays.earliest_ms().expect("a time"), command });
+                TreeCommand::decode(&delays.sweep(&tree, Duration::from_millis(500))[0]).expect("valid");
+            tree.apply(&TreeEntry { time_ms: delays.earliest_ms().expect("a time"), command });
             assert_eq!(tree.stat("/lock"), None);
             delays.sweep(&tree, Duration::from_millis(501));
             assert!(delays.ends.is_empty() && delays.earliest_ms().is_none());

@@ -1,6 +1,6 @@
 //! The main loop of a coordination server. The driver feeds events to the Paxos engine, and routes the
-//! engine's actions to four components, the *owners*. Each owner has private state, reads the [`Replica`],
-//! and doesn't refer to the other owners. One iteration of the loop is a *turn*.
+//! engine's actions to four components, the *owners*. Each owner has private state, reads the
+//! [`TreeReplica`], and doesn't refer to the other owners. One iteration of the loop is a *turn*.
 //!
 //! | file | job |
 //! |---|---|
@@ -57,36 +57,36 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::MissedTickBehavior;
 
 use crate::client_log::ClientLog;
-use crate::error::{DriverError, LedgerError, Unusable, UnusableCause};
+use crate::error::{DriverError, LedgerError, UnusableCause, UnusableMember};
 use crate::ledger::{CALLED, IdentityFile, Ledger, SUPERSEDED};
 use crate::metrics;
-use crate::paxos::event::{Actions, Event, Ticket};
-use crate::peer::calls::Calls;
+use crate::paxos::event::{LedgerWriteId, PaxosActions, PaxosEvent};
+use crate::peer::calls::PeerContacts;
 use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::listener::PendingRequest;
-use crate::peer::notice::Introduction;
-use crate::peer::{Links, PeerEvent};
+use crate::peer::notice::PeerIntroduction;
+use crate::peer::{PeerEvent, PeerLinks};
 use crate::session_expiry::TICK;
 use crate::watches::ConnectionId;
-use crate::wire::four_letter::{Report, Sizes, TRACE_MASK, Word};
-use crate::wire::outbox::Outbox;
-use crate::wire::request::{Arrival, Transport};
-use clients::{Clients, Output};
-use clock_survey::ClockSurvey;
-use fingerprints::Fingerprints;
+use crate::wire::four_letter::{BufferStats, FourLetterReport, FourLetterWord, TRACE_MASK};
+use crate::wire::outbox::ClientOutbox;
+use crate::wire::request::{ClientTransport, IncomingZkRequest};
+use clients::{ClientWork, ZkClientConnections};
+use clock_survey::EnsembleClock;
+use fingerprints::HistoryFingerprints;
 use health::HealthReports;
 use listed_servers::ListedServers;
 use lock_delays::LockDelays;
 pub(crate) use membership::config_text;
-use membership::{Membership, PeerReply};
+use membership::{MembershipManager, PeerReply};
 use network_reports::NetworkReports;
 pub(crate) use policy_feed::PolicyFeed;
 use replica::clocks;
-pub(crate) use replica::{Replica, Restored};
-use roster::Roster;
-use sessions::Sessions;
+pub(crate) use replica::{RestoredState, TreeReplica};
+use roster::PeerIntroductions;
+use sessions::ZkSessionTracker;
 pub use status::{EnsembleStatus, MemberStatus};
-use storage::{Completion, Storage};
+use storage::{DriverStorage, StorageCompletion};
 
 /// Capacity of the channel from client connections.
 pub(crate) const INPUTS_MAX: usize = 4096;
@@ -113,23 +113,23 @@ const STOP_DEADLINE: Duration = Duration::from_secs(2);
 
 /// A message from a client connection or an operator.
 #[derive(Debug)]
-pub(crate) enum Input {
+pub(crate) enum DriverInput {
     /// A client's first frame.
     Connect {
         connection: ConnectionId,
-        transport: Box<Transport>,
+        transport: Box<ClientTransport>,
         connect: ConnectRequest,
-        outbox: Arc<Outbox>,
+        outbox: Arc<ClientOutbox>,
     },
     /// A later frame.
-    Request { connection: ConnectionId, arrival: Arrival },
+    Request { connection: ConnectionId, arrival: IncomingZkRequest },
     /// A client's request waits for the memory budget, and blocks the pings behind it, so the session must be
     /// touched.
     Queued { connection: ConnectionId },
     /// The socket is closed.
     Closed { connection: ConnectionId },
     /// A four-letter word.
-    Word { word: Word, response: oneshot::Sender<Report> },
+    Word { word: FourLetterWord, response: oneshot::Sender<FourLetterReport> },
     /// An operator's status request.
     Status(oneshot::Sender<EnsembleStatus>),
     /// A request from an operator or a peer, such as a membership change or a leadership transfer.
@@ -137,13 +137,13 @@ pub(crate) enum Input {
 }
 
 /// The parts that a driver is built from.
-pub(crate) struct Start {
-    pub replica: Replica,
+pub(crate) struct DriverParts {
+    pub replica: TreeReplica,
     pub info: ServerInfo,
     pub ledger: Arc<Ledger>,
-    pub links: Links,
-    pub introduction: Introduction,
-    pub calls: Arc<Calls>,
+    pub links: PeerLinks,
+    pub introduction: PeerIntroduction,
+    pub calls: Arc<PeerContacts>,
     /// Until when a lone server counts as newly founded, and so stops if a server of another ensemble
     /// contacts it.
     pub new_until: Instant,
@@ -155,44 +155,45 @@ pub(crate) struct Start {
 }
 
 /// The channels that feed a driver.
-pub(crate) struct Inbox {
+pub(crate) struct DriverInbox {
     /// New connections, pings, operators, and everything from brokers.
-    pub urgent: mpsc::Receiver<Input>,
-    pub inputs: mpsc::Receiver<Input>,
+    pub urgent: mpsc::Receiver<DriverInput>,
+    pub inputs: mpsc::Receiver<DriverInput>,
     pub peers: mpsc::Receiver<PeerEvent>,
     pub requests: mpsc::Receiver<PendingRequest>,
     pub stop: oneshot::Receiver<()>,
 }
 
 struct Driver {
-    replica: Replica,
-    clients: Clients,
-    sessions: Sessions,
-    clock_survey: ClockSurvey,
+    replica: TreeReplica,
+    clients: ZkClientConnections,
+    sessions: ZkSessionTracker,
+    clock_survey: EnsembleClock,
     listed_servers: ListedServers,
     health: HealthReports,
     network: NetworkReports,
     lock_delays: LockDelays,
-    membership: Membership,
-    storage: Storage,
-    links: Links,
-    roster: Roster,
-    fingerprints: Fingerprints,
-    calls: Arc<Calls>,
+    membership: MembershipManager,
+    storage: DriverStorage,
+    links: PeerLinks,
+    roster: PeerIntroductions,
+    fingerprints: HistoryFingerprints,
+    calls: Arc<PeerContacts>,
     new_until: Instant,
     policy_feed: PolicyFeed,
     stall_probed: Instant,
     gauges_set: Instant,
     /// Sizes of the entries that this server proposed as leader.
-    proposal_sizes: Sizes,
+    proposal_sizes: BufferStats,
     /// ZooKeeper's trace mask: stored and reported, without effect.
     trace_mask: i64,
     failure: Option<DriverError>,
 }
 
 /// Runs until `inbox.stop` fires or the server fails.
-pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverError> {
-    let (mut driver, Results { mut completions, mut replies, mut persisted }) = Driver::start(start);
+pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<(), DriverError> {
+    let (mut driver, BackgroundResults { mut completions, mut replies, mut persisted }) =
+        Driver::start(start);
     let mut ticks = tokio::time::interval(TICK);
     let mut stall_probes = tokio::time::interval(STALL_PROBE);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -213,7 +214,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             biased;
             _ = &mut inbox.stop, if stopping.is_none() => {
                 stopping = Some(Instant::now());
-                driver.feed(Event::Transfer(None));
+                driver.feed(PaxosEvent::Transfer(None));
             }
             // The engine must learn of a process pause before its timers fire. Otherwise it would suspect
             // peers only because it couldn't receive their messages.
@@ -221,7 +222,7 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
             _ = persisted.changed() => {
                 let newest = persisted.borrow_and_update().clone();
                 match newest {
-                    Ok(ticket) => driver.feed(Event::Persisted(ticket)),
+                    Ok(ticket) => driver.feed(PaxosEvent::Persisted(ticket)),
                     Err(error) => driver.fail(error.into()),
                 }
             }
@@ -236,12 +237,12 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
                 }
                 // A steady stream of votes must not keep the leader from its heartbeats.
                 if driver.replica.view.leading && driver.replica.engine.next_deadline() <= clocks().at {
-                    driver.feed(Event::Tick);
+                    driver.feed(PaxosEvent::Tick);
                 }
             }
-            () = &mut deadline => driver.feed(Event::Tick),
+            () = &mut deadline => driver.feed(PaxosEvent::Tick),
             _ = ticks.tick() => driver.tick(),
-            Some(request) = inbox.requests.recv() => driver.on_input(Input::Admin(request)),
+            Some(request) = inbox.requests.recv() => driver.on_input(DriverInput::Admin(request)),
             count = inbox.urgent.recv_many(&mut urgent, TURN_INPUTS) => match count {
                 0 => break,
                 _ if stopping.is_some() => urgent.clear(),
@@ -278,63 +279,63 @@ pub(crate) async fn run(start: Start, mut inbox: Inbox) -> Result<(), DriverErro
 }
 
 /// The results of the work that the driver hands to other tasks.
-struct Results {
-    completions: mpsc::Receiver<Completion>,
+struct BackgroundResults {
+    completions: mpsc::Receiver<StorageCompletion>,
     replies: mpsc::Receiver<PeerReply>,
-    persisted: watch::Receiver<Result<Ticket, LedgerError>>,
+    persisted: watch::Receiver<Result<LedgerWriteId, LedgerError>>,
 }
 
 impl Driver {
-    fn start(start: Start) -> (Self, Results) {
+    fn start(start: DriverParts) -> (Self, BackgroundResults) {
         let (complete, completions) = mpsc::channel(RESULTS_MAX);
         let (reply, replies) = mpsc::channel(RESULTS_MAX);
-        let (durable, persisted) = watch::channel(Ok(Ticket(0)));
+        let (durable, persisted) = watch::channel(Ok(LedgerWriteId(0)));
         let mut driver = Self {
-            clock_survey: ClockSurvey::default(),
+            clock_survey: EnsembleClock::default(),
             listed_servers: ListedServers::new(&start.info.founding),
             health: HealthReports::default(),
             network: NetworkReports::default(),
             lock_delays: LockDelays::restore(&start.replica.tree, start.replica.uptime()),
-            fingerprints: Fingerprints::new(start.replica.applied, &start.replica.tree),
-            roster: Roster::default(),
+            fingerprints: HistoryFingerprints::new(start.replica.applied, &start.replica.tree),
+            roster: PeerIntroductions::default(),
             calls: start.calls,
             new_until: start.new_until,
             replica: start.replica,
-            clients: Clients::new(start.client_log),
-            sessions: Sessions::default(),
-            membership: Membership::new(start.info, reply),
-            storage: Storage::new(start.ledger, start.stateless, durable, complete),
+            clients: ZkClientConnections::new(start.client_log),
+            sessions: ZkSessionTracker::default(),
+            membership: MembershipManager::new(start.info, reply),
+            storage: DriverStorage::new(start.ledger, start.stateless, durable, complete),
             links: start.links,
             policy_feed: start.policy_feed,
             stall_probed: Instant::now(),
             gauges_set: Instant::now(),
-            proposal_sizes: Sizes::default(),
+            proposal_sizes: BufferStats::default(),
             trace_mask: TRACE_MASK,
             failure: None,
         };
 
         driver.roster.introduce(driver.replica.identity.server, start.introduction);
         driver.check_removal();
-        driver.feed(Event::Start);
+        driver.feed(PaxosEvent::Start);
         driver.end_turn();
-        (driver, Results { completions, replies, persisted })
+        (driver, BackgroundResults { completions, replies, persisted })
     }
 
     /// Feeds an event to the engine, and performs all resulting actions.
-    fn feed(&mut self, event: impl Into<Option<Event>>) {
+    fn feed(&mut self, event: impl Into<Option<PaxosEvent>>) {
         self.step(event.into());
         self.route_client_outputs();
     }
 
     /// Runs one step of the engine. Steps never nest: all actions of a step are performed before the next
     /// step begins.
-    fn step(&mut self, event: Option<Event>) {
+    fn step(&mut self, event: Option<PaxosEvent>) {
         let Some(event) = event else { return };
         if self.membership.is_retired() {
             return;
         }
 
-        let mut actions = Actions::new();
+        let mut actions = PaxosActions::new();
         let mut now = clocks();
         let time_ms = self.clock_survey.timestamp_ms(now);
         // Lock-delays end by the monotonic clock, but the tree checks a `Remove` against the entry's
@@ -350,10 +351,10 @@ impl Driver {
     fn route_client_outputs(&mut self) {
         while let Some(output) = self.clients.next_output() {
             match output {
-                Output::Touch(session) => self.sessions.touch(&self.replica, session),
-                Output::Ping { connection, session, at } => self.sessions.ping(connection, session, at),
-                Output::Barrier(id) => self.step(Some(Event::Read(id))),
-                Output::Reconfig { connection, leader, request } => {
+                ClientWork::Touch(session) => self.sessions.touch(&self.replica, session),
+                ClientWork::Ping { connection, session, at } => self.sessions.ping(connection, session, at),
+                ClientWork::Barrier(id) => self.step(Some(PaxosEvent::Read(id))),
+                ClientWork::Reconfig { connection, leader, request } => {
                     let event = self.membership.submit(&self.replica, connection, leader, *request);
                     self.step(event);
                 }
@@ -362,7 +363,7 @@ impl Driver {
     }
 
     /// Serves clients other than brokers for the rest of this turn's time. Returns whether the time ran out.
-    fn serve_backlog(&mut self, backlog: &mut VecDeque<Input>) -> bool {
+    fn serve_backlog(&mut self, backlog: &mut VecDeque<DriverInput>) -> bool {
         while self.clients.has_deferred() || (self.clients.has_capacity() && !backlog.is_empty()) {
             if !self.clients.has_time() {
                 return true;
@@ -379,23 +380,23 @@ impl Driver {
         false
     }
 
-    fn on_input(&mut self, input: Input) {
+    fn on_input(&mut self, input: DriverInput) {
         match input {
-            Input::Connect { connection, transport, connect, outbox } => {
+            DriverInput::Connect { connection, transport, connect, outbox } => {
                 self.clients.on_connect(&self.replica, connection, &transport, connect, outbox);
             }
-            Input::Request { connection, arrival } => {
+            DriverInput::Request { connection, arrival } => {
                 self.clients.on_request(&self.replica, connection, arrival)
             }
-            Input::Queued { connection } => self.clients.on_queued(&self.replica, connection),
-            Input::Closed { connection } => self.clients.on_closed(connection),
+            DriverInput::Queued { connection } => self.clients.on_queued(&self.replica, connection),
+            DriverInput::Closed { connection } => self.clients.on_closed(connection),
             // The caller may have stopped waiting.
-            Input::Word { word, response } => drop(response.send(self.report(word))),
-            Input::Status(response) => drop(response.send(self.status())),
-            Input::Admin(PendingRequest { request: PeerRequest::Unauthenticated, response }) => {
+            DriverInput::Word { word, response } => drop(response.send(self.report(word))),
+            DriverInput::Status(response) => drop(response.send(self.status())),
+            DriverInput::Admin(PendingRequest { request: PeerRequest::Unauthenticated, response }) => {
                 drop(response.send(PeerResponse::json(&self.clients.unauthenticated(&self.replica))));
             }
-            Input::Admin(pending) => {
+            DriverInput::Admin(pending) => {
                 let event = self.membership.on_request(&self.replica, pending);
                 self.step(event);
             }
@@ -416,7 +417,7 @@ impl Driver {
         self.stall_probed = Instant::now();
         if late >= STALL_PROBE {
             metrics::STALL_SECONDS.handle().record(late.as_secs_f64());
-            self.feed(Event::Stalled(late));
+            self.feed(PaxosEvent::Stalled(late));
         }
     }
 
@@ -501,7 +502,7 @@ impl Driver {
             }
         }
         if !entries.is_empty() {
-            self.feed(Event::Propose(entries));
+            self.feed(PaxosEvent::Propose(entries));
         }
     }
 
@@ -528,7 +529,7 @@ impl Driver {
         self.clients.close_all();
 
         let mark = match &self.failure {
-            Some(DriverError::Unusable(Unusable { cause: UnusableCause::Superseded, .. })) => {
+            Some(DriverError::Unusable(UnusableMember { cause: UnusableCause::Superseded, .. })) => {
                 Some(SUPERSEDED)
             }
             Some(DriverError::Ledger(LedgerError::Called { .. })) => Some(CALLED),

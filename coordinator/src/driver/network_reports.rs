@@ -12,8 +12,8 @@ use loggos_protocol::network::{NetworkProblem, NetworkProblemKind};
 use crate::health::EnsembleHealth;
 use crate::metrics;
 use crate::paxos::ballot::ServerId;
-use crate::peer::Links;
-use crate::peer::notice::Notice;
+use crate::peer::PeerLinks;
+use crate::peer::notice::PeerNotice;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// A server counts as up if it was heard within this time. Older network reports are dropped.
@@ -25,7 +25,7 @@ const LASTING: Duration = Duration::from_secs(5);
 const PROBLEMS_MAX: usize = 8;
 
 /// A network problem that exists now, and may not have lasted long enough to be reported.
-struct Observed {
+struct ObservedProblem {
     since: Instant,
     is_reported: bool,
 }
@@ -34,7 +34,7 @@ struct Observed {
 pub(super) struct NetworkReports {
     sent_at: Option<Instant>,
     /// This server's problems, by kind and address.
-    observed: BTreeMap<(NetworkProblemKind, String), Observed>,
+    observed: BTreeMap<(NetworkProblemKind, String), ObservedProblem>,
     /// The problems in `observed` that have lasted long enough to be reported.
     own: Vec<NetworkProblem>,
     /// The other servers' reports, each with the time of its arrival.
@@ -47,7 +47,7 @@ impl NetworkReports {
     }
 
     /// Examines the links, and sends this server's report. `health` is the leader's view, if that is known.
-    pub fn report(&mut self, links: &Links, health: Option<&EnsembleHealth>) {
+    pub fn report(&mut self, links: &PeerLinks, health: Option<&EnsembleHealth>) {
         let now = Instant::now();
         self.sent_at = Some(now);
         self.received.retain(|_, (at, _)| now.duration_since(*at) < HEARD_WITHIN);
@@ -65,7 +65,7 @@ impl NetworkReports {
         let count = |kind| self.own.iter().filter(|problem| problem.kind == kind).count() as f64;
         metrics::CLOSED_PORTS.set(count(NetworkProblemKind::ClosedPort));
         metrics::SLOW_LOOKUPS.set(count(NetworkProblemKind::SlowLookups));
-        links.broadcast_on_both_channels(&Notice::Network { problems: self.own.clone() });
+        links.broadcast_on_both_channels(&PeerNotice::Network { problems: self.own.clone() });
     }
 
     /// Records the current problems, and logs each problem once, when it has lasted for `LASTING`.
@@ -80,7 +80,8 @@ impl NetworkReports {
                 continue;
             }
 
-            let mut observed = before.remove(&key).unwrap_or(Observed { since: now, is_reported: false });
+            let mut observed =
+                before.remove(&key).unwrap_or(ObservedProblem { since: now, is_reported: false });
             if now.duration_since(observed.since) >= LASTING && self.own.len() < PROBLEMS_MAX {
                 if !observed.is_reported {
                     tracing::warn!(

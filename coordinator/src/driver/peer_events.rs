@@ -10,17 +10,17 @@
 
 use std::time::Instant;
 
-use super::membership::{PeerReply, Removal};
+use super::membership::{PeerReply, RemovalAction};
 use super::replica::clocks;
 use super::{Driver, health};
-use crate::error::{LedgerError, Unusable, UnusableCause};
+use crate::error::{LedgerError, UnusableCause, UnusableMember};
 use crate::ledger::CALLED;
 use crate::paxos::ballot::{Ballot, ServerId};
-use crate::paxos::event::Event;
-use crate::paxos::message::{Envelope, Message};
+use crate::paxos::event::PaxosEvent;
+use crate::paxos::message::{Envelope, PaxosMessage};
 use crate::peer::PeerEvent;
 use crate::peer::handshake::ServerInfo;
-use crate::peer::notice::{Conflict, Notice, PeerAddress};
+use crate::peer::notice::{PeerAddress, PeerConflict, PeerNotice};
 
 impl Driver {
     pub(super) fn on_peer_event(&mut self, event: PeerEvent) {
@@ -28,8 +28,8 @@ impl Driver {
             PeerEvent::Frame(envelope) => self.on_frame(envelope),
             PeerEvent::Connected { peer, connection } => self.links.on_connected(peer, connection),
             PeerEvent::Notice { from, notice } => self.on_notice(from, notice),
-            PeerEvent::Unreachable(peer) => self.feed(Event::Unreachable(peer)),
-            PeerEvent::Receiving(peer) => self.feed(Event::Receiving(peer)),
+            PeerEvent::Unreachable(peer) => self.feed(PaxosEvent::Unreachable(peer)),
+            PeerEvent::Receiving(peer) => self.feed(PaxosEvent::Receiving(peer)),
             PeerEvent::Superseded => self.fail_as_unusable(UnusableCause::Superseded),
         }
     }
@@ -39,23 +39,23 @@ impl Driver {
             return;
         }
 
-        if let Message::HeartbeatAck(ack) = &envelope.message {
+        if let PaxosMessage::HeartbeatAck(ack) = &envelope.message {
             self.roster.on_stored(envelope.from, envelope.from_incarnation.raw(), ack.known_upto);
         }
-        self.feed(Event::Received(envelope));
+        self.feed(PaxosEvent::Received(envelope));
     }
 
-    fn on_notice(&mut self, from: ServerId, notice: Notice) {
+    fn on_notice(&mut self, from: ServerId, notice: PeerNotice) {
         if self.membership.is_retired() || from == self.replica.identity.server {
             return;
         }
 
         match notice {
-            Notice::Introduction(introduction) => {
+            PeerNotice::Introduction(introduction) => {
                 let was_admitted = self.roster.conflict_with(from).is_none();
                 let address = introduction.address.clone();
                 self.roster.introduce(from, introduction);
-                if self.roster.conflict_with(from) != Some(Conflict::OldCopy) {
+                if self.roster.conflict_with(from) != Some(PeerConflict::OldCopy) {
                     self.links.on_address(from, address);
                 }
 
@@ -67,17 +67,17 @@ impl Driver {
                     );
                 }
             }
-            Notice::Refusal { boot, conflict } => self.on_refusal(from, boot, conflict),
-            Notice::Health { ballot, health } => {
+            PeerNotice::Refusal { boot, conflict } => self.on_refusal(from, boot, conflict),
+            PeerNotice::Health { ballot, health } => {
                 let ballot = Ballot::from_raw(ballot);
                 self.feed(health::silences(ballot, &health));
                 self.health.on_report(ballot, health);
             }
-            Notice::Network { problems } => self.network.on_report(from, problems),
+            PeerNotice::Network { problems } => self.network.on_report(from, problems),
         }
     }
 
-    fn on_refusal(&mut self, from: ServerId, boot: u64, conflict: Conflict) {
+    fn on_refusal(&mut self, from: ServerId, boot: u64, conflict: PeerConflict) {
         if boot != self.membership.boot() {
             // The refusal is for another process, a copy of this server. Tell the sender that the original
             // still runs.
@@ -86,17 +86,17 @@ impl Driver {
         }
         // Ignore a refusal from a server on an old copy: this server may be the last with acknowledged
         // writes.
-        if self.roster.conflict_with(from) == Some(Conflict::OldCopy) {
+        if self.roster.conflict_with(from) == Some(PeerConflict::OldCopy) {
             return;
         }
 
         let has_other_leader = self.replica.leaderless.is_none() && self.replica.view.leader != from;
         match conflict {
-            Conflict::OldCopy => self.fail_as_unusable(UnusableCause::OldCopy),
+            PeerConflict::OldCopy => self.fail_as_unusable(UnusableCause::OldCopy),
             // The sender may be a deposed leader whose clock stood still, and so may not speak for the
             // majority.
-            Conflict::Diverged if has_other_leader => {}
-            Conflict::Diverged => self.fail_as_unusable(UnusableCause::Diverged),
+            PeerConflict::Diverged if has_other_leader => {}
+            PeerConflict::Diverged => self.fail_as_unusable(UnusableCause::Diverged),
         }
     }
 
@@ -122,8 +122,8 @@ impl Driver {
 
         match self.membership.retire_if_removed(&self.replica, info) {
             None => self.links.on_found(info.server, PeerAddress { peer, bulk_port: info.bulk_port }),
-            Some(Removal::JoinsAnew) => self.fail_as_unusable(UnusableCause::Removed),
-            Some(Removal::AwaitsStop) => {
+            Some(RemovalAction::JoinsAnew) => self.fail_as_unusable(UnusableCause::Removed),
+            Some(RemovalAction::AwaitsStop) => {
                 self.clients.stop_serving();
                 self.links.close_all();
             }
@@ -148,11 +148,11 @@ impl Driver {
 
             let may_refuse = match conflict {
                 // Only the leader of a majority can say which of two histories is right.
-                Conflict::Diverged => replica.leads_majority(),
-                Conflict::OldCopy => replica.leaderless.is_none() && replica.view.leader != server,
+                PeerConflict::Diverged => replica.leads_majority(),
+                PeerConflict::OldCopy => replica.leaderless.is_none() && replica.view.leader != server,
             };
             if may_refuse && replica.config().member(server).is_some() {
-                self.links.notify(server, &Notice::Refusal { boot: process.boot, conflict });
+                self.links.notify(server, &PeerNotice::Refusal { boot: process.boot, conflict });
             }
         }
 
@@ -206,7 +206,8 @@ impl Driver {
 
     pub(super) fn fail_as_unusable(&mut self, cause: UnusableCause) {
         self.fail(
-            Unusable { server: self.replica.identity.server, cause, contacts: self.links.addresses() }.into(),
+            UnusableMember { server: self.replica.identity.server, cause, contacts: self.links.addresses() }
+                .into(),
         );
     }
 }

@@ -5,25 +5,25 @@ use std::sync::Arc;
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::registry::policy_path::POLICY;
 
-use super::replica::Replica;
-use crate::paxos::membership::Config;
+use super::replica::TreeReplica;
+use crate::paxos::membership::EnsembleConfig;
 use crate::peer::exchange::{SecretExchange, ServerList};
 
 /// Remembers the membership and the policy version that were last passed to the secret exchange.
 pub(crate) struct PolicyFeed {
     exchange: Arc<SecretExchange>,
-    config: Arc<Config>,
+    config: Arc<EnsembleConfig>,
     modified: Option<Zxid>,
 }
 
 impl PolicyFeed {
-    pub fn new(exchange: Arc<SecretExchange>, replica: &Replica) -> Self {
+    pub fn new(exchange: Arc<SecretExchange>, replica: &TreeReplica) -> Self {
         let mut feed = Self { exchange, config: Arc::default(), modified: None };
         feed.tick(replica);
         feed
     }
 
-    pub fn tick(&mut self, replica: &Replica) {
+    pub fn tick(&mut self, replica: &TreeReplica) {
         // Until the log is replayed, a founder that others have joined still seems to be the only member.
         let is_known = replica.config().members.len() > 1 || replica.view.leading;
         if is_known && !Arc::ptr_eq(&self.config, replica.config()) {

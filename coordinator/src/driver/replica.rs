@@ -8,10 +8,10 @@ use loggos_trust::Trust;
 
 use crate::config::CoordinatorOptions;
 use crate::paxos::ballot::Slot;
-use crate::paxos::engine::Engine;
-use crate::paxos::event::{Identity, LeaderView};
-use crate::paxos::membership::{Config, ConfigHistory, Member};
-use crate::paxos::moment::{Moment, Now};
+use crate::paxos::engine::PaxosEngine;
+use crate::paxos::event::{LeaderView, ServerIdentity};
+use crate::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember};
+use crate::paxos::moment::{ClockReadings, MonotonicTime};
 use crate::tree::{CONFIG, Tree};
 
 /// A server without a leader for this long assumes that it is partitioned from its ensemble.
@@ -20,11 +20,11 @@ const ISOLATED_AFTER: Duration = Duration::from_secs(3);
 pub(super) const RECONFIG_DEADLINE: Duration = Duration::from_secs(40);
 
 /// This server's Paxos engine, tree and membership: the state that all components of the driver read.
-pub(crate) struct Replica {
+pub(crate) struct TreeReplica {
     pub options: CoordinatorOptions,
     pub trust: Trust,
-    pub identity: Identity,
-    pub engine: Engine,
+    pub identity: ServerIdentity,
+    pub engine: PaxosEngine,
     pub tree: Tree,
     /// The last slot applied to `tree` and `configs`.
     pub applied: Slot,
@@ -36,20 +36,20 @@ pub(crate) struct Replica {
 }
 
 /// The tree and the membership history, as restored from a snapshot at startup.
-pub(crate) struct Restored {
+pub(crate) struct RestoredState {
     pub tree: Tree,
     pub applied: Slot,
     pub configs: ConfigHistory,
 }
 
-impl Replica {
+impl TreeReplica {
     /// A replica as restored from disk, without a leader.
     pub fn new(
         options: CoordinatorOptions,
         trust: Trust,
-        identity: Identity,
-        engine: Engine,
-        Restored { tree, applied, configs }: Restored,
+        identity: ServerIdentity,
+        engine: PaxosEngine,
+        RestoredState { tree, applied, configs }: RestoredState,
     ) -> Self {
         let view = LeaderView::default();
         let started = Instant::now();
@@ -71,7 +71,7 @@ impl Replica {
         self.started.elapsed()
     }
 
-    pub fn config(&self) -> &Arc<Config> {
+    pub fn config(&self) -> &Arc<EnsembleConfig> {
         self.configs.latest().1
     }
 
@@ -80,7 +80,7 @@ impl Replica {
         self.tree.stat(CONFIG).map_or_else(|| Zxid::new(0), |stat| stat.mzxid)
     }
 
-    pub fn leader(&self) -> Option<&Member> {
+    pub fn leader(&self) -> Option<&EnsembleMember> {
         self.config().member(self.view.leader)
     }
 
@@ -111,10 +111,12 @@ impl Replica {
 }
 
 /// Reads the wall clock, and the monotonic clock that counts suspension.
-pub(super) fn clocks() -> Now {
+pub(super) fn clocks() -> ClockReadings {
     let since_boot = loggos_platform::machine::time_since_boot();
-    Now {
-        at: Moment::from_micros(since_boot.as_secs() * 1_000_000 + u64::from(since_boot.subsec_micros())),
+    ClockReadings {
+        at: MonotonicTime::from_micros(
+            since_boot.as_secs() * 1_000_000 + u64::from(since_boot.subsec_micros()),
+        ),
         wall: Timestamp::from_system(SystemTime::now()),
     }
 }

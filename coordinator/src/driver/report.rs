@@ -7,25 +7,25 @@ use loggos_protocol::address;
 use loggos_protocol::network::NetworkProblem;
 use loggos_storage::disk::FsDisk;
 
-use super::{Driver, Replica, clocks, config_text};
+use super::{Driver, TreeReplica, clocks, config_text};
 use crate::mode::ServerMode;
 use crate::paxos::ballot::ServerId;
-use crate::paxos::membership::Role;
+use crate::paxos::membership::EnsembleRole;
 use crate::wire::BACKLOG;
-use crate::wire::four_letter::{Following, Report, Sizes, Word};
+use crate::wire::four_letter::{BufferStats, FollowerStats, FourLetterReport, FourLetterWord};
 use crate::{ledger, metrics};
 
 impl Driver {
-    pub(super) fn report(&mut self, word: Word) -> Report {
+    pub(super) fn report(&mut self, word: FourLetterWord) -> FourLetterReport {
         match word {
-            Word::Srst => self.proposal_sizes = Sizes::default(),
-            Word::Stmk(mask) => self.trace_mask = mask,
+            FourLetterWord::Srst => self.proposal_sizes = BufferStats::default(),
+            FourLetterWord::Stmk(mask) => self.trace_mask = mask,
             _ => {}
         }
 
         let replica = &self.replica;
         let tree = &self.replica.tree;
-        let mut report = Report {
+        let mut report = FourLetterReport {
             mode: self.mode(),
             uptime: replica.uptime(),
             sessions: tree.session_count(),
@@ -36,10 +36,10 @@ impl Driver {
         };
 
         match word {
-            Word::Srvr | Word::Stat if report.mode == ServerMode::Leader => {
+            FourLetterWord::Srvr | FourLetterWord::Stat if report.mode == ServerMode::Leader => {
                 report.following = self.following()
             }
-            Word::Mntr => {
+            FourLetterWord::Mntr => {
                 report.ephemerals = tree.ephemeral_count();
                 report.data_bytes = tree.data_bytes();
                 report.tree_bytes = tree.memory_bytes();
@@ -61,8 +61,10 @@ impl Driver {
                 report.voters = replica.config().voters().len();
                 report.following = self.following();
             }
-            Word::Dirs => report.file_bytes = ledger::file_bytes(&FsDisk, &replica.options.data_dir),
-            Word::Dump => {
+            FourLetterWord::Dirs => {
+                report.file_bytes = ledger::file_bytes(&FsDisk, &replica.options.data_dir)
+            }
+            FourLetterWord::Dump => {
                 let sessions = tree.sessions();
                 report.session_ids = sessions
                     .iter()
@@ -75,8 +77,8 @@ impl Driver {
                     .filter(|(_, paths)| !paths.is_empty())
                     .collect();
             }
-            Word::Hash => report.digest = tree.digest(),
-            Word::Conf => {
+            FourLetterWord::Hash => report.digest = tree.digest(),
+            FourLetterWord::Conf => {
                 report.settings = settings(replica);
                 let membership = config_text(replica.config(), replica.config_version());
                 report.membership = String::from_utf8_lossy(&membership).into_owned();
@@ -87,7 +89,7 @@ impl Driver {
     }
 
     pub(super) fn set_gauges(&self) {
-        let Replica { tree, view, applied, .. } = &self.replica;
+        let TreeReplica { tree, view, applied, .. } = &self.replica;
         metrics::CONNECTIONS.set(self.clients.count() as f64);
         metrics::SESSIONS.set(tree.session_count() as f64);
         metrics::NODES.set(tree.node_count() as f64);
@@ -107,7 +109,7 @@ impl Driver {
     }
 
     /// Figures about the followers, if this server leads.
-    fn following(&self) -> Option<Following> {
+    fn following(&self) -> Option<FollowerStats> {
         let replica = &self.replica;
         let now = clocks().at;
         if !replica.view.leading {
@@ -117,11 +119,11 @@ impl Driver {
         let since = replica.engine.leads_since()?;
         let others = |members: BTreeSet<ServerId>| {
             let roles = members.into_iter().filter(|id| *id != replica.identity.server);
-            roles.filter_map(|id| replica.config().role(id)).collect::<Vec<Role>>()
+            roles.filter_map(|id| replica.config().role(id)).collect::<Vec<EnsembleRole>>()
         };
         let synced = others(replica.engine.live_members(now));
         let voters = synced.iter().filter(|role| role.votes()).count();
-        Some(Following {
+        Some(FollowerStats {
             since: now.since(since),
             learners: others(replica.engine.members_within(now, u64::MAX)).len(),
             synced_followers: voters,
@@ -133,7 +135,7 @@ impl Driver {
 }
 
 /// The options under ZooKeeper's names, for `conf`.
-fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
+fn settings(replica: &TreeReplica) -> Vec<(&'static str, String)> {
     let options = &replica.options;
     let dir = std::path::absolute(&options.data_dir).unwrap_or_else(|_| options.data_dir.clone());
     let (snapshots, votes) = ledger::file_bytes(&FsDisk, &options.data_dir);
@@ -171,7 +173,7 @@ fn settings(replica: &Replica) -> Vec<(&'static str, String)> {
             ("electionAlg", "3".to_owned()),
             ("electionPort", own.bulk_port.to_string()),
             ("quorumPort", port.unwrap_or_default()),
-            ("peerType", u8::from(own.role == Role::Learner).to_string()),
+            ("peerType", u8::from(own.role == EnsembleRole::Learner).to_string()),
         ]);
     }
     settings

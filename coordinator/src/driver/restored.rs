@@ -5,19 +5,19 @@ use std::path::Path;
 use loggos_protocol::ids::Zxid;
 
 use super::membership::config_text;
-use super::replica::Restored;
+use super::replica::RestoredState;
 use crate::error::LedgerError;
 use crate::ledger::{self, Snapshot};
 use crate::paxos::ballot::Slot;
 use crate::paxos::codec::decode_history;
-use crate::paxos::membership::{ConfigHistory, Role};
+use crate::paxos::membership::{ConfigHistory, EnsembleRole};
 use crate::tree::Tree;
 
-impl Restored {
+impl RestoredState {
     /// The state in the newest snapshot of `dir`, or else the ensemble's initial state.
     pub fn from_snapshot(
         snapshot: Option<&Snapshot>,
-        identity: &ledger::Identity,
+        identity: &ledger::StoredServerIdentity,
         dir: &Path,
         alpha: u64,
     ) -> Result<Self, LedgerError> {
@@ -25,7 +25,7 @@ impl Restored {
             let mut tree = Tree::default();
             // Every server must replay the log from the same initial tree, so even a server that joined later
             // starts with the founders' membership in `/zookeeper/config`.
-            if identity.entry.role(identity.server).is_none_or(Role::holds_state) {
+            if identity.entry.role(identity.server).is_none_or(EnsembleRole::holds_state) {
                 tree.set_initial_config(config_text(&identity.founding, Zxid::new(0)));
             }
             let configs = ConfigHistory::founding(identity.entry.clone(), alpha);

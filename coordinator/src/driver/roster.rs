@@ -1,26 +1,26 @@
 //! Tracks the introduction that each server sends when it connects. From the introductions follows whether a
 //! server's messages may reach the engine, and whether its record in the membership is outdated. Pure.
 //!
-//! Two servers in [`Conflict`] drop each other's messages, which Paxos always allows. So only servers with
-//! the same history can form a majority, whose leader then refuses the other servers.
+//! Two servers in [`PeerConflict`] drop each other's messages, which Paxos always allows. So only servers
+//! with the same history can form a majority, whose leader then refuses the other servers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::fingerprints::Fingerprints;
+use super::fingerprints::HistoryFingerprints;
 use crate::paxos::ballot::{ServerId, Slot};
-use crate::paxos::membership::{Change, Config, Member};
-use crate::peer::notice::{Conflict, Introduction};
+use crate::paxos::membership::{EnsembleConfig, EnsembleMember, MembershipChange};
+use crate::peer::notice::{PeerConflict, PeerIntroduction};
 
 /// What this server knows of one server from its introductions and heartbeat acknowledgements.
 #[derive(Default)]
-struct Entry {
+struct IntroducedPeer {
     /// The introduction of the server's latest process that did not run on an old copy of its directory.
-    introduction: Introduction,
+    introduction: PeerIntroduction,
     /// The highest slot up to which the server has reported its log as stored.
     stored_slot: u64,
     /// The introduction of a later process that runs on an old copy of the directory. The original process
     /// may still be running too.
-    old_copy: Option<Introduction>,
+    old_copy: Option<PeerIntroduction>,
     /// Whether the server's fingerprint differs from this server's at the same slot.
     differs: bool,
     /// Whether the server claims a slot beyond all that this leader has proposed. Only set while this leader
@@ -28,11 +28,11 @@ struct Entry {
     is_ahead: bool,
 }
 
-impl Entry {
+impl IntroducedPeer {
     /// Whether `new` comes from an old copy of the directory. A genuine directory's incarnation rises with
     /// each start, and its stored prefix never shrinks. Restarts raise an old copy's incarnation too, so once
     /// a copy was seen, only a longer stored prefix than the copy's proves a different directory.
-    fn is_old_copy(&self, new: &Introduction) -> bool {
+    fn is_old_copy(&self, new: &PeerIntroduction) -> bool {
         new.incarnation <= self.introduction.incarnation
             || new.stored_slot.is_some_and(|slot| slot < self.stored_slot)
             || self.old_copy.as_ref().is_some_and(|copy| new.stored_slot <= copy.stored_slot)
@@ -43,22 +43,22 @@ impl Entry {
     }
 
     /// The server's process that is in conflict with this server, if any, and the kind of conflict.
-    fn conflict(&self) -> Option<(&Introduction, Conflict)> {
+    fn conflict(&self) -> Option<(&PeerIntroduction, PeerConflict)> {
         match &self.old_copy {
-            Some(copy) => Some((copy, Conflict::OldCopy)),
-            None => self.has_diverged().then_some((&self.introduction, Conflict::Diverged)),
+            Some(copy) => Some((copy, PeerConflict::OldCopy)),
+            None => self.has_diverged().then_some((&self.introduction, PeerConflict::Diverged)),
         }
     }
 }
 
 /// The introductions of this server and its peers. Peers of older versions send none.
 #[derive(Default)]
-pub(super) struct Roster {
-    entries: BTreeMap<ServerId, Entry>,
+pub(super) struct PeerIntroductions {
+    entries: BTreeMap<ServerId, IntroducedPeer>,
 }
 
-impl Roster {
-    pub fn introduce(&mut self, server: ServerId, introduction: Introduction) {
+impl PeerIntroductions {
+    pub fn introduce(&mut self, server: ServerId, introduction: PeerIntroduction) {
         let entry = self.entries.entry(server).or_default();
         // An equal `boot` means that the original process still runs, so forget any copy that was seen
         // meanwhile.
@@ -68,10 +68,10 @@ impl Roster {
         } else if entry.is_old_copy(&introduction) {
             entry.old_copy = Some(introduction);
         } else {
-            *entry = Entry {
+            *entry = IntroducedPeer {
                 stored_slot: introduction.stored_slot.unwrap_or(0),
                 introduction,
-                ..Entry::default()
+                ..IntroducedPeer::default()
             };
         }
     }
@@ -86,7 +86,7 @@ impl Roster {
     }
 
     /// Marks the servers whose position is not in this server's history.
-    pub fn compare(&mut self, own: &Fingerprints, highest_possible: Option<Slot>) {
+    pub fn compare(&mut self, own: &HistoryFingerprints, highest_possible: Option<Slot>) {
         for entry in self.entries.values_mut() {
             let Some(position) = entry.introduction.position else { continue };
             entry.differs |= own.contradicts(position);
@@ -109,30 +109,34 @@ impl Roster {
         })
     }
 
-    pub fn conflict_with(&self, server: ServerId) -> Option<Conflict> {
+    pub fn conflict_with(&self, server: ServerId) -> Option<PeerConflict> {
         self.entries.get(&server)?.conflict().map(|(_, conflict)| conflict)
     }
 
     /// The servers in conflict with this one.
-    pub fn conflicts(&self) -> impl Iterator<Item = (ServerId, (&Introduction, Conflict))> {
+    pub fn conflicts(&self) -> impl Iterator<Item = (ServerId, (&PeerIntroduction, PeerConflict))> {
         self.entries.iter().filter_map(|(server, entry)| Some((*server, entry.conflict()?)))
     }
 
     /// Drops the entries of removed servers, except for servers in conflict, whose messages must still be
     /// dropped.
-    pub fn forget_removed(&mut self, config: &Config) {
+    pub fn forget_removed(&mut self, config: &EnsembleConfig) {
         self.entries.retain(|server, entry| !config.has_removed(*server) || entry.conflict().is_some());
     }
 
     /// The next change that a leader should propose to bring the membership up to date. The members in
     /// `responding` have acknowledged the leader's heartbeats, which proves that their addresses work.
-    pub fn due_change(&self, config: &Config, responding: &BTreeSet<ServerId>) -> Option<Change> {
+    pub fn due_change(
+        &self,
+        config: &EnsembleConfig,
+        responding: &BTreeSet<ServerId>,
+    ) -> Option<MembershipChange> {
         config.members.iter().find_map(|member| {
             let mut namesakes = config.members.iter().filter(|other| other.peer == member.peer);
             if !responding.contains(&member.id) {
                 // A silent non-voter can be removed safely once a newer member has taken over its address.
                 let is_succeeded = !member.role.votes() && namesakes.any(|other| other.id > member.id);
-                return is_succeeded.then(|| Change::Remove([member.id].into()));
+                return is_succeeded.then(|| MembershipChange::Remove([member.id].into()));
             }
 
             // A replacement stays registered under its predecessor's name until the predecessor is removed.
@@ -142,8 +146,8 @@ impl Roster {
             let current = self.entries.get(&member.id)?.introduction.applied_to(member)?;
             // Peers learn the bulk port from each handshake, so a new bulk port alone needs no membership
             // change.
-            let is_outdated = Member { bulk_port: member.bulk_port, ..current.clone() } != *member;
-            is_outdated.then_some(Change::Update { member: current })
+            let is_outdated = EnsembleMember { bulk_port: member.bulk_port, ..current.clone() } != *member;
+            is_outdated.then_some(MembershipChange::Update { member: current })
         })
     }
 }
@@ -153,19 +157,19 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::paxos::membership::{Role, Standing, apply_change};
-    use crate::peer::notice::{PeerAddress, Position};
+    use crate::paxos::membership::{EnsembleRole, VoteProvenance, apply_change};
+    use crate::peer::notice::{HistoryPosition, PeerAddress};
     use crate::tree::Tree;
 
     const SERVER: ServerId = ServerId::FIRST;
 
-    fn start(boot: u64, incarnation: u64, stored_slot: u64) -> Introduction {
-        Introduction { boot, incarnation, stored_slot: Some(stored_slot), ..Introduction::default() }
+    fn start(boot: u64, incarnation: u64, stored_slot: u64) -> PeerIntroduction {
+        PeerIntroduction { boot, incarnation, stored_slot: Some(stored_slot), ..PeerIntroduction::default() }
     }
 
     #[test]
     fn an_old_copy_does_not_shut_out_its_running_original() {
-        let mut roster = Roster::default();
+        let mut roster = PeerIntroductions::default();
         roster.introduce(SERVER, start(1, 5, 100));
         roster.introduce(SERVER, start(2, 3, 50));
         assert!(roster.admits(SERVER, 5) && !roster.admits(SERVER, 3));
@@ -176,13 +180,13 @@ mod tests {
 
     #[test]
     fn a_server_that_is_ahead_is_admitted_once_the_lease_has_ended() {
-        let own = Fingerprints::new(Slot::new(10), &Tree::default());
-        let position = Some(Position { slot: 20, fingerprint: 0 });
-        let mut roster = Roster::default();
-        roster.introduce(SERVER, Introduction { position, ..start(1, 1, 20) });
+        let own = HistoryFingerprints::new(Slot::new(10), &Tree::default());
+        let position = Some(HistoryPosition { slot: 20, fingerprint: 0 });
+        let mut roster = PeerIntroductions::default();
+        roster.introduce(SERVER, PeerIntroduction { position, ..start(1, 1, 20) });
 
         roster.compare(&own, Some(Slot::new(19)));
-        assert_eq!(roster.conflict_with(SERVER), Some(Conflict::Diverged));
+        assert_eq!(roster.conflict_with(SERVER), Some(PeerConflict::Diverged));
         roster.compare(&own, None);
         assert!(roster.admits(SERVER, 1));
     }
@@ -194,7 +198,7 @@ mod tests {
             copied_before: prop::sample::Index,
             leads: bool,
         ) {
-            let mut roster = Roster::default();
+            let mut roster = PeerIntroductions::default();
             let mut copies = Vec::new();
             let mut stored = 0;
             for (incarnation, written) in (1..).zip(&writes) {
@@ -222,21 +226,21 @@ mod tests {
         fn the_leaders_changes_end_keep_the_voters_and_record_their_names(
             drawn in prop::collection::vec(("[a-d]", "[a-d]", any::<bool>()), 3..8),
         ) {
-            let mut roster = Roster::default();
+            let mut roster = PeerIntroductions::default();
             let mut members = Vec::new();
             let mut responding = BTreeSet::new();
             for (number, (recorded, announced, responds)) in (1..).zip(drawn.clone()) {
                 let id = ServerId::new(number);
-                let role = if number <= 3 { Role::Voter } else { Role::Learner };
+                let role = if number <= 3 { EnsembleRole::Voter } else { EnsembleRole::Learner };
                 let [client, zone] = [String::new(), String::new()];
-                let standing = Standing::Ordinary;
-                members.push(Member { id, role, peer: recorded, bulk_port: 1, client, zone, token: 0, standing });
+                let standing = VoteProvenance::Ordinary;
+                members.push(EnsembleMember { id, role, peer: recorded, bulk_port: 1, client, zone, token: 0, standing });
                 let address = PeerAddress { peer: announced, bulk_port: 2 };
-                roster.introduce(id, Introduction { address, ..start(1, 1, 0) });
+                roster.introduce(id, PeerIntroduction { address, ..start(1, 1, 0) });
                 responding.extend(responds.then_some(id));
             }
 
-            let mut config = Config::founding(members);
+            let mut config = EnsembleConfig::founding(members);
             for _ in &drawn {
                 if let Some(change) = roster.due_change(&config, &responding) {
                     config = apply_change(&config, &change).unwrap();
@@ -245,7 +249,7 @@ mod tests {
             prop_assert_eq!(roster.due_change(&config, &responding), None);
             prop_assert!(responding.iter().all(|id| config.member(*id).is_some()));
             for (voter, (recorded, announced, responds)) in config.members.iter().zip(&drawn[..3]) {
-                prop_assert_eq!((voter.role, &voter.peer), (Role::Voter, if *responds { announced } else { recorded }));
+                prop_assert_eq!((voter.role, &voter.peer), (EnsembleRole::Voter, if *responds { announced } else { recorded }));
             }
         }
     }

@@ -16,13 +16,13 @@ use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::broker_session::declaring_session;
 use loggos_trust::Mode;
 
-use super::replica::{Replica, clocks};
+use super::replica::{TreeReplica, clocks};
 use super::touch_batches::TouchBatches;
 use crate::metrics;
 use crate::paxos::ballot::ServerId;
-use crate::paxos::event::Event;
+use crate::paxos::event::PaxosEvent;
 use crate::session_expiry::SessionExpiry;
-use crate::tree::{Applied, Command};
+use crate::tree::{AppliedEntry, TreeCommand};
 use crate::watches::ConnectionId;
 
 /// The shortest time between two batches of touches. This bounds the cost of many idle sessions.
@@ -35,7 +35,7 @@ const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(3);
 const SWEEP_NODES: usize = 10_000;
 
 /// A ping whose response waits until the leader has registered batch number `batch` of the touches.
-pub(super) struct Ping {
+pub(super) struct PendingPing {
     batch: u64,
     pub connection: ConnectionId,
     pub at: Instant,
@@ -44,7 +44,7 @@ pub(super) struct Ping {
 /// Tracks which sessions are alive: sends touches to the leader, and expires sessions while this server
 /// leads.
 #[derive(Default)]
-pub(super) struct Sessions {
+pub(super) struct ZkSessionTracker {
     /// The sessions' deadlines; empty unless this server leads.
     expiry: SessionExpiry,
     /// In mode `required`, the sessions whose last extension came from a reconnect. A reconnect needs no
@@ -55,7 +55,7 @@ pub(super) struct Sessions {
     last_expiring: Option<SessionId>,
     batches: TouchBatches,
     batch_sent: Option<Instant>,
-    pings: VecDeque<Ping>,
+    pings: VecDeque<PendingPing>,
     /// The leader before the latest one.
     former_leader: ServerId,
     /// The length of the last period without a leader.
@@ -64,10 +64,10 @@ pub(super) struct Sessions {
     swept: Duration,
 }
 
-impl Sessions {
+impl ZkSessionTracker {
     /// Extends a session whose client has sent a request: directly on the leader, otherwise with the next
     /// batch.
-    pub fn touch(&mut self, replica: &Replica, session: SessionId) {
+    pub fn touch(&mut self, replica: &TreeReplica, session: SessionId) {
         if replica.view.leading {
             self.moved.remove(&session);
             self.expiry.touch(session, replica.uptime());
@@ -80,7 +80,7 @@ impl Sessions {
     /// batch.
     pub fn ping(&mut self, connection: ConnectionId, session: SessionId, at: Instant) {
         let batch = self.batches.touch([session]);
-        self.pings.push_back(Ping { batch, connection, at });
+        self.pings.push_back(PendingPing { batch, connection, at });
     }
 
     /// The time until the next batch of touches is due.
@@ -93,7 +93,7 @@ impl Sessions {
     }
 
     /// The event that sends the next batch of touches to the leader, if a batch is due.
-    pub fn take_touches(&mut self) -> Option<Event> {
+    pub fn take_touches(&mut self) -> Option<PaxosEvent> {
         if !self.touches_due().is_zero() {
             return None;
         }
@@ -104,17 +104,17 @@ impl Sessions {
         for session in sessions {
             payload.put_i64(session.raw());
         }
-        Some(Event::Touches { batch, payload: payload.freeze() })
+        Some(PaxosEvent::Touches { batch, payload: payload.freeze() })
     }
 
     /// The leader has registered the batches up to `batch`. Returns the pings that may get their response.
-    pub fn on_registered(&mut self, batch: u64) -> impl Iterator<Item = Ping> {
+    pub fn on_registered(&mut self, batch: u64) -> impl Iterator<Item = PendingPing> {
         self.batches.registered(batch);
         std::iter::from_fn(move || self.pings.pop_front_if(|ping| ping.batch <= batch))
     }
 
     /// On the leader, extends the sessions in a received batch of touches.
-    pub fn on_touched(&mut self, replica: &Replica, mut payload: &[u8]) {
+    pub fn on_touched(&mut self, replica: &TreeReplica, mut payload: &[u8]) {
         let now = replica.uptime();
         while let Ok(session) = payload.try_get_i64() {
             self.moved.remove(&SessionId::new(session));
@@ -123,12 +123,12 @@ impl Sessions {
     }
 
     /// Updates the deadlines of the sessions that a command has created, moved or ended.
-    pub fn on_applied(&mut self, replica: &Replica, command: &Command, applied: &Applied) {
+    pub fn on_applied(&mut self, replica: &TreeReplica, command: &TreeCommand, applied: &AppliedEntry) {
         if replica.view.leading
             && !applied.skipped
             && let Some(session) = applied.session()
         {
-            if !matches!(command, Command::Attach { .. }) {
+            if !matches!(command, TreeCommand::Attach { .. }) {
                 self.track(replica, session);
             } else if replica.trust.mode() != Mode::Required {
                 self.expiry.touch(session, replica.uptime());
@@ -154,7 +154,7 @@ impl Sessions {
         }
     }
 
-    fn track(&mut self, replica: &Replica, session: SessionId) {
+    fn track(&mut self, replica: &TreeReplica, session: SessionId) {
         if let Some(timeout) = replica.session_timeout(session) {
             self.expiry.track(session, timeout, replica.uptime());
         }
@@ -176,7 +176,7 @@ impl Sessions {
     /// client's last `sync` needed a majority, and the majority that elected this server hasn't responded to
     /// the former leader for a whole lease. The client relies on a `sync` for only three quarters of its
     /// timeout (see `tree/setting`).
-    pub fn on_elected(&mut self, replica: &Replica) {
+    pub fn on_elected(&mut self, replica: &TreeReplica) {
         self.expiry = SessionExpiry::default();
         let now = replica.uptime();
         let former = self.former_leader;
@@ -204,7 +204,7 @@ impl Sessions {
     }
 
     /// Whether the latest batch of expiries is applied, so that the next needn't wait for a tick.
-    pub fn has_applied_expiries(&self, replica: &Replica) -> bool {
+    pub fn has_applied_expiries(&self, replica: &TreeReplica) -> bool {
         self.last_expiring.is_some_and(|session| replica.tree.session_timeout_ms(session).is_none())
     }
 
@@ -213,7 +213,7 @@ impl Sessions {
     /// An expiry deletes ephemeral nodes, so each entry names this leader's epoch. The tree ignores an entry
     /// that is chosen after the `LeaderStart` of a successor, because the successor gives the session a new
     /// timeout.
-    pub fn expire(&mut self, replica: &Replica) -> Option<Event> {
+    pub fn expire(&mut self, replica: &TreeReplica) -> Option<PaxosEvent> {
         self.last_expiring = None;
         if !replica.leads_majority() {
             return None;
@@ -232,16 +232,16 @@ impl Sessions {
             if let Some(timeout) = replica.session_timeout(session) {
                 self.expiry.track_until(session, timeout, timeout.min(EXPIRE_AGAIN), now);
             }
-            entries.push(Command::Expire { session, epoch: replica.tree.epoch() }.encode());
+            entries.push(TreeCommand::Expire { session, epoch: replica.tree.epoch() }.encode());
         }
-        (!entries.is_empty()).then_some(Event::Propose(entries))
+        (!entries.is_empty()).then_some(PaxosEvent::Propose(entries))
     }
 
     /// Entries that remove unused containers and TTL nodes. Without an agreed `time_ms`, no node is removed
     /// because of its age.
     ///
     /// The tree checks each node again when it applies the entry, so a node that is used meanwhile stays.
-    pub fn sweep(&mut self, replica: &Replica, time_ms: Option<i64>) -> Vec<Bytes> {
+    pub fn sweep(&mut self, replica: &TreeReplica, time_ms: Option<i64>) -> Vec<Bytes> {
         if !replica.leads_majority()
             || replica.uptime().saturating_sub(self.swept) < replica.options.unused_check
         {
@@ -250,11 +250,11 @@ impl Sessions {
 
         self.swept = replica.uptime();
         let paths = replica.tree.removable(time_ms.unwrap_or(i64::MIN), SWEEP_NODES);
-        paths.into_iter().map(|path| Command::Remove { path }.encode()).collect()
+        paths.into_iter().map(|path| TreeCommand::Remove { path }.encode()).collect()
     }
 
     /// Session ids by their wall-clock deadline, for the four-letter word `dump`.
-    pub fn deadlines(&self, replica: &Replica) -> Vec<(i64, Vec<i64>)> {
+    pub fn deadlines(&self, replica: &TreeReplica) -> Vec<(i64, Vec<i64>)> {
         let wall = clocks().wall.raw();
         let at = |left: Duration| wall.saturating_add(i64::try_from(left.as_millis()).unwrap_or(i64::MAX));
         let deadlines = self.expiry.deadlines(replica.uptime()).into_iter();

@@ -10,13 +10,13 @@ use serde::Serialize;
 use super::Driver;
 use crate::health::EnsembleHealth;
 use crate::mode::ServerMode;
-use crate::paxos::membership::{Member, Role, Standing};
+use crate::paxos::membership::{EnsembleMember, EnsembleRole, VoteProvenance};
 use crate::tree::Tree;
 
 #[derive(Clone, Debug, Serialize)]
 pub struct MemberStatus {
     pub server: u16,
-    pub role: Role,
+    pub role: EnsembleRole,
     pub leader: bool,
     pub peer: String,
     pub bulk_port: u16,
@@ -104,7 +104,7 @@ impl Driver {
             _ if replica.leaderless.is_some() && replica.options.read_only => ServerMode::ReadOnly,
             _ if replica.leaderless.is_some() => ServerMode::Looking,
             _ if replica.view.leading => ServerMode::Leader,
-            Some(Role::Learner) => ServerMode::Observer,
+            Some(EnsembleRole::Learner) => ServerMode::Observer,
             _ => ServerMode::Follower,
         }
     }
@@ -114,7 +114,7 @@ impl Driver {
         let engine = self.replica.engine.status();
         let lease_left = replica.lease_left().unwrap_or_default();
         let brokers = brokers_by_name(&replica.tree);
-        let member = |member: &Member| MemberStatus {
+        let member = |member: &EnsembleMember| MemberStatus {
             server: member.id.raw(),
             role: member.role,
             leader: member.id == replica.view.leader,
@@ -123,7 +123,7 @@ impl Driver {
             client: member.client.clone(),
             zone: member.zone.clone(),
             broker: brokers.get(member.peer.as_bytes()).copied(),
-            dismissed: member.standing == Standing::Dismissed,
+            dismissed: member.standing == VoteProvenance::Dismissed,
         };
 
         EnsembleStatus {

@@ -1,6 +1,7 @@
 //! The driver's access to the ledger: votes, snapshots, scrubbing, and digests of the tree.
 //!
-//! Votes go to the journal. All other slow work runs on blocking threads and comes back as a [`Completion`].
+//! Votes go to the journal. All other slow work runs on blocking threads and comes back as a
+//! [`StorageCompletion`].
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -14,20 +15,20 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 
-use super::replica::Replica;
+use super::replica::TreeReplica;
 use crate::error::LedgerError;
 use crate::ledger::{
-    Identity, IdentityFile, JournalPosition, Ledger, Received, Snapshot, VotesScrubbed, mark,
-    read_last_membership, store_last_membership,
+    IdentityFile, JournalPosition, Ledger, Snapshot, SnapshotDownloadProgress, StoredServerIdentity,
+    VotesScrubbed, mark, read_last_membership, store_last_membership,
 };
 use crate::metrics;
 use crate::paxos::ballot::Slot;
 use crate::paxos::codec::decode_history;
-use crate::paxos::digests::Digest;
-use crate::paxos::event::{Event, Ticket, Write};
-use crate::paxos::membership::{Config, ConfigHistory};
-use crate::paxos::message::{Envelope, Message};
-use crate::peer::Links;
+use crate::paxos::digests::StateDigest;
+use crate::paxos::event::{LedgerWriteId, PaxosEvent, PaxosWrite};
+use crate::paxos::membership::{ConfigHistory, EnsembleConfig};
+use crate::paxos::message::{Envelope, PaxosMessage};
+use crate::peer::PeerLinks;
 use crate::tree::Tree;
 
 /// The rate limit for scrubbing votes.
@@ -48,9 +49,9 @@ const WRITERS_DEADLINE: Duration = Duration::from_secs(60);
 const WRITERS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The result of work on a blocking thread.
-pub(super) enum Completion {
+pub(super) enum StorageCompletion {
     /// A result that concerns the engine only.
-    Event(Event),
+    Event(PaxosEvent),
     /// A snapshot chunk was read for a peer.
     Chunk(Envelope),
     /// A peer's snapshot is complete.
@@ -59,7 +60,7 @@ pub(super) enum Completion {
     Scrubbed(Vec<LedgerError>),
     /// A part of the votes was scrubbed.
     VotesScrubbed(Result<VotesScrubbed, LedgerError>),
-    Digest(Digest),
+    Digest(StateDigest),
     /// The ledger's reserved disk space was refilled as far as the disk allows.
     ReserveKept {
         is_whole: bool,
@@ -88,16 +89,16 @@ struct Rewrite {
 }
 
 /// Publishes the newest durable ticket, which covers all earlier ones. A failure is final.
-type Durable = watch::Sender<Result<Ticket, LedgerError>>;
+type DurableTicketSender = watch::Sender<Result<LedgerWriteId, LedgerError>>;
 
 /// Performs the driver's I/O on the data directory.
-pub(super) struct Storage {
+pub(super) struct DriverStorage {
     ledger: Arc<Ledger>,
     /// The file in which a witness stores the membership; `None` on a full server.
     stateless: Option<Arc<Mutex<IdentityFile>>>,
-    durable: Durable,
-    metrics: metrics::Groups,
-    completions: mpsc::Sender<Completion>,
+    durable: DurableTicketSender,
+    metrics: metrics::LedgerWriteMetrics,
+    completions: mpsc::Sender<StorageCompletion>,
     /// A snapshot received from a peer, kept until the engine asks for its installation.
     received: Option<(Slot, ConfigHistory, Tree)>,
     scrub: Scrub,
@@ -109,7 +110,7 @@ pub(super) struct Storage {
     /// The end of the vote journal when the reserved disk space was last found complete.
     reserve_whole_at: Option<JournalPosition>,
     /// The membership that was last written to the file `members`, and whether that write is still running.
-    last_membership: Arc<Config>,
+    last_membership: Arc<EnsembleConfig>,
     stores_last_membership: bool,
     digesting: bool,
     /// The newest tree that waits for a digest. A newer tree replaces a waiting tree, so that all servers end
@@ -117,18 +118,18 @@ pub(super) struct Storage {
     to_digest: Option<(Slot, Tree)>,
 }
 
-impl Storage {
+impl DriverStorage {
     pub fn new(
         ledger: Arc<Ledger>,
         stateless: Option<IdentityFile>,
-        durable: Durable,
-        completions: mpsc::Sender<Completion>,
+        durable: DurableTicketSender,
+        completions: mpsc::Sender<StorageCompletion>,
     ) -> Self {
         Self {
             ledger,
             stateless: stateless.map(|file| Arc::new(Mutex::new(file))),
             durable,
-            metrics: metrics::Groups::default(),
+            metrics: metrics::LedgerWriteMetrics::default(),
             completions,
             received: None,
             scrub: Scrub::Idle,
@@ -149,12 +150,12 @@ impl Storage {
         self.stateless.is_some()
     }
 
-    pub fn persist(&self, write: Write) {
+    pub fn persist(&self, write: PaxosWrite) {
         let records = write.records.len();
         let began = Instant::now();
         let durable = self.durable.clone();
         let metrics = self.metrics.clone();
-        let on_durable = move |result: Result<Ticket, LedgerError>| {
+        let on_durable = move |result: Result<LedgerWriteId, LedgerError>| {
             metrics.record(records, began.elapsed());
             durable.send_modify(|state| {
                 if let Ok(newest) = *state {
@@ -176,12 +177,12 @@ impl Storage {
         });
     }
 
-    pub fn store_membership(&self, config: &Config) {
+    pub fn store_membership(&self, config: &EnsembleConfig) {
         let Some(file) = self.stateless.clone() else { return };
         let entry = config.clone();
         spawn_blocking(move || {
             let mut file = file.lock();
-            let identity = Identity { entry, ..file.get().clone() };
+            let identity = StoredServerIdentity { entry, ..file.get().clone() };
             if let Err(error) = file.store(identity) {
                 tracing::error!(%error, "failed to store the membership; the leader sends it again after a restart");
             }
@@ -189,7 +190,7 @@ impl Storage {
     }
 
     /// Updates the file `members`, by which this server finds its ensemble if its ledger becomes unusable.
-    pub fn store_last_membership(&mut self, replica: &Replica) {
+    pub fn store_last_membership(&mut self, replica: &TreeReplica) {
         let own = replica.identity;
         let is_new = !Arc::ptr_eq(&self.last_membership, replica.config());
         let is_worth_storing =
@@ -209,7 +210,7 @@ impl Storage {
             if !is_stored && let Err(error) = store_last_membership(&disk, &dir, own, &config) {
                 tracing::warn!(%error, "failed to store the members' names; the next change or start tries again");
             }
-            Completion::LastMembershipStored
+            StorageCompletion::LastMembershipStored
         });
     }
 
@@ -219,11 +220,11 @@ impl Storage {
         self.spawn(move |ledger| match ledger.write_snapshot(slot, &head, &tree.snapshot()) {
             Ok(meta) => {
                 metrics::SNAPSHOTS.increment(1);
-                Completion::Event(Event::SnapshotStored { slot: meta.slot, bytes: meta.bytes })
+                StorageCompletion::Event(PaxosEvent::SnapshotStored { slot: meta.slot, bytes: meta.bytes })
             }
             Err(error) => {
                 tracing::error!(%error, %slot, "failed to write a snapshot; the log is kept until the next one");
-                Completion::Event(Event::SnapshotNotStored { slot })
+                StorageCompletion::Event(PaxosEvent::SnapshotNotStored { slot })
             }
         });
     }
@@ -231,7 +232,7 @@ impl Storage {
     /// Fills a `SnapChunk` message with its bytes, and has it sent.
     pub fn read_chunk(&self, mut envelope: Envelope) {
         self.spawn(move |ledger| {
-            if let Message::SnapChunk { slot, offset, total, bytes } = &mut envelope.message {
+            if let PaxosMessage::SnapChunk { slot, offset, total, bytes } = &mut envelope.message {
                 match ledger.snapshot_chunk(*slot, *offset) {
                     Ok(Some(chunk)) => (*total, *bytes) = chunk,
                     Ok(None) => *bytes = Bytes::new(),
@@ -244,15 +245,17 @@ impl Storage {
                     }
                 }
             }
-            Completion::Chunk(envelope)
+            StorageCompletion::Chunk(envelope)
         });
     }
 
     pub fn store_chunk(&self, slot: Slot, offset: u64, total: u64, bytes: Bytes) {
         self.spawn(move |ledger| match ledger.receive_chunk(slot, offset, total, &bytes) {
-            Ok(Received::Partial(offset)) => Completion::Event(Event::SnapshotChunkStored { slot, offset }),
-            Ok(Received::Complete(snapshot)) => Completion::Received(slot, snapshot),
-            Err(error) => Completion::Event(reject_snapshot(slot, &error)),
+            Ok(SnapshotDownloadProgress::Partial(offset)) => {
+                StorageCompletion::Event(PaxosEvent::SnapshotChunkStored { slot, offset })
+            }
+            Ok(SnapshotDownloadProgress::Complete(snapshot)) => StorageCompletion::Received(slot, snapshot),
+            Err(error) => StorageCompletion::Event(reject_snapshot(slot, &error)),
         });
     }
 
@@ -263,7 +266,7 @@ impl Storage {
 
     /// Starts the scrubbing and disk maintenance that is due. Returns the event to feed to the engine, if
     /// any.
-    pub fn tick(&mut self, replica: &Replica) -> Option<Event> {
+    pub fn tick(&mut self, replica: &TreeReplica) -> Option<PaxosEvent> {
         self.scrub_if_due(replica);
         self.keep_reserve_if_due(&replica.tree);
 
@@ -286,22 +289,24 @@ impl Storage {
             self.reserve_due = Some(now + RESERVE_INTERVAL);
         } else {
             let tree_bytes = (tree.data_bytes() + NODE_BYTES * tree.node_count()) as u64;
-            self.spawn(move |ledger| Completion::ReserveKept { is_whole: ledger.keep_reserve(tree_bytes) });
+            self.spawn(move |ledger| StorageCompletion::ReserveKept {
+                is_whole: ledger.keep_reserve(tree_bytes),
+            });
         }
     }
 
-    fn scrub_if_due(&mut self, replica: &Replica) {
+    fn scrub_if_due(&mut self, replica: &TreeReplica) {
         if matches!(self.scrub, Scrub::Idle) && self.scrub_started.elapsed() >= replica.options.scrub_every {
             self.scrub_started = Instant::now();
             self.scrub = Scrub::Waiting(self.scrub_started, None);
-            self.spawn(|ledger| Completion::Scrubbed(ledger.scrub()));
+            self.spawn(|ledger| StorageCompletion::Scrubbed(ledger.scrub()));
         }
 
         if let Scrub::Waiting(at, from) = self.scrub
             && at <= Instant::now()
         {
             self.scrub = Scrub::Reading;
-            self.spawn(move |ledger| Completion::VotesScrubbed(ledger.scrub_votes(from)));
+            self.spawn(move |ledger| StorageCompletion::VotesScrubbed(ledger.scrub_votes(from)));
         }
     }
 
@@ -333,7 +338,7 @@ impl Storage {
     }
 
     /// Digests the tree if the servers compare their states at the slot just applied.
-    pub fn digest_if_due(&mut self, replica: &Replica) {
+    pub fn digest_if_due(&mut self, replica: &TreeReplica) {
         // Larger trees are digested less often. The factor is a power of two, so that even servers whose
         // trees differ in size digest some common slots.
         let rarer = (replica.tree.node_count() / DIGEST_NODES + 1).next_power_of_two() as u64;
@@ -346,13 +351,13 @@ impl Storage {
     /// Handles the result of background work. Returns the event to feed to the engine, if any.
     pub fn on_completion(
         &mut self,
-        replica: &Replica,
-        links: &Links,
-        completion: Completion,
-    ) -> Option<Event> {
+        replica: &TreeReplica,
+        links: &PeerLinks,
+        completion: StorageCompletion,
+    ) -> Option<PaxosEvent> {
         match completion {
-            Completion::Event(event) => {
-                if matches!(event, Event::SnapshotNotStored { .. }) {
+            StorageCompletion::Event(event) => {
+                if matches!(event, PaxosEvent::SnapshotNotStored { .. }) {
                     // A rewrite for disk space is abandoned, and restarts when space runs out again. A repair
                     // stays pending, and ends with the next ordinary snapshot.
                     self.rewrite.take_if(|rewrite| !rewrite.repairs);
@@ -360,32 +365,34 @@ impl Storage {
                 }
                 Some(event)
             }
-            Completion::ReserveKept { is_whole } => {
+            StorageCompletion::ReserveKept { is_whole } => {
                 self.reserve_due = Some(Instant::now() + RESERVE_INTERVAL);
                 self.reserve_whole_at = is_whole.then(|| self.ledger.durable_end());
                 None
             }
-            Completion::LastMembershipStored => {
+            StorageCompletion::LastMembershipStored => {
                 self.stores_last_membership = false;
                 None
             }
-            Completion::Panicked(panic) => resume_unwind(panic),
-            Completion::Chunk(envelope) => {
+            StorageCompletion::Panicked(panic) => resume_unwind(panic),
+            StorageCompletion::Chunk(envelope) => {
                 links.send(&envelope);
                 None
             }
-            Completion::Received(slot, snapshot) => Some(self.decode_snapshot(replica, slot, snapshot)),
-            Completion::Scrubbed(errors) => {
+            StorageCompletion::Received(slot, snapshot) => {
+                Some(self.decode_snapshot(replica, slot, snapshot))
+            }
+            StorageCompletion::Scrubbed(errors) => {
                 for error in &errors {
                     tracing::error!(%error, "a scrub found a corrupt ledger file; repairing from memory");
                 }
                 if errors.is_empty() { None } else { self.start_repair() }
             }
-            Completion::VotesScrubbed(read) => self.on_votes_scrubbed(read),
-            Completion::Digest(digest) => {
+            StorageCompletion::VotesScrubbed(read) => self.on_votes_scrubbed(read),
+            StorageCompletion::Digest(digest) => {
                 self.digesting = false;
                 self.start_digest();
-                Some(Event::Digest(digest))
+                Some(PaxosEvent::Digest(digest))
             }
         }
     }
@@ -417,19 +424,19 @@ impl Storage {
         Ok(())
     }
 
-    fn decode_snapshot(&mut self, replica: &Replica, slot: Slot, snapshot: Snapshot) -> Event {
+    fn decode_snapshot(&mut self, replica: &TreeReplica, slot: Slot, snapshot: Snapshot) -> PaxosEvent {
         let configs = decode_history(snapshot.head.clone(), replica.options.engine().alpha);
         match (configs, Tree::restore(&snapshot.state)) {
             (Ok(configs), Ok(tree)) => {
                 self.received = Some((slot, configs, tree));
-                Event::SnapshotReceived { slot, bytes: snapshot.meta.bytes, head: snapshot.head }
+                PaxosEvent::SnapshotReceived { slot, bytes: snapshot.meta.bytes, head: snapshot.head }
             }
             (Err(error), _) => reject_snapshot(slot, &error),
             (_, Err(error)) => reject_snapshot(slot, &error),
         }
     }
 
-    fn on_votes_scrubbed(&mut self, read: Result<VotesScrubbed, LedgerError>) -> Option<Event> {
+    fn on_votes_scrubbed(&mut self, read: Result<VotesScrubbed, LedgerError>) -> Option<PaxosEvent> {
         self.scrub = Scrub::Idle;
         match read {
             Ok(VotesScrubbed { corruption: Some((path, position)), .. }) => {
@@ -452,7 +459,7 @@ impl Storage {
         self.start_repair()
     }
 
-    fn start_repair(&mut self) -> Option<Event> {
+    fn start_repair(&mut self) -> Option<PaxosEvent> {
         metrics::CORRUPTION.increment(1);
         if self.rewrite.is_some_and(|rewrite| rewrite.repairs) {
             return None;
@@ -462,9 +469,9 @@ impl Storage {
 
     /// Starts a rewrite of the ledger. The caller must feed the event at once: the event restarts any rewrite
     /// in progress, whose completion would otherwise delete votes that it has not rewritten.
-    fn start_rewrite(&mut self, repairs: bool) -> Event {
+    fn start_rewrite(&mut self, repairs: bool) -> PaxosEvent {
         self.rewrite = Some(Rewrite { before: self.ledger.durable_end(), repairs });
-        Event::CorruptionFound
+        PaxosEvent::CorruptionFound
     }
 
     fn start_digest(&mut self) {
@@ -477,26 +484,26 @@ impl Storage {
         // Not through `spawn`: a long digest must not keep the ledger alive after a stop.
         self.complete(Box::new(move || {
             let value = tree.digest() ^ tree.epoch().rotate_left(32) ^ tree.zxid().raw().cast_unsigned();
-            Completion::Digest(Digest { slot, value })
+            StorageCompletion::Digest(StateDigest { slot, value })
         }));
     }
 
-    fn spawn(&self, work: impl FnOnce(Arc<Ledger>) -> Completion + Send + 'static) {
+    fn spawn(&self, work: impl FnOnce(Arc<Ledger>) -> StorageCompletion + Send + 'static) {
         let ledger = Arc::clone(&self.ledger);
         self.complete(Box::new(move || work(ledger)));
     }
 
-    fn complete(&self, work: Box<dyn FnOnce() -> Completion + Send>) {
+    fn complete(&self, work: Box<dyn FnOnce() -> StorageCompletion + Send>) {
         let completions = self.completions.clone();
         spawn_blocking(move || {
-            let completion = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(Completion::Panicked);
+            let completion = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(StorageCompletion::Panicked);
             // Sending fails only after the driver has ended.
             drop(completions.blocking_send(completion));
         });
     }
 }
 
-fn reject_snapshot(slot: Slot, error: &dyn std::error::Error) -> Event {
+fn reject_snapshot(slot: Slot, error: &dyn std::error::Error) -> PaxosEvent {
     tracing::warn!(%error, %slot, "a peer's snapshot is corrupt or can't be stored; fetching it again");
-    Event::SnapshotBroken { slot }
+    PaxosEvent::SnapshotBroken { slot }
 }

@@ -26,7 +26,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
 /// A file that holds a small value in two checksummed copies, so that a torn write leaves one copy intact.
 #[derive(Debug)]
-pub(super) struct Block {
+pub(super) struct TwoCopyFile {
     path: PathBuf,
     file: Arc<dyn DiskFile>,
     reserve: Reserve,
@@ -36,7 +36,7 @@ pub(super) struct Block {
     closed: Option<Arc<AtomicBool>>,
 }
 
-impl Block {
+impl TwoCopyFile {
     /// Opens the file and reads its value; `None` if it is new. Each copy takes `copy_len` bytes.
     ///
     /// # Errors
@@ -204,9 +204,9 @@ mod tests {
 
     const LEN: usize = 4096;
 
-    fn open(disk: &SimDisk) -> Result<(Block, Option<Vec<u8>>), LedgerError> {
+    fn open(disk: &SimDisk) -> Result<(TwoCopyFile, Option<Vec<u8>>), LedgerError> {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
-        Block::open(&disk, Path::new("/block"), LEN)
+        TwoCopyFile::open(&disk, Path::new("/block"), LEN)
     }
 
     #[test]

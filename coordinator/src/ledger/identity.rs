@@ -10,12 +10,12 @@ use std::sync::Arc;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loggos_storage::disk::Disk;
 
-use super::block::Block;
+use super::block::TwoCopyFile;
 use crate::error::LedgerError;
 use crate::paxos::ballot::{EnsembleId, Incarnation, ServerId};
 use crate::paxos::codec::{decode_config, encode_config};
 use crate::paxos::event;
-use crate::paxos::membership::Config;
+use crate::paxos::membership::EnsembleConfig;
 
 /// The bytes of each copy in the identity file, enough for memberships of the maximum size.
 const COPY_LEN: usize = 64 << 10;
@@ -26,7 +26,7 @@ pub(super) const MEMBERS_FILE: &str = "members";
 
 /// The identity stored in a data directory.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Identity {
+pub struct StoredServerIdentity {
     /// The ensemble; none until the server has joined one.
     pub ensemble: EnsembleId,
     /// The server's id; none until it has joined an ensemble.
@@ -36,20 +36,20 @@ pub struct Identity {
     /// A random number, drawn when the directory was created, which makes a join request idempotent.
     pub token: u64,
     /// The ensemble's first membership, which determines the tree's initial content.
-    pub founding: Config,
+    pub founding: EnsembleConfig,
     /// The membership in which this server got its id; `founding` for a founder.
-    pub entry: Config,
+    pub entry: EnsembleConfig,
 }
 
-impl Identity {
+impl StoredServerIdentity {
     /// Whether the directory belongs to a server of an ensemble.
     pub const fn is_member(&self) -> bool {
         !self.server.is_none()
     }
 
     /// The engine's identity in this incarnation.
-    pub const fn of_engine(&self) -> event::Identity {
-        event::Identity { ensemble: self.ensemble, server: self.server, incarnation: self.incarnation }
+    pub const fn of_engine(&self) -> event::ServerIdentity {
+        event::ServerIdentity { ensemble: self.ensemble, server: self.server, incarnation: self.incarnation }
     }
 
     fn encode(&self) -> Bytes {
@@ -85,43 +85,42 @@ impl Identity {
 
 #[derive(Debug)]
 pub struct IdentityFile {
-    block: Block,
-    current: Identity,
+    block: TwoCopyFile,
+    current: StoredServerIdentity,
 }
 
 impl IdentityFile {
     /// Opens the file in the existing `dir`, and begins the next incarnation. A new directory gets `token`.
     pub fn open(disk: &Arc<dyn Disk>, dir: &Path, token: u64) -> Result<Self, LedgerError> {
         let path = dir.join("identity");
-        let (block, found) = Block::open(disk, &path, COPY_LEN)?;
+        let (block, found) = TwoCopyFile::open(disk, &path, COPY_LEN)?;
         let has_ledger =
             disk.exists(&dir.join("promise")).map_err(|e| LedgerError::io("look into", dir, &e))?;
         let mut current = match found {
-            Some(bytes) => Identity::decode(bytes.into()).ok_or_else(|| LedgerError::Corrupt {
-                path: path.clone(),
-                why: "it is of another version".to_owned(),
+            Some(bytes) => StoredServerIdentity::decode(bytes.into()).ok_or_else(|| {
+                LedgerError::Corrupt { path: path.clone(), why: "it is of another version".to_owned() }
             })?,
             // The identity is durable before the ledger is created, so an empty file here is not an
             // interrupted first write.
             None if has_ledger => {
                 return Err(LedgerError::Corrupt { path, why: "it is missing or truncated".to_owned() });
             }
-            None => Identity { token, ..Identity::default() },
+            None => StoredServerIdentity { token, ..StoredServerIdentity::default() },
         };
 
         current.incarnation = current.incarnation.next();
-        let mut file = Self { block, current: Identity::default() };
+        let mut file = Self { block, current: StoredServerIdentity::default() };
         file.store(current)?;
         disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))?;
         Ok(file)
     }
 
-    pub const fn get(&self) -> &Identity {
+    pub const fn get(&self) -> &StoredServerIdentity {
         &self.current
     }
 
     /// Replaces the identity durably.
-    pub fn store(&mut self, identity: Identity) -> Result<(), LedgerError> {
+    pub fn store(&mut self, identity: StoredServerIdentity) -> Result<(), LedgerError> {
         self.block.write(&identity.encode())?;
         self.current = identity;
         Ok(())
@@ -129,34 +128,38 @@ impl IdentityFile {
 }
 
 /// Reads [`MEMBERS_FILE`]. A member can run without the file, so an unreadable file counts as missing.
-pub(crate) fn read_last_membership(disk: &Arc<dyn Disk>, dir: &Path) -> Option<Identity> {
+pub(crate) fn read_last_membership(disk: &Arc<dyn Disk>, dir: &Path) -> Option<StoredServerIdentity> {
     let path = dir.join(MEMBERS_FILE);
     if !disk.exists(&path).ok()? {
         return None;
     }
 
-    let (_, found) = Block::open(disk, &path, COPY_LEN).ok()?;
-    Identity::decode(found?.into())
+    let (_, found) = TwoCopyFile::open(disk, &path, COPY_LEN).ok()?;
+    StoredServerIdentity::decode(found?.into())
 }
 
 /// Replaces [`MEMBERS_FILE`] durably.
 pub(crate) fn store_last_membership(
     disk: &Arc<dyn Disk>,
     dir: &Path,
-    own: event::Identity,
-    config: &Config,
+    own: event::ServerIdentity,
+    config: &EnsembleConfig,
 ) -> Result<(), LedgerError> {
     let path = dir.join(MEMBERS_FILE);
-    let (mut block, _) = match Block::open(disk, &path, COPY_LEN) {
+    let (mut block, _) = match TwoCopyFile::open(disk, &path, COPY_LEN) {
         Err(LedgerError::Corrupt { .. }) => {
             disk.remove_file(&path).map_err(|e| LedgerError::io("remove", &path, &e))?;
-            Block::open(disk, &path, COPY_LEN)?
+            TwoCopyFile::open(disk, &path, COPY_LEN)?
         }
         opened => opened?,
     };
 
-    let last =
-        Identity { ensemble: own.ensemble, server: own.server, entry: config.clone(), ..Identity::default() };
+    let last = StoredServerIdentity {
+        ensemble: own.ensemble,
+        server: own.server,
+        entry: config.clone(),
+        ..StoredServerIdentity::default()
+    };
     block.write(&last.encode())?;
     disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))
 }
@@ -173,8 +176,11 @@ mod tests {
         let disk: Arc<dyn Disk> = Arc::new(SimDisk::new(1, Faults::default()));
         let mut file = IdentityFile::open(&disk, Path::new("/"), 7).expect("new");
         assert!(!file.get().is_member());
-        let member =
-            Identity { ensemble: EnsembleId::new(5), server: ServerId::new(3), ..file.get().clone() };
+        let member = StoredServerIdentity {
+            ensemble: EnsembleId::new(5),
+            server: ServerId::new(3),
+            ..file.get().clone()
+        };
         file.store(member).expect("a healthy disk");
         let file = IdentityFile::open(&disk, Path::new("/"), 8).expect("again");
         assert!(file.get().is_member());

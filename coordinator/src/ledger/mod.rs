@@ -42,15 +42,15 @@ use parking_lot::Mutex;
 
 use crate::error::LedgerError;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::{Record, SnapshotMeta, Ticket, Write};
-use block::Block;
-pub use identity::{Identity, IdentityFile};
+use crate::paxos::event::{LedgerRecord, LedgerWriteId, PaxosWrite, SnapshotMeta};
+use block::TwoCopyFile;
+pub use identity::{IdentityFile, StoredServerIdentity};
 pub(crate) use identity::{read_last_membership, store_last_membership};
 pub use seed::write_seed;
 pub(crate) use seed::{read_seed, remove_seed, seed_path};
 use snapshot::SnapshotStore;
-pub use snapshot::{Received, Snapshot};
-use votes::Votes;
+pub use snapshot::{Snapshot, SnapshotDownloadProgress};
+use votes::VoteJournal;
 pub(crate) use votes::{JOURNAL_FILE_BYTES, entry_bytes_max};
 
 /// Bytes of each copy of the promise.
@@ -63,14 +63,14 @@ pub(crate) const SUPERSEDED: &str = "superseded";
 pub(crate) const CALLED: &str = "called";
 
 /// The callback that runs when a write and all earlier writes are durable, or have failed. It must not block.
-pub type OnDurable = Arc<dyn Fn(Result<Ticket, LedgerError>) + Send + Sync>;
+pub type OnDurable = Arc<dyn Fn(Result<LedgerWriteId, LedgerError>) + Send + Sync>;
 
 /// The state recovered from a directory.
 #[derive(Debug)]
 pub struct LedgerState {
     pub promised: Ballot,
     /// Records above the snapshot, and some below it, in the order in which they were written.
-    pub records: Vec<Record>,
+    pub records: Vec<LedgerRecord>,
     /// How far the chosen prefix reached, as a hint.
     pub chosen_upto: Slot,
     /// The newest snapshot that can be read.
@@ -134,7 +134,7 @@ pub fn file_bytes(disk: &dyn Disk, dir: &Path) -> (u64, u64) {
 /// A server's durable Paxos state.
 #[derive(Debug)]
 pub struct Ledger {
-    votes: Votes,
+    votes: VoteJournal,
     promise: Mutex<PromiseBlock>,
     snapshots: Mutex<SnapshotStore>,
     reserve: Reserve,
@@ -151,7 +151,7 @@ pub struct Ledger {
 /// The promise, and whether lost votes are suspected.
 #[derive(Debug)]
 struct PromiseBlock {
-    block: Block,
+    block: TwoCopyFile,
     promised: Ballot,
     uncertain_above: Option<Slot>,
 }
@@ -161,7 +161,7 @@ struct PromiseBlock {
 struct WriteQueue {
     /// Whether `write_queued` is running. Later writes must then queue too, to stay in order.
     busy: bool,
-    waiting: VecDeque<(Write, OnDurable)>,
+    waiting: VecDeque<(PaxosWrite, OnDurable)>,
     /// Whether the promise block has the uncertainty marker.
     marked: bool,
     failed: Option<LedgerError>,
@@ -212,7 +212,7 @@ impl Ledger {
         file_bytes: u64,
     ) -> Result<(Self, LedgerState), LedgerError> {
         disk.create_dir_durably(dir).map_err(|e| LedgerError::io("make", dir, &e))?;
-        let (block, found) = Block::open(&disk, &dir.join("promise"), PROMISE_COPY_LEN)?;
+        let (block, found) = TwoCopyFile::open(&disk, &dir.join("promise"), PROMISE_COPY_LEN)?;
         let (promised, marked_above) = match found {
             None => (Ballot::NONE, None),
             Some(bytes) => decode_promise(bytes.into()).ok_or_else(|| LedgerError::Corrupt {
@@ -226,7 +226,7 @@ impl Ledger {
 
         let mut promise = PromiseBlock { block, promised, uncertain_above: marked_above };
         let (votes, found) =
-            Votes::open(Arc::clone(&disk), dir, inline, file_bytes, covered.minus(keep), |slot| {
+            VoteJournal::open(Arc::clone(&disk), dir, inline, file_bytes, covered.minus(keep), |slot| {
                 promise.suspect_above(slot)
             })?;
         disk.sync_dir(dir).map_err(|e| LedgerError::io("sync", dir, &e))?;
@@ -268,7 +268,7 @@ impl Ledger {
 
     /// Makes a write of the engine durable, and then runs the callback. Never blocks, unless the ledger is
     /// inline.
-    pub fn persist(self: &Arc<Self>, write: Write, on_durable: OnDurable) {
+    pub fn persist(self: &Arc<Self>, write: PaxosWrite, on_durable: OnDurable) {
         let mut queue = self.queue.lock();
         let clears_marker = queue.marked && !self.suspects(&write);
         let changes_promise_block = write.promise.is_some() || clears_marker;
@@ -334,12 +334,12 @@ impl Ledger {
     /// Whether the uncertainty marker must stay. The first write without the `uncertain` flag may hold the
     /// records that replace the lost votes. The marker is written before a write's records, so only a later
     /// write may clear it.
-    fn suspects(&self, write: &Write) -> bool {
+    fn suspects(&self, write: &PaxosWrite) -> bool {
         write.uncertain || !self.certain.load(Ordering::Acquire)
     }
 
     /// Updates the promise block for `write`, and returns whether the uncertainty marker is still set.
-    fn write_promise(&self, write: &Write) -> Result<bool, LedgerError> {
+    fn write_promise(&self, write: &PaxosWrite) -> Result<bool, LedgerError> {
         let mut promise = self.promise.lock();
         let mut above = promise.uncertain_above;
         if above.is_some() && !self.suspects(write) {
@@ -353,7 +353,7 @@ impl Ledger {
         Ok(above.is_some())
     }
 
-    fn append(&self, write: Write, on_durable: OnDurable) {
+    fn append(&self, write: PaxosWrite, on_durable: OnDurable) {
         let ticket = write.ticket;
         let certain = (!write.uncertain).then(|| Arc::clone(&self.certain));
         let done = Box::new(move |result: Result<(), LedgerError>| {
@@ -404,7 +404,7 @@ impl Ledger {
         offset: u64,
         total: u64,
         bytes: &[u8],
-    ) -> Result<Received, LedgerError> {
+    ) -> Result<SnapshotDownloadProgress, LedgerError> {
         self.reserve.spend_on(|| self.snapshots.lock().receive(slot, offset, total, bytes))
     }
 

@@ -44,7 +44,7 @@ pub struct Snapshot {
 
 /// The progress of a snapshot download after a received chunk was stored.
 #[derive(Debug)]
-pub enum Received {
+pub enum SnapshotDownloadProgress {
     /// The next chunk starts at this offset.
     Partial(u64),
     /// The snapshot is complete, verified and renamed.
@@ -249,7 +249,7 @@ impl SnapshotStore {
         offset: u64,
         total: u64,
         bytes: &[u8],
-    ) -> Result<Received, LedgerError> {
+    ) -> Result<SnapshotDownloadProgress, LedgerError> {
         let received = self.store_chunk(slot, offset, total, bytes);
         if received.is_err() {
             self.abort_incoming();
@@ -269,7 +269,7 @@ impl SnapshotStore {
         offset: u64,
         total: u64,
         bytes: &[u8],
-    ) -> Result<Received, LedgerError> {
+    ) -> Result<SnapshotDownloadProgress, LedgerError> {
         let temporary = self.temporary(slot);
         let io = |e: std::io::Error| LedgerError::io("write", &temporary, &e);
         if offset == 0 {
@@ -283,14 +283,14 @@ impl SnapshotStore {
         }
 
         let Some((_, file, have)) = self.incoming.as_mut().filter(|incoming| incoming.0 == slot) else {
-            return Ok(Received::Partial(0));
+            return Ok(SnapshotDownloadProgress::Partial(0));
         };
         if offset == *have {
             file.write_all_at(&[IoSlice::new(bytes)], offset).map_err(io)?;
             *have += bytes.len() as u64;
         }
         if *have < total {
-            return Ok(Received::Partial(*have));
+            return Ok(SnapshotDownloadProgress::Partial(*have));
         }
 
         file.sync_data().map_err(io)?;
@@ -300,7 +300,7 @@ impl SnapshotStore {
 
         let path = self.path(slot);
         self.commit(slot, &temporary, &path)?;
-        Ok(Received::Complete(found))
+        Ok(SnapshotDownloadProgress::Complete(found))
     }
 
     fn path(&self, slot: Slot) -> PathBuf {

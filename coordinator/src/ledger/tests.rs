@@ -16,8 +16,8 @@ use rand::{RngExt, SeedableRng};
 use super::{Ledger, LedgerState};
 use crate::error::LedgerError;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::{Record, Ticket, Write};
-use crate::paxos::value::Value;
+use crate::paxos::event::{LedgerRecord, LedgerWriteId, PaxosWrite};
+use crate::paxos::value::SlotValue;
 
 const DIR: &str = "/ledger";
 /// Small journal files, so that even short histories span several files.
@@ -32,15 +32,15 @@ fn open(disk: &SimDisk) -> Result<(Arc<Ledger>, LedgerState), LedgerError> {
 /// The writes that a history has issued, and how many of them are acknowledged.
 #[derive(Default)]
 struct Model {
-    issued: Vec<Write>,
+    issued: Vec<PaxosWrite>,
     durable: usize,
     released: Slot,
     snapshot: Slot,
 }
 
 impl Model {
-    fn persist(&mut self, ledger: &Arc<Ledger>, mut write: Write) -> bool {
-        write.ticket = Ticket(self.issued.len() as u64 + 1);
+    fn persist(&mut self, ledger: &Arc<Ledger>, mut write: PaxosWrite) -> bool {
+        write.ticket = LedgerWriteId(self.issued.len() as u64 + 1);
         self.issued.push(write.clone());
         let outcome = Arc::new(Mutex::new(None));
         let theirs = Arc::clone(&outcome);
@@ -55,7 +55,7 @@ impl Model {
     /// Checks the recovered state against the writes that must and that may have survived.
     fn check(&self, memory: &LedgerState, context: &str) {
         let promise =
-            |writes: &[Write]| writes.iter().filter_map(|write| write.promise).max().unwrap_or_default();
+            |writes: &[PaxosWrite]| writes.iter().filter_map(|write| write.promise).max().unwrap_or_default();
         let least = promise(&self.issued[..self.durable]);
         let most = promise(&self.issued);
         assert!(
@@ -63,7 +63,7 @@ impl Model {
             "{context}: promise {}",
             memory.promised
         );
-        let above = |writes: &[Write], slot: Slot| -> Vec<Record> {
+        let above = |writes: &[PaxosWrite], slot: Slot| -> Vec<LedgerRecord> {
             let all = writes.iter().flat_map(|write| write.records.iter().cloned());
             all.filter(|record| record.slot() > slot).collect()
         };
@@ -77,23 +77,23 @@ impl Model {
     }
 }
 
-fn random_write(rng: &mut SmallRng, at: &mut u64) -> Write {
+fn random_write(rng: &mut SmallRng, at: &mut u64) -> PaxosWrite {
     let promise = rng.random_bool(0.2).then(|| Ballot::of(*at + 1, ServerId::new(1)));
     let count = rng.random_range(0..3);
     let mut record = || {
         *at += 1;
         let entry = Bytes::from(vec![*at as u8; rng.random_range(0..3000)]);
-        let value = Value::batch(Timestamp::new(*at as i64), vec![entry]);
+        let value = SlotValue::batch(Timestamp::new(*at as i64), vec![entry]);
         let ballot = Ballot::of(*at, ServerId::new(1));
         let slot = Slot::new(*at);
         match rng.random_bool(0.5) {
-            true => Record::Accepted { ballot, slot, value },
-            false => Record::Learned { slot, value },
+            true => LedgerRecord::Accepted { ballot, slot, value },
+            false => LedgerRecord::Learned { slot, value },
         }
     };
     let records = (0..count).map(|_| record()).collect();
-    Write {
-        ticket: Ticket(0),
+    PaxosWrite {
+        ticket: LedgerWriteId(0),
         promise,
         records,
         chosen_upto: Slot::new(at.saturating_sub(3)),
@@ -151,8 +151,8 @@ fn what_was_acknowledged_survives_a_crash_at_every_step() {
             let promised = memory.promised;
             let kept = memory.records.len();
             let mut second = Model { snapshot: model.snapshot, ..Model::default() };
-            second.issued.push(Write {
-                ticket: Ticket(1),
+            second.issued.push(PaxosWrite {
+                ticket: LedgerWriteId(1),
                 promise: Some(promised),
                 records: memory.records,
                 chosen_upto: Slot::ZERO,
@@ -168,11 +168,12 @@ fn what_was_acknowledged_survives_a_crash_at_every_step() {
     });
 }
 
-fn accepted(slot: u64) -> Write {
-    let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![slot as u8; 2000])]);
-    let record = Record::Accepted { ballot: Ballot::of(1, ServerId::new(1)), slot: Slot::new(slot), value };
-    Write {
-        ticket: Ticket(0),
+fn accepted(slot: u64) -> PaxosWrite {
+    let value = SlotValue::batch(Timestamp::new(0), vec![Bytes::from(vec![slot as u8; 2000])]);
+    let record =
+        LedgerRecord::Accepted { ballot: Ballot::of(1, ServerId::new(1)), slot: Slot::new(slot), value };
+    PaxosWrite {
+        ticket: LedgerWriteId(0),
         promise: None,
         records: vec![record],
         chosen_upto: Slot::new(slot - 1),
@@ -199,7 +200,7 @@ fn corrupt_votes_make_the_server_uncertain_until_a_write_clears_that() {
     assert_eq!(memory.uncertain_above, Some(Slot::new(3)), "the fourth write said that three were chosen");
     let slots: Vec<u64> = memory.records.iter().map(|record| record.slot().raw()).collect();
     assert_eq!(slots, [1, 2, 3, 4, 6, 7, 8, 9]);
-    assert!(model.persist(&ledger, Write { uncertain: true, ..accepted(10) }));
+    assert!(model.persist(&ledger, PaxosWrite { uncertain: true, ..accepted(10) }));
     drop(ledger);
     let (ledger, memory) = open(&disk).expect("again");
     assert_eq!(memory.uncertain_above, Some(Slot::new(3)));
@@ -223,7 +224,7 @@ fn an_unreadable_sector_makes_the_server_uncertain_and_it_still_starts() {
         let (ledger, _) = open(&disk).expect("a healthy disk");
         let mut model = Model::default();
         let promise = Some(Ballot::of(7, ServerId::new(1)));
-        assert!(model.persist(&ledger, Write { promise, ..accepted(1) }));
+        assert!(model.persist(&ledger, PaxosWrite { promise, ..accepted(1) }));
         ledger.write_snapshot(Slot::new(1), b"", b"").expect("a healthy disk");
         ledger.release(Slot::new(1)).expect("a healthy disk");
         (2..=4).for_each(|slot| assert!(model.persist(&ledger, accepted(slot))));
@@ -330,11 +331,12 @@ fn a_deleted_snapshot_costs_the_hint_and_the_last_one_the_start() {
 fn voted(disk: &SimDisk, slots: u64) -> Arc<Ledger> {
     let ledger = open(disk).expect("a healthy disk").0;
     let ballot = Ballot::of(1, ServerId::new(1));
-    let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![7; 64_000])]);
+    let value = SlotValue::batch(Timestamp::new(0), vec![Bytes::from(vec![7; 64_000])]);
     for slot in 1..=slots {
-        let records = vec![Record::Accepted { ballot, slot: Slot::new(slot), value: value.clone() }];
+        let records = vec![LedgerRecord::Accepted { ballot, slot: Slot::new(slot), value: value.clone() }];
         assert!(
-            Model::default().persist(&ledger, Write { promise: Some(ballot), records, ..accepted(slot) })
+            Model::default()
+                .persist(&ledger, PaxosWrite { promise: Some(ballot), records, ..accepted(slot) })
         );
     }
     ledger
@@ -424,8 +426,8 @@ fn a_snapshot_goes_to_a_peer_in_pieces() {
         assert_eq!(total, mark.bytes);
         rounds += 1;
         match receiver.receive_chunk(mark.slot, offset, total, &bytes).expect("a healthy disk") {
-            super::Received::Partial(next) => offset = next,
-            super::Received::Complete(snapshot) => break snapshot,
+            super::SnapshotDownloadProgress::Partial(next) => offset = next,
+            super::SnapshotDownloadProgress::Complete(snapshot) => break snapshot,
         }
         assert!(rounds < 100);
     };
@@ -494,11 +496,11 @@ mod system_tests {
                 .map(|(ledger, state)| (Arc::new(ledger), state))
         };
         let record = |slot: u64| {
-            let value = Value::batch(Timestamp::new(0), vec![Bytes::from(vec![slot as u8; 1_800_000])]);
-            Record::Accepted { ballot: Ballot::of(1, ServerId::new(1)), slot: Slot::new(slot), value }
+            let value = SlotValue::batch(Timestamp::new(0), vec![Bytes::from(vec![slot as u8; 1_800_000])]);
+            LedgerRecord::Accepted { ballot: Ballot::of(1, ServerId::new(1)), slot: Slot::new(slot), value }
         };
-        let records: Vec<Record> = (1..=RECORDS).map(record).collect();
-        let write = Write { records, chosen_upto: Slot::new(RECORDS), ..accepted(1) };
+        let records: Vec<LedgerRecord> = (1..=RECORDS).map(record).collect();
+        let write = PaxosWrite { records, chosen_upto: Slot::new(RECORDS), ..accepted(1) };
         let healthy = SimDisk::new(8, Faults::default());
         let (ledger, _) = open(&healthy).expect("a healthy disk");
         let before = healthy.steps();

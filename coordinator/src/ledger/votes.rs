@@ -19,7 +19,7 @@ use parking_lot::Mutex;
 use crate::error::LedgerError;
 use crate::paxos::ballot::Slot;
 use crate::paxos::codec::{CodecError, decode_record, encode_record};
-use crate::paxos::event::Record;
+use crate::paxos::event::LedgerRecord;
 
 pub(super) const DIR: &str = "votes";
 /// Bytes of each journal file, by default.
@@ -40,15 +40,15 @@ pub(crate) const fn entry_bytes_max(file_bytes: u64) -> usize {
 }
 
 /// The callback for when an append is durable, or has failed.
-pub(super) type Appended = Box<dyn FnOnce(Result<(), LedgerError>) + Send>;
+pub(super) type AppendCallback = Box<dyn FnOnce(Result<(), LedgerError>) + Send>;
 /// The callback shared by all pieces of a write. The last piece runs it, or the first that fails.
-type AppendedOnce = Arc<Mutex<Option<Appended>>>;
+type SharedAppendCallback = Arc<Mutex<Option<AppendCallback>>>;
 
 /// The records and the chosen prefix that a replay of the vote journal has recovered.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct ReplayedVotes {
     /// The records, in the order in which they were written.
-    pub records: Vec<Record>,
+    pub records: Vec<LedgerRecord>,
     pub chosen_upto: Slot,
     /// Records above this slot may be lost.
     pub uncertain_above: Option<Slot>,
@@ -74,7 +74,7 @@ struct Piece {
 
 /// The journal that stores the ledger's votes and learned values.
 #[derive(Debug)]
-pub(super) struct Votes {
+pub(super) struct VoteJournal {
     journal: Journal,
     release_points: Arc<Mutex<VecDeque<ReleasePoint>>>,
     /// The stored release position; it never decreases.
@@ -83,7 +83,7 @@ pub(super) struct Votes {
     dir: PathBuf,
 }
 
-impl Votes {
+impl VoteJournal {
     /// Opens the journal in `dir`, and returns the records of the slots above `floor`. If votes are lost,
     /// `record_loss` is called with the last certain slot, before any file is replaced.
     pub fn open(
@@ -93,12 +93,12 @@ impl Votes {
         file_bytes: u64,
         floor: Slot,
         record_loss: impl FnOnce(Slot) -> Result<(), LedgerError>,
-    ) -> Result<(Self, Found), LedgerError> {
+    ) -> Result<(Self, ReplayedVotes), LedgerError> {
         let from = read_release(&disk, dir)?;
         let options = JournalOptions { space: Space::Chain, file_bytes, inline, ..JournalOptions::default() };
         let journal_dir = dir.join(DIR);
         let mut replay =
-            Replay { floor, found: Found::default(), release_points: VecDeque::new(), failure: None };
+            Replay { floor, found: ReplayedVotes::default(), release_points: VecDeque::new(), failure: None };
         let resume = Journal::replay(Arc::clone(&disk), &journal_dir, options, from, &mut |replayed| {
             replay.take(&journal_dir, replayed);
         })?;
@@ -131,7 +131,7 @@ impl Votes {
     }
 
     /// Appends a write, and runs `done` when all of it is durable. Never blocks.
-    pub fn append(&self, chosen_upto: Slot, records: &[Record], done: Appended) {
+    pub fn append(&self, chosen_upto: Slot, records: &[LedgerRecord], done: AppendCallback) {
         let done = Arc::new(Mutex::new(Some(done)));
         let piece_bytes_max = self.journal.file_bytes() as usize / PIECES_PER_FILE;
         let mut piece = Piece::default();
@@ -154,7 +154,7 @@ impl Votes {
         self.append_piece(piece, true, &done);
     }
 
-    fn append_piece(&self, piece: Piece, last: bool, done: &AppendedOnce) {
+    fn append_piece(&self, piece: Piece, last: bool, done: &SharedAppendCallback) {
         if done.lock().is_none() {
             // An earlier piece has failed, and the hint must not be written without its records.
             return;
@@ -238,7 +238,7 @@ impl Votes {
     }
 }
 
-fn complete_once(done: &AppendedOnce, result: Result<(), JournalError>) {
+fn complete_once(done: &SharedAppendCallback, result: Result<(), JournalError>) {
     let done = done.lock().take();
     if let Some(done) = done {
         done(result.map_err(LedgerError::from));
@@ -268,7 +268,7 @@ enum EntryError {
 
 struct Replay {
     floor: Slot,
-    found: Found,
+    found: ReplayedVotes,
     release_points: VecDeque<ReleasePoint>,
     failure: Option<LedgerError>,
 }

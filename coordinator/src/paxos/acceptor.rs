@@ -8,15 +8,15 @@
 use std::collections::BTreeMap;
 
 use super::ballot::{Ballot, Slot};
-use super::event::Violation;
+use super::event::SafetyViolation;
 use super::membership::ConfigHistory;
-use super::message::Report;
-use super::mutation::{Mutation, Mutations};
-use super::value::Value;
+use super::message::SlotReport;
+use super::mutation::{PlantedBug, PlantedBugs};
+use super::value::SlotValue;
 
 /// An acceptor's decision on a prepare request (phase 1).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Prepared {
+pub enum PrepareDecision {
     /// A new promise, which must be durable before the response.
     Promised,
     /// The acceptor had already promised this ballot, and responds again.
@@ -27,7 +27,7 @@ pub enum Prepared {
 
 /// An acceptor's decision on a proposal (phase 2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Acceptance {
+pub enum AcceptDecision {
     /// Accepted. A new promise and then the record must be durable before the response.
     Accepted {
         /// The proposal's ballot was above the promise and is now promised.
@@ -42,7 +42,7 @@ pub enum Acceptance {
 /// The state of an acceptor whose ledger was found corrupt at startup: which votes may be lost, and when the
 /// loss stops mattering.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Uncertain {
+struct VoteLoss {
     /// Votes for slots above this one may be missing.
     above: Slot,
     /// The promised ballot at the time of the crash.
@@ -55,15 +55,15 @@ struct Uncertain {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor {
     promised: Ballot,
-    accepted: BTreeMap<Slot, (Ballot, Value)>,
+    accepted: BTreeMap<Slot, (Ballot, SlotValue)>,
     /// The size of the values in `accepted`, in bytes.
     weight: usize,
-    uncertain: Option<Uncertain>,
-    mutations: Mutations,
+    uncertain: Option<VoteLoss>,
+    mutations: PlantedBugs,
 }
 
 impl Acceptor {
-    pub fn new(promised: Ballot, mutations: Mutations) -> Self {
+    pub fn new(promised: Ballot, mutations: PlantedBugs) -> Self {
         Self { promised, accepted: BTreeMap::new(), weight: 0, uncertain: None, mutations }
     }
 
@@ -73,13 +73,13 @@ impl Acceptor {
     }
 
     /// Restores a vote from the ledger. Later records of a slot replace earlier ones.
-    pub fn recover(&mut self, ballot: Ballot, slot: Slot, value: Value) {
+    pub fn recover(&mut self, ballot: Ballot, slot: Slot, value: SlotValue) {
         if self.accepted.get(&slot).is_none_or(|(earlier, _)| *earlier <= ballot) {
             self.insert(slot, ballot, value);
         }
     }
 
-    fn insert(&mut self, slot: Slot, ballot: Ballot, value: Value) {
+    fn insert(&mut self, slot: Slot, ballot: Ballot, value: SlotValue) {
         self.weight += value.weight();
         if let Some((_, former)) = self.accepted.insert(slot, (ballot, value)) {
             self.weight -= former.weight();
@@ -93,17 +93,17 @@ impl Acceptor {
 
     /// Notes that votes for slots above `above` may have been lost.
     pub fn recover_uncertain(&mut self, above: Slot) {
-        self.uncertain = Some(Uncertain { above, promised: self.promised, ends_at: None });
+        self.uncertain = Some(VoteLoss { above, promised: self.promised, ends_at: None });
     }
 
     /// Phase 1 for all slots at once.
-    pub fn prepare(&mut self, ballot: Ballot) -> Prepared {
+    pub fn prepare(&mut self, ballot: Ballot) -> PrepareDecision {
         match ballot.cmp(&self.promised) {
-            std::cmp::Ordering::Less => Prepared::Rejected,
-            std::cmp::Ordering::Equal => Prepared::Duplicate,
+            std::cmp::Ordering::Less => PrepareDecision::Rejected,
+            std::cmp::Ordering::Equal => PrepareDecision::Duplicate,
             std::cmp::Ordering::Greater => {
                 self.promised = ballot;
-                Prepared::Promised
+                PrepareDecision::Promised
             }
         }
     }
@@ -111,20 +111,25 @@ impl Acceptor {
     /// Phase 2 for one open slot.
     ///
     /// # Errors
-    /// [`Violation::TwoValues`] if this ballot carried another value for this slot before: the process must
-    /// stop.
-    pub fn accept(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Result<Acceptance, Violation> {
-        if ballot < self.promised && !self.mutations.has(Mutation::AcceptBelowPromise) {
-            return Ok(Acceptance::Rejected);
+    /// [`SafetyViolation::TwoValues`] if this ballot carried another value for this slot before: the process
+    /// must stop.
+    pub fn accept(
+        &mut self,
+        ballot: Ballot,
+        slot: Slot,
+        value: &SlotValue,
+    ) -> Result<AcceptDecision, SafetyViolation> {
+        if ballot < self.promised && !self.mutations.has(PlantedBug::AcceptBelowPromise) {
+            return Ok(AcceptDecision::Rejected);
         }
 
         if let Some((earlier, known)) = self.accepted.get(&slot)
             && *earlier == ballot
         {
             return if known == value {
-                Ok(Acceptance::Duplicate)
+                Ok(AcceptDecision::Duplicate)
             } else {
-                Err(Violation::TwoValues { ballot, slot })
+                Err(SafetyViolation::TwoValues { ballot, slot })
             };
         }
 
@@ -132,25 +137,25 @@ impl Acceptor {
         self.promised = self.promised.max(ballot);
         self.insert(slot, ballot, value.clone());
         assert!(ballot <= self.promised, "I2: a vote implies its promise");
-        Ok(Acceptance::Accepted { new_promise })
+        Ok(AcceptDecision::Accepted { new_promise })
     }
 
-    pub fn accepted(&self, slot: Slot) -> Option<(Ballot, &Value)> {
+    pub fn accepted(&self, slot: Slot) -> Option<(Ballot, &SlotValue)> {
         self.accepted.get(&slot).map(|(ballot, value)| (*ballot, value))
     }
 
     /// The value chosen in `slot`, given that the leader at `ballot` has announced the slot as chosen. Only a
     /// vote at that same ballot is sure to hold the chosen value, so any other vote gives `None`.
-    pub fn confirmed_by(&self, slot: Slot, ballot: Ballot) -> Option<&Value> {
+    pub fn confirmed_by(&self, slot: Slot, ballot: Ballot) -> Option<&SlotValue> {
         let (accepted_at, value) = self.accepted(slot)?;
-        let confirmed = accepted_at == ballot || self.mutations.has(Mutation::CommitIndexIgnoresBallot);
+        let confirmed = accepted_at == ballot || self.mutations.has(PlantedBug::CommitIndexIgnoresBallot);
         confirmed.then_some(value)
     }
 
     /// The acceptor's votes in the slots from `from` on, for a promise.
-    pub fn reports(&self, from: Slot) -> impl Iterator<Item = (Slot, Report)> + '_ {
+    pub fn reports(&self, from: Slot) -> impl Iterator<Item = (Slot, SlotReport)> + '_ {
         self.accepted.range(from..).map(|(slot, (ballot, value))| {
-            (*slot, Report::Accepted { ballot: *ballot, value: value.clone() })
+            (*slot, SlotReport::Accepted { ballot: *ballot, value: value.clone() })
         })
     }
 
@@ -158,7 +163,7 @@ impl Acceptor {
     /// accepted nothing.
     pub fn certain_below(&self) -> Slot {
         match &self.uncertain {
-            Some(uncertain) if !self.mutations.has(Mutation::CorruptionCountsAsEmpty) => {
+            Some(uncertain) if !self.mutations.has(PlantedBug::CorruptionCountsAsEmpty) => {
                 uncertain.above.next()
             }
             _ => Slot::MAX,
@@ -221,7 +226,7 @@ mod tests {
     use std::sync::Arc;
 
     use super::super::ballot::ServerId;
-    use super::super::membership::Config;
+    use super::super::membership::EnsembleConfig;
     use super::*;
     use proptest::prelude::*;
 
@@ -229,29 +234,29 @@ mod tests {
         Ballot::of(round, ServerId::new(owner))
     }
 
-    fn value(n: u8) -> Value {
-        Value::batch(loggos_protocol::ids::Timestamp::new(0), vec![bytes::Bytes::from(vec![n])])
+    fn value(n: u8) -> SlotValue {
+        SlotValue::batch(loggos_protocol::ids::Timestamp::new(0), vec![bytes::Bytes::from(vec![n])])
     }
 
     #[test]
     fn an_acceptor_without_a_promise_accepts_any_ballot() {
-        let mut acceptor = Acceptor::new(Ballot::NONE, Mutations::NONE);
+        let mut acceptor = Acceptor::new(Ballot::NONE, PlantedBugs::NONE);
         let outcome = acceptor.accept(ballot(1, 1), Slot::FIRST, &value(1)).unwrap();
-        assert_eq!(outcome, Acceptance::Accepted { new_promise: true });
+        assert_eq!(outcome, AcceptDecision::Accepted { new_promise: true });
         assert_eq!(acceptor.promised(), ballot(1, 1));
     }
 
     #[test]
     fn one_ballot_carries_one_value_per_slot() {
-        let mut acceptor = Acceptor::new(Ballot::NONE, Mutations::NONE);
+        let mut acceptor = Acceptor::new(Ballot::NONE, PlantedBugs::NONE);
         acceptor.accept(ballot(1, 1), Slot::FIRST, &value(1)).unwrap();
-        assert_eq!(acceptor.accept(ballot(1, 1), Slot::FIRST, &value(1)), Ok(Acceptance::Duplicate));
+        assert_eq!(acceptor.accept(ballot(1, 1), Slot::FIRST, &value(1)), Ok(AcceptDecision::Duplicate));
         assert!(acceptor.accept(ballot(1, 1), Slot::FIRST, &value(2)).is_err());
     }
 
     #[test]
     fn a_commit_index_confirms_only_votes_of_its_own_ballot() {
-        let mut acceptor = Acceptor::new(Ballot::NONE, Mutations::NONE);
+        let mut acceptor = Acceptor::new(Ballot::NONE, PlantedBugs::NONE);
         acceptor.accept(ballot(1, 1), Slot::FIRST, &value(1)).unwrap();
         assert!(acceptor.confirmed_by(Slot::FIRST, ballot(2, 2)).is_none());
         assert!(acceptor.confirmed_by(Slot::FIRST, ballot(1, 1)).is_some());
@@ -259,12 +264,12 @@ mod tests {
 
     #[test]
     fn uncertainty_ends_once_the_prefix_passes_what_a_live_leader_had_proposed() {
-        let mut acceptor = Acceptor::new(ballot(3, 1), Mutations::NONE);
+        let mut acceptor = Acceptor::new(ballot(3, 1), PlantedBugs::NONE);
         acceptor.recover_uncertain(Slot::new(10));
         assert_eq!(acceptor.certain_below(), Slot::new(11));
         acceptor.on_leader_progress(ballot(2, 2), Slot::new(20));
         acceptor.on_leader_progress(ballot(4, 2), Slot::ZERO);
-        let mut configs = ConfigHistory::founding(Config::founding(Vec::new()), 8);
+        let mut configs = ConfigHistory::founding(EnsembleConfig::founding(Vec::new()), 8);
         acceptor.chosen(Slot::new(30), &configs);
         assert!(
             acceptor.is_uncertain(),
@@ -274,7 +279,7 @@ mod tests {
         acceptor.on_leader_progress(ballot(4, 2), Slot::new(99));
         acceptor.chosen(Slot::new(39), &configs);
         assert!(acceptor.is_uncertain());
-        configs.push(Slot::new(33), Arc::new(Config::founding(Vec::new())));
+        configs.push(Slot::new(33), Arc::new(EnsembleConfig::founding(Vec::new())));
         acceptor.chosen(Slot::new(40), &configs);
         assert!(acceptor.is_uncertain(), "others vote from 41 on, and the leader has not prepared them");
         acceptor.on_leader_progress(ballot(4, 2), Slot::new(41));
@@ -287,17 +292,17 @@ mod tests {
         fn promises_never_decrease_and_nothing_below_them_is_accepted(
             steps in proptest::collection::vec((any::<bool>(), 1u64..6, 1u16..4, 1u64..4), 1..60)
         ) {
-            let mut acceptor = Acceptor::new(Ballot::NONE, Mutations::NONE);
+            let mut acceptor = Acceptor::new(Ballot::NONE, PlantedBugs::NONE);
             for (prepare, round, owner, slot) in steps {
                 let before = acceptor.promised();
                 let b = ballot(round, owner);
                 if prepare {
                     let outcome = acceptor.prepare(b);
-                    prop_assert_eq!(outcome == Prepared::Rejected, b < before);
+                    prop_assert_eq!(outcome == PrepareDecision::Rejected, b < before);
                 } else {
                     // One value per ballot, as proposers guarantee.
                     let outcome = acceptor.accept(b, Slot::new(slot), &value(round as u8)).unwrap();
-                    prop_assert_eq!(outcome == Acceptance::Rejected, b < before);
+                    prop_assert_eq!(outcome == AcceptDecision::Rejected, b < before);
                 }
                 prop_assert!(acceptor.promised() >= before);
                 for s in 1..4 {

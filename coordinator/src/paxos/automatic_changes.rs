@@ -15,16 +15,16 @@
 use std::collections::BTreeSet;
 
 use super::ballot::ServerId;
-use super::membership::{Change, Config, Member, Role, Standing};
+use super::membership::{EnsembleConfig, EnsembleMember, EnsembleRole, MembershipChange, VoteProvenance};
 use super::quorum::majority;
-use super::voters::{Candidate, choose_voters, share_zone};
+use super::voters::{VoterCandidate, choose_voters, share_zone};
 
 /// The fewest voters with which an ensemble survives the failure of one.
 pub const SAFE_VOTERS_MIN: usize = 3;
 
 /// The members' health, from which a leader decides on automatic changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Health {
+pub struct MembershipHealth {
     pub leader: ServerId,
     /// Members that respond and, if they hold the state, have nearly caught up.
     pub caught_up: BTreeSet<ServerId>,
@@ -39,7 +39,7 @@ pub struct Health {
 }
 
 /// The automatic change that is due, if any.
-pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
+pub fn automatic_change(config: &EnsembleConfig, health: &MembershipHealth) -> Option<MembershipChange> {
     let planner = Planner { config, health };
     let grown = planner.grown();
 
@@ -57,53 +57,55 @@ pub fn automatic_change(config: &Config, health: &Health) -> Option<Change> {
 
 /// Whether growth is possible, but withheld: the grown ensemble would not survive the loss of a zone that the
 /// present ensemble survives.
-pub fn is_growth_harmful(config: &Config, health: &Health) -> bool {
+pub fn is_growth_harmful(config: &EnsembleConfig, health: &MembershipHealth) -> bool {
     let planner = Planner { config, health };
     planner.grown().is_some_and(|plan| !planner.is_harmless(&plan))
 }
 
 /// The voters after a change.
 #[derive(Clone)]
-struct Plan {
+struct VoterPlan {
     voters: BTreeSet<ServerId>,
     /// The lost voter, which leaves the ensemble. Other members that lose their vote stay as spares.
     replaced: Option<ServerId>,
 }
 
-impl Plan {
-    fn into_change(self, config: &Config) -> Change {
+impl VoterPlan {
+    fn into_change(self, config: &EnsembleConfig) -> MembershipChange {
         if self.replaced.is_some() || self.voters.is_superset(&config.voters()) {
-            return Change::Voters(self.voters);
+            return MembershipChange::Voters(self.voters);
         }
 
-        let role = |member: &Member| match (member.role.holds_state(), self.voters.contains(&member.id)) {
-            (true, true) => Role::Voter,
-            (true, false) => Role::Learner,
-            (false, true) => Role::Witness,
-            (false, false) => Role::Aspirant,
-        };
-        Change::Roles(config.members.iter().map(|member| (member.id, role(member))).collect())
+        let role =
+            |member: &EnsembleMember| match (member.role.holds_state(), self.voters.contains(&member.id)) {
+                (true, true) => EnsembleRole::Voter,
+                (true, false) => EnsembleRole::Learner,
+                (false, true) => EnsembleRole::Witness,
+                (false, false) => EnsembleRole::Aspirant,
+            };
+        MembershipChange::Roles(config.members.iter().map(|member| (member.id, role(member))).collect())
     }
 }
 
 struct Planner<'a> {
-    config: &'a Config,
-    health: &'a Health,
+    config: &'a EnsembleConfig,
+    health: &'a MembershipHealth,
 }
 
 impl<'a> Planner<'a> {
-    fn voters(&self) -> impl Iterator<Item = &'a Member> {
+    fn voters(&self) -> impl Iterator<Item = &'a EnsembleMember> {
         self.config.members.iter().filter(|member| member.role.votes())
     }
 
     /// The non-voters that may be promoted: learners if `with_state`, otherwise aspirants.
-    fn spares(&self, with_state: bool) -> impl Iterator<Item = &'a Member> {
-        let members = self.config.members.iter().filter(|member| member.standing != Standing::Dismissed);
+    fn spares(&self, with_state: bool) -> impl Iterator<Item = &'a EnsembleMember> {
+        let members =
+            self.config.members.iter().filter(|member| member.standing != VoteProvenance::Dismissed);
         members.filter(move |member| !member.role.votes() && member.role.holds_state() == with_state)
     }
 
     /// The spares that have caught up.
-    fn ready(&self, with_state: bool) -> impl Iterator<Item = &'a Member> {
+    fn ready(&self, with_state: bool) -> impl Iterator<Item = &'a EnsembleMember> {
         self.spares(with_state).filter(|member| self.health.caught_up.contains(&member.id))
     }
 
@@ -111,12 +113,12 @@ impl<'a> Planner<'a> {
     fn choose(
         &self,
         kept: &BTreeSet<ServerId>,
-        others: impl Iterator<Item = &'a Member>,
+        others: impl Iterator<Item = &'a EnsembleMember>,
         seats: usize,
     ) -> Option<BTreeSet<ServerId>> {
         // No candidate is out of sync: the callers pass only servers that have caught up, or are worth
         // waiting for.
-        let candidate = |member: &'a Member| Candidate {
+        let candidate = |member: &'a EnsembleMember| VoterCandidate {
             id: member.id,
             role: member.role,
             zone: &member.zone,
@@ -130,17 +132,21 @@ impl<'a> Planner<'a> {
     }
 
     /// The replacement of `old` by the best of `spares`.
-    fn replacing(&self, old: &Member, spares: impl Iterator<Item = &'a Member>) -> Option<Plan> {
+    fn replacing(
+        &self,
+        old: &EnsembleMember,
+        spares: impl Iterator<Item = &'a EnsembleMember>,
+    ) -> Option<VoterPlan> {
         let mut kept = self.config.voters();
         kept.remove(&old.id);
 
         let voters = self.choose(&kept, spares, kept.len() + 1)?;
         let is_ready = voters.difference(&kept).all(|id| self.health.caught_up.contains(id));
-        is_ready.then_some(Plan { voters, replaced: Some(old.id) })
+        is_ready.then_some(VoterPlan { voters, replaced: Some(old.id) })
     }
 
     /// The replacement of a voter by a new server that has come up at its address.
-    fn replacement_at_same_address(&self) -> Option<Plan> {
+    fn replacement_at_same_address(&self) -> Option<VoterPlan> {
         self.voters().find_map(|old| {
             let new = self.ready(old.role.holds_state()).find(|new| new.peer == old.peer)?;
             self.replacing(old, [new].into_iter())
@@ -148,8 +154,8 @@ impl<'a> Planner<'a> {
     }
 
     /// The replacement of a voter that has been dead for too long.
-    fn replacement(&self) -> Option<Plan> {
-        let Health { caught_up, catching_up, dead, .. } = self.health;
+    fn replacement(&self) -> Option<VoterPlan> {
+        let MembershipHealth { caught_up, catching_up, dead, .. } = self.health;
         self.voters().filter(|old| dead.contains(&old.id)).find_map(|old| {
             let spares = self.spares(old.role.holds_state());
             self.replacing(
@@ -160,7 +166,7 @@ impl<'a> Planner<'a> {
     }
 
     /// The plan that adds two voters, if the ensemble may grow.
-    fn grown(&self) -> Option<Plan> {
+    fn grown(&self) -> Option<VoterPlan> {
         let present = self.config.voters();
         let seats = present.len() + 2;
         if seats > self.health.grows_to {
@@ -177,7 +183,7 @@ impl<'a> Planner<'a> {
             // small.
             return None;
         };
-        Some(Plan { voters, replaced: None })
+        Some(VoterPlan { voters, replaced: None })
     }
 
     /// Plans that spread the votes over more zones, if the loss of a zone would end the quorum: the best
@@ -185,7 +191,7 @@ impl<'a> Planner<'a> {
     ///
     /// Only votes that a leader assigned can move, so founders and an operator's voters stay. No vote moves
     /// while a voter is down, or a restart would cost that voter its vote.
-    fn spreads(&self) -> Vec<Plan> {
+    fn spreads(&self) -> Vec<VoterPlan> {
         let present = self.config.voters();
         let may_move = self.health.grows_to > 0 && present.is_subset(&self.health.caught_up);
         if !may_move || self.survives_every_zone(&present) {
@@ -196,13 +202,14 @@ impl<'a> Planner<'a> {
         for seats in (SAFE_VOTERS_MIN..=present.len()).rev().step_by(2) {
             // A full voter's vote goes only to a learner, and a witness's only to an aspirant.
             for with_state in [true, false] {
-                let (movable, kept): (Vec<&Member>, Vec<&Member>) = self.voters().partition(|voter| {
-                    voter.standing.is_leaders_choice() && voter.role.holds_state() == with_state
-                });
+                let (movable, kept): (Vec<&EnsembleMember>, Vec<&EnsembleMember>) =
+                    self.voters().partition(|voter| {
+                        voter.standing.is_leaders_choice() && voter.role.holds_state() == with_state
+                    });
                 let kept: BTreeSet<ServerId> = kept.iter().map(|voter| voter.id).collect();
 
                 let voters = self.choose(&kept, movable.into_iter().chain(self.ready(with_state)), seats);
-                plans.extend(voters.map(|voters| Plan { voters, replaced: None }));
+                plans.extend(voters.map(|voters| VoterPlan { voters, replaced: None }));
             }
         }
         plans
@@ -215,7 +222,7 @@ impl<'a> Planner<'a> {
     /// The members, grouped by zone.
     fn zones(&self) -> BTreeSet<BTreeSet<ServerId>> {
         let members = &self.config.members;
-        let zone_of = |member: &Member| -> BTreeSet<ServerId> {
+        let zone_of = |member: &EnsembleMember| -> BTreeSet<ServerId> {
             let neighbors = members.iter().filter(|other| share_zone(&other.zone, &member.zone));
             neighbors.map(|other| other.id).chain([member.id]).collect()
         };
@@ -233,7 +240,7 @@ impl<'a> Planner<'a> {
     /// The rule must hold with the servers that work now, and also once all but the replaced voter are back.
     /// Otherwise a voter's restart would let a harmful change through. A plan is a single change, during
     /// which the majorities of both memberships are needed, so the rule also holds during the change.
-    fn is_harmless(&self, plan: &Plan) -> bool {
+    fn is_harmless(&self, plan: &VoterPlan) -> bool {
         let present = self.config.voters();
         let mut losses = self.zones();
         losses.extend(self.config.members.iter().map(|member| BTreeSet::from([member.id])));
@@ -257,11 +264,11 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn member(id: u16, role: Role, zone: &str) -> Member {
+    fn member(id: u16, role: EnsembleRole, zone: &str) -> EnsembleMember {
         let client = if role.holds_state() { format!("host{id}:2181") } else { String::new() };
         let peer = format!("host{id}:2888");
         let zone = zone.to_owned();
-        Member {
+        EnsembleMember {
             id: ServerId::new(id),
             role,
             peer,
@@ -277,22 +284,27 @@ mod tests {
         numbers.iter().map(|number| ServerId::new(*number)).collect()
     }
 
-    fn voters(members: Vec<Member>, caught_up: &[u16], dead: &[u16]) -> Option<BTreeSet<ServerId>> {
-        let health = Health { caught_up: ids(caught_up), dead: ids(dead), grows_to: 5, ..Health::default() };
-        match automatic_change(&Config::founding(members), &health)? {
-            Change::Voters(voters) => Some(voters),
+    fn voters(members: Vec<EnsembleMember>, caught_up: &[u16], dead: &[u16]) -> Option<BTreeSet<ServerId>> {
+        let health = MembershipHealth {
+            caught_up: ids(caught_up),
+            dead: ids(dead),
+            grows_to: 5,
+            ..MembershipHealth::default()
+        };
+        match automatic_change(&EnsembleConfig::founding(members), &health)? {
+            MembershipChange::Voters(voters) => Some(voters),
             other => panic!("{other:?}"),
         }
     }
 
-    fn three(zones: [&str; 3]) -> Vec<Member> {
-        zones.iter().enumerate().map(|(at, zone)| member(at as u16 + 1, Role::Voter, zone)).collect()
+    fn three(zones: [&str; 3]) -> Vec<EnsembleMember> {
+        zones.iter().enumerate().map(|(at, zone)| member(at as u16 + 1, EnsembleRole::Voter, zone)).collect()
     }
 
     #[test]
     fn a_spare_in_the_dead_servers_zone_comes_first() {
         let mut members = three(["a", "b", "c"]);
-        members.extend([member(4, Role::Learner, "a"), member(5, Role::Learner, "b")]);
+        members.extend([member(4, EnsembleRole::Learner, "a"), member(5, EnsembleRole::Learner, "b")]);
         assert_eq!(voters(members.clone(), &[4, 5], &[2]), Some(ids(&[1, 3, 5])));
         assert_eq!(voters(members.clone(), &[4], &[2]), Some(ids(&[1, 3, 4])), "better than none");
         assert_eq!(voters(members, &[], &[2]), None, "no spare is ready");
@@ -301,42 +313,55 @@ mod tests {
     #[test]
     fn the_best_placed_spare_is_waited_for_while_it_lags() {
         let mut members = three(["a", "b", "c"]);
-        members.extend([member(4, Role::Learner, "a"), member(5, Role::Learner, "b")]);
-        let config = Config::founding(members);
+        members.extend([member(4, EnsembleRole::Learner, "a"), member(5, EnsembleRole::Learner, "b")]);
+        let config = EnsembleConfig::founding(members);
         let health = |caught_up: &[u16], catching_up: &[u16]| {
             let caught_up = ids(caught_up);
             let dead = ids(&[2]);
             let catching_up = ids(catching_up);
             automatic_change(
                 &config,
-                &Health { caught_up, dead, catching_up, grows_to: 3, ..Health::default() },
+                &MembershipHealth {
+                    caught_up,
+                    dead,
+                    catching_up,
+                    grows_to: 3,
+                    ..MembershipHealth::default()
+                },
             )
         };
         assert_eq!(health(&[4], &[4, 5]), None);
-        assert_eq!(health(&[5], &[4, 5]), Some(Change::Voters(ids(&[1, 3, 5]))), "a worse one isn't");
-        assert_eq!(health(&[4], &[]), Some(Change::Voters(ids(&[1, 3, 4]))));
+        assert_eq!(
+            health(&[5], &[4, 5]),
+            Some(MembershipChange::Voters(ids(&[1, 3, 5]))),
+            "a worse one isn't"
+        );
+        assert_eq!(health(&[4], &[]), Some(MembershipChange::Voters(ids(&[1, 3, 4]))));
     }
 
     #[test]
     fn otherwise_the_spare_in_the_zone_with_the_fewest_voters_is_taken() {
         let mut members = three(["a", "a", "b"]);
-        members.extend([member(4, Role::Learner, "a"), member(5, Role::Learner, "c")]);
+        members.extend([member(4, EnsembleRole::Learner, "a"), member(5, EnsembleRole::Learner, "c")]);
         assert_eq!(voters(members, &[4, 5], &[3]), Some(ids(&[1, 2, 5])));
     }
 
     #[test]
     fn a_server_at_a_voters_address_replaces_it_whatever_the_zones() {
         let mut members = three(["a", "b", "c"]);
-        let new = Member { peer: "host2:2888".to_owned(), ..member(4, Role::Learner, "c") };
-        members.extend([new, member(5, Role::Learner, "b")]);
+        let new = EnsembleMember { peer: "host2:2888".to_owned(), ..member(4, EnsembleRole::Learner, "c") };
+        members.extend([new, member(5, EnsembleRole::Learner, "b")]);
         assert_eq!(voters(members, &[4, 5], &[]), Some(ids(&[1, 3, 4])));
     }
 
     #[test]
     fn a_server_that_an_operator_removed_is_no_spare() {
         let mut members = three(["", "", ""]);
-        members.push(Member { standing: Standing::Dismissed, ..member(4, Role::Learner, "") });
-        members.push(member(5, Role::Learner, ""));
+        members.push(EnsembleMember {
+            standing: VoteProvenance::Dismissed,
+            ..member(4, EnsembleRole::Learner, "")
+        });
+        members.push(member(5, EnsembleRole::Learner, ""));
         assert_eq!(voters(members.clone(), &[4], &[3]), None);
         assert_eq!(voters(members, &[4, 5], &[]), None);
     }
@@ -344,16 +369,16 @@ mod tests {
     #[test]
     fn a_witness_is_replaced_by_an_aspirant_and_a_full_voter_by_a_learner() {
         let mut members = vec![
-            member(1, Role::Voter, ""),
-            member(2, Role::Voter, ""),
-            member(3, Role::Witness, ""),
-            member(4, Role::Learner, ""),
-            member(5, Role::Aspirant, ""),
+            member(1, EnsembleRole::Voter, ""),
+            member(2, EnsembleRole::Voter, ""),
+            member(3, EnsembleRole::Witness, ""),
+            member(4, EnsembleRole::Learner, ""),
+            member(5, EnsembleRole::Aspirant, ""),
         ];
         assert_eq!(voters(members.clone(), &[4, 5], &[3]), Some(ids(&[1, 2, 5])));
         assert_eq!(voters(members.clone(), &[4, 5], &[2]), Some(ids(&[1, 3, 4])));
         assert_eq!(voters(members.clone(), &[4], &[3]), None);
-        members.push(member(6, Role::Learner, ""));
+        members.push(member(6, EnsembleRole::Learner, ""));
         assert_eq!(
             voters(members, &[4, 5, 6], &[]),
             None,
@@ -363,44 +388,45 @@ mod tests {
 
     #[test]
     fn one_grows_to_three_and_to_five_or_to_two_and_a_witness() {
-        let mut members = vec![member(1, Role::Voter, "a")];
-        members.extend([4, 5, 6].map(|id| member(id, Role::Learner, if id == 5 { "b" } else { "a" })));
+        let mut members = vec![member(1, EnsembleRole::Voter, "a")];
+        members
+            .extend([4, 5, 6].map(|id| member(id, EnsembleRole::Learner, if id == 5 { "b" } else { "a" })));
         assert_eq!(voters(members.clone(), &[4, 5, 6], &[]), Some(ids(&[1, 4, 5])));
         assert_eq!(voters(members.clone(), &[6], &[]), None);
-        members.push(member(7, Role::Aspirant, ""));
+        members.push(member(7, EnsembleRole::Aspirant, ""));
         assert_eq!(voters(members, &[4, 5, 7], &[]), Some(ids(&[1, 5, 7])));
         let mut members = three(["", "", ""]);
-        members.extend([member(4, Role::Learner, ""), member(5, Role::Learner, "")]);
+        members.extend([member(4, EnsembleRole::Learner, ""), member(5, EnsembleRole::Learner, "")]);
         assert_eq!(voters(members, &[4, 5], &[]), Some(ids(&[1, 2, 3, 4, 5])));
     }
 
     /// Founders in the zones `voting`, then learners in the zones `spare`. A `-` stands for no zone.
-    fn ensemble(voting: &str, spare: &str) -> Config {
-        let voters = voting.chars().map(|zone| (Role::Voter, zone));
-        let drawn = voters.chain(spare.chars().map(|zone| (Role::Learner, zone)));
+    fn ensemble(voting: &str, spare: &str) -> EnsembleConfig {
+        let voters = voting.chars().map(|zone| (EnsembleRole::Voter, zone));
+        let drawn = voters.chain(spare.chars().map(|zone| (EnsembleRole::Learner, zone)));
         let members = (1u16..)
             .zip(drawn)
             .map(|(id, (role, zone))| member(id, role, &zone.to_string().replace('-', "")));
-        Config::founding(members.collect())
+        EnsembleConfig::founding(members.collect())
     }
 
     /// Health in which all members work, except the `away` members. Those also listed in `dead` have been
     /// away for long enough to be replaced.
-    fn health(config: &Config, away: &[u16], dead: &[u16]) -> Health {
+    fn health(config: &EnsembleConfig, away: &[u16], dead: &[u16]) -> MembershipHealth {
         let everyone = config.members.iter().map(|member| member.id);
         let caught_up = everyone.filter(|id| !away.contains(&id.raw())).collect();
         let dead = ids(dead).intersection(&ids(away)).copied().collect();
-        Health { caught_up, dead, grows_to: 5, ..Health::default() }
+        MembershipHealth { caught_up, dead, grows_to: 5, ..MembershipHealth::default() }
     }
 
     /// The membership after the change that is due, as the leader records it.
-    fn next(config: &Config, health: &Health) -> Option<Config> {
+    fn next(config: &EnsembleConfig, health: &MembershipHealth) -> Option<EnsembleConfig> {
         let mut next = apply_change(config, &automatic_change(config, health)?).unwrap();
         next.record_automatic_change(config);
         Some(next)
     }
 
-    fn settled(mut config: Config) -> Config {
+    fn settled(mut config: EnsembleConfig) -> EnsembleConfig {
         for _ in 0..8 {
             let Some(next) = next(&config, &health(&config, &[], &[])) else { return config };
             config = next;
@@ -408,13 +434,14 @@ mod tests {
         panic!("the changes don't end: {config:?}");
     }
 
-    fn joined(config: &Config, zone: &str) -> Config {
-        let member = member(config.next_id.raw(), Role::Learner, zone);
-        settled(apply_change(config, &Change::Join { member }).unwrap())
+    fn joined(config: &EnsembleConfig, zone: &str) -> EnsembleConfig {
+        let member = member(config.next_id.raw(), EnsembleRole::Learner, zone);
+        settled(apply_change(config, &MembershipChange::Join { member }).unwrap())
     }
 
-    fn requested(config: &Config, add: &[u16], remove: &[u16]) -> Config {
-        let mut next = apply_change(config, &Change::Amend { add: ids(add), remove: ids(remove) }).unwrap();
+    fn requested(config: &EnsembleConfig, add: &[u16], remove: &[u16]) -> EnsembleConfig {
+        let mut next =
+            apply_change(config, &MembershipChange::Amend { add: ids(add), remove: ids(remove) }).unwrap();
         next.record_requested_change(config);
         next
     }
@@ -442,7 +469,7 @@ mod tests {
 
         let returned = joined(&replaced, "b");
         assert_eq!(returned.voters(), ids(&[1, 3, 5]));
-        assert_eq!(returned.role(ServerId::new(4)), Some(Role::Learner));
+        assert_eq!(returned.role(ServerId::new(4)), Some(EnsembleRole::Learner));
     }
 
     #[test]
@@ -466,7 +493,7 @@ mod tests {
     }
 
     /// Valid memberships, in which a leader has given some of the votes.
-    fn any_config() -> impl Strategy<Value = Config> {
+    fn any_config() -> impl Strategy<Value = EnsembleConfig> {
         let spare = (prop::bool::weighted(0.9), prop::bool::weighted(0.1));
         let drawn = prop::collection::vec(("[aabc]?", any::<bool>(), spare), 1..10);
         (drawn, 0..3usize, 0..4usize).prop_map(|(drawn, pairs, witnesses)| {
@@ -477,24 +504,24 @@ mod tests {
                 let (holds_state, is_dismissed) = spare;
                 let votes = at <= 2 * pairs;
                 let role = match votes {
-                    true if at < witnesses => Role::Witness,
-                    true => Role::Voter,
-                    false if holds_state => Role::Learner,
-                    false => Role::Aspirant,
+                    true if at < witnesses => EnsembleRole::Witness,
+                    true => EnsembleRole::Voter,
+                    false if holds_state => EnsembleRole::Learner,
+                    false => EnsembleRole::Aspirant,
                 };
                 let standing = match votes {
-                    true if is_promoted => Standing::Promoted,
-                    false if is_dismissed => Standing::Dismissed,
-                    _ => Standing::Ordinary,
+                    true if is_promoted => VoteProvenance::Promoted,
+                    false if is_dismissed => VoteProvenance::Dismissed,
+                    _ => VoteProvenance::Ordinary,
                 };
-                Member { standing, ..member(at as u16 + 1, role, &zone) }
+                EnsembleMember { standing, ..member(at as u16 + 1, role, &zone) }
             });
-            Config::founding(members.collect())
+            EnsembleConfig::founding(members.collect())
         })
     }
 
     /// The zones and servers whose loss leaves a majority of the voters of `config`, if `away` are down too.
-    fn survived(config: &Config, away: &[u16]) -> BTreeSet<String> {
+    fn survived(config: &EnsembleConfig, away: &[u16]) -> BTreeSet<String> {
         let servers = (1..10).map(|id| format!("host{id}:2888"));
         let losses = ["a", "b", "c"].map(str::to_owned).into_iter().chain(servers);
         let is_survived = |lost: &String| {
@@ -528,7 +555,7 @@ mod tests {
                 for member in &after.members {
                     let before = config.member(member.id).unwrap();
                     if member.role.votes() {
-                        prop_assert!(before.standing != Standing::Dismissed);
+                        prop_assert!(before.standing != VoteProvenance::Dismissed);
                     } else if before.role.votes() {
                         prop_assert!(before.standing.is_leaders_choice());
                     }
@@ -565,7 +592,7 @@ mod tests {
             let health = health(&config, &away, &[]);
 
             prop_assert!(!is_growth_harmful(&config, &health));
-            let moves_votes = matches!(automatic_change(&config, &health), Some(Change::Roles(_)));
+            let moves_votes = matches!(automatic_change(&config, &health), Some(MembershipChange::Roles(_)));
             prop_assert!(!moves_votes);
         }
     }

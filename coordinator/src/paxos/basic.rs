@@ -4,25 +4,25 @@
 //!
 //! | rule | says | here |
 //! |---|---|---|
-//! | P1 | an acceptor must accept the first proposal that it receives | [`Acceptor::accept`] without a promise |
-//! | P1a | it accepts proposal n iff it has not responded to a prepare numbered above n | [`Acceptor::accept`] |
+//! | P1 | an acceptor must accept the first proposal that it receives | [`SingleDecreeAcceptor::accept`] without a promise |
+//! | P1a | it accepts proposal n iff it has not responded to a prepare numbered above n | [`SingleDecreeAcceptor::accept`] |
 //! | P2 | if v is chosen, every higher-numbered proposal that is chosen has v | follows from P2a |
 //! | P2a | ... that is accepted by any acceptor has v | follows from P2b |
 //! | P2b | ... that is issued by any proposer has v | follows from P2c |
-//! | P2c | n with v is issued only if some majority S has accepted nothing below n, or v is the highest-numbered that S has accepted below n | [`Proposer::proposal`] |
+//! | P2c | n with v is issued only if some majority S has accepted nothing below n, or v is the highest-numbered that S has accepted below n | [`SingleDecreeProposer::proposal`] |
 //!
 //! P2 is the goal; each rule below it is stronger and easier to keep, until P2c is something that a
 //! proposer can do: learn what a majority has accepted, and have it promise to accept nothing older from now
 //! on.
 //!
 //! The engine runs one such instance per slot, all of a leader's slots sharing their phase 1: its `acceptor`
-//! and `value_choice` are this file's [`Acceptor`] and [`Proposer::proposal`], slot by slot, which the tests
-//! below show.
+//! and `value_choice` are this file's [`SingleDecreeAcceptor`] and [`SingleDecreeProposer::proposal`], slot
+//! by slot, which the tests below show.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ballot::{Ballot, ServerId};
-use super::quorum::{Tally, majority};
+use super::quorum::{VoteTally, majority};
 
 /// A numbered value.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -35,12 +35,12 @@ pub struct Proposal<V> {
 /// The single-decree acceptor. Its state must be durable: an acceptor that loses the state has broken its
 /// promise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Acceptor<V> {
+pub struct SingleDecreeAcceptor<V> {
     promised: Ballot,
     accepted: Option<Proposal<V>>,
 }
 
-impl<V: Clone> Acceptor<V> {
+impl<V: Clone> SingleDecreeAcceptor<V> {
     pub fn new() -> Self {
         Self { promised: Ballot::NONE, accepted: None }
     }
@@ -68,7 +68,7 @@ impl<V: Clone> Acceptor<V> {
     }
 }
 
-impl<V: Clone> Default for Acceptor<V> {
+impl<V: Clone> Default for SingleDecreeAcceptor<V> {
     fn default() -> Self {
         Self::new()
     }
@@ -76,13 +76,13 @@ impl<V: Clone> Default for Acceptor<V> {
 
 /// The single-decree proposer: one attempt to get a value chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Proposer<V> {
+pub struct SingleDecreeProposer<V> {
     ballot: Ballot,
     preferred: V,
     promises: BTreeMap<ServerId, Option<Proposal<V>>>,
 }
 
-impl<V: Clone> Proposer<V> {
+impl<V: Clone> SingleDecreeProposer<V> {
     pub fn new(ballot: Ballot, preferred: V) -> Self {
         Self { ballot, preferred, promises: BTreeMap::new() }
     }
@@ -108,11 +108,11 @@ impl<V: Clone> Proposer<V> {
 
 /// The single-decree learner. A value is chosen when a majority has accepted the same proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Learner<V> {
-    votes: BTreeMap<Ballot, (V, Tally)>,
+pub struct SingleDecreeLearner<V> {
+    votes: BTreeMap<Ballot, (V, VoteTally)>,
 }
 
-impl<V: Clone> Learner<V> {
+impl<V: Clone> SingleDecreeLearner<V> {
     pub fn new() -> Self {
         Self { votes: BTreeMap::new() }
     }
@@ -124,14 +124,14 @@ impl<V: Clone> Learner<V> {
         proposal: &Proposal<V>,
         acceptors: &BTreeSet<ServerId>,
     ) -> Option<V> {
-        let fresh = || (proposal.value.clone(), Tally::new());
+        let fresh = || (proposal.value.clone(), VoteTally::new());
         let (value, tally) = self.votes.entry(proposal.ballot).or_insert_with(fresh);
         tally.add(acceptor);
         tally.is_majority_of(acceptors).then(|| value.clone())
     }
 }
 
-impl<V: Clone> Default for Learner<V> {
+impl<V: Clone> Default for SingleDecreeLearner<V> {
     fn default() -> Self {
         Self::new()
     }
@@ -139,12 +139,12 @@ impl<V: Clone> Default for Learner<V> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::acceptor::{Acceptance, Acceptor as ManySlots, Prepared};
+    use super::super::acceptor::{AcceptDecision, Acceptor as ManySlots, PrepareDecision};
     use super::super::ballot::Slot;
-    use super::super::message::{Promise, Report};
-    use super::super::mutation::Mutations;
-    use super::super::value::Value;
-    use super::super::value_choice::{Finding, Promises};
+    use super::super::message::{Promise, SlotReport};
+    use super::super::mutation::PlantedBugs;
+    use super::super::value::SlotValue;
+    use super::super::value_choice::{Promises, ValueConstraint};
     use super::*;
     use proptest::prelude::*;
     use std::collections::btree_map::Entry;
@@ -159,22 +159,22 @@ mod tests {
 
     /// Three acceptors, and a learner that sees every vote.
     struct Three {
-        acceptors: BTreeMap<ServerId, Acceptor<char>>,
-        learner: Learner<char>,
+        acceptors: BTreeMap<ServerId, SingleDecreeAcceptor<char>>,
+        learner: SingleDecreeLearner<char>,
         chosen: BTreeSet<char>,
     }
 
     impl Three {
         fn new() -> Self {
-            let acceptors = (1..=3).map(|n| (ServerId::new(n), Acceptor::new())).collect();
-            Self { acceptors, learner: Learner::new(), chosen: BTreeSet::new() }
+            let acceptors = (1..=3).map(|n| (ServerId::new(n), SingleDecreeAcceptor::new())).collect();
+            Self { acceptors, learner: SingleDecreeLearner::new(), chosen: BTreeSet::new() }
         }
 
         fn names(&self) -> BTreeSet<ServerId> {
             self.acceptors.keys().copied().collect()
         }
 
-        fn prepare(&mut self, proposer: &mut Proposer<char>, at: &[u16]) {
+        fn prepare(&mut self, proposer: &mut SingleDecreeProposer<char>, at: &[u16]) {
             for n in at {
                 let acceptor = self.acceptors.get_mut(&ServerId::new(*n)).unwrap();
                 if let Some(accepted) = acceptor.prepare(proposer.ballot) {
@@ -192,7 +192,7 @@ mod tests {
             &mut self,
             proposal: &Proposal<char>,
             n: u16,
-            rule: impl Fn(&mut Acceptor<char>, &Proposal<char>) -> bool,
+            rule: impl Fn(&mut SingleDecreeAcceptor<char>, &Proposal<char>) -> bool,
         ) -> bool {
             let names = self.names();
             let id = ServerId::new(n);
@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn a_lone_proposer_gets_its_value_chosen() {
         let mut ensemble = Three::new();
-        let mut proposer = Proposer::new(ballot(1, 1), 'v');
+        let mut proposer = SingleDecreeProposer::new(ballot(1, 1), 'v');
         ensemble.prepare(&mut proposer, &[1, 3]);
         let proposal = proposer.proposal(&ensemble.names()).unwrap();
         ensemble.accept(&proposal, &[1, 3]);
@@ -218,7 +218,7 @@ mod tests {
     #[test]
     fn without_p1_the_only_proposal_would_never_be_chosen() {
         let only = proposal(1, 1, 'v');
-        let waits_for_another = |acceptor: &mut Acceptor<char>, p: &Proposal<char>| {
+        let waits_for_another = |acceptor: &mut SingleDecreeAcceptor<char>, p: &Proposal<char>| {
             acceptor.accepted.is_some() && acceptor.accept(p)
         };
         let mut ensemble = Three::new();
@@ -231,11 +231,11 @@ mod tests {
     /// P1a: a broken promise lets an old proposal be chosen beside a new one.
     #[test]
     fn without_p1a_two_values_are_chosen() {
-        let history = |rule: fn(&mut Acceptor<char>, &Proposal<char>) -> bool| {
+        let history = |rule: fn(&mut SingleDecreeAcceptor<char>, &Proposal<char>) -> bool| {
             let mut ensemble = Three::new();
-            let mut slow = Proposer::new(ballot(1, 1), 'v');
+            let mut slow = SingleDecreeProposer::new(ballot(1, 1), 'v');
             ensemble.prepare(&mut slow, &[2, 3]);
-            let mut quick = Proposer::new(ballot(2, 2), 'w');
+            let mut quick = SingleDecreeProposer::new(ballot(2, 2), 'w');
             ensemble.prepare(&mut quick, &[1, 2]);
             let old = slow.proposal(&ensemble.names()).unwrap();
             let new = quick.proposal(&ensemble.names()).unwrap();
@@ -247,7 +247,7 @@ mod tests {
             }
             ensemble.chosen
         };
-        let ignores_promise = |acceptor: &mut Acceptor<char>, p: &Proposal<char>| {
+        let ignores_promise = |acceptor: &mut SingleDecreeAcceptor<char>, p: &Proposal<char>| {
             acceptor.accepted = Some(p.clone());
             true
         };
@@ -261,7 +261,7 @@ mod tests {
         let history = |keeps_p2c: bool| {
             let mut ensemble = Three::new();
             ensemble.accept(&proposal(1, 1, 'v'), &[1, 2]);
-            let mut later = Proposer::new(ballot(2, 2), 'w');
+            let mut later = SingleDecreeProposer::new(ballot(2, 2), 'w');
             ensemble.prepare(&mut later, &[2, 3]);
             let mut issued = later.proposal(&ensemble.names()).unwrap();
             if !keeps_p2c {
@@ -281,7 +281,7 @@ mod tests {
         let mut ensemble = Three::new();
         ensemble.accept(&proposal(1, 1, 'v'), &[1]);
         ensemble.accept(&proposal(2, 2, 'w'), &[2, 3]);
-        let mut later = Proposer::new(ballot(3, 1), 'x');
+        let mut later = SingleDecreeProposer::new(ballot(3, 1), 'x');
         ensemble.prepare(&mut later, &[1, 2]);
         let issued = later.proposal(&ensemble.names()).unwrap();
         assert_eq!(issued, proposal(3, 1, 'w'));
@@ -294,7 +294,7 @@ mod tests {
     fn a_minority_of_promises_allows_no_proposal() {
         let mut ensemble = Three::new();
         ensemble.accept(&proposal(1, 1, 'v'), &[1, 2]);
-        let mut later = Proposer::new(ballot(2, 2), 'w');
+        let mut later = SingleDecreeProposer::new(ballot(2, 2), 'w');
         ensemble.prepare(&mut later, &[3]);
         assert_eq!(later.proposal(&ensemble.names()), None);
         assert_eq!(later.proposal(&[ServerId::new(3)].into()), Some(proposal(2, 2, 'w')));
@@ -305,8 +305,8 @@ mod tests {
     fn an_acceptor_that_loses_its_state_lets_two_values_be_chosen() {
         let mut ensemble = Three::new();
         ensemble.accept(&proposal(1, 1, 'v'), &[1, 2]);
-        ensemble.acceptors.insert(ServerId::new(2), Acceptor::new());
-        let mut later = Proposer::new(ballot(2, 2), 'w');
+        ensemble.acceptors.insert(ServerId::new(2), SingleDecreeAcceptor::new());
+        let mut later = SingleDecreeProposer::new(ballot(2, 2), 'w');
         ensemble.prepare(&mut later, &[2, 3]);
         let issued = later.proposal(&ensemble.names()).unwrap();
         ensemble.accept(&issued, &[2, 3]);
@@ -319,9 +319,9 @@ mod tests {
     fn two_proposers_may_keep_each_other_from_ever_succeeding() {
         let mut ensemble = Three::new();
         for round in 1..100 {
-            let mut one = Proposer::new(ballot(round, 1), 'v');
+            let mut one = SingleDecreeProposer::new(ballot(round, 1), 'v');
             ensemble.prepare(&mut one, &[1, 2, 3]);
-            let mut two = Proposer::new(ballot(round, 2), 'w');
+            let mut two = SingleDecreeProposer::new(ballot(round, 2), 'w');
             ensemble.prepare(&mut two, &[1, 2, 3]);
             let issued = one.proposal(&ensemble.names()).unwrap();
             assert_eq!(ensemble.accept(&issued, &[1, 2, 3]), 0);
@@ -329,8 +329,8 @@ mod tests {
         assert!(ensemble.chosen.is_empty());
     }
 
-    fn many(value: char) -> Value {
-        Value::batch(Default::default(), vec![bytes::Bytes::from(value.to_string())])
+    fn many(value: char) -> SlotValue {
+        SlotValue::batch(Default::default(), vec![bytes::Bytes::from(value.to_string())])
     }
 
     #[derive(Clone, Debug)]
@@ -355,17 +355,17 @@ mod tests {
         #[test]
         fn at_most_one_value_is_chosen(steps in proptest::collection::vec(step(), 1..120)) {
             let mut ensemble = Three::new();
-            let mut attempts: BTreeMap<Ballot, (Proposer<char>, Promises)> = BTreeMap::new();
+            let mut attempts: BTreeMap<Ballot, (SingleDecreeProposer<char>, Promises)> = BTreeMap::new();
             let mut issued: BTreeMap<Ballot, Proposal<char>> = BTreeMap::new();
             let mut slots: BTreeMap<u16, ManySlots> =
-                (1..=3).map(|n| (n, ManySlots::new(Ballot::NONE, Mutations::NONE))).collect();
+                (1..=3).map(|n| (n, ManySlots::new(Ballot::NONE, PlantedBugs::NONE))).collect();
             for step in steps {
                 match step {
                     Step::Prepare { round, owner, acceptor } => {
                         let at = ballot(round, owner);
                         let preferred = char::from(b'a' + owner as u8);
                         let (proposer, promises) = attempts.entry(at).or_insert_with(|| {
-                            (Proposer::new(at, preferred), Promises::new(at, Slot::FIRST, Mutations::NONE))
+                            (SingleDecreeProposer::new(at, preferred), Promises::new(at, Slot::FIRST, PlantedBugs::NONE))
                         });
                         if issued.contains_key(&at) {
                             continue;
@@ -373,7 +373,7 @@ mod tests {
                         let before = proposer.promises.len();
                         ensemble.prepare(proposer, &[acceptor]);
                         let slot = slots.get_mut(&acceptor).unwrap();
-                        let promised = slot.prepare(at) != Prepared::Rejected;
+                        let promised = slot.prepare(at) != PrepareDecision::Rejected;
                         prop_assert!(promised || proposer.promises.len() == before);
                         if promised {
                             let promise = Promise {
@@ -387,7 +387,7 @@ mod tests {
                                 parts: 1,
                             };
                             let first = promises.add(ServerId::new(acceptor), promise.clone());
-                            if let Some((_, Report::Accepted { ballot, value })) = promise.items.first()
+                            if let Some((_, SlotReport::Accepted { ballot, value })) = promise.items.first()
                                 && first
                             {
                                 let known = proposer.promises[&ServerId::new(acceptor)].clone().unwrap();
@@ -403,12 +403,12 @@ mod tests {
                             let proposal = proposer.proposal(&names);
                             let found = promises.find(Slot::FIRST, &names);
                             let expected = match &proposal {
-                                None => Finding::Unknown,
+                                None => ValueConstraint::Unknown,
                                 Some(p) if proposer.promises.values().all(Option::is_none) => {
                                     prop_assert_eq!(p.value, proposer.preferred);
-                                    Finding::Free
+                                    ValueConstraint::Free
                                 }
-                                Some(p) => Finding::Bound(many(p.value)),
+                                Some(p) => ValueConstraint::Bound(many(p.value)),
                             };
                             prop_assert_eq!(found, expected);
                             let Some(proposal) = proposal else { continue };
@@ -418,7 +418,7 @@ mod tests {
                         let accepted = ensemble.accept(&proposal, &[acceptor]) == 1;
                         let slot = slots.get_mut(&acceptor).unwrap();
                         let outcome = slot.accept(at, Slot::FIRST, &many(proposal.value)).unwrap();
-                        prop_assert_eq!(accepted, outcome != Acceptance::Rejected);
+                        prop_assert_eq!(accepted, outcome != AcceptDecision::Rejected);
                     }
                 }
                 prop_assert!(ensemble.chosen.len() <= 1);

@@ -9,25 +9,25 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ballot::ServerId;
-use super::event::Options;
-use super::moment::Moment;
+use super::event::PaxosOptions;
+use super::moment::MonotonicTime;
 
 /// The length of one window of observation.
 const WINDOW: Duration = Duration::from_secs(30);
 
 /// Bounds of (other clock - own clock), in microseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Offset {
+struct ClockOffsetBounds {
     least: i64,
     most: i64,
 }
 
 /// One peer's clock in the current window: its first offset, and whether a later offset has contradicted it.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Observation {
+struct ClockObservation {
     /// When the heartbeat of `base` was sent, and when it was acknowledged.
-    began: (Moment, Moment),
-    base: Offset,
+    began: (MonotonicTime, MonotonicTime),
+    base: ClockOffsetBounds,
     /// Whether a clock fault was found in this window, and whether in the previous window.
     fault: bool,
     fault_before: bool,
@@ -35,16 +35,23 @@ struct Observation {
 
 /// Checks the rates of the other servers' clocks, on a leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Clocks {
-    observations: BTreeMap<ServerId, Observation>,
+pub struct ClockRateMonitor {
+    observations: BTreeMap<ServerId, ClockObservation>,
 }
 
-impl Clocks {
+impl ClockRateMonitor {
     /// Records that `server`'s clock showed `clock` between `sent` and `now`.
-    pub fn sample(&mut self, server: ServerId, clock: Moment, sent: Moment, now: Moment, options: &Options) {
-        let since = |own: Moment| clock.as_micros() as i64 - own.as_micros() as i64;
-        let seen = Offset { least: since(now), most: since(sent) };
-        let fresh = Observation { began: (sent, now), base: seen, fault: false, fault_before: false };
+    pub fn sample(
+        &mut self,
+        server: ServerId,
+        clock: MonotonicTime,
+        sent: MonotonicTime,
+        now: MonotonicTime,
+        options: &PaxosOptions,
+    ) {
+        let since = |own: MonotonicTime| clock.as_micros() as i64 - own.as_micros() as i64;
+        let seen = ClockOffsetBounds { least: since(now), most: since(sent) };
+        let fresh = ClockObservation { began: (sent, now), base: seen, fault: false, fault_before: false };
         let observation = self.observations.entry(server).or_insert(fresh);
 
         // The longest possible time between the two clock readings, whichever was first.
@@ -57,8 +64,12 @@ impl Clocks {
         observation.fault |= ahead.max(behind) > allowed;
 
         if span >= WINDOW {
-            *observation =
-                Observation { began: (sent, now), base: seen, fault: false, fault_before: observation.fault };
+            *observation = ClockObservation {
+                began: (sent, now),
+                base: seen,
+                fault: false,
+                fault_before: observation.fault,
+            };
         }
     }
 
@@ -81,15 +92,16 @@ mod tests {
     use proptest::prelude::*;
 
     /// Samples every 50 ms for `seconds`. The other clock shows `clock(true time)`.
-    fn observation(seconds: u64, delays: &[u64], clock: impl Fn(u64) -> u64) -> Clocks {
-        let mut clocks = Clocks::default();
+    fn observation(seconds: u64, delays: &[u64], clock: impl Fn(u64) -> u64) -> ClockRateMonitor {
+        let mut clocks = ClockRateMonitor::default();
         for n in 0..seconds * 20 {
             let sent = 1_000_000 + n * 50_000;
             let there = delays[n as usize % delays.len()];
             let back = delays[(n as usize + 1) % delays.len()];
-            let (sent, now) = (Moment::from_micros(sent), Moment::from_micros(sent + there + back));
-            let shown = Moment::from_micros(clock(sent.as_micros() + there));
-            clocks.sample(ServerId::new(2), shown, sent, now, &Options::default());
+            let (sent, now) =
+                (MonotonicTime::from_micros(sent), MonotonicTime::from_micros(sent + there + back));
+            let shown = MonotonicTime::from_micros(clock(sent.as_micros() + there));
+            clocks.sample(ServerId::new(2), shown, sent, now, &PaxosOptions::default());
         }
         clocks
     }

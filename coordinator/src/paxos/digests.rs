@@ -18,7 +18,7 @@ const SLOTS_KEPT: usize = 8;
 
 /// The digest of the state after a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Digest {
+pub struct StateDigest {
     /// The slot; 0 for no digest at all.
     pub slot: Slot,
     pub value: u64,
@@ -26,16 +26,16 @@ pub struct Digest {
 
 /// Recent digests of this server and of its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Digests {
-    own: VecDeque<Digest>,
+pub struct DigestTracker {
+    own: VecDeque<StateDigest>,
     reported: BTreeMap<Slot, BTreeMap<ServerId, u64>>,
     /// The last slot for which a dispute was reported.
     disputed: Slot,
 }
 
-impl Digests {
+impl DigestTracker {
     /// Records a digest of this server.
-    pub fn note(&mut self, digest: Digest) {
+    pub fn note(&mut self, digest: StateDigest) {
         if self.newest().slot < digest.slot {
             self.own.push_back(digest);
             if self.own.len() > OWN_KEPT {
@@ -46,17 +46,17 @@ impl Digests {
     }
 
     /// This server's newest digest.
-    pub fn newest(&self) -> Digest {
+    pub fn newest(&self) -> StateDigest {
         self.own.back().copied().unwrap_or_default()
     }
 
     /// Whether this server's digest differs from `verdict`, the majority's digest for the same slot.
-    pub fn contradicts(&self, verdict: Digest) -> bool {
+    pub fn contradicts(&self, verdict: StateDigest) -> bool {
         self.own.iter().any(|own| own.slot == verdict.slot && own.value != verdict.value)
     }
 
     /// Records a digest that `server` has reported.
-    pub fn record(&mut self, server: ServerId, digest: Digest) {
+    pub fn record(&mut self, server: ServerId, digest: StateDigest) {
         if digest.slot == Slot::ZERO {
             return;
         }
@@ -68,10 +68,10 @@ impl Digests {
     }
 
     /// The newest digest on which a majority of the full voters agrees.
-    pub fn verdict(&self, full: &BTreeSet<ServerId>) -> Digest {
+    pub fn verdict(&self, full: &BTreeSet<ServerId>) -> StateDigest {
         let agreed = |(slot, reported): (&Slot, &BTreeMap<ServerId, u64>)| {
             let (value, votes) = counted(reported, full).max_by_key(|(_, votes)| *votes)?;
-            (votes >= majority(full.len())).then_some(Digest { slot: *slot, value })
+            (votes >= majority(full.len())).then_some(StateDigest { slot: *slot, value })
         };
         self.reported.iter().rev().find_map(agreed).unwrap_or_default()
     }
@@ -118,10 +118,10 @@ mod tests {
         (1..=count).map(ServerId::new).collect()
     }
 
-    fn reported(values: &[(u16, u64)]) -> Digests {
-        let mut digests = Digests::default();
+    fn reported(values: &[(u16, u64)]) -> DigestTracker {
+        let mut digests = DigestTracker::default();
         for (server, value) in values {
-            digests.record(ServerId::new(*server), Digest { slot: Slot::new(8), value: *value });
+            digests.record(ServerId::new(*server), StateDigest { slot: Slot::new(8), value: *value });
         }
         digests
     }
@@ -130,21 +130,24 @@ mod tests {
     fn the_majority_is_right_and_the_other_one_contradicts() {
         let digests = reported(&[(1, 5), (2, 5), (3, 6), (9, 6), (10, 6)]);
         let verdict = digests.verdict(&full(3));
-        assert_eq!(verdict, Digest { slot: Slot::new(8), value: 5 }, "learners don't count");
-        let mut third = Digests::default();
-        third.note(Digest { slot: Slot::new(8), value: 6 });
-        third.note(Digest { slot: Slot::new(16), value: 7 });
+        assert_eq!(verdict, StateDigest { slot: Slot::new(8), value: 5 }, "learners don't count");
+        let mut third = DigestTracker::default();
+        third.note(StateDigest { slot: Slot::new(8), value: 6 });
+        third.note(StateDigest { slot: Slot::new(16), value: 7 });
         assert!(third.contradicts(verdict));
-        assert!(!third.contradicts(Digest { slot: Slot::new(9), value: 5 }), "of that slot it says nothing");
-        assert!(!third.contradicts(Digest::default()));
+        assert!(
+            !third.contradicts(StateDigest { slot: Slot::new(9), value: 5 }),
+            "of that slot it says nothing"
+        );
+        assert!(!third.contradicts(StateDigest::default()));
     }
 
     #[test]
     fn two_that_differ_are_a_dispute() {
         let mut digests = reported(&[(1, 5)]);
         assert_eq!(digests.dispute(&full(2)), None, "the other one hasn't said");
-        digests.record(ServerId::new(2), Digest { slot: Slot::new(8), value: 6 });
-        assert_eq!(digests.verdict(&full(2)), Digest::default());
+        digests.record(ServerId::new(2), StateDigest { slot: Slot::new(8), value: 6 });
+        assert_eq!(digests.verdict(&full(2)), StateDigest::default());
         assert_eq!(digests.dispute(&full(2)), Some(Slot::new(8)));
         assert_eq!(digests.dispute(&full(2)), None, "it was said");
     }
@@ -154,10 +157,10 @@ mod tests {
         #[test]
         fn a_minority_never_decides(count in 1u16..8, wrong in prop::collection::vec(1u64..4, 0..4)) {
             let wrong = &wrong[..wrong.len().min(usize::from(count) - majority(usize::from(count)))];
-            let mut digests = Digests::default();
+            let mut digests = DigestTracker::default();
             for server in 1..=count {
                 let value = wrong.get(usize::from(server) - 1).map_or(7, |value| 10 + value);
-                digests.record(ServerId::new(server), Digest { slot: Slot::new(8), value });
+                digests.record(ServerId::new(server), StateDigest { slot: Slot::new(8), value });
                 let verdict = digests.verdict(&full(count));
                 prop_assert!(verdict.slot == Slot::ZERO || verdict.value == 7);
                 prop_assert_eq!(digests.dispute(&full(count)), None);

@@ -10,7 +10,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ballot::ServerId;
-use super::membership::{Change, ChangeError, Config, MEMBERS_LIMIT, Member, Standing, apply_change};
+use super::membership::{
+    ChangeError, EnsembleConfig, EnsembleMember, MEMBERS_LIMIT, MembershipChange, VoteProvenance,
+    apply_change,
+};
 
 /// A spare is evicted only after this long a silence, so that a restart or its first start doesn't cost it
 /// its place.
@@ -18,11 +21,11 @@ pub const SILENCE_MIN: Duration = Duration::from_secs(10);
 
 /// The membership with `joiner`. If `config` is full, a spare among the `silent` members leaves it.
 pub fn admit(
-    config: &Config,
-    joiner: &Member,
+    config: &EnsembleConfig,
+    joiner: &EnsembleMember,
     silent: &BTreeMap<ServerId, Duration>,
-) -> Result<Config, ChangeError> {
-    let join = Change::Join { member: joiner.clone() };
+) -> Result<EnsembleConfig, ChangeError> {
+    let join = MembershipChange::Join { member: joiner.clone() };
     if config.members.len() < MEMBERS_LIMIT {
         return apply_change(config, &join);
     }
@@ -35,21 +38,21 @@ pub fn admit(
         .max_by_key(|(spare, silence)| (spare.peer == joiner.peer, *silence, Reverse(spare.id)));
     let (displaced, _) = displaced.ok_or(ChangeError::Full)?;
 
-    let with_room = apply_change(config, &Change::Remove([displaced.id].into()))?;
+    let with_room = apply_change(config, &MembershipChange::Remove([displaced.id].into()))?;
     apply_change(&with_room, &join)
 }
 
-/// Carries the `Standing::Replaces` records over from `before` to `next`, the membership after `change`. Such
-/// a record names a server that was removed automatically, and so may return and be promoted.
+/// Carries the `VoteProvenance::Replaces` records over from `before` to `next`, the membership after
+/// `change`. Such a record names a server that was removed automatically, and so may return and be promoted.
 ///
 /// A member holds only one record, and may itself leave or get another record. So the spares hold the records
 /// that no voter holds, the newest spare the newest record. If there are too few spares, the oldest records
 /// are dropped, which only means that those servers aren't promoted automatically.
-pub fn pass_on_records(before: &Config, change: &Change, next: &mut Config) {
+pub fn pass_on_records(before: &EnsembleConfig, change: &MembershipChange, next: &mut EnsembleConfig) {
     let mut replaced: Vec<ServerId> = before.members.iter().filter_map(replaced_by).collect();
-    if matches!(change, Change::Join { .. }) {
+    if matches!(change, MembershipChange::Join { .. }) {
         // A dismissed spare gets no record, because its eviction must not undo an operator's removal.
-        let undismissed = before.members.iter().filter(|member| member.standing != Standing::Dismissed);
+        let undismissed = before.members.iter().filter(|member| member.standing != VoteProvenance::Dismissed);
         replaced.extend(undismissed.map(|member| member.id).filter(|id| next.has_removed(*id)));
     }
     if replaced.iter().all(|id| next.has_replaced(*id)) {
@@ -61,15 +64,15 @@ pub fn pass_on_records(before: &Config, change: &Change, next: &mut Config) {
     replaced.retain(|id| !held_by_voters.contains(id));
 
     let spares = next.members.iter_mut().filter(|member| !member.role.votes());
-    for spare in spares.filter(|spare| spare.standing != Standing::Dismissed).rev() {
-        spare.standing = replaced.pop().map_or(Standing::Ordinary, Standing::Replaces);
+    for spare in spares.filter(|spare| spare.standing != VoteProvenance::Dismissed).rev() {
+        spare.standing = replaced.pop().map_or(VoteProvenance::Ordinary, VoteProvenance::Replaces);
     }
 }
 
-fn replaced_by(member: &Member) -> Option<ServerId> {
+fn replaced_by(member: &EnsembleMember) -> Option<ServerId> {
     match member.standing {
-        Standing::Replaces(id) => Some(id),
-        Standing::Ordinary | Standing::Promoted | Standing::Dismissed => None,
+        VoteProvenance::Replaces(id) => Some(id),
+        VoteProvenance::Ordinary | VoteProvenance::Promoted | VoteProvenance::Dismissed => None,
     }
 }
 
@@ -80,10 +83,10 @@ mod tests {
 
     use super::*;
     use crate::paxos::codec::{ADDRESS_LIMIT, put_config, take_config};
-    use crate::paxos::membership::Role;
+    use crate::paxos::membership::EnsembleRole;
 
-    fn member(number: u16, role: Role) -> Member {
-        Member {
+    fn member(number: u16, role: EnsembleRole) -> EnsembleMember {
+        EnsembleMember {
             id: ServerId::new(number),
             role,
             peer: format!("host{number}:2888"),
@@ -91,29 +94,32 @@ mod tests {
             client: String::new(),
             zone: String::new(),
             token: number.into(),
-            standing: Standing::Ordinary,
+            standing: VoteProvenance::Ordinary,
         }
     }
 
     /// Three voters, and spares up to the limit.
-    fn full() -> Config {
-        let role = |number| if number <= 3 { Role::Voter } else { Role::Learner };
-        Config::founding((1..=MEMBERS_LIMIT as u16).map(|number| member(number, role(number))).collect())
+    fn full() -> EnsembleConfig {
+        let role = |number| if number <= 3 { EnsembleRole::Voter } else { EnsembleRole::Learner };
+        EnsembleConfig::founding(
+            (1..=MEMBERS_LIMIT as u16).map(|number| member(number, role(number))).collect(),
+        )
     }
 
     fn join(
-        config: &Config,
-        joiner: Member,
+        config: &EnsembleConfig,
+        joiner: EnsembleMember,
         silent: &BTreeMap<ServerId, Duration>,
-    ) -> Result<Config, ChangeError> {
+    ) -> Result<EnsembleConfig, ChangeError> {
         let mut next = admit(config, &joiner, silent)?;
-        pass_on_records(config, &Change::Join { member: joiner }, &mut next);
+        pass_on_records(config, &MembershipChange::Join { member: joiner }, &mut next);
         Ok(next)
     }
 
     #[test]
     fn the_refusal_recommends_plain_brokers_and_fits_a_response() {
-        let refusal = join(&full(), member(65, Role::Learner), &BTreeMap::new()).unwrap_err().to_string();
+        let refusal =
+            join(&full(), member(65, EnsembleRole::Learner), &BTreeMap::new()).unwrap_err().to_string();
         assert!(refusal.contains("eighth server") && refusal.contains("--coordinator"), "{refusal}");
         assert!(refusal.len() <= ADDRESS_LIMIT);
     }
@@ -121,7 +127,7 @@ mod tests {
     #[test]
     fn a_joiner_displaces_its_silent_predecessor_and_nobody_else() {
         let silent = [(ServerId::new(5), SILENCE_MIN * 9), (ServerId::new(6), SILENCE_MIN)].into();
-        let joiner = Member { token: 65, ..member(6, Role::Learner) };
+        let joiner = EnsembleMember { token: 65, ..member(6, EnsembleRole::Learner) };
 
         let next = join(&full(), joiner, &silent).unwrap();
         assert!(next.has_removed(ServerId::new(6)) && !next.has_removed(ServerId::new(5)));
@@ -130,9 +136,10 @@ mod tests {
     #[test]
     fn a_record_outlasts_the_promotion_of_its_holder() {
         let displaced = ServerId::new(5);
-        let before = join(&full(), member(65, Role::Learner), &[(displaced, SILENCE_MIN)].into()).unwrap();
+        let before =
+            join(&full(), member(65, EnsembleRole::Learner), &[(displaced, SILENCE_MIN)].into()).unwrap();
 
-        let change = Change::Voters([1, 2, 65].map(ServerId::new).into());
+        let change = MembershipChange::Voters([1, 2, 65].map(ServerId::new).into());
         let mut next = apply_change(&before, &change).unwrap();
         next.record_automatic_change(&before);
         pass_on_records(&before, &change, &mut next);
@@ -140,8 +147,8 @@ mod tests {
     }
 
     /// A joiner's standing, and the seconds of silence of the members at some positions.
-    fn joins() -> impl Strategy<Value = Vec<(Standing, Vec<(usize, u64)>)>> {
-        let standing = prop_oneof![7 => Just(Standing::Ordinary), 1 => Just(Standing::Dismissed)];
+    fn joins() -> impl Strategy<Value = Vec<(VoteProvenance, Vec<(usize, u64)>)>> {
+        let standing = prop_oneof![7 => Just(VoteProvenance::Ordinary), 1 => Just(VoteProvenance::Dismissed)];
         // The last positions are drawn more often, so that recent joiners get evicted too.
         let position = prop_oneof![0..MEMBERS_LIMIT, MEMBERS_LIMIT - 3..MEMBERS_LIMIT];
         let silences = prop::collection::vec((position, 10..20u64), 0..4);
@@ -165,7 +172,7 @@ mod tests {
                 let of_spares = silent.iter().filter(|(id, _)| !config.is_voter(**id));
                 let longest = of_spares.map(|(_, silence)| silence).max();
 
-                let joiner = Member { standing, ..member(config.next_id.raw(), Role::Learner) };
+                let joiner = EnsembleMember { standing, ..member(config.next_id.raw(), EnsembleRole::Learner) };
                 let outcome = join(&config, joiner, &silent);
                 if longest.is_none() {
                     prop_assert_eq!(outcome, Err(ChangeError::Full));
@@ -173,12 +180,12 @@ mod tests {
                 }
                 let next = outcome.unwrap();
 
-                let gone: Vec<&Member> =
+                let gone: Vec<&EnsembleMember> =
                     config.members.iter().filter(|old| next.has_removed(old.id)).collect();
                 prop_assert_eq!(gone.len(), 1);
                 prop_assert_eq!(silent.get(&gone[0].id), longest);
                 prop_assert_eq!(next.voters(), config.voters());
-                if gone[0].standing == Standing::Dismissed {
+                if gone[0].standing == VoteProvenance::Dismissed {
                     dismissed.push(gone[0].id);
                 } else {
                     may_return.push(gone[0].id);
@@ -186,11 +193,11 @@ mod tests {
 
                 for kept in &next.members {
                     let before = config.member(kept.id).map_or(standing, |old| old.standing);
-                    prop_assert_eq!(kept.standing == Standing::Dismissed, before == Standing::Dismissed);
+                    prop_assert_eq!(kept.standing == VoteProvenance::Dismissed, before == VoteProvenance::Dismissed);
                 }
 
                 let spares = next.members.iter().filter(|member| !member.role.votes());
-                let holders = spares.filter(|spare| spare.standing != Standing::Dismissed);
+                let holders = spares.filter(|spare| spare.standing != VoteProvenance::Dismissed);
                 may_return.drain(..may_return.len().saturating_sub(holders.count()));
                 prop_assert!(may_return.iter().all(|id| next.has_replaced(*id)));
                 prop_assert!(!dismissed.iter().any(|id| next.has_replaced(*id)));

@@ -1,8 +1,8 @@
 //! The engine's events and actions: the whole interface between Paxos and its driver.
 //!
-//! The driver, or the simulator, feeds one [`Event`] at a time to `Engine::step` and performs the [`Action`]s
-//! in order. Nothing is awaited in between: durability comes back as [`Event::Persisted`], and the engine
-//! itself holds back what must wait for it.
+//! The driver, or the simulator, feeds one [`PaxosEvent`] at a time to `PaxosEngine::step` and performs the
+//! [`PaxosAction`]s in order. Nothing is awaited in between: durability comes back as
+//! [`PaxosEvent::Persisted`], and the engine itself holds back what must wait for it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,17 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot};
-use super::digests::Digest;
+use super::digests::StateDigest;
 pub use super::membership::ChangeError;
-use super::membership::{Change, Config, ConfigHistory};
+use super::membership::{ConfigHistory, EnsembleConfig, MembershipChange};
 use super::message::Envelope;
-use super::moment::Moment;
-use super::value::Value;
+use super::moment::MonotonicTime;
+use super::value::SlotValue;
 
 /// The sequence number of a ledger write, from 1 on in each process. `Persisted` returns it when the write is
 /// durable.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+pub struct LedgerWriteId(pub u64);
 
 /// Identifies a read barrier. The driver assigns it, and gets it back with the outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -29,11 +29,11 @@ pub struct ReadId(pub u64);
 
 /// Identifies a membership change. The driver assigns it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u64);
+pub struct MembershipChangeId(pub u64);
 
 /// An input of the Paxos engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Event {
+pub enum PaxosEvent {
     /// The first event of every incarnation. Emits `Apply` for the slots above the snapshot that are known to
     /// be chosen.
     Start,
@@ -42,10 +42,10 @@ pub enum Event {
     /// A frame from a peer, with a valid checksum and ensemble id.
     Received(Envelope),
     /// The write with this ticket, and all before it, are on stable storage.
-    Persisted(Ticket),
+    Persisted(LedgerWriteId),
     /// Entries to be chosen. The leader queues them, a follower forwards them, and without a leader they are
     /// dropped. The driver keeps them until they are applied, and proposes them again after
-    /// [`Action::Leader`] or a timeout: duplicates are harmless to the state machine.
+    /// [`PaxosAction::Leader`] or a timeout: duplicates are harmless to the state machine.
     Propose(Vec<Bytes>),
     /// A read that must see every write acknowledged before now. Completed by `ReadReady` or `ReadRejected`.
     Read(ReadId),
@@ -59,9 +59,9 @@ pub enum Event {
     },
     /// Changes the membership. A follower rejects it with the leader's id.
     Reconfigure {
-        /// Echoed by `Action::Reconfigured`.
-        id: RequestId,
-        change: Change,
+        /// Echoed by `PaxosAction::Reconfigured`.
+        id: MembershipChangeId,
+        change: MembershipChange,
     },
     /// A snapshot requested by `TakeSnapshot` is durable and verified.
     SnapshotStored {
@@ -97,7 +97,7 @@ pub enum Event {
     /// state. Completed by `Repaired`.
     CorruptionFound,
     /// The digest of this server's state after a slot (see `digests`).
-    Digest(Digest),
+    Digest(StateDigest),
     /// The process was stalled for this long until now (see `stalls`).
     Stalled(Duration),
     /// Transfer the leadership to the given server, or to the most up-to-date one.
@@ -113,13 +113,13 @@ pub enum Event {
 
 /// An output of the Paxos engine, for the driver to perform.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Action {
+pub enum PaxosAction {
     /// Make this durable, then feed `Persisted`. A failed write stops the server.
-    Persist(Write),
+    Persist(PaxosWrite),
     /// Send to a peer. The message may be lost, delayed or duplicated.
     Send(Envelope),
     /// Apply the chosen value of the next slot. Slots come in order, without gaps, and once per incarnation.
-    Apply { slot: Slot, value: Value },
+    Apply { slot: Slot, value: SlotValue },
     /// The leader has changed, or this server has become ready to lead.
     Leader(LeaderView),
     /// The read may be served now: everything that it must see has been applied here.
@@ -130,23 +130,23 @@ pub enum Action {
     Touched {
         /// The server where the sessions are connected.
         from: ServerId,
-        /// The payload of that server's `Event::Touches`.
+        /// The payload of that server's `PaxosEvent::Touches`.
         payload: Bytes,
     },
     /// The leader has registered this server's touches up to this batch.
     TouchesRegistered { batch: u64 },
     /// The outcome of `Reconfigure`. `Ok` once a majority of the new voters durably knows that the new
     /// membership is in force.
-    Reconfigured { id: RequestId, outcome: Result<(), ChangeError> },
+    Reconfigured { id: MembershipChangeId, outcome: Result<(), ChangeError> },
     /// The membership in force or pending changed: these are the peers to be connected with.
-    Peers(Config),
+    Peers(EnsembleConfig),
     /// Take a snapshot of the state right after the last `Apply`.
     TakeSnapshot {
         /// The last applied slot.
         slot: Slot,
         /// The engine's part of the snapshot, the membership history. It must be stored with the snapshot,
         /// and returned in `SnapshotReceived`. At startup, `codec::decode_history` turns it into
-        /// `Recovered::configs`.
+        /// `RecoveredPaxosState::configs`.
         head: Bytes,
     },
     /// Slots up to this one are covered by a stored snapshot and no longer needed by the ledger.
@@ -154,7 +154,7 @@ pub enum Action {
         /// The last slot that may be deleted.
         upto: Slot,
     },
-    /// Read a chunk of a stored snapshot, and send it as `Message::SnapChunk`.
+    /// Read a chunk of a stored snapshot, and send it as `PaxosMessage::SnapChunk`.
     SendSnapshotChunk {
         /// The envelope to send. Its message has the slot and offset, and lacks the bytes.
         envelope: Envelope,
@@ -177,12 +177,12 @@ pub enum Action {
     /// Replace the state by the snapshot just received; the next `Apply` is for the slot after it.
     Restore { slot: Slot },
     /// This server has proof that a safety rule was violated. Stop the process.
-    Stop(Violation),
+    Stop(SafetyViolation),
 }
 
 /// A violation of Paxos' safety, on which a server must stop at once.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, thiserror::Error)]
-pub enum Violation {
+pub enum SafetyViolation {
     /// One ballot carried two values for one slot.
     #[error("two values at ballot {ballot} in slot {slot}")]
     TwoValues { ballot: Ballot, slot: Slot },
@@ -206,12 +206,12 @@ pub struct LeaderView {
 
 /// One write to the ledger. Its parts are made durable in the order of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Write {
+pub struct PaxosWrite {
     /// To be echoed by `Persisted`.
-    pub ticket: Ticket,
+    pub ticket: LedgerWriteId,
     /// A new promise, which is written to the promise block before any record.
     pub promise: Option<Ballot>,
-    pub records: Vec<Record>,
+    pub records: Vec<LedgerRecord>,
     /// How far the chosen prefix reached: a hint that shortens recovery, never needed for safety.
     pub chosen_upto: Slot,
     /// Whether votes may still be missing because of corruption found at startup. The ledger keeps its
@@ -221,21 +221,21 @@ pub struct Write {
 
 /// One record of the ledger.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Record {
+pub enum LedgerRecord {
     /// This acceptor accepted `value` at `ballot` in `slot`.
-    Accepted { ballot: Ballot, slot: Slot, value: Value },
+    Accepted { ballot: Ballot, slot: Slot, value: SlotValue },
     /// This learner has learned that `value` is chosen in `slot`.
-    Learned { slot: Slot, value: Value },
+    Learned { slot: Slot, value: SlotValue },
 }
 
-impl Record {
+impl LedgerRecord {
     pub fn slot(&self) -> Slot {
         match self {
             Self::Accepted { slot, .. } | Self::Learned { slot, .. } => *slot,
         }
     }
 
-    pub fn value(&self) -> &Value {
+    pub fn value(&self) -> &SlotValue {
         match self {
             Self::Accepted { value, .. } | Self::Learned { value, .. } => value,
         }
@@ -244,13 +244,13 @@ impl Record {
 
 /// The Paxos state that was recovered from the ledger at startup.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Recovered {
+pub struct RecoveredPaxosState {
     pub promised: Ballot,
     /// The ledger's records, in the order in which they were written.
-    pub records: Vec<Record>,
-    /// The highest commit hint (`Write::chosen_upto`) in the ledger. It must be 0 if an older snapshot is
-    /// used because the newest is unreadable: votes in the slots between the two snapshots may be superseded,
-    /// which only the newer snapshot shows.
+    pub records: Vec<LedgerRecord>,
+    /// The highest commit hint (`PaxosWrite::chosen_upto`) in the ledger. It must be 0 if an older snapshot
+    /// is used because the newest is unreadable: votes in the slots between the two snapshots may be
+    /// superseded, which only the newer snapshot shows.
     pub chosen_upto: Slot,
     /// The slot and length of the snapshot that was loaded, if any.
     pub snapshot: Option<SnapshotMeta>,
@@ -259,7 +259,7 @@ pub struct Recovered {
     /// The membership that admitted this server, or the founding membership for a founder. Until the server
     /// has caught up to its admission, it fetches from these members, because the members of earlier
     /// memberships may all be gone.
-    pub entry: Arc<Config>,
+    pub entry: Arc<EnsembleConfig>,
     /// Corruption was found: records for slots above this one may have been lost.
     pub uncertain_above: Option<Slot>,
 }
@@ -274,7 +274,7 @@ pub struct SnapshotMeta {
 
 /// Identifies one run of one server of one ensemble.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Identity {
+pub struct ServerIdentity {
     pub ensemble: EnsembleId,
     pub server: ServerId,
     pub incarnation: Incarnation,
@@ -282,7 +282,7 @@ pub struct Identity {
 
 /// The timeouts, window sizes and thresholds of the Paxos engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Options {
+pub struct PaxosOptions {
     /// The interval between the leader's heartbeats.
     pub heartbeat: Duration,
     /// How long an acceptor that heard a leader ignores other candidates.
@@ -332,7 +332,7 @@ pub struct Options {
     pub disk_stall: Duration,
 }
 
-impl Default for Options {
+impl Default for PaxosOptions {
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
@@ -363,33 +363,33 @@ impl Default for Options {
 
 /// The actions of a step, in order.
 #[derive(Debug, Default)]
-pub struct Actions {
-    list: Vec<Action>,
+pub struct PaxosActions {
+    list: Vec<PaxosAction>,
 }
 
-impl Actions {
+impl PaxosActions {
     pub fn new() -> Self {
         Self::default()
     }
 
-    pub fn push(&mut self, action: Action) {
+    pub fn push(&mut self, action: PaxosAction) {
         self.list.push(action);
     }
 
-    pub fn take(&mut self) -> Vec<Action> {
+    pub fn take(&mut self) -> Vec<PaxosAction> {
         std::mem::take(&mut self.list)
     }
 
     /// Takes all actions, and keeps the allocation.
-    pub fn drain(&mut self) -> impl Iterator<Item = Action> + '_ {
+    pub fn drain(&mut self) -> impl Iterator<Item = PaxosAction> + '_ {
         self.list.drain(..)
     }
 }
 
 /// A point-in-time view of the engine, for status pages and tests.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Status {
-    pub identity: Identity,
+pub struct PaxosStatus {
+    pub identity: ServerIdentity,
     pub leader: LeaderView,
     pub promised: Ballot,
     /// The chosen and applied prefix.
@@ -397,9 +397,9 @@ pub struct Status {
     /// Slots up to this one are no longer in the log, only in the snapshot.
     pub floor: Slot,
     /// The membership that governs the next slot.
-    pub config: Config,
+    pub config: EnsembleConfig,
     /// Until when the lease may be used; `None` if not leading.
-    pub lease_until: Option<Moment>,
+    pub lease_until: Option<MonotonicTime>,
     /// The measured round trip; zero on a fast network.
     pub round_trip: Duration,
     /// Whether votes may have been lost to corruption, and may still matter.

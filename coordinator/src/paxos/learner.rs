@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::ballot::{Ballot, Slot};
-use super::event::{Options, SnapshotMeta, Violation};
-use super::value::Value;
+use super::event::{PaxosOptions, SafetyViolation, SnapshotMeta};
+use super::value::SlotValue;
 
 /// Snapshot thresholds are staggered in this many steps, so that the servers don't all take snapshots at
 /// once.
@@ -21,10 +21,10 @@ pub struct Learner {
     /// Slots up to this one are no longer in the log, only in the snapshot.
     floor: Slot,
     /// The values of `(floor, chosen_upto]`.
-    log: VecDeque<Value>,
+    log: VecDeque<SlotValue>,
     chosen_upto: Slot,
     /// Values known to be chosen beyond the first gap. The proposer's window bounds them.
-    beyond: BTreeMap<Slot, Value>,
+    beyond: BTreeMap<Slot, SlotValue>,
     snapshot: Option<SnapshotMeta>,
     entries_since: u64,
     bytes_since: u64,
@@ -64,7 +64,7 @@ impl Learner {
     }
 
     /// The chosen value of `slot`, if it is in the log or known beyond the gap.
-    pub fn value(&self, slot: Slot) -> Option<&Value> {
+    pub fn value(&self, slot: Slot) -> Option<&SlotValue> {
         if slot <= self.floor {
             None
         } else if slot <= self.chosen_upto {
@@ -76,7 +76,7 @@ impl Learner {
 
     /// The values of the log from slot `from` on, which must be above the floor: as many as fit into
     /// `bytes_limit`, but at least one.
-    pub fn values_from(&self, from: Slot, bytes_limit: usize) -> Vec<Value> {
+    pub fn values_from(&self, from: Slot, bytes_limit: usize) -> Vec<SlotValue> {
         let mut bytes = 0;
         let mut values = Vec::new();
         for value in self.log.iter().skip(from.since(self.floor.next()) as usize) {
@@ -92,15 +92,15 @@ impl Learner {
     /// Records that `value` is chosen in `slot`.
     ///
     /// # Errors
-    /// [`Violation::ChosenChanged`] if another value is known to be chosen there.
-    pub fn learn(&mut self, slot: Slot, value: Value, ballot: Ballot) -> Result<(), Violation> {
+    /// [`SafetyViolation::ChosenChanged`] if another value is known to be chosen there.
+    pub fn learn(&mut self, slot: Slot, value: SlotValue, ballot: Ballot) -> Result<(), SafetyViolation> {
         if slot <= self.floor {
             return Ok(());
         }
 
         match self.value(slot) {
             Some(known) if *known == value => Ok(()),
-            Some(_) => Err(Violation::ChosenChanged { ballot, slot }),
+            Some(_) => Err(SafetyViolation::ChosenChanged { ballot, slot }),
             None => {
                 assert!(slot > self.chosen_upto, "I8: every slot of the prefix has its value");
                 self.beyond.insert(slot, value);
@@ -110,7 +110,7 @@ impl Learner {
     }
 
     /// Extends the prefix by one slot if its value is known, and returns it to be applied.
-    pub fn advance(&mut self) -> Option<(Slot, Value)> {
+    pub fn advance(&mut self) -> Option<(Slot, SlotValue)> {
         let slot = self.chosen_upto.next();
         let value = self.beyond.remove(&slot)?;
         if slot <= self.chosen_upto {
@@ -129,7 +129,7 @@ impl Learner {
 
     /// Whether a snapshot is due. If so, marks the snapshot as in progress. `share` (0 to 15) offsets the
     /// thresholds, so that the servers take snapshots at different times.
-    pub fn wants_snapshot(&mut self, options: &Options, share: u64) -> bool {
+    pub fn wants_snapshot(&mut self, options: &PaxosOptions, share: u64) -> bool {
         let part = |whole: u64| whole / 2 + whole / 2 * share / SNAPSHOT_SPREAD;
         // Both thresholds grow with a large tree, so that snapshots cost a bounded share of all writing.
         let scale = self.snapshot.map_or(1, |last| last.bytes.div_ceil(options.snapshot_bytes.max(1)).max(1));
@@ -162,7 +162,7 @@ impl Learner {
 
     /// A local snapshot is stored: truncates the log's head, and keeps a tail below the snapshot that is
     /// bounded in slots and bytes. Returns the new floor if it moved.
-    pub fn snapshot_stored(&mut self, meta: SnapshotMeta, options: &Options) -> Option<Slot> {
+    pub fn snapshot_stored(&mut self, meta: SnapshotMeta, options: &PaxosOptions) -> Option<Slot> {
         self.snapshot_in_progress = false;
         if self.snapshot.is_some_and(|known| known.slot >= meta.slot) || meta.slot > self.chosen_upto {
             return None;
@@ -202,7 +202,7 @@ impl Learner {
     }
 
     /// Values known to be chosen beyond the prefix.
-    pub fn beyond(&self) -> impl Iterator<Item = (Slot, &Value)> {
+    pub fn beyond(&self) -> impl Iterator<Item = (Slot, &SlotValue)> {
         self.beyond.iter().map(|(slot, value)| (*slot, value))
     }
 
@@ -232,8 +232,8 @@ mod tests {
     use bytes::Bytes;
     use loggos_protocol::ids::Timestamp;
 
-    fn value(n: u64) -> Value {
-        Value::batch(Timestamp::new(0), vec![Bytes::from(n.to_be_bytes().to_vec())])
+    fn value(n: u64) -> SlotValue {
+        SlotValue::batch(Timestamp::new(0), vec![Bytes::from(n.to_be_bytes().to_vec())])
     }
 
     fn filled(upto: u64) -> Learner {
@@ -266,7 +266,7 @@ mod tests {
     #[test]
     fn the_log_is_truncated_below_a_stored_snapshot_and_not_further() {
         let mut learner = filled(10);
-        let options = Options { keep_slots: 3, ..Options::default() };
+        let options = PaxosOptions { keep_slots: 3, ..PaxosOptions::default() };
         let floor = learner.snapshot_stored(SnapshotMeta { slot: Slot::new(8), bytes: 1 }, &options);
         assert_eq!(floor, Some(Slot::new(5)));
         assert_eq!(learner.value(Slot::new(5)), None);
@@ -277,14 +277,14 @@ mod tests {
 
     #[test]
     fn the_tail_below_a_snapshot_is_bounded_in_bytes() {
-        let options = Options { keep_bytes: 2 * value(1).weight() + 1, ..Options::default() };
+        let options = PaxosOptions { keep_bytes: 2 * value(1).weight() + 1, ..PaxosOptions::default() };
         let floor = filled(10).snapshot_stored(SnapshotMeta { slot: Slot::new(8), bytes: 1 }, &options);
         assert_eq!(floor, Some(Slot::new(6)));
     }
 
     #[test]
     fn snapshots_become_rarer_as_they_grow() {
-        let options = Options { snapshot_entries: 20, ..Options::default() };
+        let options = PaxosOptions { snapshot_entries: 20, ..PaxosOptions::default() };
         let slots_until_due = |bytes| {
             let mut learner = Learner::new(Some(SnapshotMeta { slot: Slot::ZERO, bytes }));
             (1..100).find(|&n| {

@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::ballot::{Ballot, ServerId};
-use super::clocks::Clocks;
-use super::event::Options;
-use super::membership::Config;
-use super::moment::Moment;
-use super::mutation::{Mutation, Mutations};
+use super::clocks::ClockRateMonitor;
+use super::event::PaxosOptions;
+use super::membership::EnsembleConfig;
+use super::moment::MonotonicTime;
+use super::mutation::{PlantedBug, PlantedBugs};
 use super::quorum::reached_by_majority;
 
 /// Subtracted from every lease, for the leader's work between reading the clock and responding.
@@ -23,38 +23,46 @@ const ROUNDS_LIMIT: usize = 256;
 
 /// The acceptor's side of a lease: the leader that it has granted the lease to, and until when.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub struct Grant {
+pub struct LeaseGrant {
     ballot: Ballot,
-    until: Moment,
+    until: MonotonicTime,
 }
 
-impl Grant {
+impl LeaseGrant {
     /// The grant to assume after a start. Grants are not stored, so a full lease is assumed for the owner of
     /// the promised ballot (I15).
-    pub fn after_start(promised: Ballot, now: Moment, options: &Options, mutations: Mutations) -> Self {
-        let wait = if mutations.has(Mutation::NoWaitAfterRestart) { Duration::ZERO } else { options.lease };
-        Self { ballot: promised, until: if promised.is_none() { Moment::ZERO } else { now.after(wait) } }
+    pub fn after_start(
+        promised: Ballot,
+        now: MonotonicTime,
+        options: &PaxosOptions,
+        mutations: PlantedBugs,
+    ) -> Self {
+        let wait = if mutations.has(PlantedBug::NoWaitAfterRestart) { Duration::ZERO } else { options.lease };
+        Self {
+            ballot: promised,
+            until: if promised.is_none() { MonotonicTime::ZERO } else { now.after(wait) },
+        }
     }
 
     /// Extends the grant on a message from the leader at `ballot`.
-    pub fn extend(&mut self, ballot: Ballot, now: Moment, options: &Options) {
+    pub fn extend(&mut self, ballot: Ballot, now: MonotonicTime, options: &PaxosOptions) {
         *self = Self { ballot, until: now.after(options.lease) };
     }
 
     /// The leader at `ballot` has given its lease up.
     pub fn release(&mut self, ballot: Ballot) {
         if self.ballot == ballot {
-            self.until = Moment::ZERO;
+            self.until = MonotonicTime::ZERO;
         }
     }
 
     /// For how much longer the granted lease blocks `candidate`. The candidate's own lease never blocks it: a
     /// server that runs for election again has stopped leading, and a restarted server has no lease.
-    pub fn left(&self, candidate: Ballot, now: Moment) -> Duration {
+    pub fn left(&self, candidate: Ballot, now: MonotonicTime) -> Duration {
         if self.ballot.owner() == candidate.owner() { Duration::ZERO } else { self.until.since(now) }
     }
 
-    pub fn until(&self) -> Moment {
+    pub fn until(&self) -> MonotonicTime {
         self.until
     }
 }
@@ -64,32 +72,32 @@ impl Grant {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct LeaderLease {
     round: u64,
-    sent: VecDeque<(u64, Moment)>,
+    sent: VecDeque<(u64, MonotonicTime)>,
     /// Per acceptor the newest acknowledged round and the moment when it was sent.
-    acknowledged: BTreeMap<ServerId, (u64, Moment)>,
-    since: Moment,
-    clocks: Clocks,
+    acknowledged: BTreeMap<ServerId, (u64, MonotonicTime)>,
+    since: MonotonicTime,
+    clocks: ClockRateMonitor,
     /// Set for good when a transfer begins: the lease is not used again at this ballot.
     given_up: bool,
-    mutations: Mutations,
+    mutations: PlantedBugs,
 }
 
 impl LeaderLease {
     /// A leadership that begins now.
-    pub fn new(now: Moment, mutations: Mutations) -> Self {
+    pub fn new(now: MonotonicTime, mutations: PlantedBugs) -> Self {
         Self {
             round: 0,
             sent: VecDeque::new(),
             acknowledged: BTreeMap::new(),
             since: now,
-            clocks: Clocks::default(),
+            clocks: ClockRateMonitor::default(),
             given_up: false,
             mutations,
         }
     }
 
     /// Begins a round of heartbeats, and returns the round number for the heartbeats to carry.
-    pub fn begin_round(&mut self, now: Moment) -> u64 {
+    pub fn begin_round(&mut self, now: MonotonicTime) -> u64 {
         self.round += 1;
         if self.sent.len() == ROUNDS_LIMIT {
             self.sent.pop_front();
@@ -105,10 +113,10 @@ impl LeaderLease {
     }
 
     /// `server` has acknowledged `round`.
-    pub fn acknowledge(&mut self, server: ServerId, round: u64, now: Moment) {
+    pub fn acknowledge(&mut self, server: ServerId, round: u64, now: MonotonicTime) {
         let Some((_, sent)) = self.sent.iter().find(|(number, _)| *number == round) else { return };
         assert!(round <= self.round, "I16: no round is acknowledged before it begins");
-        let counted = if self.mutations.has(Mutation::LeaseFromReceipt) { now } else { *sent };
+        let counted = if self.mutations.has(PlantedBug::LeaseFromReceipt) { now } else { *sent };
         let entry = self.acknowledged.entry(server).or_insert((round, counted));
         *entry = (*entry).max((round, counted));
     }
@@ -118,9 +126,9 @@ impl LeaderLease {
         &mut self,
         server: ServerId,
         round: u64,
-        clock: Moment,
-        now: Moment,
-        options: &Options,
+        clock: MonotonicTime,
+        now: MonotonicTime,
+        options: &PaxosOptions,
     ) {
         if let Some((_, sent)) = self.sent.iter().find(|(number, _)| *number == round) {
             self.clocks.sample(server, clock, *sent, now, options);
@@ -135,25 +143,31 @@ impl LeaderLease {
     }
 
     /// When the newest round acknowledged by `server` was sent.
-    pub fn heard(&self, server: ServerId) -> Option<Moment> {
+    pub fn heard(&self, server: ServerId) -> Option<MonotonicTime> {
         self.acknowledged.get(&server).map(|(_, sent)| *sent)
     }
 
     /// The newest round acknowledged by majorities of all of `configs`.
-    pub fn confirmed_round<'a>(&self, configs: impl Iterator<Item = &'a std::sync::Arc<Config>>) -> u64 {
+    pub fn confirmed_round<'a>(
+        &self,
+        configs: impl Iterator<Item = &'a std::sync::Arc<EnsembleConfig>>,
+    ) -> u64 {
         self.least(configs, |server| self.acknowledged.get(&server).map(|(round, _)| *round)).unwrap_or(0)
     }
 
     /// The send time of the latest heartbeat round that majorities of all `configs` have acknowledged, or
     /// else the start of this leadership.
-    pub fn confirmed_at<'a>(&self, configs: impl Iterator<Item = &'a std::sync::Arc<Config>>) -> Moment {
+    pub fn confirmed_at<'a>(
+        &self,
+        configs: impl Iterator<Item = &'a std::sync::Arc<EnsembleConfig>>,
+    ) -> MonotonicTime {
         self.least(configs, |server| self.heard(server)).unwrap_or(self.since).max(self.since)
     }
 
     /// The highest value that a majority of each of `configs` has `reached`.
     fn least<'a, T: Ord + Copy>(
         &self,
-        configs: impl Iterator<Item = &'a std::sync::Arc<Config>>,
+        configs: impl Iterator<Item = &'a std::sync::Arc<EnsembleConfig>>,
         reached: impl Fn(ServerId) -> Option<T>,
     ) -> Option<T> {
         let mut least: Option<T> = None;
@@ -168,15 +182,15 @@ impl LeaderLease {
     /// granted it, by servers whose clocks are trusted.
     pub fn lease_until<'a>(
         &self,
-        configs: impl Iterator<Item = &'a std::sync::Arc<Config>>,
-        options: &Options,
-    ) -> Moment {
-        if self.given_up && !self.mutations.has(Mutation::LeaseKeptDuringTransfer) {
-            return Moment::ZERO;
+        configs: impl Iterator<Item = &'a std::sync::Arc<EnsembleConfig>>,
+        options: &PaxosOptions,
+    ) -> MonotonicTime {
+        if self.given_up && !self.mutations.has(PlantedBug::LeaseKeptDuringTransfer) {
+            return MonotonicTime::ZERO;
         }
 
         let granted = |server| if self.clocks.trusts(server) { self.heard(server) } else { None };
-        let Some(sent) = self.least(configs, granted) else { return Moment::ZERO };
+        let Some(sent) = self.least(configs, granted) else { return MonotonicTime::ZERO };
         debug_assert!(usable(options) <= options.lease, "I14: a lease ends first on the leader");
         sent.after(usable(options))
     }
@@ -192,7 +206,7 @@ impl LeaderLease {
 }
 
 /// The part of a lease that the leader may count on: `L (1 - 2 rho) - 20 ms`.
-fn usable(options: &Options) -> Duration {
+fn usable(options: &PaxosOptions) -> Duration {
     let drift = options.lease * (2 * options.clock_drift_ppm) / 1_000_000;
     options.lease.saturating_sub(drift).saturating_sub(LEASE_MARGIN)
 }
@@ -200,13 +214,13 @@ fn usable(options: &Options) -> Duration {
 #[cfg(test)]
 mod tests {
     use super::super::ballot::Slot;
-    use super::super::membership::{ConfigHistory, Member, Role};
+    use super::super::membership::{ConfigHistory, EnsembleMember, EnsembleRole};
     use super::*;
 
     fn history(ids: &[u16]) -> ConfigHistory {
-        let member = |id: &u16| Member {
+        let member = |id: &u16| EnsembleMember {
             id: ServerId::new(*id),
-            role: Role::Voter,
+            role: EnsembleRole::Voter,
             peer: String::new(),
             bulk_port: 0,
             client: String::new(),
@@ -214,38 +228,39 @@ mod tests {
             token: 0,
             standing: Default::default(),
         };
-        ConfigHistory::founding(Config::founding(ids.iter().map(member).collect()), 64)
+        ConfigHistory::founding(EnsembleConfig::founding(ids.iter().map(member).collect()), 64)
     }
 
     #[test]
     fn a_lease_counts_from_the_sending_of_a_round_that_a_majority_acknowledged() {
-        let options = Options::default();
+        let options = PaxosOptions::default();
         let configs = history(&[1, 2, 3]);
-        let mut leader_lease = LeaderLease::new(Moment::from_millis(1000), Mutations::NONE);
+        let mut leader_lease = LeaderLease::new(MonotonicTime::from_millis(1000), PlantedBugs::NONE);
         let open = || configs.open(Slot::ZERO);
-        let round = leader_lease.begin_round(Moment::from_millis(1000));
-        leader_lease.acknowledge(ServerId::new(1), round, Moment::from_millis(1000));
-        assert_eq!(leader_lease.lease_until(open(), &options), Moment::ZERO);
-        leader_lease.acknowledge(ServerId::new(3), round, Moment::from_millis(1200));
-        assert_eq!(leader_lease.lease_until(open(), &options), Moment::from_millis(1000 + 274));
+        let round = leader_lease.begin_round(MonotonicTime::from_millis(1000));
+        leader_lease.acknowledge(ServerId::new(1), round, MonotonicTime::from_millis(1000));
+        assert_eq!(leader_lease.lease_until(open(), &options), MonotonicTime::ZERO);
+        leader_lease.acknowledge(ServerId::new(3), round, MonotonicTime::from_millis(1200));
+        assert_eq!(leader_lease.lease_until(open(), &options), MonotonicTime::from_millis(1000 + 274));
         assert_eq!(leader_lease.confirmed_round(open()), round);
         leader_lease.give_up();
-        assert_eq!(leader_lease.lease_until(open(), &options), Moment::ZERO);
+        assert_eq!(leader_lease.lease_until(open(), &options), MonotonicTime::ZERO);
     }
 
     #[test]
     fn a_grant_blocks_only_other_candidates() {
-        let options = Options::default();
+        let options = PaxosOptions::default();
         let mine = Ballot::of(1, ServerId::new(1));
         let other = Ballot::of(2, ServerId::new(2));
-        let mut grant = Grant::after_start(Ballot::NONE, Moment::from_millis(5), &options, Mutations::NONE);
-        assert_eq!(grant.left(other, Moment::from_millis(5)), Duration::ZERO);
-        grant.extend(mine, Moment::from_millis(10), &options);
-        assert_eq!(grant.left(other, Moment::from_millis(110)), Duration::from_millis(200));
-        assert_eq!(grant.left(mine.next_for(mine.owner()), Moment::from_millis(110)), Duration::ZERO);
+        let mut grant =
+            LeaseGrant::after_start(Ballot::NONE, MonotonicTime::from_millis(5), &options, PlantedBugs::NONE);
+        assert_eq!(grant.left(other, MonotonicTime::from_millis(5)), Duration::ZERO);
+        grant.extend(mine, MonotonicTime::from_millis(10), &options);
+        assert_eq!(grant.left(other, MonotonicTime::from_millis(110)), Duration::from_millis(200));
+        assert_eq!(grant.left(mine.next_for(mine.owner()), MonotonicTime::from_millis(110)), Duration::ZERO);
         grant.release(other);
-        assert!(grant.left(other, Moment::from_millis(110)) > Duration::ZERO);
+        assert!(grant.left(other, MonotonicTime::from_millis(110)) > Duration::ZERO);
         grant.release(mine);
-        assert_eq!(grant.left(other, Moment::from_millis(110)), Duration::ZERO);
+        assert_eq!(grant.left(other, MonotonicTime::from_millis(110)), Duration::ZERO);
     }
 }

@@ -22,7 +22,7 @@ pub const ZONE_LIMIT: usize = 255;
 /// Whether a member of the ensemble votes, and whether it holds the tree.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum Role {
+pub enum EnsembleRole {
     /// Votes, holds the state, serves clients, may lead.
     Voter,
     /// Holds the state and serves clients; its votes don't count.
@@ -33,7 +33,7 @@ pub enum Role {
     Aspirant,
 }
 
-impl Role {
+impl EnsembleRole {
     /// The role's name, as the log, the console and the status show it.
     pub const fn name(self) -> &'static str {
         match self {
@@ -63,7 +63,7 @@ impl Role {
 
 /// How a member got or lost its vote, which decides what automatic changes may do with the member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Standing {
+pub enum VoteProvenance {
     #[default]
     Ordinary,
     /// A leader promoted the member, to grow the ensemble or to spread the votes over zones.
@@ -76,7 +76,7 @@ pub enum Standing {
     Dismissed,
 }
 
-impl Standing {
+impl VoteProvenance {
     /// Whether a leader gave the member its vote, and so may move that vote to another zone.
     pub const fn is_leaders_choice(self) -> bool {
         matches!(self, Self::Promoted | Self::Replaces(_))
@@ -85,9 +85,9 @@ impl Standing {
 
 /// One server's record in the membership: its id, role and addresses (decision 0071).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Member {
+pub struct EnsembleMember {
     pub id: ServerId,
-    pub role: Role,
+    pub role: EnsembleRole,
     /// The server's name: its peer address, `host:port`. A replacement joins under its predecessor's spelling
     /// of it, so names can be compared as text.
     pub peer: String,
@@ -100,21 +100,21 @@ pub struct Member {
     /// A random number from the joining server, so that a repeated join request gets the same id. 0 for
     /// founders.
     pub token: u64,
-    pub standing: Standing,
+    pub standing: VoteProvenance,
 }
 
 /// A membership: the servers of the ensemble, with their roles and addresses.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Config {
+pub struct EnsembleConfig {
     /// All members, ordered by id.
-    pub members: Vec<Member>,
+    pub members: Vec<EnsembleMember>,
     /// The next id to assign. Ids are never reused.
     pub next_id: ServerId,
 }
 
-impl Config {
+impl EnsembleConfig {
     /// A membership of these members. The next id is one above the highest.
-    pub fn founding(mut members: Vec<Member>) -> Self {
+    pub fn founding(mut members: Vec<EnsembleMember>) -> Self {
         members.sort();
         let highest = members.last().map_or(ServerId::NONE, |member| member.id);
         Self { members, next_id: highest.next() }
@@ -125,18 +125,18 @@ impl Config {
         self.members.iter().filter(|m| m.role.votes()).map(|m| m.id).collect()
     }
 
-    pub fn member(&self, id: ServerId) -> Option<&Member> {
+    pub fn member(&self, id: ServerId) -> Option<&EnsembleMember> {
         self.members.iter().find(|m| m.id == id)
     }
 
     /// The role of `id`; `None` if it is no member.
-    pub fn role(&self, id: ServerId) -> Option<Role> {
+    pub fn role(&self, id: ServerId) -> Option<EnsembleRole> {
         self.member(id).map(|m| m.role)
     }
 
     /// Whether the vote of `id` counts.
     pub fn is_voter(&self, id: ServerId) -> bool {
-        self.role(id).is_some_and(Role::votes)
+        self.role(id).is_some_and(EnsembleRole::votes)
     }
 
     /// Whether `id` was a member of an earlier membership, and is none of this one. Ids are assigned once and
@@ -152,22 +152,22 @@ impl Config {
 
     /// Whether `id` was replaced or evicted automatically, rather than removed by an operator.
     pub fn has_replaced(&self, id: ServerId) -> bool {
-        self.members.iter().any(|member| member.standing == Standing::Replaces(id))
+        self.members.iter().any(|member| member.standing == VoteProvenance::Replaces(id))
     }
 
     /// Records how the new voters got their votes in the automatic change from `before` to this membership.
     pub fn record_automatic_change(&mut self, before: &Self) {
         let replaced = before.members.iter().find(|old| self.has_removed(old.id));
-        let is_stand_in = |member: &Member| matches!(member.standing, Standing::Replaces(_));
+        let is_stand_in = |member: &EnsembleMember| matches!(member.standing, VoteProvenance::Replaces(_));
 
         for new in self.members.iter_mut().filter(|new| new.role.votes() && !before.is_voter(new.id)) {
             new.standing = match replaced {
                 // A new server at the old voter's address inherits the old voter's record of an earlier
                 // replacement.
                 Some(old) if new.peer == old.peer && is_stand_in(old) => old.standing,
-                Some(old) => Standing::Replaces(old.id),
+                Some(old) => VoteProvenance::Replaces(old.id),
                 None if is_stand_in(new) => new.standing,
-                None => Standing::Promoted,
+                None => VoteProvenance::Promoted,
             };
         }
     }
@@ -178,29 +178,29 @@ impl Config {
     pub fn record_requested_change(&mut self, before: &Self) {
         let is_resized = self.voters().len() != before.voters().len();
         for voter in self.members.iter_mut().filter(|member| member.role.votes()) {
-            if !before.is_voter(voter.id) || (is_resized && voter.standing == Standing::Promoted) {
-                voter.standing = Standing::Ordinary;
+            if !before.is_voter(voter.id) || (is_resized && voter.standing == VoteProvenance::Promoted) {
+                voter.standing = VoteProvenance::Ordinary;
             }
         }
     }
 
     /// Whether `id` may lead.
     pub fn may_lead(&self, id: ServerId) -> bool {
-        self.role(id) == Some(Role::Voter)
+        self.role(id) == Some(EnsembleRole::Voter)
     }
 }
 
 /// A requested change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Change {
+pub enum MembershipChange {
     /// Admits a server without a vote: as a learner, or as an aspirant if its role holds no state. The leader
     /// assigns its id. Repeating it with the same token is harmless.
     Join {
         /// The joining server's addresses, token, and whether it holds a state; its id is ignored.
-        member: Member,
+        member: EnsembleMember,
     },
     /// Gives the member with this id these addresses and this zone.
-    Update { member: Member },
+    Update { member: EnsembleMember },
     /// Makes these ids the voters; aspirants among them become witnesses. Members that lose their vote leave
     /// the ensemble.
     Voters(BTreeSet<ServerId>),
@@ -210,7 +210,7 @@ pub enum Change {
     /// These ids leave the ensemble.
     Remove(BTreeSet<ServerId>),
     /// The remaining members, with their roles: a client's `reconfig`, or a change that demotes a voter.
-    Roles(Vec<(ServerId, Role)>),
+    Roles(Vec<(ServerId, EnsembleRole)>),
 }
 
 /// Why a membership change was not made.
@@ -247,24 +247,24 @@ pub enum ChangeError {
 pub struct ConfigHistory {
     /// Each membership with the slot in which it was chosen; ascending and never empty. The founding one is
     /// at slot 0, and governs from slot 1.
-    entries: Vec<(Slot, Arc<Config>)>,
+    entries: Vec<(Slot, Arc<EnsembleConfig>)>,
     alpha: u64,
 }
 
 impl ConfigHistory {
     /// The history of an ensemble that has just been formed.
-    pub fn founding(config: Config, alpha: u64) -> Self {
+    pub fn founding(config: EnsembleConfig, alpha: u64) -> Self {
         Self { entries: vec![(Slot::ZERO, Arc::new(config))], alpha }
     }
 
     /// A history from a snapshot; `None` if it is empty or out of order.
-    pub fn from_entries(entries: Vec<(Slot, Arc<Config>)>, alpha: u64) -> Option<Self> {
+    pub fn from_entries(entries: Vec<(Slot, Arc<EnsembleConfig>)>, alpha: u64) -> Option<Self> {
         let ordered = entries.windows(2).all(|pair| pair[0].0 < pair[1].0);
         (!entries.is_empty() && ordered).then_some(Self { entries, alpha })
     }
 
     /// All entries, for the snapshot.
-    pub fn entries(&self) -> &[(Slot, Arc<Config>)] {
+    pub fn entries(&self) -> &[(Slot, Arc<EnsembleConfig>)] {
         &self.entries
     }
 
@@ -276,13 +276,13 @@ impl ConfigHistory {
     /// The membership that governs `slot`: the last one chosen at or before `slot - alpha`.
     ///
     /// Only for slots up to `chosen + alpha`, and not below those kept in the history.
-    pub fn at(&self, slot: Slot) -> &Arc<Config> {
+    pub fn at(&self, slot: Slot) -> &Arc<EnsembleConfig> {
         let governing = self.entries.iter().rev().find(|(chosen, _)| self.governs_from(*chosen) <= slot);
         &governing.unwrap_or(&self.entries[0]).1
     }
 
     /// The memberships that govern a slot in `(chosen_upto, chosen_upto + alpha]`, each once.
-    pub fn open(&self, chosen_upto: Slot) -> impl Iterator<Item = &Arc<Config>> {
+    pub fn open(&self, chosen_upto: Slot) -> impl Iterator<Item = &Arc<EnsembleConfig>> {
         let first = chosen_upto.next();
         let last = chosen_upto.plus(self.alpha);
         let in_force =
@@ -294,7 +294,7 @@ impl ConfigHistory {
     }
 
     /// The latest membership chosen, whether it governs yet or not, and its slot.
-    pub fn latest(&self) -> (Slot, &Arc<Config>) {
+    pub fn latest(&self) -> (Slot, &Arc<EnsembleConfig>) {
         let (slot, config) = self.entries.last().expect("a history is never empty");
         (*slot, config)
     }
@@ -321,7 +321,7 @@ impl ConfigHistory {
     }
 
     /// Records a membership chosen in `slot`.
-    pub fn push(&mut self, slot: Slot, config: Arc<Config>) {
+    pub fn push(&mut self, slot: Slot, config: Arc<EnsembleConfig>) {
         assert!(slot > self.latest().0, "memberships are chosen in ascending slots");
         self.entries.push((slot, config));
     }
@@ -340,10 +340,13 @@ impl ConfigHistory {
     }
 }
 
-pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeError> {
+pub fn apply_change(
+    config: &EnsembleConfig,
+    change: &MembershipChange,
+) -> Result<EnsembleConfig, ChangeError> {
     let mut next = config.clone();
     match change {
-        Change::Join { member } => {
+        MembershipChange::Join { member } => {
             if next.members.len() >= MEMBERS_LIMIT {
                 return Err(ChangeError::Full);
             }
@@ -352,36 +355,41 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
             }
 
             let role = member.role.without_vote();
-            next.members.push(Member { id: next.next_id, role, ..member.clone() });
+            next.members.push(EnsembleMember { id: next.next_id, role, ..member.clone() });
             next.next_id = next.next_id.next();
         }
-        Change::Update { member } => {
+        MembershipChange::Update { member } => {
             let known = next.members.iter_mut().find(|known| known.id == member.id);
             let known = known.ok_or(ChangeError::Invalid("no such server"))?;
-            *known =
-                Member { role: known.role, token: known.token, standing: known.standing, ..member.clone() };
+            *known = EnsembleMember {
+                role: known.role,
+                token: known.token,
+                standing: known.standing,
+                ..member.clone()
+            };
         }
-        Change::Voters(ids) => {
+        MembershipChange::Voters(ids) => {
             next.members.retain(|m| !m.role.votes() || ids.contains(&m.id));
             for member in next.members.iter_mut().filter(|member| ids.contains(&member.id)) {
-                member.role = if member.role.holds_state() { Role::Voter } else { Role::Witness };
+                member.role =
+                    if member.role.holds_state() { EnsembleRole::Voter } else { EnsembleRole::Witness };
             }
             if !ids.iter().all(|id| next.is_voter(*id)) {
                 return Err(ChangeError::Invalid("a voter must be a member first"));
             }
         }
-        Change::Amend { add, remove } => {
+        MembershipChange::Amend { add, remove } => {
             let voters = config.voters().union(add).filter(|id| !remove.contains(id)).copied().collect();
-            return apply_change(config, &Change::Voters(voters));
+            return apply_change(config, &MembershipChange::Voters(voters));
         }
-        Change::Remove(ids) => {
+        MembershipChange::Remove(ids) => {
             // Repeating a removal is harmless, but an id that was never assigned is a mistake.
             if ids.iter().any(|id| *id >= config.next_id) {
                 return Err(ChangeError::Invalid("no such server"));
             }
             next.members.retain(|m| !ids.contains(&m.id));
         }
-        Change::Roles(roles) => {
+        MembershipChange::Roles(roles) => {
             next.members.retain(|m| roles.iter().any(|(id, _)| *id == m.id));
             for (id, role) in roles {
                 let member = next.members.iter_mut().find(|m| m.id == *id);
@@ -397,13 +405,14 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
     }
 
     for voter in next.members.iter_mut().filter(|member| member.role.votes()) {
-        if voter.standing == Standing::Dismissed {
-            voter.standing = Standing::Ordinary;
+        if voter.standing == VoteProvenance::Dismissed {
+            voter.standing = VoteProvenance::Ordinary;
         }
     }
 
     // ZooKeeper's tools change one server at a time, and so pass through even numbers of voters.
-    let allows_even = matches!(change, Change::Roles(_)) || next.voters().len() == config.voters().len();
+    let allows_even =
+        matches!(change, MembershipChange::Roles(_)) || next.voters().len() == config.voters().len();
     check_shape(&next, allows_even)?;
 
     debug_assert!(next.next_id >= config.next_id, "I12: ids are never reused");
@@ -417,9 +426,9 @@ pub fn apply_change(config: &Config, change: &Change) -> Result<Config, ChangeEr
 /// Requires a full voter, more full voters than witnesses, at most [`VOTERS_LIMIT`] voters, and an odd number
 /// of voters unless `allows_even` is set. Witnesses delete a value once every full voter holds it, so an
 /// ensemble with a witness needs several full voters.
-fn check_shape(config: &Config, allows_even: bool) -> Result<(), ChangeError> {
+fn check_shape(config: &EnsembleConfig, allows_even: bool) -> Result<(), ChangeError> {
     let voters = config.voters().len();
-    let full = config.members.iter().filter(|m| m.role == Role::Voter).count();
+    let full = config.members.iter().filter(|m| m.role == EnsembleRole::Voter).count();
     let witnesses = voters - full;
 
     if full == 0 {
@@ -438,7 +447,7 @@ fn check_shape(config: &Config, allows_even: bool) -> Result<(), ChangeError> {
 }
 
 /// Whether a majority of the voters of `config` is among `live`.
-pub fn has_live_majority(config: &Config, live: &BTreeSet<ServerId>) -> bool {
+pub fn has_live_majority(config: &EnsembleConfig, live: &BTreeSet<ServerId>) -> bool {
     let voters = config.voters();
     voters.intersection(live).count() >= majority(voters.len())
 }

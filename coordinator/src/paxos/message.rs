@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot, SlotRange};
-use super::digests::Digest;
-use super::moment::Moment;
-use super::value::Value;
+use super::digests::StateDigest;
+use super::moment::MonotonicTime;
+use super::value::SlotValue;
 
 /// A flag in the id of a `ReadIndex`: the sender extends the lease that it grants when the response arrives,
 /// so the request can replace a heartbeat round. Released versions never set the flag, and echo it with the
@@ -29,19 +29,19 @@ pub struct Envelope {
     pub to_incarnation: Incarnation,
     /// The slot of the latest membership that the sender has applied.
     pub config_slot: Slot,
-    pub message: Message,
+    pub message: PaxosMessage,
 }
 
 /// An acceptor's report on one slot, in a promise.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Report {
+pub enum SlotReport {
     /// The acceptor's highest-numbered vote in the slot.
-    Accepted { ballot: Ballot, value: Value },
+    Accepted { ballot: Ballot, value: SlotValue },
     /// The acceptor knows that this value is chosen.
-    Chosen { value: Value },
+    Chosen { value: SlotValue },
 }
 
-impl Report {
+impl SlotReport {
     /// The approximate size of the reported value, in bytes.
     pub fn weight(&self) -> usize {
         let (Self::Accepted { value, .. } | Self::Chosen { value }) = self;
@@ -59,7 +59,7 @@ pub struct Promise {
     /// The sender's chosen prefix.
     pub chosen_upto: Slot,
     /// The sender's reports on the slots from `from_slot` on.
-    pub items: Vec<(Slot, Report)>,
+    pub items: Vec<(Slot, SlotReport)>,
     /// From this slot on a missing report proves nothing, because records may have been lost.
     pub certain_below: Slot,
     /// Numbers the sender's responses, so that the parts of two are not mixed.
@@ -85,9 +85,9 @@ pub struct Heartbeat {
     /// The leader gives up its lease: acceptors need not wait for its end.
     pub released: bool,
     /// The leader's monotonic clock, for comparing clock rates.
-    pub clock: Moment,
+    pub clock: MonotonicTime,
     /// The majority's latest digest, as far as the leader knows.
-    pub verdict: Digest,
+    pub verdict: StateDigest,
 }
 
 /// A follower's response to a heartbeat.
@@ -107,14 +107,14 @@ pub struct HeartbeatAck {
     /// The session ids in that batch of touches, encoded.
     pub payload: Bytes,
     /// The sender's monotonic clock.
-    pub clock: Moment,
+    pub clock: MonotonicTime,
     /// The sender's latest digest.
-    pub digest: Digest,
+    pub digest: StateDigest,
 }
 
 /// A message from one server's Paxos engine to another's.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Message {
+pub enum PaxosMessage {
     /// A pre-vote request: would the recipient promise this ballot? It changes no state.
     Canvass {
         /// The ballot that the sender would use.
@@ -151,7 +151,7 @@ pub enum Message {
     Accept {
         ballot: Ballot,
         slot: Slot,
-        value: Value,
+        value: SlotValue,
         /// The leader's chosen prefix.
         chosen_upto: Slot,
     },
@@ -183,7 +183,7 @@ pub enum Message {
     Chosen {
         /// The slot of the first value.
         first: Slot,
-        values: Vec<Value>,
+        values: Vec<SlotValue>,
         /// The sender's chosen prefix.
         chosen_upto: Slot,
     },
@@ -238,7 +238,7 @@ pub enum Message {
     },
 }
 
-impl Message {
+impl PaxosMessage {
     /// Whether the message is a response, which must name the recipient's current incarnation.
     pub fn is_reply(&self) -> bool {
         matches!(

@@ -1,7 +1,8 @@
 //! Multi-Paxos: how the servers of an ensemble agree on a sequence of values.
 //!
 //! Pure. No clock, thread, socket, file or randomness of its own; values are opaque bytes and no znode is
-//! known here. One `engine::Engine` per server takes an [`event::Event`] at a time and says what to do:
+//! known here. One `engine::PaxosEngine` per server takes an [`event::PaxosEvent`] at a time and says what to
+//! do:
 //!
 //! ```text
 //!   peers' messages ─┐                                ┌─> Persist ... (comes back as Persisted)

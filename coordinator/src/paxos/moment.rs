@@ -7,11 +7,11 @@ use loggos_protocol::ids::Timestamp;
 
 /// A reading of this server's monotonic clock (CLOCK_BOOTTIME in production, virtual time in the simulator).
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Moment {
+pub struct MonotonicTime {
     micros: u64,
 }
 
-impl Moment {
+impl MonotonicTime {
     pub const ZERO: Self = Self { micros: 0 };
     /// Later than every moment: "never".
     pub const NEVER: Self = Self { micros: u64::MAX };
@@ -40,7 +40,7 @@ impl Moment {
     }
 }
 
-impl fmt::Debug for Moment {
+impl fmt::Debug for MonotonicTime {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}.{:06}s", self.micros / 1_000_000, self.micros % 1_000_000)
     }
@@ -48,9 +48,9 @@ impl fmt::Debug for Moment {
 
 /// The monotonic and wall-clock readings that are passed with one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Now {
+pub struct ClockReadings {
     /// The monotonic clock: durations, timeouts, leases.
-    pub at: Moment,
+    pub at: MonotonicTime,
     /// The wall clock, which is used only for the timestamps in proposed values.
     pub wall: Timestamp,
 }

@@ -2,12 +2,12 @@
 //! proves nothing, so `tests/sim/mutants.rs` and `tests/model_checking.rs` enable each bug and require that
 //! it is caught.
 //!
-//! In a release build without the feature `mutants`, [`Mutations`] has no state and every check is false at
+//! In a release build without the feature `mutants`, [`PlantedBugs`] has no state and every check is false at
 //! compile time.
 
 /// A deliberate bug in Paxos, which the simulator or the model checker must catch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Mutation {
+pub enum PlantedBug {
     /// A promise is sent before it is on disk.
     PromiseNotDurable,
     /// A vote is sent before it is on disk.
@@ -44,7 +44,7 @@ pub enum Mutation {
     AnyMemberConfirmsRead,
 }
 
-impl Mutation {
+impl PlantedBug {
     pub const ALL: [Self; 17] = [
         Self::PromiseNotDurable,
         Self::VoteNotDurable,
@@ -68,12 +68,12 @@ impl Mutation {
 
 /// The planted bug that is enabled in one engine, if any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Mutations {
+pub struct PlantedBugs {
     #[cfg(any(debug_assertions, feature = "mutants"))]
-    planted: Option<Mutation>,
+    planted: Option<PlantedBug>,
 }
 
-impl Mutations {
+impl PlantedBugs {
     /// No bug.
     pub const NONE: Self = Self {
         #[cfg(any(debug_assertions, feature = "mutants"))]
@@ -82,17 +82,17 @@ impl Mutations {
 
     /// Enables one bug.
     #[cfg(any(debug_assertions, feature = "mutants"))]
-    pub const fn only(mutation: Mutation) -> Self {
+    pub const fn only(mutation: PlantedBug) -> Self {
         Self { planted: Some(mutation) }
     }
 
     #[cfg(any(debug_assertions, feature = "mutants"))]
-    pub fn has(self, mutation: Mutation) -> bool {
+    pub fn has(self, mutation: PlantedBug) -> bool {
         self.planted == Some(mutation)
     }
 
     #[cfg(not(any(debug_assertions, feature = "mutants")))]
-    pub const fn has(self, _mutation: Mutation) -> bool {
+    pub const fn has(self, _mutation: PlantedBug) -> bool {
         false
     }
 }

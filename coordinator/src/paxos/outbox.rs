@@ -1,18 +1,18 @@
 //! The engine's pending disk writes, and the messages that must wait until those writes are durable.
 //!
-//! All writes of one step are issued as one [`Write`] with a ticket. Promises, votes and prepares are held
-//! under the newest ticket, and are released in order once that ticket's write is durable.
+//! All writes of one step are issued as one [`PaxosWrite`] with a ticket. Promises, votes and prepares are
+//! held under the newest ticket, and are released in order once that ticket's write is durable.
 
 use std::collections::VecDeque;
 
 use super::ballot::{Ballot, Slot};
-use super::event::{Record, Ticket, Write};
+use super::event::{LedgerRecord, LedgerWriteId, PaxosWrite};
 use super::message::Envelope;
-use super::moment::Moment;
+use super::moment::MonotonicTime;
 
 /// An output of the engine that is held back until a disk write is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) enum Held {
+pub(super) enum HeldOutput {
     /// A message to send: a promise, a prepare or a heartbeat acknowledgement.
     Send(Envelope),
     /// A vote, for the owner of the ballot, who may be this server.
@@ -23,21 +23,21 @@ pub(super) enum Held {
 
 /// The engine's disk writes in flight, and the outputs that wait for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Outbox {
-    issued: Ticket,
-    persisted: Ticket,
+pub(super) struct DurabilityOutbox {
+    issued: LedgerWriteId,
+    persisted: LedgerWriteId,
     promise: Option<Ballot>,
     /// The ticket of the write that holds the latest promise, until that write is durable.
-    promise_ticket: Option<Ticket>,
-    records: Vec<Record>,
-    held: VecDeque<(Ticket, Held)>,
+    promise_ticket: Option<LedgerWriteId>,
+    records: Vec<LedgerRecord>,
+    held: VecDeque<(LedgerWriteId, HeldOutput)>,
     /// Each write in flight, with its time and the prefix that was chosen by then.
-    in_flight: VecDeque<(Ticket, Moment, Slot)>,
+    in_flight: VecDeque<(LedgerWriteId, MonotonicTime, Slot)>,
     /// The chosen prefix according to the durable writes.
     known_upto: Slot,
 }
 
-impl Outbox {
+impl DurabilityOutbox {
     /// Adds a promise to this step's write.
     pub fn promise(&mut self, ballot: Ballot) {
         self.promise = self.promise.max(Some(ballot));
@@ -50,39 +50,39 @@ impl Outbox {
     }
 
     /// Adds a record to this step's write.
-    pub fn record(&mut self, record: Record) {
+    pub fn record(&mut self, record: LedgerRecord) {
         self.records.push(record);
     }
 
     /// Holds an output until all writes so far, including this step's, are durable.
-    pub fn hold(&mut self, held: Held) {
+    pub fn hold(&mut self, held: HeldOutput) {
         self.held.push_back((self.last_ticket(), held));
     }
 
     /// The ticket that covers all writes so far, including this step's.
-    pub fn last_ticket(&self) -> Ticket {
-        if self.is_dirty() { Ticket(self.issued.0 + 1) } else { self.issued }
+    pub fn last_ticket(&self) -> LedgerWriteId {
+        if self.is_dirty() { LedgerWriteId(self.issued.0 + 1) } else { self.issued }
     }
 
-    pub fn is_durable(&self, ticket: Ticket) -> bool {
+    pub fn is_durable(&self, ticket: LedgerWriteId) -> bool {
         ticket <= self.persisted
     }
 
     /// Releases an output without waiting for the disk. Only for deliberate bugs.
-    pub fn release_early(&mut self, held: Held) {
-        self.held.push_front((Ticket(0), held));
+    pub fn release_early(&mut self, held: HeldOutput) {
+        self.held.push_front((LedgerWriteId(0), held));
     }
 
     /// Issues this step's write, if the step has anything to write.
-    pub fn flush(&mut self, chosen_upto: Slot, uncertain: bool, now: Moment) -> Option<Write> {
+    pub fn flush(&mut self, chosen_upto: Slot, uncertain: bool, now: MonotonicTime) -> Option<PaxosWrite> {
         if !self.is_dirty() {
             return None;
         }
 
         assert!(chosen_upto >= self.known_upto, "I8: the stored prefix never shrinks");
-        self.issued = Ticket(self.issued.0 + 1);
+        self.issued = LedgerWriteId(self.issued.0 + 1);
         self.in_flight.push_back((self.issued, now, chosen_upto));
-        Some(Write {
+        Some(PaxosWrite {
             ticket: self.issued,
             promise: self.promise.take(),
             records: std::mem::take(&mut self.records),
@@ -92,7 +92,7 @@ impl Outbox {
     }
 
     /// All writes up to `ticket` are durable.
-    pub fn persisted(&mut self, ticket: Ticket) {
+    pub fn persisted(&mut self, ticket: LedgerWriteId) {
         self.persisted = self.persisted.max(ticket.min(self.issued));
         self.promise_ticket = self.promise_ticket.filter(|ticket| !self.is_durable(*ticket));
         while let Some((_, _, chosen_upto)) =
@@ -103,7 +103,7 @@ impl Outbox {
     }
 
     /// The next output whose write is durable.
-    pub fn ready(&mut self) -> Option<Held> {
+    pub fn ready(&mut self) -> Option<HeldOutput> {
         let (ticket, _) = self.held.front()?;
         if !self.is_durable(*ticket) {
             return None;
@@ -141,16 +141,18 @@ impl Outbox {
     pub fn oldest_vote(&self) -> Option<Slot> {
         self.held
             .iter()
-            .find_map(|(_, held)| if let Held::Vote { slot, .. } = held { Some(*slot) } else { None })
+            .find_map(|(_, held)| if let HeldOutput::Vote { slot, .. } = held { Some(*slot) } else { None })
     }
 
     /// Whether a vote in `slot` is not durable yet.
     pub fn holds_vote(&self, slot: Slot) -> bool {
-        self.held.iter().any(|(_, held)| matches!(held, Held::Vote { slot: voted, .. } if *voted == slot))
+        self.held
+            .iter()
+            .any(|(_, held)| matches!(held, HeldOutput::Vote { slot: voted, .. } if *voted == slot))
     }
 
     /// When the oldest write in flight was issued.
-    pub fn oldest(&self) -> Option<Moment> {
+    pub fn oldest(&self) -> Option<MonotonicTime> {
         self.in_flight.front().map(|(_, since, _)| *since)
     }
 
@@ -172,18 +174,18 @@ mod tests {
 
     #[test]
     fn nothing_leaves_before_the_writes_before_it_are_durable() {
-        let mut outbox = Outbox::default();
+        let mut outbox = DurabilityOutbox::default();
         let ballot = Ballot::of(1, ServerId::FIRST);
         outbox.promise(ballot);
-        outbox.hold(Held::OwnPromise(ballot));
+        outbox.hold(HeldOutput::OwnPromise(ballot));
         assert_eq!(outbox.ready(), None);
-        let write = outbox.flush(Slot::ZERO, false, Moment::ZERO).unwrap();
-        assert_eq!((write.ticket, write.promise), (Ticket(1), Some(ballot)));
-        outbox.hold(Held::Vote { ballot, slot: Slot::FIRST });
+        let write = outbox.flush(Slot::ZERO, false, MonotonicTime::ZERO).unwrap();
+        assert_eq!((write.ticket, write.promise), (LedgerWriteId(1), Some(ballot)));
+        outbox.hold(HeldOutput::Vote { ballot, slot: Slot::FIRST });
         assert_eq!(outbox.ready(), None, "a second response waits for the same write");
-        outbox.persisted(Ticket(1));
-        assert_eq!(outbox.ready(), Some(Held::OwnPromise(ballot)));
-        assert_eq!(outbox.ready(), Some(Held::Vote { ballot, slot: Slot::FIRST }));
-        assert!(outbox.is_idle() && outbox.flush(Slot::ZERO, false, Moment::ZERO).is_none());
+        outbox.persisted(LedgerWriteId(1));
+        assert_eq!(outbox.ready(), Some(HeldOutput::OwnPromise(ballot)));
+        assert_eq!(outbox.ready(), Some(HeldOutput::Vote { ballot, slot: Slot::FIRST }));
+        assert!(outbox.is_idle() && outbox.flush(Slot::ZERO, false, MonotonicTime::ZERO).is_none());
     }
 }

@@ -10,23 +10,23 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::ballot::{Ballot, ServerId, Slot, SlotRange};
-use super::event::Options;
+use super::event::PaxosOptions;
 use super::learner::Learner;
-use super::membership::{Config, ConfigHistory};
-use super::moment::{Moment, Now};
-use super::mutation::{Mutation, Mutations};
-use super::quorum::Tally;
-use super::value::Value;
-use super::value_choice::{Finding, Promises};
+use super::membership::{ConfigHistory, EnsembleConfig};
+use super::moment::{ClockReadings, MonotonicTime};
+use super::mutation::{PlantedBug, PlantedBugs};
+use super::quorum::VoteTally;
+use super::value::SlotValue;
+use super::value_choice::{Promises, ValueConstraint};
 
 /// A proposal that is not known to be chosen yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct InFlight {
-    value: Value,
+struct InFlightProposal {
+    value: SlotValue,
     /// The approximate size of the value.
     bytes: usize,
-    votes: Tally,
-    sent: Moment,
+    votes: VoteTally,
+    sent: MonotonicTime,
 }
 
 /// Entries waiting for a slot.
@@ -43,12 +43,12 @@ impl Queue {
     }
 
     /// Whether a whole batch is waiting.
-    fn fills_batch(&self, options: &Options) -> bool {
+    fn fills_batch(&self, options: &PaxosOptions) -> bool {
         self.entries.len() >= options.batch_entries || self.bytes >= options.batch_bytes
     }
 
     /// The entries of the next batch: at least one, if there is any.
-    fn take_batch(&mut self, options: &Options) -> Vec<Bytes> {
+    fn take_batch(&mut self, options: &PaxosOptions) -> Vec<Bytes> {
         let mut batch = Vec::new();
         let mut bytes = 0;
         while let Some(entry) = self.entries.front() {
@@ -67,12 +67,12 @@ impl Queue {
 }
 
 /// The engine state that the proposer reads to pick its next proposal.
-pub(super) struct View<'a> {
+pub(super) struct ProposalContext<'a> {
     /// The chosen values.
     pub learner: &'a Learner,
     /// The voters of each slot.
     pub configs: &'a ConfigHistory,
-    pub options: &'a Options,
+    pub options: &'a PaxosOptions,
     /// Whether this server's own disk is idle, so that a batch would not wait for it.
     pub disk_free: bool,
     /// Whether new entries must wait, during a leadership transfer.
@@ -88,20 +88,20 @@ pub(super) struct Proposer {
     promises: Promises,
     /// The next slot to be proposed.
     next: Slot,
-    in_flight: BTreeMap<Slot, InFlight>,
+    in_flight: BTreeMap<Slot, InFlightProposal>,
     queue: Queue,
     /// The number of entries that have a slot.
     assigned: u64,
     /// A membership to be proposed before the queued entries.
-    config: Option<Arc<Config>>,
+    config: Option<Arc<EnsembleConfig>>,
     /// The slot of this leader's `LeaderStart`; 0 until that is proposed.
     start: Slot,
-    mutations: Mutations,
+    mutations: PlantedBugs,
 }
 
 impl Proposer {
     /// A proposer whose phase 1 has succeeded for the first open slot.
-    pub fn new(ballot: Ballot, promises: Promises, mutations: Mutations) -> Self {
+    pub fn new(ballot: Ballot, promises: Promises, mutations: PlantedBugs) -> Self {
         assert_eq!(ballot, promises.ballot(), "I4: a proposer relies on promises for its own ballot");
         let next = promises.from();
         Self {
@@ -141,7 +141,7 @@ impl Proposer {
     }
 
     /// Queues entries. Those beyond the limit are dropped.
-    pub fn enqueue(&mut self, entries: impl IntoIterator<Item = Bytes>, options: &Options) {
+    pub fn enqueue(&mut self, entries: impl IntoIterator<Item = Bytes>, options: &PaxosOptions) {
         for entry in entries {
             if self.queue.entries.len() >= options.queue_entries {
                 return;
@@ -161,7 +161,7 @@ impl Proposer {
     }
 
     /// Queues a membership, which is proposed before the queued entries.
-    pub fn enqueue_config(&mut self, config: Arc<Config>) {
+    pub fn enqueue_config(&mut self, config: Arc<EnsembleConfig>) {
         self.config = Some(config);
     }
 
@@ -176,7 +176,11 @@ impl Proposer {
     }
 
     /// The next proposal, if one can be made now. The proposal is recorded as sent.
-    pub(super) fn next_proposal(&mut self, now: Now, view: &View<'_>) -> Option<(Slot, Value)> {
+    pub(super) fn next_proposal(
+        &mut self,
+        now: ClockReadings,
+        view: &ProposalContext<'_>,
+    ) -> Option<(Slot, SlotValue)> {
         self.next = self.next.max(view.learner.chosen_upto().next());
         while view.learner.value(self.next).is_some() {
             self.next = self.next.next();
@@ -194,17 +198,21 @@ impl Proposer {
         assert!(slot >= self.promises.from(), "I4: phase 1 covers every proposed slot");
         let voters = view.configs.at(slot).voters();
         let value = match self.promises.find(slot, &voters) {
-            Finding::Unknown => return None,
-            Finding::Bound(value) => value,
+            ValueConstraint::Unknown => return None,
+            ValueConstraint::Bound(value) => value,
             // `LeaderStart` must follow every value that may be chosen, since reads are served once it is
             // applied.
-            Finding::Free if slot <= self.promises.highest_reported() => Value::Noop,
-            Finding::Free => self.own_value(slot, now, view)?,
+            ValueConstraint::Free if slot <= self.promises.highest_reported() => SlotValue::Noop,
+            ValueConstraint::Free => self.own_value(slot, now, view)?,
         };
 
         self.next = slot.next();
-        let proposal =
-            InFlight { value: value.clone(), bytes: value.weight(), votes: Tally::new(), sent: now.at };
+        let proposal = InFlightProposal {
+            value: value.clone(),
+            bytes: value.weight(),
+            votes: VoteTally::new(),
+            sent: now.at,
+        };
         let earlier = self.in_flight.insert(slot, proposal);
         // Slot numbers saturate, so the last one may repeat.
         assert!(earlier.is_none() || slot == Slot::MAX, "I3: a ballot proposes once per slot");
@@ -212,18 +220,18 @@ impl Proposer {
     }
 
     /// The value for a slot that no earlier ballot constrains.
-    fn own_value(&mut self, slot: Slot, now: Now, view: &View<'_>) -> Option<Value> {
+    fn own_value(&mut self, slot: Slot, now: ClockReadings, view: &ProposalContext<'_>) -> Option<SlotValue> {
         debug_assert!(slot > self.promises.highest_reported(), "I4: new values follow all reported ones");
         let time = now.wall;
         if self.start == Slot::ZERO {
             self.start = slot;
-            return Some(Value::LeaderStart { ballot: self.ballot, time });
+            return Some(SlotValue::LeaderStart { ballot: self.ballot, time });
         }
         if let Some(config) = self.config.take() {
-            return Some(Value::Config { config, time });
+            return Some(SlotValue::Config { config, time });
         }
         if self.queue.entries.is_empty() && slot <= view.push_upto {
-            return Some(Value::Noop);
+            return Some(SlotValue::Noop);
         }
 
         // A proposal has a fixed cost on every server, whatever its size. So a further proposal waits until
@@ -240,7 +248,7 @@ impl Proposer {
         assert!(!batch.is_empty(), "no slot is spent on an empty batch");
         assert!(batch.len() <= view.options.batch_entries.max(1), "a batch is bounded");
         self.assigned += batch.len() as u64;
-        Some(Value::batch(time, batch))
+        Some(SlotValue::batch(time, batch))
     }
 
     /// Whether `server` has promised, but may have lost its vote in the next slot to corruption.
@@ -260,7 +268,7 @@ impl Proposer {
 
     /// Whether proposals wait for more promises about the next slot.
     pub fn lacks_promises(&self, configs: &ConfigHistory) -> bool {
-        self.promises.find(self.next, &configs.at(self.next).voters()) == Finding::Unknown
+        self.promises.find(self.next, &configs.at(self.next).voters()) == ValueConstraint::Unknown
     }
 
     /// Counts the durable votes of `server` at this ballot. Returns the values that they have chosen.
@@ -269,7 +277,7 @@ impl Proposer {
         server: ServerId,
         slots: &[SlotRange],
         configs: &ConfigHistory,
-    ) -> Vec<(Slot, Value)> {
+    ) -> Vec<(Slot, SlotValue)> {
         let mut chosen = Vec::new();
         for range in slots.iter().filter(|range| range.first <= range.last) {
             for (slot, proposal) in self.in_flight.range_mut(range.first..=range.last) {
@@ -289,9 +297,9 @@ impl Proposer {
     /// Handles a chosen value that was learned from another server. Returns false if this proposer proposed a
     /// different value: a higher ballot has then taken over, and nothing more may be announced at this
     /// ballot.
-    pub fn learned(&mut self, slot: Slot, value: &Value) -> bool {
+    pub fn learned(&mut self, slot: Slot, value: &SlotValue) -> bool {
         let proposed_another = self.in_flight.get(&slot).is_some_and(|proposal| proposal.value != *value);
-        if proposed_another && !self.mutations.has(Mutation::CommitIndexIgnoresBallot) {
+        if proposed_another && !self.mutations.has(PlantedBug::CommitIndexIgnoresBallot) {
             return false;
         }
 
@@ -309,10 +317,10 @@ impl Proposer {
     /// The overdue proposals, once for each voter that has not voted. They count as sent again.
     pub fn overdue(
         &mut self,
-        now: Moment,
-        options: &Options,
+        now: MonotonicTime,
+        options: &PaxosOptions,
         configs: &ConfigHistory,
-    ) -> Vec<(ServerId, Slot, Value)> {
+    ) -> Vec<(ServerId, Slot, SlotValue)> {
         let mut again = Vec::new();
         for (slot, proposal) in &mut self.in_flight {
             if proposal.sent.after(options.resend) > now {
@@ -330,12 +338,12 @@ impl Proposer {
     }
 
     /// When the oldest proposal in flight is due to be sent again.
-    pub fn next_resend(&self, options: &Options) -> Moment {
+    pub fn next_resend(&self, options: &PaxosOptions) -> MonotonicTime {
         self.in_flight
             .values()
             .map(|proposal| proposal.sent.after(options.resend))
             .min()
-            .unwrap_or(Moment::NEVER)
+            .unwrap_or(MonotonicTime::NEVER)
     }
 
     pub(super) fn check_invariants(&self, chosen_upto: Slot) {

@@ -11,11 +11,11 @@ pub const fn majority(voters: usize) -> usize {
 
 /// The votes for one proposal or pre-vote. Only the votes of the membership's voters count (I12).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub struct Tally {
+pub struct VoteTally {
     votes: BTreeSet<ServerId>,
 }
 
-impl Tally {
+impl VoteTally {
     pub fn new() -> Self {
         Self::default()
     }
@@ -63,7 +63,7 @@ mod tests {
     #[test]
     fn votes_of_non_members_do_not_count() {
         let voters = servers(&[1, 2, 3]);
-        let mut tally = Tally::new();
+        let mut tally = VoteTally::new();
         tally.add(ServerId::new(1));
         tally.add(ServerId::new(9));
         assert!(!tally.is_majority_of(&voters));

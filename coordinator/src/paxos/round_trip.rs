@@ -5,20 +5,20 @@
 
 use std::time::Duration;
 
-use super::event::Options;
-use super::moment::Moment;
+use super::event::PaxosOptions;
+use super::moment::MonotonicTime;
 
 /// Estimates the round trip from the last two samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundTrip {
     samples: [Duration; 2],
     /// When the last slow sample ended.
-    sampled_at: Option<Moment>,
+    sampled_at: Option<MonotonicTime>,
 }
 
 impl RoundTrip {
     /// Records a sample: a request sent at `sent` got its response after `trips` round trips.
-    pub fn sample(&mut self, sent: Moment, now: Moment, trips: u32, options: &Options) {
+    pub fn sample(&mut self, sent: MonotonicTime, now: MonotonicTime, trips: u32, options: &PaxosOptions) {
         let sample = (now.since(sent) / trips).min(options.round_trip_max);
         if sample < options.heartbeat / 2 {
             *self = Self::default();
@@ -36,9 +36,9 @@ impl RoundTrip {
 
     /// The configured options, with the timeouts stretched by the round trip. The range of election timeouts
     /// also widens, so that one candidate is heard before the next starts.
-    pub fn stretch(&self, configured: &Options) -> Options {
+    pub fn stretch(&self, configured: &PaxosOptions) -> PaxosOptions {
         let round_trip = self.estimate();
-        Options {
+        PaxosOptions {
             election_min: configured.election_min + round_trip,
             election_max: configured.election_max + round_trip * 2,
             resend: configured.resend + round_trip,
@@ -55,10 +55,10 @@ mod tests {
         let mut round_trip = RoundTrip::default();
         for (sent, received) in samples {
             round_trip.sample(
-                Moment::from_millis(*sent),
-                Moment::from_millis(*received),
+                MonotonicTime::from_millis(*sent),
+                MonotonicTime::from_millis(*received),
                 1,
-                &Options::default(),
+                &PaxosOptions::default(),
             );
         }
         round_trip.estimate().as_millis()

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ballot::ServerId;
-use super::membership::Config;
-use super::moment::Moment;
+use super::membership::EnsembleConfig;
+use super::moment::MonotonicTime;
 
 /// A leader updates the counts at every heartbeat. A gap this long means that the leader itself was paused,
 /// and couldn't hear the members.
@@ -16,14 +16,14 @@ const PAUSE: Duration = Duration::from_secs(5);
 
 /// For how long each member has not responded to this leader or its predecessors.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Silences {
+pub(super) struct MemberDowntime {
     members: BTreeMap<ServerId, Duration>,
-    counted_at: Moment,
+    counted_at: MonotonicTime,
     /// Since when this server has led without a pause.
-    listening_since: Moment,
+    listening_since: MonotonicTime,
 }
 
-impl Silences {
+impl MemberDowntime {
     pub fn of(&self, member: ServerId) -> Duration {
         self.members.get(&member).copied().unwrap_or_default()
     }
@@ -46,13 +46,13 @@ impl Silences {
     }
 
     /// This server has become the leader, and counts from `now` on.
-    pub fn resume(&mut self, now: Moment) {
+    pub fn resume(&mut self, now: MonotonicTime) {
         self.counted_at = now;
         self.listening_since = now;
     }
 
     /// Adds the time since the last count to all members but the `leader`.
-    pub fn count(&mut self, config: &Config, leader: ServerId, now: Moment) {
+    pub fn count(&mut self, config: &EnsembleConfig, leader: ServerId, now: MonotonicTime) {
         let elapsed = now.since(self.counted_at);
         self.counted_at = now;
         if elapsed >= PAUSE {

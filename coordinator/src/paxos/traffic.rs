@@ -13,8 +13,8 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::ballot::{Ballot, Incarnation, Slot};
-use super::message::{Envelope, Heartbeat, Message};
-use super::moment::Moment;
+use super::message::{Envelope, Heartbeat, PaxosMessage};
+use super::moment::MonotonicTime;
 
 /// Fewer bytes than this are cheap enough to be resent on every timeout.
 pub const PAYLOAD_BYTES_MIN: usize = 4 << 10;
@@ -43,20 +43,22 @@ enum Payload {
 }
 
 impl Payload {
-    fn of(message: &Message) -> Option<Self> {
+    fn of(message: &PaxosMessage) -> Option<Self> {
         let is_large = message.weight() >= PAYLOAD_BYTES_MIN;
         match message {
             // Resends of a multi-part promise are always tracked: even a small part of a second response
             // would make the candidate discard the first response's parts.
-            Message::Promise(promise) if is_large || promise.parts > 1 => Some(Self::Promise {
+            PaxosMessage::Promise(promise) if is_large || promise.parts > 1 => Some(Self::Promise {
                 ballot: promise.ballot,
                 from_slot: promise.from_slot,
                 certain_below: promise.certain_below,
             }),
             _ if !is_large => None,
-            Message::Accept { ballot, slot, .. } => Some(Self::Proposal { ballot: *ballot, slot: *slot }),
-            Message::Chosen { first, .. } => Some(Self::Chosen { first: *first }),
-            Message::SnapChunk { slot, offset, .. } => {
+            PaxosMessage::Accept { ballot, slot, .. } => {
+                Some(Self::Proposal { ballot: *ballot, slot: *slot })
+            }
+            PaxosMessage::Chosen { first, .. } => Some(Self::Chosen { first: *first }),
+            PaxosMessage::SnapChunk { slot, offset, .. } => {
                 Some(Self::SnapshotChunk { slot: *slot, offset: *offset })
             }
             _ => None,
@@ -66,26 +68,26 @@ impl Payload {
 
 /// A payload that was sent on the connection.
 #[derive(Clone, Copy, Debug)]
-struct Carried {
+struct SentPayload {
     payload: Payload,
     recipient: Incarnation,
-    repeat_at: Moment,
+    repeat_at: MonotonicTime,
 }
 
 /// The large messages recently sent on one peer connection, and the connection's estimated backlog. A new
 /// connection starts with the default.
 #[derive(Clone, Debug, Default)]
-pub struct Traffic {
-    carried: VecDeque<Carried>,
+pub struct ResendFilter {
+    carried: VecDeque<SentPayload>,
     /// The response id of the last promise whose first part was sent.
     promise: Option<u64>,
     /// When the slowest planned link would have delivered all that was sent.
-    drained_at: Moment,
+    drained_at: MonotonicTime,
 }
 
-impl Traffic {
+impl ResendFilter {
     /// Whether to send `envelope`, or drop it as a needless resend. An admitted envelope is recorded as sent.
-    pub fn admit(&mut self, envelope: &Envelope, now: Moment) -> bool {
+    pub fn admit(&mut self, envelope: &Envelope, now: MonotonicTime) -> bool {
         let message = &envelope.message;
         let bytes = u32::try_from(message.weight()).unwrap_or(u32::MAX);
         let backlog = (self.drained_at.since(now) + BYTE_TIME * bytes).min(BACKLOG_MAX);
@@ -95,7 +97,7 @@ impl Traffic {
                 return false;
             }
             let repeat_at = now.after((backlog + RESPONSE_TIME).min(REPEAT_AFTER_MAX));
-            self.remember(message, Carried { payload, recipient: envelope.to_incarnation, repeat_at });
+            self.remember(message, SentPayload { payload, recipient: envelope.to_incarnation, repeat_at });
         }
 
         self.drained_at = now.after(backlog);
@@ -103,7 +105,7 @@ impl Traffic {
     }
 
     /// A copy of `envelope` for the bulk channel, if it is urgent and may have to wait on this connection.
-    pub fn overtaking_copy(&self, envelope: &Envelope, now: Moment) -> Option<Envelope> {
+    pub fn overtaking_copy(&self, envelope: &Envelope, now: MonotonicTime) -> Option<Envelope> {
         if self.drained_at.since(now) <= BACKLOG_HARMLESS {
             return None;
         }
@@ -111,10 +113,10 @@ impl Traffic {
         let message = match &envelope.message {
             // The copy omits the commit index, or the follower would fetch the very values that the copy has
             // overtaken.
-            Message::Heartbeat(heartbeat) => {
-                Message::Heartbeat(Heartbeat { chosen_upto: Slot::ZERO, ..heartbeat.clone() })
+            PaxosMessage::Heartbeat(heartbeat) => {
+                PaxosMessage::Heartbeat(Heartbeat { chosen_upto: Slot::ZERO, ..heartbeat.clone() })
             }
-            Message::HeartbeatAck(_) | Message::Accepted { .. } => envelope.message.clone(),
+            PaxosMessage::HeartbeatAck(_) | PaxosMessage::Accepted { .. } => envelope.message.clone(),
             _ => return None,
         };
         Some(Envelope { message, ..*envelope })
@@ -126,8 +128,8 @@ impl Traffic {
         self.carried.retain(|carried| !matches!(carried.payload, Payload::Proposal { .. }));
     }
 
-    fn is_repetition(&self, payload: Payload, envelope: &Envelope, now: Moment) -> bool {
-        if let Message::Promise(promise) = &envelope.message
+    fn is_repetition(&self, payload: Payload, envelope: &Envelope, now: MonotonicTime) -> bool {
+        if let PaxosMessage::Promise(promise) = &envelope.message
             && promise.part > 0
         {
             // A promise counts only with all its parts, so later parts are sent exactly if the first part
@@ -142,8 +144,8 @@ impl Traffic {
         })
     }
 
-    fn remember(&mut self, message: &Message, carried: Carried) {
-        if let Message::Promise(promise) = message {
+    fn remember(&mut self, message: &PaxosMessage, carried: SentPayload) {
+        if let PaxosMessage::Promise(promise) = message {
             self.promise = Some(promise.response_id);
         }
 
@@ -164,9 +166,9 @@ mod tests {
 
     use super::*;
     use crate::paxos::ballot::{EnsembleId, ServerId};
-    use crate::paxos::value::Value;
+    use crate::paxos::value::SlotValue;
 
-    fn envelope(message: Message) -> Envelope {
+    fn envelope(message: PaxosMessage) -> Envelope {
         Envelope {
             ensemble: EnsembleId::new(1),
             from: ServerId::new(1),
@@ -179,8 +181,8 @@ mod tests {
     }
 
     fn proposal(slot: u64, bytes: usize) -> Envelope {
-        let value = Value::batch(Default::default(), vec![vec![0; bytes].into()]);
-        envelope(Message::Accept {
+        let value = SlotValue::batch(Default::default(), vec![vec![0; bytes].into()]);
+        envelope(PaxosMessage::Accept {
             ballot: Ballot::NONE,
             slot: Slot::new(slot),
             value,
@@ -190,33 +192,35 @@ mod tests {
 
     #[test]
     fn a_payload_is_repeated_if_its_vote_was_lost_or_its_recipient_has_restarted() {
-        let mut traffic = Traffic::default();
+        let mut traffic = ResendFilter::default();
         let large = proposal(1, PAYLOAD_BYTES_MIN);
-        assert!(traffic.admit(&large, Moment::ZERO));
-        assert!(!traffic.admit(&large, Moment::ZERO));
+        assert!(traffic.admit(&large, MonotonicTime::ZERO));
+        assert!(!traffic.admit(&large, MonotonicTime::ZERO));
 
         traffic.on_responses_lost();
-        assert!(traffic.admit(&large, Moment::ZERO));
-        assert!(traffic.admit(&Envelope { to_incarnation: Incarnation::new(2), ..large }, Moment::ZERO));
+        assert!(traffic.admit(&large, MonotonicTime::ZERO));
+        assert!(
+            traffic.admit(&Envelope { to_incarnation: Incarnation::new(2), ..large }, MonotonicTime::ZERO)
+        );
     }
 
     #[test]
     fn a_vote_is_copied_only_behind_a_backlog() {
-        let mut traffic = Traffic::default();
-        let vote = envelope(Message::Accepted { ballot: Ballot::NONE, slots: Vec::new() });
-        assert_eq!(traffic.overtaking_copy(&vote, Moment::ZERO), None);
+        let mut traffic = ResendFilter::default();
+        let vote = envelope(PaxosMessage::Accepted { ballot: Ballot::NONE, slots: Vec::new() });
+        assert_eq!(traffic.overtaking_copy(&vote, MonotonicTime::ZERO), None);
 
-        traffic.admit(&proposal(1, 900_000), Moment::ZERO);
-        assert_eq!(traffic.overtaking_copy(&vote, Moment::ZERO), Some(vote.clone()));
-        assert_eq!(traffic.overtaking_copy(&vote, Moment::from_millis(1000)), None);
+        traffic.admit(&proposal(1, 900_000), MonotonicTime::ZERO);
+        assert_eq!(traffic.overtaking_copy(&vote, MonotonicTime::ZERO), Some(vote.clone()));
+        assert_eq!(traffic.overtaking_copy(&vote, MonotonicTime::from_millis(1000)), None);
     }
 
     proptest! {
         #[test]
         fn only_recent_payloads_are_dropped(sends in prop::collection::vec((0..100u64, 0..300u64), 0..200)) {
-            let mut traffic = Traffic::default();
+            let mut traffic = ResendFilter::default();
             let mut sent_at = std::collections::BTreeMap::new();
-            let mut now = Moment::ZERO;
+            let mut now = MonotonicTime::ZERO;
             for (slot, pause_ms) in sends {
                 now = now.after(Duration::from_millis(pause_ms));
                 if traffic.admit(&proposal(slot, slot as usize * 1000), now) {

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use loggos_protocol::ids::Timestamp;
 
 use super::ballot::Ballot;
-use super::membership::Config;
+use super::membership::EnsembleConfig;
 
 /// The value of a slot. Cloning is cheap: payloads are shared.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Value {
+pub enum SlotValue {
     /// Fills a gap in the log, or one of the `alpha` slots until a membership change takes effect.
     Noop,
     /// The first new value of each leadership. The ballot of the latest applied `LeaderStart` is the tree's
@@ -23,29 +23,29 @@ pub enum Value {
     },
     /// A new membership, which governs from alpha slots later.
     Config {
-        config: Arc<Config>,
+        config: Arc<EnsembleConfig>,
         /// The leader's time.
         time: Timestamp,
     },
     /// Clients' entries, in order.
-    Batch(Arc<Batch>),
+    Batch(Arc<EntryBatch>),
 }
 
 /// A batch of opaque entries.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Batch {
+pub struct EntryBatch {
     /// The leader's time.
     pub time: Timestamp,
     /// The entries, which only the state machine interprets.
     pub entries: Vec<Bytes>,
 }
 
-impl Value {
+impl SlotValue {
     pub fn batch(time: Timestamp, entries: Vec<Bytes>) -> Self {
-        Self::Batch(Arc::new(Batch { time, entries }))
+        Self::Batch(Arc::new(EntryBatch { time, entries }))
     }
 
-    pub fn config(&self) -> Option<&Arc<Config>> {
+    pub fn config(&self) -> Option<&Arc<EnsembleConfig>> {
         match self {
             Self::Config { config, .. } => Some(config),
             _ => None,

@@ -10,21 +10,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ballot::{Ballot, ServerId, Slot};
-use super::message::{Promise, Report};
-use super::mutation::{Mutation, Mutations};
+use super::message::{Promise, SlotReport};
+use super::mutation::{PlantedBug, PlantedBugs};
 use super::quorum::majority;
-use super::value::Value;
+use super::value::SlotValue;
 
 /// The most parts that a promise may have.
 const PARTS_LIMIT: u32 = 4096;
 
 /// The constraint that the promises of phase 1 put on a slot's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Finding {
+pub enum ValueConstraint {
     /// Too few acceptors have promised and are certain of their vote in the slot, so the proposer must wait.
     Unknown,
     /// This value may have been chosen: it must be proposed.
-    Bound(Value),
+    Bound(SlotValue),
     /// Nothing can have been chosen: any value may be proposed.
     Free,
 }
@@ -34,13 +34,13 @@ pub enum Finding {
 struct CompletePromise {
     /// The first slot that the promise covers.
     from: Slot,
-    reports: BTreeMap<Slot, Report>,
+    reports: BTreeMap<Slot, SlotReport>,
     certain_below: Slot,
 }
 
 /// The parts of a promise that have arrived so far.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-struct Parts {
+struct PartialPromise {
     response_id: u64,
     from: Slot,
     expected: u32,
@@ -53,13 +53,13 @@ pub struct Promises {
     ballot: Ballot,
     from: Slot,
     complete: BTreeMap<ServerId, CompletePromise>,
-    partial: BTreeMap<ServerId, Parts>,
-    mutations: Mutations,
+    partial: BTreeMap<ServerId, PartialPromise>,
+    mutations: PlantedBugs,
 }
 
 impl Promises {
     /// An empty set of promises for `ballot` and the slots from `from` on.
-    pub fn new(ballot: Ballot, from: Slot, mutations: Mutations) -> Self {
+    pub fn new(ballot: Ballot, from: Slot, mutations: PlantedBugs) -> Self {
         Self { ballot, from, complete: BTreeMap::new(), partial: BTreeMap::new(), mutations }
     }
 
@@ -88,7 +88,7 @@ impl Promises {
             return false;
         }
 
-        let fresh = Parts {
+        let fresh = PartialPromise {
             response_id: promise.response_id,
             from: promise.from_slot,
             expected: promise.parts,
@@ -143,9 +143,9 @@ impl Promises {
     }
 
     /// P2c for `slot`, whose membership is `voters`.
-    pub fn find(&self, slot: Slot, voters: &BTreeSet<ServerId>) -> Finding {
+    pub fn find(&self, slot: Slot, voters: &BTreeSet<ServerId>) -> ValueConstraint {
         let mut certain = 0;
-        let mut best: Option<(Ballot, &Value)> = None;
+        let mut best: Option<(Ballot, &SlotValue)> = None;
         for voter in voters {
             let Some(complete) = self.complete.get(voter).filter(|complete| complete.from <= slot) else {
                 continue;
@@ -154,8 +154,8 @@ impl Promises {
                 certain += 1;
             }
             match complete.reports.get(&slot) {
-                Some(Report::Chosen { value }) => return Finding::Bound(value.clone()),
-                Some(Report::Accepted { ballot, value }) if self.is_better(*ballot, best) => {
+                Some(SlotReport::Chosen { value }) => return ValueConstraint::Bound(value.clone()),
+                Some(SlotReport::Accepted { ballot, value }) if self.is_better(*ballot, best) => {
                     best = Some((*ballot, value));
                 }
                 _ => {}
@@ -163,15 +163,15 @@ impl Promises {
         }
 
         // A voter that may have lost its vote in the slot can't show that nothing was chosen there.
-        if certain < majority(voters.len()) && !self.mutations.has(Mutation::NoPhaseOneAtNewVoters) {
-            return Finding::Unknown;
+        if certain < majority(voters.len()) && !self.mutations.has(PlantedBug::NoPhaseOneAtNewVoters) {
+            return ValueConstraint::Unknown;
         }
-        best.map_or(Finding::Free, |(_, value)| Finding::Bound(value.clone()))
+        best.map_or(ValueConstraint::Free, |(_, value)| ValueConstraint::Bound(value.clone()))
     }
 
-    fn is_better(&self, ballot: Ballot, best: Option<(Ballot, &Value)>) -> bool {
+    fn is_better(&self, ballot: Ballot, best: Option<(Ballot, &SlotValue)>) -> bool {
         match best {
-            Some((known, _)) if self.mutations.has(Mutation::RecoveryPicksLowest) => ballot < known,
+            Some((known, _)) if self.mutations.has(PlantedBug::RecoveryPicksLowest) => ballot < known,
             Some((known, _)) => ballot > known,
             None => true,
         }
@@ -196,8 +196,8 @@ mod tests {
         ServerId::new(n)
     }
 
-    fn value(n: u8) -> Value {
-        Value::batch(Timestamp::new(0), vec![bytes::Bytes::from(vec![n])])
+    fn value(n: u8) -> SlotValue {
+        SlotValue::batch(Timestamp::new(0), vec![bytes::Bytes::from(vec![n])])
     }
 
     fn promise(items: Vec<(u64, u64, u8)>, certain_below: Slot) -> Promise {
@@ -208,7 +208,8 @@ mod tests {
             items: items
                 .into_iter()
                 .map(|(slot, round, v)| {
-                    let report = Report::Accepted { ballot: Ballot::of(round, server(2)), value: value(v) };
+                    let report =
+                        SlotReport::Accepted { ballot: Ballot::of(round, server(2)), value: value(v) };
                     (Slot::new(slot), report)
                 })
                 .collect(),
@@ -220,7 +221,7 @@ mod tests {
     }
 
     fn gather(list: Vec<(u16, Promise)>) -> Promises {
-        let mut promises = Promises::new(Ballot::of(9, server(1)), Slot::FIRST, Mutations::NONE);
+        let mut promises = Promises::new(Ballot::of(9, server(1)), Slot::FIRST, PlantedBugs::NONE);
         for (from, promise) in list {
             promises.add(server(from), promise);
         }
@@ -231,13 +232,13 @@ mod tests {
     fn the_highest_ballot_among_a_majority_binds() {
         let voters = [1, 2, 3].map(server).into();
         let one = gather(vec![(1, promise(vec![(1, 3, 30)], Slot::MAX))]);
-        assert_eq!(one.find(Slot::FIRST, &voters), Finding::Unknown);
+        assert_eq!(one.find(Slot::FIRST, &voters), ValueConstraint::Unknown);
         let two = gather(vec![
             (1, promise(vec![(1, 3, 30)], Slot::MAX)),
             (2, promise(vec![(1, 4, 40)], Slot::MAX)),
         ]);
-        assert_eq!(two.find(Slot::FIRST, &voters), Finding::Bound(value(40)));
-        assert_eq!(two.find(Slot::new(2), &voters), Finding::Free);
+        assert_eq!(two.find(Slot::FIRST, &voters), ValueConstraint::Bound(value(40)));
+        assert_eq!(two.find(Slot::new(2), &voters), ValueConstraint::Free);
         assert_eq!(two.highest_reported(), Slot::FIRST);
     }
 
@@ -246,9 +247,9 @@ mod tests {
         let voters = [1, 2, 3].map(server).into();
         let promises =
             gather(vec![(1, promise(vec![], Slot::MAX)), (2, promise(vec![(6, 2, 20)], Slot::new(5)))]);
-        assert_eq!(promises.find(Slot::new(4), &voters), Finding::Free);
-        assert_eq!(promises.find(Slot::new(5), &voters), Finding::Unknown);
-        assert_eq!(promises.find(Slot::new(6), &voters), Finding::Unknown);
+        assert_eq!(promises.find(Slot::new(4), &voters), ValueConstraint::Free);
+        assert_eq!(promises.find(Slot::new(5), &voters), ValueConstraint::Unknown);
+        assert_eq!(promises.find(Slot::new(6), &voters), ValueConstraint::Unknown);
     }
 
     #[test]

@@ -6,14 +6,14 @@
 use std::collections::BTreeSet;
 
 use super::ballot::ServerId;
-use super::membership::Role;
+use super::membership::EnsembleRole;
 
 /// A server that has a vote, or may get one.
 #[derive(Clone, Copy, Debug)]
-pub struct Candidate<'a> {
+pub struct VoterCandidate<'a> {
     pub id: ServerId,
     /// The server's present role.
-    pub role: Role,
+    pub role: EnsembleRole,
     pub zone: &'a str,
     pub leads: bool,
     pub is_out_of_sync: bool,
@@ -29,11 +29,12 @@ pub fn share_zone(one: &str, other: &str) -> bool {
 /// The best set of `seats` voters: all of `kept`, and the rest from `others`. `None` if no such set has more
 /// full voters than witnesses.
 pub fn choose_voters<'a>(
-    kept: &[Candidate<'a>],
-    others: &[Candidate<'a>],
+    kept: &[VoterCandidate<'a>],
+    others: &[VoterCandidate<'a>],
     seats: usize,
 ) -> Option<BTreeSet<ServerId>> {
-    let witnesses = |voters: &[Candidate<'a>]| voters.iter().filter(|one| !one.role.holds_state()).count();
+    let witnesses =
+        |voters: &[VoterCandidate<'a>]| voters.iter().filter(|one| !one.role.holds_state()).count();
 
     let mut chosen = kept.to_vec();
     while chosen.len() < seats {
@@ -66,7 +67,7 @@ struct Rank {
     id: ServerId,
 }
 
-fn rank(candidate: &Candidate<'_>, chosen: &[Candidate<'_>]) -> Rank {
+fn rank(candidate: &VoterCandidate<'_>, chosen: &[VoterCandidate<'_>]) -> Rank {
     let in_zone = || chosen.iter().filter(|voter| share_zone(voter.zone, candidate.zone));
     Rank {
         is_out_of_sync: candidate.is_out_of_sync,
@@ -93,9 +94,9 @@ mod tests {
             kept in 0..4usize,
             seats in 1..8usize,
         ) {
-            let all: Vec<Candidate<'_>> = (1u16..).zip(&zones).map(|(id, zone)| Candidate {
+            let all: Vec<VoterCandidate<'_>> = (1u16..).zip(&zones).map(|(id, zone)| VoterCandidate {
                 id: ServerId::new(id),
-                role: Role::Learner,
+                role: EnsembleRole::Learner,
                 zone,
                 leads: false,
                 is_out_of_sync: false,

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use super::handshake::Hello;
-use crate::error::{Unusable, UnusableCause};
-use crate::paxos::event::Identity;
-use crate::paxos::membership::{Config, MEMBERS_LIMIT};
+use super::handshake::PeerHello;
+use crate::error::{UnusableCause, UnusableMember};
+use crate::paxos::event::ServerIdentity;
+use crate::paxos::membership::{EnsembleConfig, MEMBERS_LIMIT};
 
 /// An ensemble reconnects to a restarted member within this time, after its dial backoff or TCP's first
 /// retry.
@@ -19,20 +19,20 @@ pub(crate) const CALL_INTERVAL: Duration = Duration::from_millis(1700);
 
 /// A connection from a server that considers this server a member of its ensemble.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Call {
-    pub hello: Hello,
+pub(crate) struct PeerContact {
+    pub hello: PeerHello,
     /// The caller's IP address with this server's peer port, which is usually the caller's peer port too.
     pub from: SocketAddr,
 }
 
-impl Call {
+impl PeerContact {
     /// Fails if the caller proves that this sole voter is an old copy. `config` is the newest membership that
     /// this server has voted for. A sole voter has voted for every id that its ensemble has assigned, so it
     /// must know the caller's id.
-    pub fn check(&self, own: Identity, config: &Config) -> Result<(), Unusable> {
+    pub fn check(&self, own: ServerIdentity, config: &EnsembleConfig) -> Result<(), UnusableMember> {
         let is_unknown_member = self.hello.ensemble == own.ensemble && self.hello.from >= config.next_id;
         if is_unknown_member && config.voters() == [own.server].into() {
-            return Err(Unusable {
+            return Err(UnusableMember {
                 server: own.server,
                 cause: UnusableCause::OldCopy,
                 contacts: vec![self.from.to_string()],
@@ -44,10 +44,10 @@ impl Call {
 
 /// The latest connections from servers that consider this server a member of their ensemble.
 #[derive(Debug, Default)]
-pub(crate) struct Calls(Mutex<Vec<Call>>);
+pub(crate) struct PeerContacts(Mutex<Vec<PeerContact>>);
 
-impl Calls {
-    pub fn push(&self, call: Call) {
+impl PeerContacts {
+    pub fn push(&self, call: PeerContact) {
         let mut calls = self.0.lock();
         calls.retain(|earlier| earlier.hello != call.hello);
         if calls.len() == MEMBERS_LIMIT {
@@ -62,7 +62,7 @@ impl Calls {
         self.0.lock().iter().map(|call| call.from.to_string()).collect()
     }
 
-    pub fn take(&self) -> Vec<Call> {
+    pub fn take(&self) -> Vec<PeerContact> {
         std::mem::take(&mut self.0.lock())
     }
 }

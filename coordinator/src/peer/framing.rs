@@ -39,9 +39,9 @@ impl FramedSocket {
         accepted: Addresses,
         credentials: Option<&Credentials>,
     ) -> io::Result<Self> {
-        // Use a remembered IP address only if TLS authenticates the peer. The ids in the `Welcome` come too
-        // late: at an unrelated host, the first frame could stop a newly founded server, or lead to a grant
-        // of the secret.
+        // Use a remembered IP address only if TLS authenticates the peer. The ids in the `PeerWelcome` come
+        // too late: at an unrelated host, the first frame could stop a newly founded server, or lead to a
+        // grant of the secret.
         let check = PeerCheck::Certificate { has_tls: credentials.is_some() };
         let accepted = if check.allows_remembered() { accepted } else { Addresses::Current };
         let tcp = loggos_dial::dial(address, accepted, DIAL_DEADLINE).await?.socket;

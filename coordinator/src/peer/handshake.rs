@@ -1,8 +1,9 @@
 //! The first frames of a connection between servers, and the requests outside Paxos: from a server that is
 //! not a member yet, or on an operator's behalf. Pure.
 //!
-//! A connection begins with a [`Hello`]. On the agreement and bulk channels the response is a [`Welcome`],
-//! and envelopes follow. The request channel carries one [`PeerRequest`] and one [`PeerResponse`].
+//! A connection begins with a [`PeerHello`]. On the agreement and bulk channels the response is a
+//! [`PeerWelcome`], and envelopes follow. The request channel carries one [`PeerRequest`] and one
+//! [`PeerResponse`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loggos_protocol::coding::BufExt;
@@ -12,14 +13,14 @@ use crate::paxos::codec::{
     CodecError, PaxosFields, put_bytes, put_config, put_list, put_member, put_role, take_config, take_member,
     take_role,
 };
-use crate::paxos::membership::{Change, Config, MEMBERS_LIMIT};
+use crate::paxos::membership::{EnsembleConfig, MEMBERS_LIMIT, MembershipChange};
 
 /// The first bytes of a peer connection; the last digit is the protocol version.
 const MAGIC: u64 = u64::from_be_bytes(*b"lgpeer02");
 
 /// What a connection between two servers is used for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Channel {
+pub(crate) enum PeerChannel {
     /// The Paxos messages that must not be delayed.
     Agreement,
     /// Chosen values and snapshots for a server that catches up.
@@ -30,8 +31,8 @@ pub(crate) enum Channel {
 
 /// The first frame of the connecting server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Hello {
-    pub channel: Channel,
+pub(crate) struct PeerHello {
+    pub channel: PeerChannel,
     pub ensemble: EnsembleId,
     pub from: ServerId,
     pub incarnation: Incarnation,
@@ -39,7 +40,7 @@ pub(crate) struct Hello {
 
 /// The accepting server's response: its identity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Welcome {
+pub(crate) struct PeerWelcome {
     pub ensemble: EnsembleId,
     pub server: ServerId,
     pub incarnation: Incarnation,
@@ -53,7 +54,7 @@ pub(crate) enum PeerRequest {
     /// Requests the server's identity and ensemble.
     Info,
     /// Changes the membership, for a joining server or an operator.
-    Change(Change),
+    Change(MembershipChange),
     /// Transfers the leadership to this server, or to the most up-to-date one.
     Transfer(Option<ServerId>),
     /// A client's `reconfig`.
@@ -69,13 +70,13 @@ pub(crate) enum PeerRequest {
     Seed { offset: u64 },
     /// Requests the server's wall clock.
     Clock,
-    /// Requests the [`Resolution`] of a host name.
+    /// Requests the [`HostResolution`] of a host name.
     Resolve { host: String },
 }
 
 /// What a host name resolves to on the server that was asked: the asking server, another host, or nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) enum Resolution {
+pub(crate) enum HostResolution {
     Caller,
     Elsewhere,
     Nowhere,
@@ -122,8 +123,8 @@ pub(crate) struct ServerInfo {
     pub witness: bool,
     pub zone: String,
     /// The first membership of the server's ensemble.
-    pub founding: Config,
-    pub config: Config,
+    pub founding: EnsembleConfig,
+    pub config: EnsembleConfig,
     /// The leader, as far as the server knows.
     pub leader: ServerId,
     /// The server's imported tree, until the server is a member. A version without imports can't decode a
@@ -148,14 +149,14 @@ pub(crate) enum PeerResponse {
     Data(Bytes),
 }
 
-impl Hello {
+impl PeerHello {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64(MAGIC);
         out.put_u8(match self.channel {
-            Channel::Agreement => 1,
-            Channel::Bulk => 2,
-            Channel::Request => 3,
+            PeerChannel::Agreement => 1,
+            PeerChannel::Bulk => 2,
+            PeerChannel::Request => 3,
         });
         put_identity(&mut out, self.ensemble, self.from, self.incarnation);
         out.freeze()
@@ -167,9 +168,9 @@ impl Hello {
         }
 
         let channel = match reader.try_get_u8()? {
-            1 => Channel::Agreement,
-            2 => Channel::Bulk,
-            3 => Channel::Request,
+            1 => PeerChannel::Agreement,
+            2 => PeerChannel::Bulk,
+            3 => PeerChannel::Request,
             _ => return Err(CodecError::Range("a channel")),
         };
         let (ensemble, from, incarnation) = take_identity(&mut reader)?;
@@ -177,7 +178,7 @@ impl Hello {
     }
 }
 
-impl Welcome {
+impl PeerWelcome {
     pub fn encode(&self) -> Bytes {
         let mut out = BytesMut::new();
         out.put_u64(MAGIC);
@@ -280,30 +281,30 @@ fn take_reconfig(reader: &mut Bytes) -> Result<ReconfigRequest, CodecError> {
     })
 }
 
-fn put_change(out: &mut BytesMut, change: &Change) {
+fn put_change(out: &mut BytesMut, change: &MembershipChange) {
     match change {
-        Change::Join { member } => {
+        MembershipChange::Join { member } => {
             out.put_u8(1);
             put_member(out, member);
         }
-        Change::Update { member } => {
+        MembershipChange::Update { member } => {
             out.put_u8(6);
             put_member(out, member);
         }
-        Change::Voters(ids) => {
+        MembershipChange::Voters(ids) => {
             out.put_u8(2);
             put_list(out, ids.iter(), |out, id| out.put_u16(id.raw()));
         }
-        Change::Remove(ids) => {
+        MembershipChange::Remove(ids) => {
             out.put_u8(3);
             put_list(out, ids.iter(), |out, id| out.put_u16(id.raw()));
         }
-        Change::Amend { add, remove } => {
+        MembershipChange::Amend { add, remove } => {
             out.put_u8(5);
             put_list(out, add.iter(), |out, id| out.put_u16(id.raw()));
             put_list(out, remove.iter(), |out, id| out.put_u16(id.raw()));
         }
-        Change::Roles(roles) => {
+        MembershipChange::Roles(roles) => {
             out.put_u8(4);
             put_list(out, roles.iter(), |out, (id, role)| {
                 out.put_u16(id.raw());
@@ -313,17 +314,19 @@ fn put_change(out: &mut BytesMut, change: &Change) {
     }
 }
 
-fn take_change(reader: &mut Bytes) -> Result<Change, CodecError> {
+fn take_change(reader: &mut Bytes) -> Result<MembershipChange, CodecError> {
     Ok(match reader.try_get_u8()? {
-        1 => Change::Join { member: take_member(reader)? },
-        2 => Change::Voters(reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect()),
-        3 => Change::Remove(reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect()),
-        4 => Change::Roles(reader.list(MEMBERS_LIMIT, |reader| Ok((reader.server()?, take_role(reader)?)))?),
-        5 => Change::Amend {
+        1 => MembershipChange::Join { member: take_member(reader)? },
+        2 => MembershipChange::Voters(reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect()),
+        3 => MembershipChange::Remove(reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect()),
+        4 => MembershipChange::Roles(
+            reader.list(MEMBERS_LIMIT, |reader| Ok((reader.server()?, take_role(reader)?)))?,
+        ),
+        5 => MembershipChange::Amend {
             add: reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect(),
             remove: reader.list(MEMBERS_LIMIT, Bytes::server)?.into_iter().collect(),
         },
-        6 => Change::Update { member: take_member(reader)? },
+        6 => MembershipChange::Update { member: take_member(reader)? },
         _ => return Err(CodecError::Range("a change")),
     })
 }
@@ -418,13 +421,13 @@ impl PeerResponse {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::membership::{Member, Role};
+    use crate::paxos::membership::{EnsembleMember, EnsembleRole};
     use proptest::prelude::*;
 
-    fn member(id: u16) -> Member {
-        Member {
+    fn member(id: u16) -> EnsembleMember {
+        EnsembleMember {
             id: ServerId::new(id),
-            role: Role::Voter,
+            role: EnsembleRole::Voter,
             peer: format!("host{id}:2888"),
             bulk_port: 2889,
             client: format!("host{id}:2181"),
@@ -439,18 +442,21 @@ mod tests {
         let ensemble = EnsembleId::new(9);
         let server = ServerId::new(2);
         let incarnation = Incarnation::new(3);
-        for channel in [Channel::Agreement, Channel::Bulk, Channel::Request] {
-            let hello = Hello { channel, ensemble, from: server, incarnation };
-            assert_eq!(Hello::decode(hello.encode()), Ok(hello));
+        for channel in [PeerChannel::Agreement, PeerChannel::Bulk, PeerChannel::Request] {
+            let hello = PeerHello { channel, ensemble, from: server, incarnation };
+            assert_eq!(PeerHello::decode(hello.encode()), Ok(hello));
         }
-        let welcome = Welcome { ensemble, server, incarnation, bulk_port: 3888 };
-        assert_eq!(Welcome::decode(welcome.encode()), Ok(welcome));
+        let welcome = PeerWelcome { ensemble, server, incarnation, bulk_port: 3888 };
+        assert_eq!(PeerWelcome::decode(welcome.encode()), Ok(welcome));
         let changes = [
-            Change::Join { member: member(4) },
-            Change::Voters([1, 2, 4].map(ServerId::new).into()),
-            Change::Amend { add: [ServerId::new(4)].into(), remove: [server].into() },
-            Change::Remove([3].map(ServerId::new).into()),
-            Change::Roles(vec![(server, Role::Learner), (ServerId::new(1), Role::Witness)]),
+            MembershipChange::Join { member: member(4) },
+            MembershipChange::Voters([1, 2, 4].map(ServerId::new).into()),
+            MembershipChange::Amend { add: [ServerId::new(4)].into(), remove: [server].into() },
+            MembershipChange::Remove([3].map(ServerId::new).into()),
+            MembershipChange::Roles(vec![
+                (server, EnsembleRole::Learner),
+                (ServerId::new(1), EnsembleRole::Witness),
+            ]),
         ];
         let request = ReconfigRequest {
             joining: Some("server.4=zk-4.zk.production.svc.cluster.local:2888:3888;2181,".repeat(7)),
@@ -483,8 +489,8 @@ mod tests {
             client: ":2181".to_owned(),
             witness: true,
             zone: "east".to_owned(),
-            founding: Config::founding(vec![member(1)]),
-            config: Config::founding(vec![member(1), member(2)]),
+            founding: EnsembleConfig::founding(vec![member(1)]),
+            config: EnsembleConfig::founding(vec![member(1), member(2)]),
             leader: ServerId::new(1),
             seed: None,
         };
@@ -508,8 +514,8 @@ mod tests {
         #[test]
         fn any_bytes_are_read_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..120)) {
             let bytes = Bytes::from(bytes);
-            let _ = Hello::decode(bytes.clone());
-            let _ = Welcome::decode(bytes.clone());
+            let _ = PeerHello::decode(bytes.clone());
+            let _ = PeerWelcome::decode(bytes.clone());
             let _ = PeerRequest::decode(bytes.clone());
             let _ = PeerResponse::decode(bytes);
         }

@@ -17,16 +17,18 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::PeerEvent;
-use super::calls::{Call, Calls};
+use super::calls::{PeerContact, PeerContacts};
 use super::exchange::SecretExchange;
 use super::framing::{self, FRAME_LIMIT, FramedSocket};
-use super::handshake::{Channel, Hello, PeerRequest, PeerResponse, Resolution, SeedId, ServerInfo, Welcome};
-use super::notice::Notice;
-use crate::client_log::{ClientLog, Reason};
+use super::handshake::{
+    HostResolution, PeerChannel, PeerHello, PeerRequest, PeerResponse, PeerWelcome, SeedId, ServerInfo,
+};
+use super::notice::PeerNotice;
+use crate::client_log::{ClientLog, ClientProblem};
 use crate::config::descriptor_limit;
 use crate::paxos::codec::decode_envelope;
-use crate::paxos::event::Identity;
-use crate::paxos::membership::Change;
+use crate::paxos::event::ServerIdentity;
+use crate::paxos::membership::MembershipChange;
 use crate::paxos::message::Envelope;
 use crate::tls;
 
@@ -65,7 +67,7 @@ pub(crate) enum ListenerState {
     Joining { info: Box<ServerInfo>, seed: Bytes },
     /// A running member.
     Member {
-        identity: Identity,
+        identity: ServerIdentity,
         bulk_port: u16,
         frames: mpsc::Sender<PeerEvent>,
         requests: mpsc::Sender<PendingRequest>,
@@ -74,12 +76,12 @@ pub(crate) enum ListenerState {
 
 /// The state that the listeners of the peer port and the bulk port share.
 #[derive(Debug)]
-pub(crate) struct Shared {
+pub(crate) struct PeerListenerContext {
     /// Changes when the server copies an imported tree, and when it becomes a member.
     pub state: RwLock<ListenerState>,
     pub exchange: Arc<SecretExchange>,
     pub log: ClientLog,
-    pub calls: Arc<Calls>,
+    pub calls: Arc<PeerContacts>,
 }
 
 impl ListenerState {
@@ -95,14 +97,14 @@ impl ListenerState {
 
 enum End {
     Broken(io::Error),
-    Rejected(Reason),
+    Rejected(ClientProblem),
 }
 
 impl From<io::Error> for End {
     fn from(error: io::Error) -> Self {
         // The kind `Other` stands for frames that are too long or malformed.
         if error.kind() == io::ErrorKind::Other {
-            Self::Rejected(Reason::NoPeer)
+            Self::Rejected(ClientProblem::NoPeer)
         } else {
             Self::Broken(error)
         }
@@ -110,7 +112,7 @@ impl From<io::Error> for End {
 }
 
 /// Accepts peer connections on `listener`, until the task is aborted.
-pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
+pub(crate) async fn accept(listener: TcpListener, shared: Arc<PeerListenerContext>) {
     let most = (descriptor_limit() / DESCRIPTORS_PER_CONNECTION).clamp(CONNECTIONS_MIN, CONNECTIONS_MAX);
     let permits = Arc::new(Semaphore::new(most));
     let mut connections = JoinSet::new();
@@ -126,7 +128,7 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
         };
 
         let Ok(permit) = Arc::clone(&permits).try_acquire_owned() else {
-            shared.log.report(peer, &Reason::Full { most });
+            shared.log.report(peer, &ClientProblem::Full { most });
             continue;
         };
 
@@ -135,7 +137,7 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
             match serve(stream, &shared).await {
                 // Not worth logging: while an ensemble forms, some servers have the secret, and so use TLS,
                 // before others.
-                Err(End::Rejected(Reason::Tls)) if shared.exchange.trust.mode() != Mode::Local => {}
+                Err(End::Rejected(ClientProblem::Tls)) if shared.exchange.trust.mode() != Mode::Local => {}
                 Err(End::Rejected(reason)) => shared.log.report(peer, &reason),
                 Err(End::Broken(error)) => tracing::debug!(%error, "a peer's connection ended"),
                 Ok(()) => {}
@@ -145,7 +147,7 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<Shared>) {
     }
 }
 
-async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
+async fn serve(tcp: TcpStream, shared: &PeerListenerContext) -> Result<(), End> {
     let trust = &shared.exchange.trust;
     let late = |_| io::Error::from(io::ErrorKind::TimedOut);
     framing::configure(&tcp)?;
@@ -158,21 +160,21 @@ async fn serve(tcp: TcpStream, shared: &Shared) -> Result<(), End> {
     let limit = if is_allowed() { FRAME_LIMIT } else { UNAUTHENTICATED_FRAME_LIMIT };
     let mut socket = FramedSocket::new(Arc::clone(&stream), limit);
     let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
-    let hello = Hello::decode(hello).map_err(io::Error::other)?;
+    let hello = PeerHello::decode(hello).map_err(io::Error::other)?;
 
     // A *call* is a connection from a server that considers this server a member. A call can show a sole
     // voter that it is an old copy or has lost its disk, and so stop that voter. Hence a call counts only if
     // the peer may connect or join.
-    let is_call = hello.channel == Channel::Agreement && !hello.from.is_none();
+    let is_call = hello.channel == PeerChannel::Agreement && !hello.from.is_none();
     if is_call && (is_allowed() || admits_strangers(trust)) {
-        shared.calls.push(Call { hello, from: caller });
+        shared.calls.push(PeerContact { hello, from: caller });
     }
 
     // A server that has just joined connects before it is given the secret. That deserves no warning.
     let awaits_secret = !is_allowed() && admits_strangers(trust) && !hello.from.is_none();
-    let refused = || if awaits_secret { Ok(()) } else { Err(End::Rejected(Reason::NoServer)) };
+    let refused = || if awaits_secret { Ok(()) } else { Err(End::Rejected(ClientProblem::NoServer)) };
 
-    if hello.channel != Channel::Request {
+    if hello.channel != PeerChannel::Request {
         return tokio::select! {
             biased;
             () = tls::until_disallowed(trust, is_allowed) => refused(),
@@ -198,9 +200,9 @@ fn is_public(request: &PeerRequest, trust: &Trust) -> bool {
         PeerRequest::Policy { .. } | PeerRequest::Unauthenticated => false,
         PeerRequest::Seed { .. } if trust.mode() == Mode::Required => false,
         _ if trust.peer_tls() < PeerTls::Required => true,
-        PeerRequest::Info | PeerRequest::Resolve { .. } | PeerRequest::Change(Change::Join { .. }) => {
-            admits_strangers(trust)
-        }
+        PeerRequest::Info
+        | PeerRequest::Resolve { .. }
+        | PeerRequest::Change(MembershipChange::Join { .. }) => admits_strangers(trust),
         _ => false,
     }
 }
@@ -212,7 +214,7 @@ fn admits_strangers(trust: &Trust) -> bool {
 }
 
 /// Passes a peer's messages to the driver.
-async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io::Result<()> {
+async fn receive(mut socket: FramedSocket, hello: PeerHello, shared: &PeerListenerContext) -> io::Result<()> {
     let ListenerState::Member { identity, bulk_port, frames, .. } = shared.state.read().clone() else {
         return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of a coordinator yet"));
     };
@@ -221,7 +223,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     let ensemble = identity.ensemble;
     let server = identity.server;
     let incarnation = identity.incarnation;
-    let welcome = Welcome { ensemble, server, incarnation, bulk_port };
+    let welcome = PeerWelcome { ensemble, server, incarnation, bulk_port };
     socket.send(&welcome.encode()).await?;
     if hello.ensemble != identity.ensemble {
         return Err(io::Error::other("a server of another coordinator"));
@@ -229,7 +231,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
 
     let mut reported_at = Instant::now();
     let mut on_part = || {
-        if hello.channel == Channel::Bulk && reported_at.elapsed() >= PROGRESS_INTERVAL {
+        if hello.channel == PeerChannel::Bulk && reported_at.elapsed() >= PROGRESS_INTERVAL {
             reported_at = Instant::now();
             // The event may be dropped, since it is only a hint, which the next part repeats.
             drop(frames.try_send(PeerEvent::Receiving(hello.from)));
@@ -241,7 +243,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
     let connected = PeerEvent::Connected { peer: hello.from, connection: Arc::downgrade(&connection) };
     // `Connected` is reported only after the first frame, which shows that the peer no longer drops messages
     // for lack of a connection.
-    if hello.channel == Channel::Agreement {
+    if hello.channel == PeerChannel::Agreement {
         let Ok(()) = frames.send(connected).await else { return Ok(()) };
     }
 
@@ -256,7 +258,7 @@ async fn receive(mut socket: FramedSocket, hello: Hello, shared: &Shared) -> io:
 }
 
 /// The event for an envelope, unless it is from or for another server.
-fn event_of(envelope: Envelope, hello: Hello, own: Identity) -> Option<PeerEvent> {
+fn event_of(envelope: Envelope, hello: PeerHello, own: ServerIdentity) -> Option<PeerEvent> {
     let is_from_caller = envelope.ensemble == own.ensemble
         && envelope.from == hello.from
         && envelope.from_incarnation == hello.incarnation;
@@ -267,14 +269,14 @@ fn event_of(envelope: Envelope, hello: Hello, own: Identity) -> Option<PeerEvent
     if envelope.to == own.server {
         return Some(PeerEvent::Frame(envelope));
     }
-    Notice::from_envelope(&envelope).map(|notice| PeerEvent::Notice { from: hello.from, notice })
+    PeerNotice::from_envelope(&envelope).map(|notice| PeerEvent::Notice { from: hello.from, notice })
 }
 
 async fn next_envelope(socket: &mut FramedSocket, on_part: impl FnMut()) -> io::Result<Envelope> {
     decode_envelope(socket.frame_in_parts(on_part).await?).map_err(io::Error::other)
 }
 
-async fn handle(request: PeerRequest, caller: IpAddr, shared: &Shared) -> PeerResponse {
+async fn handle(request: PeerRequest, caller: IpAddr, shared: &PeerListenerContext) -> PeerResponse {
     let exchange = &shared.exchange;
     let response = match request {
         PeerRequest::Announcement { needs_secret } => {
@@ -287,17 +289,17 @@ async fn handle(request: PeerRequest, caller: IpAddr, shared: &Shared) -> PeerRe
     response.unwrap_or_else(|| PeerResponse::Rejected("it has no cluster secret".to_owned()))
 }
 
-async fn resolve(host: &str, caller: IpAddr) -> Resolution {
+async fn resolve(host: &str, caller: IpAddr) -> HostResolution {
     let found = loggos_dial::lookup(host, 0, Addresses::Current, RESPONSE_DEADLINE).await;
-    let Ok(addresses) = found else { return Resolution::Nowhere };
+    let Ok(addresses) = found else { return HostResolution::Nowhere };
     if addresses.iter().any(|address| address.ip() == caller) {
-        Resolution::Caller
+        HostResolution::Caller
     } else {
-        Resolution::Elsewhere
+        HostResolution::Elsewhere
     }
 }
 
-async fn forward_to_driver(request: PeerRequest, shared: &Shared) -> PeerResponse {
+async fn forward_to_driver(request: PeerRequest, shared: &PeerListenerContext) -> PeerResponse {
     let requests = match shared.state.read().clone() {
         ListenerState::Joining { info, seed } => {
             return match request {

@@ -45,13 +45,13 @@ use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
 use crate::paxos::ballot::ServerId;
-use crate::paxos::event::Identity;
-use crate::paxos::membership::{Config, MEMBERS_LIMIT};
+use crate::paxos::event::ServerIdentity;
+use crate::paxos::membership::{EnsembleConfig, MEMBERS_LIMIT};
 use crate::paxos::message::Envelope;
 use crate::tls;
 use framing::FramedSocket;
-use handshake::{Channel, Hello, PeerRequest, PeerResponse, Welcome};
-use notice::{Introduction, Notice, PeerAddress, Position};
+use handshake::{PeerChannel, PeerHello, PeerRequest, PeerResponse, PeerWelcome};
+use notice::{HistoryPosition, PeerAddress, PeerIntroduction, PeerNotice};
 use send_queue::{DialFailure, SendQueue};
 
 /// The deadline for each step of a dial: connecting, TLS and the welcome. After a timeout the peer is dialled
@@ -78,7 +78,7 @@ pub(crate) enum PeerEvent {
     },
     Notice {
         from: ServerId,
-        notice: Notice,
+        notice: PeerNotice,
     },
     /// A connection to a peer was refused or reset, so its process is or was down.
     Unreachable(ServerId),
@@ -90,14 +90,14 @@ pub(crate) enum PeerEvent {
 
 /// The two connections to one peer.
 #[derive(Debug)]
-struct Link {
+struct PeerLink {
     address: PeerAddress,
     agreement: Arc<SendQueue>,
     bulk: Arc<SendQueue>,
     tasks: [JoinHandle<()>; 2],
 }
 
-impl Drop for Link {
+impl Drop for PeerLink {
     fn drop(&mut self) {
         for task in &self.tasks {
             task.abort();
@@ -107,11 +107,11 @@ impl Drop for Link {
 
 /// This server's outgoing connections to all its peers.
 #[derive(Debug)]
-pub(crate) struct Links {
+pub(crate) struct PeerLinks {
     trust: Trust,
-    identity: Identity,
+    identity: ServerIdentity,
     events: mpsc::Sender<PeerEvent>,
-    links: BTreeMap<ServerId, Link>,
+    links: BTreeMap<ServerId, PeerLink>,
     /// The other members.
     members: BTreeMap<ServerId, PeerAddress>,
     /// The servers that have connected to this one, each with its latest connection.
@@ -119,14 +119,14 @@ pub(crate) struct Links {
     /// The addresses at which peers were last found. These override the membership's addresses, which can be
     /// updated only while a majority is connected.
     found_at: BTreeMap<ServerId, PeerAddress>,
-    introduction: Arc<Mutex<Introduction>>,
+    introduction: Arc<Mutex<PeerIntroduction>>,
 }
 
-impl Links {
+impl PeerLinks {
     pub fn new(
         trust: Trust,
-        identity: Identity,
-        introduction: Introduction,
+        identity: ServerIdentity,
+        introduction: PeerIntroduction,
         events: mpsc::Sender<PeerEvent>,
     ) -> Self {
         Self {
@@ -142,7 +142,7 @@ impl Links {
     }
 
     /// Keeps links to all other members, at their current addresses.
-    pub fn set(&mut self, config: &Config) {
+    pub fn set(&mut self, config: &EnsembleConfig) {
         self.members.clear();
         for member in config.members.iter().filter(|member| member.id != self.identity.server) {
             let recorded = PeerAddress { peer: member.peer.clone(), bulk_port: member.bulk_port };
@@ -174,7 +174,7 @@ impl Links {
         }
     }
 
-    fn link(&self, to: ServerId, address: PeerAddress) -> Link {
+    fn link(&self, to: ServerId, address: PeerAddress) -> PeerLink {
         // The membership's bulk port may be outdated; the peer's welcome has the current one.
         let port = Arc::new(AtomicU16::new(address.bulk_port));
         let start = |channel| {
@@ -186,7 +186,7 @@ impl Links {
                 identity: self.identity,
                 introduction: Arc::clone(&self.introduction),
                 bulk_port: Arc::clone(&port),
-                hello: Hello {
+                hello: PeerHello {
                     channel,
                     ensemble: self.identity.ensemble,
                     from: self.identity.server,
@@ -198,9 +198,9 @@ impl Links {
             (queue, tokio::spawn(dialler.run()))
         };
 
-        let (agreement, agreement_task) = start(Channel::Agreement);
-        let (bulk, bulk_task) = start(Channel::Bulk);
-        Link { address, agreement, bulk, tasks: [agreement_task, bulk_task] }
+        let (agreement, agreement_task) = start(PeerChannel::Agreement);
+        let (bulk, bulk_task) = start(PeerChannel::Bulk);
+        PeerLink { address, agreement, bulk, tasks: [agreement_task, bulk_task] }
     }
 
     /// Resumes the panic of a link's task. Otherwise the peer would silently never hear from this server
@@ -216,7 +216,7 @@ impl Links {
         }
     }
 
-    /// Queues a message for the next [`Links::flush`], or drops it.
+    /// Queues a message for the next [`PeerLinks::flush`], or drops it.
     pub fn send(&self, envelope: &Envelope) {
         let Some(link) = self.links.get(&envelope.to) else { return };
         if envelope.message.is_bulk() {
@@ -258,7 +258,7 @@ impl Links {
     }
 
     /// Sets the applied slot and fingerprint that this server sends in its introduction on new connections.
-    pub fn set_position(&self, position: Option<Position>) {
+    pub fn set_position(&self, position: Option<HistoryPosition>) {
         self.introduction.lock().position = position;
     }
 
@@ -268,18 +268,18 @@ impl Links {
 
     pub fn introduce_again(&self, peer: ServerId) {
         let introduction = self.introduction.lock().clone();
-        self.notify(peer, &Notice::Introduction(introduction));
+        self.notify(peer, &PeerNotice::Introduction(introduction));
     }
 
     /// Queues a notice for one server.
-    pub fn notify(&self, peer: ServerId, notice: &Notice) {
+    pub fn notify(&self, peer: ServerId, notice: &PeerNotice) {
         if let Some(link) = self.links.get(&peer) {
             link.bulk.send(&notice.to_envelope(self.identity));
         }
     }
 
     /// Queues a notice for all members, on the bulk channel, where no proposals delay it.
-    pub fn broadcast(&self, notice: &Notice) {
+    pub fn broadcast(&self, notice: &PeerNotice) {
         let envelope = notice.to_envelope(self.identity);
         for link in self.members.keys().filter_map(|id| self.links.get(id)) {
             link.bulk.send(&envelope);
@@ -287,7 +287,7 @@ impl Links {
     }
 
     /// Queues a notice for all members on each channel that is connected, so that one of them suffices.
-    pub fn broadcast_on_both_channels(&self, notice: &Notice) {
+    pub fn broadcast_on_both_channels(&self, notice: &PeerNotice) {
         let envelope = notice.to_envelope(self.identity);
         for link in self.members.keys().filter_map(|id| self.links.get(id)) {
             for queue in [&link.agreement, &link.bulk].into_iter().filter(|queue| queue.is_connected()) {
@@ -341,10 +341,10 @@ struct Dialler {
     to: ServerId,
     peer: String,
     bulk_port: Arc<AtomicU16>,
-    hello: Hello,
-    identity: Identity,
+    hello: PeerHello,
+    identity: ServerIdentity,
     /// The first frame after each handshake.
-    introduction: Arc<Mutex<Introduction>>,
+    introduction: Arc<Mutex<PeerIntroduction>>,
     queue: Arc<SendQueue>,
     events: mpsc::Sender<PeerEvent>,
 }
@@ -405,14 +405,14 @@ impl Dialler {
                 | io::ErrorKind::BrokenPipe
                 | io::ErrorKind::UnexpectedEof
         );
-        if gone && self.hello.channel == Channel::Agreement {
+        if gone && self.hello.channel == PeerChannel::Agreement {
             drop(self.events.try_send(PeerEvent::Unreachable(self.to)));
         }
     }
 
     fn address(&self) -> String {
         match self.hello.channel {
-            Channel::Bulk => address::with_port(&self.peer, self.bulk_port.load(Ordering::Relaxed)),
+            PeerChannel::Bulk => address::with_port(&self.peer, self.bulk_port.load(Ordering::Relaxed)),
             _ => self.peer.clone(),
         }
     }
@@ -436,7 +436,7 @@ impl Dialler {
 
         let mut socket = dialled?;
         socket.send(&self.hello.encode()).await?;
-        let welcome = Welcome::decode(socket.response(DIAL_DEADLINE).await?).map_err(io::Error::other)?;
+        let welcome = PeerWelcome::decode(socket.response(DIAL_DEADLINE).await?).map_err(io::Error::other)?;
         if welcome.ensemble.succeeds(self.hello.ensemble) {
             // Sending fails only after the driver has ended.
             drop(self.events.send(PeerEvent::Superseded).await);
@@ -452,10 +452,10 @@ impl Dialler {
         Ok(socket.into_stream())
     }
 
-    /// Sends a `Hello` without TLS, and reads nothing. A member that has lost its disk has lost the secret
-    /// too, and must still learn that it is [called](calls) as a member.
+    /// Sends a `PeerHello` without TLS, and reads nothing. A member that has lost its disk has lost the
+    /// secret too, and must still learn that it is [called](calls) as a member.
     async fn call_without_tls(&self) -> io::Result<()> {
-        if self.hello.channel == Channel::Agreement {
+        if self.hello.channel == PeerChannel::Agreement {
             let mut socket = FramedSocket::dial(&self.peer, Addresses::Current, None).await?;
             socket.send(&self.hello.encode()).await?;
         }
@@ -464,7 +464,7 @@ impl Dialler {
 
     /// Writes what did not fit into the socket, until the connection breaks. Returns the error.
     async fn pump(&self, stream: Arc<Stream>) -> io::Error {
-        let introduction = Notice::Introduction(self.introduction.lock().clone());
+        let introduction = PeerNotice::Introduction(self.introduction.lock().clone());
         self.queue.on_connected(Arc::clone(&stream), &introduction.to_envelope(self.identity));
         self.queue.flush();
 
@@ -514,7 +514,7 @@ fn outgoing(trust: &Trust) -> Option<Arc<Credentials>> {
 pub(crate) async fn send_request(
     trust: &Trust,
     address: &str,
-    identity: Option<Identity>,
+    identity: Option<ServerIdentity>,
     request: &PeerRequest,
 ) -> io::Result<(PeerResponse, std::net::SocketAddr)> {
     let credentials = match request {
@@ -527,8 +527,8 @@ pub(crate) async fn send_request(
     let mut socket = FramedSocket::dial(address, accepted, credentials.as_deref()).await?;
     let local = socket.local_addr()?;
 
-    let hello = Hello {
-        channel: Channel::Request,
+    let hello = PeerHello {
+        channel: PeerChannel::Request,
         ensemble: identity.map(|own| own.ensemble).unwrap_or_default(),
         from: identity.map(|own| own.server).unwrap_or_default(),
         incarnation: identity.map(|own| own.incarnation).unwrap_or_default(),

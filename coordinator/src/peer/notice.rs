@@ -10,18 +10,18 @@ use serde::{Deserialize, Serialize};
 use crate::health::EnsembleHealth;
 use crate::paxos::ballot::{Incarnation, ServerId, Slot};
 use crate::paxos::codec::ADDRESS_LIMIT;
-use crate::paxos::event::Identity;
-use crate::paxos::membership::{Member, ZONE_LIMIT};
-use crate::paxos::message::{Envelope, Message};
+use crate::paxos::event::ServerIdentity;
+use crate::paxos::membership::{EnsembleMember, ZONE_LIMIT};
+use crate::paxos::message::{Envelope, PaxosMessage};
 
 /// A one-way message to a peer, outside of Paxos.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Notice {
+pub(crate) enum PeerNotice {
     /// The first frame on each connection.
-    Introduction(Introduction),
+    Introduction(PeerIntroduction),
     /// Tells the recipient's process with this `boot` number that it must not continue under its server id.
-    Refusal { boot: u64, conflict: Conflict },
+    Refusal { boot: u64, conflict: PeerConflict },
     /// The periodic report of the leader at `ballot`.
     Health { ballot: u64, health: EnsembleHealth },
     /// The sender's periodic report of its problems with other members.
@@ -30,7 +30,7 @@ pub(crate) enum Notice {
 
 /// What a server tells a peer on each new connection: its current addresses, and how far its log reaches.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Introduction {
+pub(crate) struct PeerIntroduction {
     pub address: PeerAddress,
     pub client: String,
     pub zone: String,
@@ -41,18 +41,18 @@ pub(crate) struct Introduction {
     /// show that, as on a witness or after corruption.
     pub stored_slot: Option<u64>,
     /// The server's applied slot and fingerprint; `None` for a witness.
-    pub position: Option<Position>,
+    pub position: Option<HistoryPosition>,
 }
 
-impl Introduction {
+impl PeerIntroduction {
     /// `member`, updated with the addresses and zone of this introduction; `None` if those are too long or
     /// have control characters.
-    pub fn applied_to(&self, member: &Member) -> Option<Member> {
+    pub fn applied_to(&self, member: &EnsembleMember) -> Option<EnsembleMember> {
         let fits = |text: &str, limit| text.len() <= limit && !text.contains(char::is_control);
         let PeerAddress { peer, bulk_port } = self.address.clone();
         let is_valid =
             fits(&peer, ADDRESS_LIMIT) && fits(&self.client, ADDRESS_LIMIT) && fits(&self.zone, ZONE_LIMIT);
-        is_valid.then(|| Member {
+        is_valid.then(|| EnsembleMember {
             peer,
             bulk_port,
             client: self.client.clone(),
@@ -64,7 +64,7 @@ impl Introduction {
 
 /// A server's last applied slot, and the fingerprint of its tree after that slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Position {
+pub(crate) struct HistoryPosition {
     pub slot: u64,
     pub fingerprint: u32,
 }
@@ -72,7 +72,7 @@ pub(crate) struct Position {
 /// Why two servers of one ensemble must not run Paxos together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(crate) enum Conflict {
+pub(crate) enum PeerConflict {
     /// A server runs on an old copy of its directory, and so may have forgotten a promise.
     OldCopy,
     /// The two servers have applied different values.
@@ -86,8 +86,8 @@ pub(crate) struct PeerAddress {
     pub bulk_port: u16,
 }
 
-impl Notice {
-    pub fn to_envelope(&self, sender: Identity) -> Envelope {
+impl PeerNotice {
+    pub fn to_envelope(&self, sender: ServerIdentity) -> Envelope {
         let json = serde_json::to_vec(self).expect("notices are plain lists and structs");
         Envelope {
             ensemble: sender.ensemble,
@@ -96,14 +96,14 @@ impl Notice {
             to: ServerId::NONE,
             to_incarnation: Incarnation::UNKNOWN,
             config_slot: Slot::ZERO,
-            message: Message::Forward { entries: vec![json.into()] },
+            message: PaxosMessage::Forward { entries: vec![json.into()] },
         }
     }
 
     /// The notice in `envelope`, if it holds one that this version knows.
     pub fn from_envelope(envelope: &Envelope) -> Option<Self> {
         match &envelope.message {
-            Message::Forward { entries } if envelope.to.is_none() => {
+            PaxosMessage::Forward { entries } if envelope.to.is_none() => {
                 serde_json::from_slice(entries.first()?).ok()
             }
             _ => None,

@@ -14,9 +14,9 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::paxos::codec::encode_envelope;
-use crate::paxos::message::{Envelope, Message};
-use crate::paxos::moment::Moment;
-use crate::paxos::traffic::Traffic;
+use crate::paxos::message::{Envelope, PaxosMessage};
+use crate::paxos::moment::MonotonicTime;
+use crate::paxos::traffic::ResendFilter;
 
 /// The most queued bytes. Further frames are dropped.
 const WAITING_MAX: usize = 32 << 20;
@@ -41,7 +41,7 @@ struct History {
 /// The queue for one peer. It drops all frames while there is no connection.
 #[derive(Debug)]
 pub(super) struct SendQueue {
-    /// The zero of the clock for [`Traffic`].
+    /// The zero of the clock for [`ResendFilter`].
     created: Instant,
     state: Mutex<LinkBuffer>,
     history: Mutex<History>,
@@ -55,7 +55,7 @@ struct LinkBuffer {
     waiting: BytesMut,
     /// Whether the link's task is writing. The caller must not write meanwhile, or frames would interleave.
     is_taken: bool,
-    traffic: Traffic,
+    traffic: ResendFilter,
     /// The last time that forwarded commands may have been lost.
     lost_commands_at: Option<Instant>,
 }
@@ -128,21 +128,21 @@ impl SendQueue {
     }
 
     /// Queues a frame for the next [`SendQueue::flush`], or drops it. Returns its
-    /// [overtaking copy](Traffic::overtaking_copy), if it needs one.
+    /// [overtaking copy](ResendFilter::overtaking_copy), if it needs one.
     pub fn send(&self, envelope: &Envelope) -> Option<Envelope> {
-        let now = Moment::ZERO.after(self.created.elapsed());
+        let now = MonotonicTime::ZERO.after(self.created.elapsed());
         let state = &mut *self.state.lock();
         let copy = state.traffic.overtaking_copy(envelope, now);
 
         if state.has_room() && state.traffic.admit(envelope, now) {
             state.push(envelope);
-        } else if matches!(envelope.message, Message::Forward { .. }) {
+        } else if matches!(envelope.message, PaxosMessage::Forward { .. }) {
             state.lost_commands_at = Some(Instant::now());
         }
         if copy.is_some() && self.delivers() { copy } else { None }
     }
 
-    /// See [`Traffic::on_responses_lost`].
+    /// See [`ResendFilter::on_responses_lost`].
     pub fn on_responses_lost(&self) {
         self.state.lock().traffic.on_responses_lost();
     }

@@ -20,17 +20,19 @@ use loggos_protocol::ids::{BrokerId, Timestamp};
 use loggos_storage::disk::Disk;
 use loggos_trust::Trust;
 
-use crate::driver::{Restored, config_text};
+use crate::driver::{RestoredState, config_text};
 use crate::error::LedgerError;
-use crate::ledger::{Identity, IdentityFile, Ledger, check_not_superseded};
+use crate::ledger::{IdentityFile, Ledger, StoredServerIdentity, check_not_superseded};
 use crate::paxos::ballot::{EnsembleId, Slot};
 use crate::paxos::codec::encode_history;
-use crate::paxos::event::{Options, Record};
-use crate::paxos::membership::{Config, ConfigHistory, Member, Role, has_live_majority};
-use crate::paxos::value::Value;
+use crate::paxos::event::{LedgerRecord, PaxosOptions};
+use crate::paxos::membership::{
+    ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole, has_live_majority,
+};
+use crate::paxos::value::SlotValue;
 use crate::peer::handshake::{PeerRequest, PeerResponse};
 use crate::peer::send_request;
-use crate::tree::{Command, Entry, Tree};
+use crate::tree::{Tree, TreeCommand, TreeEntry};
 
 /// Why a directory can't become an ensemble.
 #[derive(Debug, thiserror::Error)]
@@ -47,7 +49,7 @@ pub enum RecoveryError {
 
 /// A summary of the surviving server's state, which the operator sees before a recovery.
 #[derive(Clone, Debug)]
-pub struct Preview {
+pub struct RecoveryPreview {
     pub ensemble: EnsembleId,
     pub server: u16,
     /// The last slot that the survivor knows of.
@@ -90,10 +92,10 @@ pub struct Survivor {
     file: IdentityFile,
     ledger: Ledger,
     tree: Tree,
-    config: Config,
+    config: EnsembleConfig,
     /// The membership that governs the survivor's first open slot. It differs from `config` during a change.
-    governing: Config,
-    preview: Preview,
+    governing: EnsembleConfig,
+    preview: RecoveryPreview,
 }
 
 impl Survivor {
@@ -115,21 +117,20 @@ impl Survivor {
         // `keep` = 0 leaves out all records that the snapshot covers, so the replay below applies no slot
         // twice.
         let (ledger, memory) = Ledger::open(Arc::clone(disk), dir, 0, true)?;
-        let alpha = Options::default().alpha;
-        let mut state = Restored::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
+        let alpha = PaxosOptions::default().alpha;
+        let mut state = RestoredState::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
         let chosen_upto = state.applied.max(memory.chosen_upto);
 
         // A slot's last record has the highest ballot or the chosen value. Gaps are no-ops, as for a new
         // leader.
-        let records: BTreeMap<Slot, &Record> =
+        let records: BTreeMap<Slot, &LedgerRecord> =
             memory.records.iter().map(|record| (record.slot(), record)).collect();
         for record in records.values() {
             replay(&mut state, record);
         }
 
-        let is_open =
-            |record: &&&Record| matches!(record, Record::Accepted { slot, .. } if *slot > memory.chosen_upto);
-        let Restored { tree, applied, configs } = state;
+        let is_open = |record: &&&LedgerRecord| matches!(record, LedgerRecord::Accepted { slot, .. } if *slot > memory.chosen_upto);
+        let RestoredState { tree, applied, configs } = state;
         let partitions = counters::partitions(&tree);
         let mut in_sync: BTreeMap<BrokerId, usize> = BTreeMap::new();
         for partition in &partitions {
@@ -138,7 +139,7 @@ impl Survivor {
             }
         }
 
-        let preview = Preview {
+        let preview = RecoveryPreview {
             ensemble: identity.ensemble,
             server: identity.server.raw(),
             slot: applied.max(memory.chosen_upto).raw(),
@@ -151,11 +152,11 @@ impl Survivor {
             partitions: partitions.len(),
             in_sync,
         };
-        let governing = Config::clone(configs.at(chosen_upto.next()));
-        Ok(Self { config: Config::clone(configs.latest().1), governing, file, ledger, tree, preview })
+        let governing = EnsembleConfig::clone(configs.at(chosen_upto.next()));
+        Ok(Self { config: EnsembleConfig::clone(configs.latest().1), governing, file, ledger, tree, preview })
     }
 
-    pub const fn preview(&self) -> &Preview {
+    pub const fn preview(&self) -> &RecoveryPreview {
         &self.preview
     }
 
@@ -176,14 +177,14 @@ impl Survivor {
         self.others().count() + 1
     }
 
-    fn others(&self) -> impl Iterator<Item = &Member> {
+    fn others(&self) -> impl Iterator<Item = &EnsembleMember> {
         let leaving = self.governing.members.iter().filter(|member| self.config.member(member.id).is_none());
         self.config.members.iter().chain(leaving).filter(|member| member.id != self.file.get().server)
     }
 
     /// Contacts the other members.
     #[boxed]
-    pub async fn peers(&self, trust: &Trust) -> Vec<(Member, PeerState)> {
+    pub async fn peers(&self, trust: &Trust) -> Vec<(EnsembleMember, PeerState)> {
         let mut peers = Vec::new();
         let ensemble = self.preview.ensemble;
         for member in self.others() {
@@ -209,7 +210,7 @@ impl Survivor {
     }
 
     /// Whether the survivor and the running `peers` form a majority, so that no recovery is needed.
-    pub fn has_majority(&self, peers: &[(Member, PeerState)]) -> bool {
+    pub fn has_majority(&self, peers: &[(EnsembleMember, PeerState)]) -> bool {
         let running =
             peers.iter().filter(|(_, state)| *state == PeerState::Running).map(|(member, _)| member.id);
         let live = running.chain([self.file.get().server]).collect();
@@ -223,20 +224,24 @@ impl Survivor {
     pub fn recover(mut self) -> Result<EnsembleId, RecoveryError> {
         let identity = self.file.get().clone();
         let own = self.config.member(identity.server).or_else(|| identity.entry.member(identity.server));
-        let own = Member { role: Role::Voter, ..own.expect("`open` found it in its entry").clone() };
-        let config = Config { members: vec![own], next_id: self.config.next_id.max(identity.entry.next_id) };
+        let own = EnsembleMember {
+            role: EnsembleRole::Voter,
+            ..own.expect("`open` found it in its entry").clone()
+        };
+        let config =
+            EnsembleConfig { members: vec![own], next_id: self.config.next_id.max(identity.entry.next_id) };
 
         self.tree.skip_lost_entries();
         counters::raise(&mut self.tree);
         self.tree.configure(0, |zxid| config_text(&config, zxid));
 
         let chosen_at = Slot::new(self.preview.slot).next();
-        let alpha = Options::default().alpha;
+        let alpha = PaxosOptions::default().alpha;
         let history =
             ConfigHistory::from_entries(vec![(chosen_at, Arc::new(config))], alpha).expect("one entry");
 
         let ensemble = identity.ensemble.successor(rand::random());
-        self.file.store(Identity { ensemble, ..identity })?;
+        self.file.store(StoredServerIdentity { ensemble, ..identity })?;
         let head = encode_history(&history);
 
         // A membership takes effect only `alpha` slots after it is chosen. The snapshot skips those slots,
@@ -247,19 +252,19 @@ impl Survivor {
     }
 }
 
-fn replay(Restored { tree, applied, configs }: &mut Restored, record: &Record) {
+fn replay(RestoredState { tree, applied, configs }: &mut RestoredState, record: &LedgerRecord) {
     *applied = record.slot();
     match record.value() {
-        Value::LeaderStart { ballot, time } => tree.lead(ballot.raw(), time.raw()),
-        Value::Config { config, time } if configs.admits(*applied) => {
+        SlotValue::LeaderStart { ballot, time } => tree.lead(ballot.raw(), time.raw()),
+        SlotValue::Config { config, time } if configs.admits(*applied) => {
             tree.configure(time.raw(), |zxid| config_text(config, zxid));
             configs.push(*applied, Arc::clone(config));
         }
-        Value::Noop | Value::Config { .. } => {}
-        Value::Batch(batch) => {
+        SlotValue::Noop | SlotValue::Config { .. } => {}
+        SlotValue::Batch(batch) => {
             // A running server skips a malformed entry too.
-            for command in batch.entries.iter().filter_map(|bytes| Command::decode(bytes).ok()) {
-                tree.apply(&Entry { time_ms: batch.time.raw(), command });
+            for command in batch.entries.iter().filter_map(|bytes| TreeCommand::decode(bytes).ok()) {
+                tree.apply(&TreeEntry { time_ms: batch.time.raw(), command });
             }
         }
     }

@@ -7,8 +7,8 @@ use loggos_protocol::zookeeper::Acl;
 
 use super::*;
 use crate::paxos::ballot::{Ballot, ServerId};
-use crate::paxos::event::{Ticket, Write as LedgerWrite};
-use crate::tree::{CreateKind, Fence, Stamp, Write};
+use crate::paxos::event::{LedgerWriteId, PaxosWrite};
+use crate::tree::{ConnectionFence, CreateKind, SessionStamp, TreeWrite};
 
 const DIR: &str = "/coordinator";
 const OLD: EnsembleId = EnsembleId::new(9 << 64 | 1);
@@ -43,9 +43,9 @@ fn survivor() -> SimDisk {
     disk.sync_dir(Path::new("/")).expect("a healthy disk");
     let member = |id| {
         let [peer, client, zone] = Default::default();
-        Member {
+        EnsembleMember {
             id: ServerId::new(id),
-            role: Role::Voter,
+            role: EnsembleRole::Voter,
             peer,
             bulk_port: 0,
             client,
@@ -54,37 +54,37 @@ fn survivor() -> SimDisk {
             standing: Default::default(),
         }
     };
-    let entry = Config::founding([1, 2, 3].map(member).into());
-    let identity = Identity {
+    let entry = EnsembleConfig::founding([1, 2, 3].map(member).into());
+    let identity = StoredServerIdentity {
         ensemble: OLD,
         server: ServerId::new(2),
         founding: entry.clone(),
         entry,
-        ..Identity::default()
+        ..StoredServerIdentity::default()
     };
     IdentityFile::open(&disk, dir, 1).and_then(|mut file| file.store(identity)).expect("an identity");
-    let fence = Fence(1);
+    let fence = ConnectionFence(1);
     let session = SessionId::new(0x4c << 56 | 1);
     let creates = NODES.iter().zip(1..).map(|((path, data), number)| {
         let kind = if *path == "/ephemeral" { CreateKind::Ephemeral } else { CreateKind::Persistent };
-        let write = Write::Create {
+        let write = TreeWrite::Create {
             path: (*path).to_owned(),
             data: Some(Bytes::from(*data)),
             acl: Acl::open(),
             kind,
         };
-        Command::Write { session, stamp: Stamp { fence, number }, ids: Vec::new(), write }
+        TreeCommand::Write { session, stamp: SessionStamp { fence, number }, ids: Vec::new(), write }
     });
     let commands =
-        [Command::CreateSession { timeout_ms: 600, password: [0; 16], fence }].into_iter().chain(creates);
+        [TreeCommand::CreateSession { timeout_ms: 600, password: [0; 16], fence }].into_iter().chain(creates);
     let ledger = Arc::new(ledger);
     let ballot = Ballot::of(1, ServerId::FIRST);
     for (command, slot) in commands.zip(1..) {
-        let value = Value::batch(Timestamp::new(1000), vec![command.encode()]);
-        let write = LedgerWrite {
-            ticket: Ticket(slot),
+        let value = SlotValue::batch(Timestamp::new(1000), vec![command.encode()]);
+        let write = PaxosWrite {
+            ticket: LedgerWriteId(slot),
             promise: Some(ballot),
-            records: vec![Record::Accepted { ballot, slot: Slot::new(slot), value }],
+            records: vec![LedgerRecord::Accepted { ballot, slot: Slot::new(slot), value }],
             chosen_upto: Slot::new(slot - 1),
             uncertain: false,
         };
@@ -155,10 +155,10 @@ fn the_last_voter_needs_a_recovery_until_its_membership_governs() {
     let Survivor { ledger, mut config, preview, .. } = open(&disk).expect("a survivor");
     config.members.retain(|member| member.id.raw() == preview.server);
     let slot = Slot::new(preview.slot).next();
-    let value = Value::Config { config: Arc::new(config), time: Timestamp::new(1000) };
-    let records = vec![Record::Learned { slot, value }];
+    let value = SlotValue::Config { config: Arc::new(config), time: Timestamp::new(1000) };
+    let records = vec![LedgerRecord::Learned { slot, value }];
     let write =
-        LedgerWrite { ticket: Ticket(1), promise: None, records, chosen_upto: slot, uncertain: false };
+        PaxosWrite { ticket: LedgerWriteId(1), promise: None, records, chosen_upto: slot, uncertain: false };
     Arc::new(ledger).persist(write, Arc::new(|result| assert!(result.is_ok())));
 
     let stuck = open(&disk).expect("a survivor");

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
-use crate::client_log::Reason;
+use crate::client_log::ClientProblem;
 use crate::config::descriptor_limit;
 
 /// The most descriptors that are kept for the ledger, the peers and HTTP.
@@ -23,11 +23,11 @@ const EVICTION_DEADLINE: Duration = Duration::from_millis(100);
 
 /// How many connections the client port accepts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Capacity {
+pub(crate) struct ClientPortCapacity {
     ordinary: usize,
 }
 
-impl Capacity {
+impl ClientPortCapacity {
     /// At most `requested` ordinary sessions, within the process's descriptor limit.
     pub fn of_process(requested: usize) -> Self {
         Self::within(requested, descriptor_limit())
@@ -47,8 +47,8 @@ impl Capacity {
 }
 
 /// Counts the client port's connections, and admits or evicts them.
-pub(super) struct Admission {
-    capacity: Capacity,
+pub(super) struct ClientPortAdmission {
+    capacity: ClientPortCapacity,
     all: Arc<Semaphore>,
     ordinary: Arc<Semaphore>,
     /// The eviction signals of connections that may not have sent their first frame yet, oldest first.
@@ -56,15 +56,15 @@ pub(super) struct Admission {
 }
 
 /// One connection's share of the client port's connection limit.
-pub(super) struct Permit {
-    capacity: Capacity,
+pub(super) struct ClientPortPermit {
+    capacity: ClientPortCapacity,
     ordinary: Arc<Semaphore>,
     eviction: oneshot::Receiver<()>,
     held: Vec<OwnedSemaphorePermit>,
 }
 
-impl Admission {
-    pub fn new(capacity: Capacity) -> Self {
+impl ClientPortAdmission {
+    pub fn new(capacity: ClientPortCapacity) -> Self {
         let all = Arc::new(Semaphore::new(capacity.total()));
         let ordinary = Arc::new(Semaphore::new(capacity.ordinary));
         Self { capacity, all, ordinary, opening: VecDeque::new() }
@@ -72,7 +72,7 @@ impl Admission {
 
     /// Admits a connection that was just accepted. If the port is full, evicts a connection that has sent
     /// nothing.
-    pub async fn admit(&mut self) -> Result<Permit, Reason> {
+    pub async fn admit(&mut self) -> Result<ClientPortPermit, ClientProblem> {
         if self.opening.len() >= self.capacity.total() * 2 {
             self.opening.retain(|evict| !evict.is_closed());
         }
@@ -88,11 +88,12 @@ impl Admission {
         }
 
         let acquired = tokio::time::timeout(EVICTION_DEADLINE, Arc::clone(&self.all).acquire_owned()).await;
-        let held = acquired.ok().and_then(Result::ok).ok_or(Reason::Full { most: self.capacity.total() })?;
+        let held =
+            acquired.ok().and_then(Result::ok).ok_or(ClientProblem::Full { most: self.capacity.total() })?;
 
         let (evict, eviction) = oneshot::channel();
         self.opening.push_back(evict);
-        Ok(Permit {
+        Ok(ClientPortPermit {
             capacity: self.capacity,
             ordinary: Arc::clone(&self.ordinary),
             eviction,
@@ -101,7 +102,7 @@ impl Admission {
     }
 }
 
-impl Permit {
+impl ClientPortPermit {
     /// Waits for a connection's first frame; `None` if it is evicted first.
     pub async fn unless_evicted<T>(&mut self, first_frame: impl Future<Output = T>) -> Option<T> {
         let first = tokio::select! {
@@ -114,9 +115,9 @@ impl Permit {
     }
 
     /// Counts the connection as an ordinary session.
-    pub fn make_ordinary(&mut self) -> Result<(), Reason> {
+    pub fn make_ordinary(&mut self) -> Result<(), ClientProblem> {
         let acquired = Arc::clone(&self.ordinary).try_acquire_owned();
-        self.held.push(acquired.map_err(|_| Reason::Full { most: self.capacity.ordinary })?);
+        self.held.push(acquired.map_err(|_| ClientProblem::Full { most: self.capacity.ordinary })?);
         Ok(())
     }
 }
@@ -128,14 +129,16 @@ mod tests {
     #[test]
     fn clients_leave_the_reserve() {
         for limit in [64, 200, 1024, 20_000] {
-            assert!(Capacity::within(usize::MAX, limit).total() + (limit / 3).min(RESERVE_MAX) <= limit);
+            assert!(
+                ClientPortCapacity::within(usize::MAX, limit).total() + (limit / 3).min(RESERVE_MAX) <= limit
+            );
         }
-        assert_eq!(Capacity::within(10_000, 20_000).ordinary, 10_000);
+        assert_eq!(ClientPortCapacity::within(10_000, 20_000).ordinary, 10_000);
     }
 
     #[tokio::test]
     async fn a_silent_connection_is_evicted_and_a_session_is_not() {
-        let mut admission = Admission::new(Capacity { ordinary: 1 });
+        let mut admission = ClientPortAdmission::new(ClientPortCapacity { ordinary: 1 });
         let mut session = admission.admit().await.expect("capacity");
         session.unless_evicted(async {}).await.expect("it has sent its frame");
         session.make_ordinary().expect("the first");
@@ -148,6 +151,6 @@ mod tests {
         let mut newest = admission.admit().await.expect("the oldest silent one is evicted");
         assert_eq!(silent.remove(0).await.expect("it ends"), None);
         assert!(!silent[0].is_finished());
-        assert_eq!(newest.make_ordinary(), Err(Reason::Full { most: 1 }));
+        assert_eq!(newest.make_ordinary(), Err(ClientProblem::Full { most: 1 }));
     }
 }

@@ -22,14 +22,14 @@ use tokio::net::TcpStream;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::admission::Permit;
-use crate::client_log::{ClientLog, Reason};
-use crate::driver::Input;
+use super::admission::ClientPortPermit;
+use crate::client_log::{ClientLog, ClientProblem};
+use crate::driver::DriverInput;
 use crate::tls;
 use crate::watches::ConnectionId;
-use crate::wire::four_letter::{self, Word};
-use crate::wire::outbox::{Outbox, Socket, Unsent};
-use crate::wire::request::{Arrival, Transport};
+use crate::wire::four_letter::{self, FourLetterWord};
+use crate::wire::outbox::{ClientOutbox, NonBlockingSocket, UnsentBytes};
+use crate::wire::request::{ClientTransport, IncomingZkRequest};
 
 /// The deadline for a client's first frame.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(10);
@@ -48,19 +48,19 @@ const SMALL_OUTSTANDING: usize = 8;
 
 /// The driver's two channels for clients.
 #[derive(Clone, Debug)]
-pub(crate) struct Lanes {
+pub(crate) struct DriverChannels {
     /// For new connections, pings, and everything from brokers.
-    pub urgent: mpsc::Sender<Input>,
-    pub ordinary: mpsc::Sender<Input>,
+    pub urgent: mpsc::Sender<DriverInput>,
+    pub ordinary: mpsc::Sender<DriverInput>,
 }
 
 /// The limits, log and security policy that all client connections share.
 #[derive(Clone, Debug)]
-pub(crate) struct Limits {
+pub(crate) struct ClientConnectionSettings {
     /// The longest frame in bytes.
     pub frame: usize,
     /// The unsent bytes of all connections.
-    pub unsent: Unsent,
+    pub unsent: UnsentBytes,
     /// Logs why a connection ended.
     pub client_log: ClientLog,
     /// Decides who may connect.
@@ -70,13 +70,13 @@ pub(crate) struct Limits {
 enum End {
     /// The connection broke, or the client closed it.
     Closed(io::Error),
-    Rejected(Reason),
+    Rejected(ClientProblem),
 }
 
 impl From<io::Error> for End {
     fn from(error: io::Error) -> Self {
         let is_stall = error.kind() == io::ErrorKind::TimedOut && error.raw_os_error().is_none();
-        if is_stall { Self::Rejected(Reason::Stalled) } else { Self::Closed(error) }
+        if is_stall { Self::Rejected(ClientProblem::Stalled) } else { Self::Closed(error) }
     }
 }
 
@@ -85,9 +85,9 @@ pub(super) async fn serve(
     stream: TcpStream,
     peer: SocketAddr,
     id: ConnectionId,
-    lanes: &Lanes,
-    limits: Limits,
-    permit: &mut Permit,
+    lanes: &DriverChannels,
+    limits: ClientConnectionSettings,
+    permit: &mut ClientPortPermit,
 ) {
     if let Err(error) = stream.set_nodelay(true) {
         tracing::debug!(%peer, %error, "can't switch Nagle's algorithm off");
@@ -106,17 +106,19 @@ pub(super) async fn serve(
     };
 
     let (stream, connect) = match greeting {
-        Ok(Ok((stream, First::Connect(connect)))) if is_allowed(&stream, trust) => (stream, connect),
-        Ok(Ok((_, First::Connect(_)))) => {
-            limits.client_log.report(peer, &Reason::Plaintext);
+        Ok(Ok((stream, FirstFrame::Connect(connect)))) if is_allowed(&stream, trust) => (stream, connect),
+        Ok(Ok((_, FirstFrame::Connect(_)))) => {
+            limits.client_log.report(peer, &ClientProblem::Plaintext);
             return;
         }
-        Ok(Ok((stream, First::Word(word)))) => {
+        Ok(Ok((stream, FirstFrame::Word(word)))) => {
             respond_to_word(word, &stream, trust, &lanes.urgent).await;
             return;
         }
         // Not worth logging: this server's own broker tries TLS before the ensemble has its cluster secret.
-        Ok(Err(End::Rejected(Reason::Tls))) if trust.mode() == Mode::Open && peer.ip().is_loopback() => {
+        Ok(Err(End::Rejected(ClientProblem::Tls)))
+            if trust.mode() == Mode::Open && peer.ip().is_loopback() =>
+        {
             return;
         }
         Ok(Err(End::Rejected(why))) => {
@@ -143,8 +145,8 @@ pub(super) async fn serve(
 
     let is_broker = transport.is_broker;
     let driver = if is_broker { &lanes.urgent } else { &lanes.ordinary };
-    let outbox = Arc::new(Outbox::new(limits.unsent).with_socket(Arc::<Stream>::downgrade(&stream)));
-    let input = Input::Connect { connection: id, transport, connect, outbox: Arc::clone(&outbox) };
+    let outbox = Arc::new(ClientOutbox::new(limits.unsent).with_socket(Arc::<Stream>::downgrade(&stream)));
+    let input = DriverInput::Connect { connection: id, transport, connect, outbox: Arc::clone(&outbox) };
     if lanes.urgent.send(input).await.is_err() {
         return;
     }
@@ -156,25 +158,25 @@ pub(super) async fn serve(
         RequestReader { decoder, connection: id, outbox: &outbox, driver, pings: &lanes.urgent, is_broker };
     let ended = tokio::select! {
         biased;
-        () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::Rejected(Reason::Revoked)),
+        () = tls::until_disallowed(trust, || is_allowed(&stream, trust)) => Err(End::Rejected(ClientProblem::Revoked)),
         ended = reader.receive(&stream, &mut frames) => ended,
     };
 
     report_end(&limits.client_log, peer, ended, &outbox);
     // Sending fails only after the driver has ended.
-    let _ = driver.send(Input::Closed { connection: id }).await;
+    let _ = driver.send(DriverInput::Closed { connection: id }).await;
     outbox.abort();
     let _ = sender.await;
 }
 
-fn report_end(log: &ClientLog, peer: SocketAddr, ended: Result<(), End>, outbox: &Outbox) {
+fn report_end(log: &ClientLog, peer: SocketAddr, ended: Result<(), End>, outbox: &ClientOutbox) {
     match ended {
         Ok(()) => {}
         Err(End::Closed(error)) => tracing::debug!(%peer, %error, "a client's connection broke"),
         Err(End::Rejected(why)) => log.report(peer, &why),
     }
     if outbox.is_unread() {
-        log.report(peer, &Reason::Unread);
+        log.report(peer, &ClientProblem::Unread);
     }
 }
 
@@ -187,7 +189,7 @@ fn is_allowed(stream: &Stream, trust: &Trust) -> bool {
     }
 }
 
-fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &ConnectRequest) -> Transport {
+fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &ConnectRequest) -> ClientTransport {
     let name = stream.peer_certificates().first().and_then(|leaf| principal::subject(leaf));
     let subject = tls::subject(stream, trust.credentials());
 
@@ -195,7 +197,7 @@ fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &Connect
     // grants no access to nodes, only priority and exemption from the limits on ordinary clients.
     let may_be_broker = trust.mode() != Mode::Required || subject == Some(Subject::Server);
     let is_broker = may_be_broker && broker_session::is_marked(connect.timeout_ms);
-    Transport {
+    ClientTransport {
         peer,
         is_tls: stream.is_tls(),
         is_broker,
@@ -204,7 +206,7 @@ fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &Connect
     }
 }
 
-impl Socket for Stream {
+impl NonBlockingSocket for Stream {
     fn try_send(&self, frames: &[u8]) -> usize {
         // The driver's task does no encryption, so TLS is left to the sending task. An error is ignored here,
         // because the sending task gets the same error again.
@@ -217,40 +219,46 @@ impl Socket for Stream {
 }
 
 /// What a client sends first: a connect request, or a four-letter word.
-enum First {
+enum FirstFrame {
     Connect(ConnectRequest),
-    Word(Word),
+    Word(FourLetterWord),
 }
 
-async fn first(read: &Stream, frames: &mut FrameReader, decoder: FrameDecoder) -> Result<First, End> {
+async fn first(read: &Stream, frames: &mut FrameReader, decoder: FrameDecoder) -> Result<FirstFrame, End> {
     let begins = loop {
         if let Some(begins) = frames.bytes().first_chunk::<4>() {
             break *begins;
         }
         fill(read, frames).await?;
     };
-    if let Some(word) = Word::of_bytes(&begins) {
-        return Ok(First::Word(with_argument(word, read, frames).await?));
+    if let Some(word) = FourLetterWord::of_bytes(&begins) {
+        return Ok(FirstFrame::Word(with_argument(word, read, frames).await?));
     }
 
     loop {
         // No connect request is that long, so these bytes are not a length.
-        if let Some(len) = frames.head(decoder).map_err(|_| End::Rejected(Reason::of_first_bytes(begins)))? {
+        if let Some(len) =
+            frames.head(decoder).map_err(|_| End::Rejected(ClientProblem::of_first_bytes(begins)))?
+        {
             let (frame, _) =
                 frames.frame(read, len, (len > SMALL_BYTES).then_some(Lane::Coordinator)).await?;
-            let connect = ConnectRequest::decode(frame).map(First::Connect);
-            return connect.map_err(|_| End::Rejected(Reason::NoSession));
+            let connect = ConnectRequest::decode(frame).map(FirstFrame::Connect);
+            return connect.map_err(|_| End::Rejected(ClientProblem::NoSession));
         }
         fill(read, frames).await?;
     }
 }
 
 /// Reads the word's argument. Only `stmk` has one.
-async fn with_argument(word: Word, read: &Stream, frames: &mut FrameReader) -> io::Result<Word> {
-    let Word::Stmk(_) = word else { return Ok(word) };
+async fn with_argument(
+    word: FourLetterWord,
+    read: &Stream,
+    frames: &mut FrameReader,
+) -> io::Result<FourLetterWord> {
+    let FourLetterWord::Stmk(_) = word else { return Ok(word) };
     loop {
         if let Some(mask) = frames.bytes().get(4..).and_then(|rest| rest.first_chunk::<8>()) {
-            return Ok(Word::Stmk(i64::from_be_bytes(*mask)));
+            return Ok(FourLetterWord::Stmk(i64::from_be_bytes(*mask)));
         }
         fill(read, frames).await?;
     }
@@ -263,9 +271,9 @@ async fn fill(read: &Stream, frames: &mut FrameReader) -> io::Result<()> {
 struct RequestReader<'a> {
     decoder: FrameDecoder,
     connection: ConnectionId,
-    outbox: &'a Outbox,
-    driver: &'a mpsc::Sender<Input>,
-    pings: &'a mpsc::Sender<Input>,
+    outbox: &'a ClientOutbox,
+    driver: &'a mpsc::Sender<DriverInput>,
+    pings: &'a mpsc::Sender<DriverInput>,
     /// A broker's requests need no memory permit, because the requests that hold the budget may be waiting
     /// for a broker.
     is_broker: bool,
@@ -278,7 +286,7 @@ impl RequestReader<'_> {
     async fn report_queued(&self) {
         loop {
             tokio::time::sleep(QUEUED_REPORT_INTERVAL).await;
-            let queued = Input::Queued { connection: self.connection };
+            let queued = DriverInput::Queued { connection: self.connection };
             if Budget::of_process().has_waiters() && self.pings.send(queued).await.is_err() {
                 return;
             }
@@ -303,11 +311,11 @@ impl RequestReader<'_> {
                 };
 
                 let (header, request) =
-                    Request::decode(frame).map_err(|_| End::Rejected(Reason::Unreadable))?;
+                    Request::decode(frame).map_err(|_| End::Rejected(ClientProblem::Unreadable))?;
                 let lane = if matches!(request, Ok(Request::Ping)) { self.pings } else { self.driver };
-                let arrival = Arrival { header, request, at: Instant::now(), permit };
+                let arrival = IncomingZkRequest { header, request, at: Instant::now(), permit };
                 outbox.begin_request();
-                if lane.send(Input::Request { connection, arrival }).await.is_err() {
+                if lane.send(DriverInput::Request { connection, arrival }).await.is_err() {
                     return Ok(());
                 }
             }
@@ -320,14 +328,14 @@ impl RequestReader<'_> {
     }
 }
 
-const fn why(error: FrameError) -> Reason {
+const fn why(error: FrameError) -> ClientProblem {
     match error {
-        FrameError::Oversize { length, limit } => Reason::TooLong { bytes: length, most: limit },
-        FrameError::Negative { .. } => Reason::Unreadable,
+        FrameError::Oversize { length, limit } => ClientProblem::TooLong { bytes: length, most: limit },
+        FrameError::Negative { .. } => ClientProblem::Unreadable,
     }
 }
 
-async fn send(stream: Arc<Stream>, outbox: Arc<Outbox>) {
+async fn send(stream: Arc<Stream>, outbox: Arc<ClientOutbox>) {
     while let Some(frames) = outbox.next().await {
         match timeout(WRITE_DEADLINE, stream.send(&frames)).await {
             Ok(Ok(())) => {}
@@ -343,16 +351,22 @@ async fn send(stream: Arc<Stream>, outbox: Arc<Outbox>) {
     outbox.abort();
 }
 
-async fn respond_to_word(word: Word, stream: &Stream, trust: &Trust, driver: &mpsc::Sender<Input>) {
+async fn respond_to_word(
+    word: FourLetterWord,
+    stream: &Stream,
+    trust: &Trust,
+    driver: &mpsc::Sender<DriverInput>,
+) {
     // Health probes need `ruok` and `isro`. The other words show paths, sessions and addresses.
-    let is_public = trust.mode() != Mode::Required || matches!(word, Word::Ruok | Word::Isro);
+    let is_public =
+        trust.mode() != Mode::Required || matches!(word, FourLetterWord::Ruok | FourLetterWord::Isro);
     if !is_public && tls::subject(stream, trust.credentials()) != Some(Subject::Server) {
         send_text(stream, WORD_REFUSED).await;
         return;
     }
 
     let (response, report) = oneshot::channel();
-    let report = match driver.send(Input::Word { word, response }).await {
+    let report = match driver.send(DriverInput::Word { word, response }).await {
         Ok(()) => timeout(WORD_DEADLINE, report).await.ok().and_then(Result::ok),
         Err(_) => None,
     };

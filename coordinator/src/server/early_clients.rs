@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::connection::send_text;
 use crate::mode::ServerMode;
-use crate::wire::four_letter::{self, Report, Word};
+use crate::wire::four_letter::{self, FourLetterReport, FourLetterWord};
 
 /// The interval at which waiting connections are checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -61,12 +61,15 @@ impl EarlyClients {
             }
 
             // Bytes that haven't arrived are zero, and match no word.
-            let Some(word) = Word::of_bytes(&begins) else {
+            let Some(word) = FourLetterWord::of_bytes(&begins) else {
                 self.waiting.push((stream, peer));
                 continue;
             };
 
-            let text = four_letter::respond(word, &Report { mode: ServerMode::Looking, ..Report::default() });
+            let text = four_letter::respond(
+                word,
+                &FourLetterReport { mode: ServerMode::Looking, ..FourLetterReport::default() },
+            );
             tokio::spawn(async move {
                 send_text(&stream.into(), &text).await;
             });

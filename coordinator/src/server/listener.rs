@@ -11,9 +11,9 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
-use super::admission::{Admission, Capacity};
-use super::connection::{self, Lanes, Limits};
-use crate::client_log::Reason;
+use super::admission::{ClientPortAdmission, ClientPortCapacity};
+use super::connection::{self, ClientConnectionSettings, DriverChannels};
+use crate::client_log::ClientProblem;
 use crate::error::CoordinatorError;
 use crate::watches::ConnectionId;
 use crate::wire::BACKLOG;
@@ -42,7 +42,7 @@ pub(crate) fn bind(option: &'static str, address: SocketAddr) -> Result<TcpListe
 /// The limits on all connections, and on those from one address (0 is no limit).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ConnectionLimits {
-    pub all: Capacity,
+    pub all: ClientPortCapacity,
     pub per_address: usize,
 }
 
@@ -85,12 +85,12 @@ impl Drop for AddressPermit {
 pub(crate) async fn accept(
     listener: TcpListener,
     waiting: Vec<(TcpStream, SocketAddr)>,
-    driver: Lanes,
-    limits: Limits,
+    driver: DriverChannels,
+    limits: ClientConnectionSettings,
     most: ConnectionLimits,
     mut stop: oneshot::Receiver<()>,
 ) {
-    let mut admission = Admission::new(most.all);
+    let mut admission = ClientPortAdmission::new(most.all);
     let by_address = Arc::new(ByAddress::default());
     let mut connections = JoinSet::new();
     let mut id = ConnectionId::default();
@@ -115,7 +115,7 @@ pub(crate) async fn accept(
         };
 
         let Some(address_permit) = by_address.take(peer.ip().to_canonical(), most.per_address) else {
-            limits.client_log.report(peer, &Reason::FullOfAddress { most: most.per_address });
+            limits.client_log.report(peer, &ClientProblem::FullOfAddress { most: most.per_address });
             continue;
         };
         let mut permit = match admission.admit().await {

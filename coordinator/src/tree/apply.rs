@@ -8,10 +8,10 @@ use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::{Acl, ErrorCode, EventType, Id, Stat, WatchEvent, perms};
 
 use super::acl::SharedAcl;
-use super::command::{Command, CreateKind, Entry, Write};
-use super::node::{Node, Owner};
-use super::quota::Usage;
-use super::{Applied, NodeEvent, Outcome, Part, Setting, Tree, acl, path};
+use super::command::{CreateKind, TreeCommand, TreeEntry, TreeWrite};
+use super::node::{Node, NodeLifetime};
+use super::quota::QuotaUsage;
+use super::{AppliedEntry, CommandResult, MultiOpResult, NodeEvent, SessionSetting, Tree, acl, path};
 
 /// The nodes that always exist.
 const ROOTS: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
@@ -33,11 +33,14 @@ struct NewNode<'a> {
 
 impl Tree {
     /// Applies the next entry of the log.
-    pub fn apply(&mut self, entry: &Entry) -> Applied {
+    pub fn apply(&mut self, entry: &TreeEntry) -> AppliedEntry {
         self.time_ms = self.time_ms.max(entry.time_ms);
         if let Some(outcome) = self.apply_uncounted(entry) {
-            let skipped = !matches!(entry.command, Command::Attach { .. } | Command::Noop | Command::Rewind);
-            return Applied {
+            let skipped = !matches!(
+                entry.command,
+                TreeCommand::Attach { .. } | TreeCommand::Noop | TreeCommand::Rewind
+            );
+            return AppliedEntry {
                 zxid: self.zxid,
                 outcome,
                 events: vec![],
@@ -53,24 +56,24 @@ impl Tree {
         let zxid = self.zxid;
         let size = (self.nodes.len(), self.data_bytes);
         let outcome = match &entry.command {
-            Command::CreateSession { timeout_ms, password, fence } => {
+            TreeCommand::CreateSession { timeout_ms, password, fence } => {
                 Ok(self.begin_session(*timeout_ms, *password, *fence))
             }
-            Command::Close { session, .. } | Command::Expire { session, .. } => {
-                let expired = matches!(entry.command, Command::Expire { .. });
+            TreeCommand::Close { session, .. } | TreeCommand::Expire { session, .. } => {
+                let expired = matches!(entry.command, TreeCommand::Expire { .. });
                 match self.end_session(*session, expired, &mut events) {
                     Ok(()) => {
                         ended.push(*session);
-                        Ok(Outcome::Done)
+                        Ok(CommandResult::Done)
                     }
                     Err(code) => Err(code),
                 }
             }
-            Command::Write { session, ids, write, .. } => {
+            TreeCommand::Write { session, ids, write, .. } => {
                 self.write(&Caller { session: *session, ids }, write, &mut events)
             }
-            Command::Remove { path } => self.remove_if_unused(path, &mut events),
-            Command::Attach { .. } | Command::Noop | Command::Rewind => Ok(Outcome::Done),
+            TreeCommand::Remove { path } => self.remove_if_unused(path, &mut events),
+            TreeCommand::Attach { .. } | TreeCommand::Noop | TreeCommand::Rewind => Ok(CommandResult::Done),
         };
 
         assert_eq!(self.zxid, zxid, "I18: an entry takes one zxid, even if it is rolled back");
@@ -80,28 +83,30 @@ impl Tree {
 
         let exceeded_quota = self.over_quota.take();
         let over_quota = if outcome.is_ok() { exceeded_quota } else { None };
-        Applied { zxid: self.zxid, outcome, events, ended, skipped: false, over_quota }
+        AppliedEntry { zxid: self.zxid, outcome, events, ended, skipped: false, over_quota }
     }
 
     /// The outcome of an entry that takes no zxid: a session's move, a no-op, a rewind, a duplicate, or a
     /// stale entry. `None` for all others.
-    fn apply_uncounted(&mut self, entry: &Entry) -> Option<Result<Outcome, ErrorCode>> {
+    fn apply_uncounted(&mut self, entry: &TreeEntry) -> Option<Result<CommandResult, ErrorCode>> {
         match &entry.command {
-            Command::Rewind => {
+            TreeCommand::Rewind => {
                 self.rewind(entry.time_ms);
-                Some(Ok(Outcome::Done))
+                Some(Ok(CommandResult::Done))
             }
-            Command::Noop => Some(Ok(Outcome::Done)),
-            Command::Attach { session, before, fence } => Some(self.attach(*session, *before, *fence)),
-            Command::CreateSession { password, .. } => {
-                self.begun_with(password).map(|session| Ok(Outcome::Session(session)))
+            TreeCommand::Noop => Some(Ok(CommandResult::Done)),
+            TreeCommand::Attach { session, before, fence } => Some(self.attach(*session, *before, *fence)),
+            TreeCommand::CreateSession { password, .. } => {
+                self.begun_with(password).map(|session| Ok(CommandResult::Session(session)))
             }
-            Command::Expire { epoch, .. } if *epoch != self.epoch => Some(Err(ErrorCode::SESSION_EXPIRED)),
-            Command::Close { session, stamp } | Command::Write { session, stamp, .. } => {
+            TreeCommand::Expire { epoch, .. } if *epoch != self.epoch => {
+                Some(Err(ErrorCode::SESSION_EXPIRED))
+            }
+            TreeCommand::Close { session, stamp } | TreeCommand::Write { session, stamp, .. } => {
                 let admitted = self.admit(*session, *stamp);
                 if admitted { None } else { Some(Err(ErrorCode::SESSION_EXPIRED)) }
             }
-            Command::Expire { .. } | Command::Remove { .. } => None,
+            TreeCommand::Expire { .. } | TreeCommand::Remove { .. } => None,
         }
     }
 
@@ -113,7 +118,7 @@ impl Tree {
 
     /// Applies a membership change to `/zookeeper/config`. It takes a zxid, from which `text` makes the
     /// node's data.
-    pub fn configure(&mut self, time_ms: i64, text: impl FnOnce(Zxid) -> Bytes) -> Applied {
+    pub fn configure(&mut self, time_ms: i64, text: impl FnOnce(Zxid) -> Bytes) -> AppliedEntry {
         self.time_ms = self.time_ms.max(time_ms);
         self.zxid = Zxid::new(self.zxid.raw() + 1);
         let zxid = self.zxid;
@@ -131,7 +136,14 @@ impl Tree {
             node.mtime_ms = time_ms;
             events.push(event(EventType::NodeDataChanged, CONFIG, &node.acl));
         }
-        Applied { zxid, outcome: Ok(Outcome::Done), events, ended: vec![], skipped: false, over_quota: None }
+        AppliedEntry {
+            zxid,
+            outcome: Ok(CommandResult::Done),
+            events,
+            ended: vec![],
+            skipped: false,
+            over_quota: None,
+        }
     }
 
     /// Sets the first membership, before any entry is applied.
@@ -144,34 +156,45 @@ impl Tree {
     }
 
     /// Applies a `Remove`. It checks the node again: a client may have used it since the leader's sweep.
-    fn remove_if_unused(&mut self, path: &str, events: &mut Vec<NodeEvent>) -> Result<Outcome, ErrorCode> {
+    fn remove_if_unused(
+        &mut self,
+        path: &str,
+        events: &mut Vec<NodeEvent>,
+    ) -> Result<CommandResult, ErrorCode> {
         if !self.is_unused(path, self.time_ms) {
             return Err(ErrorCode::NOT_EMPTY);
         }
 
         self.remove_node(path, events);
-        Ok(Outcome::Done)
+        Ok(CommandResult::Done)
     }
 
     fn write(
         &mut self,
         caller: &Caller<'_>,
-        write: &Write,
+        write: &TreeWrite,
         events: &mut Vec<NodeEvent>,
-    ) -> Result<Outcome, ErrorCode> {
+    ) -> Result<CommandResult, ErrorCode> {
         match write {
-            Write::Multi(parts) => Ok(Outcome::Parts(self.multi(caller, parts, events))),
-            Write::Check { .. } => Err(ErrorCode::UNIMPLEMENTED),
+            TreeWrite::Multi(parts) => Ok(CommandResult::Parts(self.multi(caller, parts, events))),
+            TreeWrite::Check { .. } => Err(ErrorCode::UNIMPLEMENTED),
             _ => self.part(caller, write, events).map(|part| match part {
-                Part::Created { path, stat } => Outcome::Created { path, stat },
-                Part::Changed(stat) => Outcome::Changed(stat),
-                Part::Deleted | Part::Checked | Part::Failed(_) => Outcome::Done,
+                MultiOpResult::Created { path, stat } => CommandResult::Created { path, stat },
+                MultiOpResult::Changed(stat) => CommandResult::Changed(stat),
+                MultiOpResult::Deleted | MultiOpResult::Checked | MultiOpResult::Failed(_) => {
+                    CommandResult::Done
+                }
             }),
         }
     }
 
     /// Applies all parts or none. Each sees the effects of those before it.
-    fn multi(&mut self, caller: &Caller<'_>, parts: &[Write], events: &mut Vec<NodeEvent>) -> Vec<Part> {
+    fn multi(
+        &mut self,
+        caller: &Caller<'_>,
+        parts: &[TreeWrite],
+        events: &mut Vec<NodeEvent>,
+    ) -> Vec<MultiOpResult> {
         // The clone for a rollback shares the tree's structure, but makes each change copy its branch, so the
         // clone is avoided where possible.
         let before = self.may_need_rollback(caller, parts).then(|| self.clone());
@@ -193,7 +216,7 @@ impl Tree {
                         std::cmp::Ordering::Equal => code,
                         std::cmp::Ordering::Greater => ErrorCode::RUNTIME_INCONSISTENCY,
                     };
-                    return (0..parts.len()).map(|index| Part::Failed(code_of(index))).collect();
+                    return (0..parts.len()).map(|index| MultiOpResult::Failed(code_of(index))).collect();
                 }
             }
         }
@@ -202,46 +225,46 @@ impl Tree {
 
     /// Whether a multi could fail after it has changed the tree. False for checks followed by unconditional
     /// sets, which is how offsets are committed.
-    fn may_need_rollback(&self, caller: &Caller<'_>, parts: &[Write]) -> bool {
-        let must_succeed = |part: &Write| {
-            matches!(part, Write::SetData { path, version: -1, .. }
-                if Setting::at(path).is_none() && self.permitted(caller, path, perms::WRITE).is_ok())
+    fn may_need_rollback(&self, caller: &Caller<'_>, parts: &[TreeWrite]) -> bool {
+        let must_succeed = |part: &TreeWrite| {
+            matches!(part, TreeWrite::SetData { path, version: -1, .. }
+                if SessionSetting::at(path).is_none() && self.permitted(caller, path, perms::WRITE).is_ok())
         };
         self.has_quotas()
-            || !parts.iter().skip_while(|part| matches!(part, Write::Check { .. })).all(must_succeed)
+            || !parts.iter().skip_while(|part| matches!(part, TreeWrite::Check { .. })).all(must_succeed)
     }
 
     fn part(
         &mut self,
         caller: &Caller<'_>,
-        write: &Write,
+        write: &TreeWrite,
         events: &mut Vec<NodeEvent>,
-    ) -> Result<Part, ErrorCode> {
+    ) -> Result<MultiOpResult, ErrorCode> {
         match write {
-            Write::Create { path, data, acl, kind } => {
+            TreeWrite::Create { path, data, acl, kind } => {
                 let (path, stat) =
                     self.create(caller, NewNode { path, acl, data: data.as_ref(), kind: *kind }, events)?;
-                Ok(Part::Created { path, stat })
+                Ok(MultiOpResult::Created { path, stat })
             }
-            Write::Delete { path, version } => {
+            TreeWrite::Delete { path, version } => {
                 self.delete(caller, path, *version, events)?;
-                Ok(Part::Deleted)
+                Ok(MultiOpResult::Deleted)
             }
-            Write::SetData { path, data, version } => match Setting::at(path) {
+            TreeWrite::SetData { path, data, version } => match SessionSetting::at(path) {
                 Some(setting) => self.change_setting(caller.session, setting, data.as_ref()),
                 None => self.set_data(caller, path, data.as_ref(), *version, events),
             }
-            .map(Part::Changed),
-            Write::SetAcl { path, acl, version } => {
-                self.set_acl(caller, path, acl, *version).map(Part::Changed)
+            .map(MultiOpResult::Changed),
+            TreeWrite::SetAcl { path, acl, version } => {
+                self.set_acl(caller, path, acl, *version).map(MultiOpResult::Changed)
             }
-            Write::Check { path, version } => {
+            TreeWrite::Check { path, version } => {
                 let node = self.permitted(caller, path, perms::READ)?;
                 check_version(*version, node.version)?;
-                Ok(Part::Checked)
+                Ok(MultiOpResult::Checked)
             }
-            Write::Rejected(code) => Err(*code),
-            Write::Multi(_) => Err(ErrorCode::MARSHALLING_ERROR),
+            TreeWrite::Rejected(code) => Err(*code),
+            TreeWrite::Multi(_) => Err(ErrorCode::MARSHALLING_ERROR),
         }
     }
 
@@ -270,7 +293,7 @@ impl Tree {
         if parent.owner.is_ephemeral() {
             return Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS);
         }
-        self.check_quota(caller.ids, &path, Usage::new(1, data.map_or(0, Bytes::len)))?;
+        self.check_quota(caller.ids, &path, QuotaUsage::new(1, data.map_or(0, Bytes::len)))?;
 
         let acl = self.shared(acl);
         let node = self.new_node(data, acl, owner_of(kind, caller.session));
@@ -294,27 +317,27 @@ impl Tree {
         events.push(event(EventType::NodeChildrenChanged, parent_path, &parent.acl));
 
         match node.owner {
-            Owner::Ephemeral(session) => {
+            NodeLifetime::Ephemeral(session) => {
                 let owner =
                     self.sessions.get_mut(&session).expect("I20: a new ephemeral node's session lives");
                 owner.ephemerals.insert(Arc::clone(&key));
             }
-            Owner::Container | Owner::Ttl(_) => {
+            NodeLifetime::Container | NodeLifetime::Ttl(_) => {
                 self.expirable.insert(Arc::clone(&key));
             }
             // A new node never lingers.
-            Owner::None | Owner::Lingering { .. } => {}
+            NodeLifetime::None | NodeLifetime::Lingering { .. } => {}
         }
 
         let bytes = node.data_len();
         self.data_bytes += path.len() + bytes;
         let replaced = self.nodes.insert(key, Arc::new(node));
         assert!(replaced.is_none(), "I21: a new node has a new name");
-        self.note_usage(path, Usage::new(1, bytes));
+        self.note_usage(path, QuotaUsage::new(1, bytes));
         self.begin_quota(path);
     }
 
-    fn new_node(&self, data: Option<&Bytes>, acl: SharedAcl, owner: Owner) -> Node {
+    fn new_node(&self, data: Option<&Bytes>, acl: SharedAcl, owner: NodeLifetime) -> Node {
         Node {
             // The default needs no allocation, and most parents are empty.
             data: data.map(|data| if data.is_empty() { Arc::default() } else { Arc::from(&data[..]) }),
@@ -364,20 +387,20 @@ impl Tree {
         let Some(node) = self.nodes.remove(path) else { return };
         self.data_bytes = self.data_bytes.saturating_sub(path.len() + node.data_len());
         match node.owner {
-            Owner::Ephemeral(session) => {
+            NodeLifetime::Ephemeral(session) => {
                 if let Some(session) = self.sessions.get_mut(&session) {
                     session.ephemerals.remove(path);
                 }
             }
-            Owner::Lingering { until_ms, .. } => {
+            NodeLifetime::Lingering { until_ms, .. } => {
                 let indexed = self.lingering.remove(&(until_ms, Arc::from(path)));
                 assert!(indexed.is_some(), "a lingering node is in its index");
             }
-            Owner::Container | Owner::Ttl(_) => {
+            NodeLifetime::Container | NodeLifetime::Ttl(_) => {
                 let indexed = self.expirable.remove(path);
                 assert!(indexed.is_some(), "a container or TTL node is in its index");
             }
-            Owner::None => {}
+            NodeLifetime::None => {}
         }
 
         events.push(event(EventType::NodeDeleted, path, &node.acl));
@@ -389,7 +412,7 @@ impl Tree {
             events.push(event(EventType::NodeChildrenChanged, parent_path, &parent.acl));
         }
 
-        self.note_usage(path, Usage::new(0, 0).since(Usage::new(1, node.data_len())));
+        self.note_usage(path, QuotaUsage::new(0, 0).since(QuotaUsage::new(1, node.data_len())));
     }
 
     fn set_data(
@@ -403,7 +426,7 @@ impl Tree {
         let zxid = self.zxid;
         let time_ms = self.time_ms;
         let new_len = data.map_or(0, Bytes::len);
-        let change_from = |old_len| Usage::new(0, new_len).since(Usage::new(0, old_len));
+        let change_from = |old_len| QuotaUsage::new(0, new_len).since(QuotaUsage::new(0, old_len));
 
         // The quota is checked after the permission and before the version, as in ZooKeeper.
         let has_quotas = self.has_quotas();
@@ -466,12 +489,12 @@ fn check_permission(node: &Node, caller: &Caller<'_>, perm: i32) -> Result<(), E
     if acl::allows(&node.acl, perm, caller.ids) { Ok(()) } else { Err(ErrorCode::NO_AUTH) }
 }
 
-const fn owner_of(kind: CreateKind, session: SessionId) -> Owner {
+const fn owner_of(kind: CreateKind, session: SessionId) -> NodeLifetime {
     match kind {
-        CreateKind::Persistent | CreateKind::PersistentSequential => Owner::None,
-        CreateKind::Ephemeral | CreateKind::EphemeralSequential => Owner::Ephemeral(session),
-        CreateKind::Container => Owner::Container,
-        CreateKind::Ttl(ttl_ms) | CreateKind::TtlSequential(ttl_ms) => Owner::Ttl(ttl_ms),
+        CreateKind::Persistent | CreateKind::PersistentSequential => NodeLifetime::None,
+        CreateKind::Ephemeral | CreateKind::EphemeralSequential => NodeLifetime::Ephemeral(session),
+        CreateKind::Container => NodeLifetime::Container,
+        CreateKind::Ttl(ttl_ms) | CreateKind::TtlSequential(ttl_ms) => NodeLifetime::Ttl(ttl_ms),
     }
 }
 

@@ -8,7 +8,7 @@ use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::{Acl, ErrorCode, Id};
 
-use super::{Fence, Stamp, TreeError};
+use super::{ConnectionFence, SessionStamp, TreeError};
 
 const VERSION: u8 = 2;
 /// The deepest nesting of writes: a multi and its parts. Multis don't nest.
@@ -81,7 +81,7 @@ impl CreateKind {
 
 /// One client's write.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Write {
+pub enum TreeWrite {
     Create {
         path: String,
         /// The node's data; null differs from empty.
@@ -121,7 +121,7 @@ pub enum Write {
 
 /// A replicated command that changes the tree or its sessions.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum TreeCommand {
     /// Creates a session, whose id derives from the zxid.
     CreateSession {
         /// The session timeout in milliseconds.
@@ -130,20 +130,20 @@ pub enum Command {
         /// session.
         password: [u8; 16],
         /// The fence of the session's first connection.
-        fence: Fence,
+        fence: ConnectionFence,
     },
     /// Moves a session to a new connection, whose client has shown the password.
     Attach {
         session: SessionId,
         /// The expected fence. The entry has no effect if the session has moved since.
-        before: Fence,
-        fence: Fence,
+        before: ConnectionFence,
+        fence: ConnectionFence,
     },
     /// Closes a session at its client's request.
     Close {
         session: SessionId,
         /// The connection's fence and the entry's sequence number, which make duplicates harmless.
-        stamp: Stamp,
+        stamp: SessionStamp,
     },
     /// Expires a session.
     Expire {
@@ -155,10 +155,10 @@ pub enum Command {
     Write {
         session: SessionId,
         /// The connection's fence and the entry's sequence number, which make duplicates harmless.
-        stamp: Stamp,
+        stamp: SessionStamp,
         /// The client's authenticated identities.
         ids: Vec<Id>,
-        write: Write,
+        write: TreeWrite,
     },
     /// Deletes a container, TTL or lingering node, if it is still unused.
     Remove {
@@ -171,13 +171,13 @@ pub enum Command {
 
 /// A log entry of the tree: a command and its proposer's timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Entry {
+pub struct TreeEntry {
     /// The proposer's clock, in milliseconds since 1970; only `Rewind` lets the tree's time go back.
     pub time_ms: i64,
-    pub command: Command,
+    pub command: TreeCommand,
 }
 
-impl Command {
+impl TreeCommand {
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(USUAL_BYTES);
         out.put_u8(VERSION);
@@ -255,7 +255,7 @@ impl Command {
     }
 }
 
-impl Entry {
+impl TreeEntry {
     /// The entry's bytes: its time, then the command's.
     pub fn encode(&self) -> Bytes {
         let command = self.command.encode();
@@ -267,11 +267,11 @@ impl Entry {
 
     pub fn decode(mut bytes: &[u8]) -> Result<Self, TreeError> {
         let time_ms = bytes.try_get_i64()?;
-        Ok(Self { time_ms, command: Command::decode(&Bytes::copy_from_slice(bytes))? })
+        Ok(Self { time_ms, command: TreeCommand::decode(&Bytes::copy_from_slice(bytes))? })
     }
 }
 
-fn put_stamp(out: &mut Vec<u8>, stamp: Stamp) {
+fn put_stamp(out: &mut Vec<u8>, stamp: SessionStamp) {
     out.put_u64(stamp.fence.0);
     out.put_u64(stamp.number);
 }
@@ -309,9 +309,9 @@ pub(super) fn put_acl(out: &mut Vec<u8>, acl: &[Acl]) {
     }
 }
 
-fn put_write(out: &mut Vec<u8>, write: &Write) {
+fn put_write(out: &mut Vec<u8>, write: &TreeWrite) {
     match write {
-        Write::Create { path, data, acl, kind } => {
+        TreeWrite::Create { path, data, acl, kind } => {
             out.put_u8(1);
             put_text(out, path);
             put_data(out, data.as_deref());
@@ -320,33 +320,33 @@ fn put_write(out: &mut Vec<u8>, write: &Write) {
             out.put_u8(kind);
             out.put_i64(ttl_ms);
         }
-        Write::Delete { path, version } => {
+        TreeWrite::Delete { path, version } => {
             out.put_u8(2);
             put_text(out, path);
             out.put_i32(*version);
         }
-        Write::SetData { path, data, version } => {
+        TreeWrite::SetData { path, data, version } => {
             out.put_u8(3);
             put_text(out, path);
             put_data(out, data.as_deref());
             out.put_i32(*version);
         }
-        Write::SetAcl { path, acl, version } => {
+        TreeWrite::SetAcl { path, acl, version } => {
             out.put_u8(4);
             put_text(out, path);
             put_acl(out, acl);
             out.put_i32(*version);
         }
-        Write::Check { path, version } => {
+        TreeWrite::Check { path, version } => {
             out.put_u8(5);
             put_text(out, path);
             out.put_i32(*version);
         }
-        Write::Rejected(code) => {
+        TreeWrite::Rejected(code) => {
             out.put_u8(6);
             out.put_i32(code.raw());
         }
-        Write::Multi(parts) => {
+        TreeWrite::Multi(parts) => {
             out.put_u8(7);
             put_count(out, parts.len());
             for part in parts {
@@ -364,12 +364,12 @@ impl From<TryGetError> for TreeError {
 
 /// Reads the fields of entries and snapshots from a contiguous buffer.
 pub(super) trait TreeFields: BufExt {
-    fn fence(&mut self) -> Result<Fence, TreeError> {
-        Ok(Fence(self.try_get_u64()?))
+    fn fence(&mut self) -> Result<ConnectionFence, TreeError> {
+        Ok(ConnectionFence(self.try_get_u64()?))
     }
 
-    fn stamp(&mut self) -> Result<Stamp, TreeError> {
-        Ok(Stamp { fence: self.fence()?, number: self.try_get_u64()? })
+    fn stamp(&mut self) -> Result<SessionStamp, TreeError> {
+        Ok(SessionStamp { fence: self.fence()?, number: self.try_get_u64()? })
     }
 
     fn session(&mut self) -> Result<SessionId, TreeError> {
@@ -416,7 +416,7 @@ pub(super) trait TreeFields: BufExt {
         })
     }
 
-    fn write(&mut self, depth: usize) -> Result<Write, TreeError> {
+    fn write(&mut self, depth: usize) -> Result<TreeWrite, TreeError> {
         Ok(match self.try_get_u8()? {
             1 => {
                 let path = self.text()?;
@@ -426,14 +426,14 @@ pub(super) trait TreeFields: BufExt {
                 let ttl_ms = self.try_get_i64()?;
                 let ttl_ms = (flags >= 5).then_some(ttl_ms);
                 let kind = CreateKind::from_flags(flags.into(), ttl_ms).ok_or(TreeError::Malformed)?;
-                Write::Create { path, data, acl, kind }
+                TreeWrite::Create { path, data, acl, kind }
             }
-            2 => Write::Delete { path: self.text()?, version: self.try_get_i32()? },
-            3 => Write::SetData { path: self.text()?, data: self.data()?, version: self.try_get_i32()? },
-            4 => Write::SetAcl { path: self.text()?, acl: self.acl()?, version: self.try_get_i32()? },
-            5 => Write::Check { path: self.text()?, version: self.try_get_i32()? },
-            6 => Write::Rejected(ErrorCode::new(self.try_get_i32()?)),
-            7 if depth > 1 => Write::Multi(self.list(|reader| reader.write(depth - 1))?),
+            2 => TreeWrite::Delete { path: self.text()?, version: self.try_get_i32()? },
+            3 => TreeWrite::SetData { path: self.text()?, data: self.data()?, version: self.try_get_i32()? },
+            4 => TreeWrite::SetAcl { path: self.text()?, acl: self.acl()?, version: self.try_get_i32()? },
+            5 => TreeWrite::Check { path: self.text()?, version: self.try_get_i32()? },
+            6 => TreeWrite::Rejected(ErrorCode::new(self.try_get_i32()?)),
+            7 if depth > 1 => TreeWrite::Multi(self.list(|reader| reader.write(depth - 1))?),
             _ => return Err(TreeError::Malformed),
         })
     }

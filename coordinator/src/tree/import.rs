@@ -7,8 +7,8 @@ use imbl::OrdSet;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::Acl;
 
-use super::node::{Node, Owner};
-use super::sessions::{Fence, Session};
+use super::node::{Node, NodeLifetime};
+use super::sessions::{ConnectionFence, ReplicatedSession};
 use super::{CONFIG, Tree, path};
 
 /// Imported zxids must be below this limit. A session id is a one-byte tag followed by a 56-bit zxid, and
@@ -17,7 +17,7 @@ const ZXID_LIMIT: i64 = 1 << 55;
 
 /// The kind of an imported node, which decides when the node is deleted automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lifetime {
+pub enum ImportedNodeKind {
     Persistent,
     Ephemeral(SessionId),
     Container,
@@ -39,7 +39,7 @@ pub struct ImportedNode {
     pub aversion: i32,
     /// Children ever created: the next sequential child's number.
     pub creates: i32,
-    pub lifetime: Lifetime,
+    pub lifetime: ImportedNodeKind,
 }
 
 impl ImportedNode {
@@ -56,7 +56,7 @@ impl ImportedNode {
             version: 0,
             aversion: 0,
             creates: 0,
-            lifetime: Lifetime::Persistent,
+            lifetime: ImportedNodeKind::Persistent,
         }
     }
 }
@@ -71,7 +71,7 @@ pub struct ImportedSession {
 
 /// Why imported nodes and sessions don't form a valid tree.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ImportError {
+pub enum TreeImportError {
     #[error("the zxid {0:#x} is out of range")]
     Zxid(i64),
     #[error("{0:?} is not a valid path")]
@@ -89,19 +89,26 @@ impl Tree {
         zxid: Zxid,
         sessions: impl IntoIterator<Item = ImportedSession>,
         mut nodes: BTreeMap<String, ImportedNode>,
-    ) -> Result<Self, ImportError> {
+    ) -> Result<Self, TreeImportError> {
         if !(0..ZXID_LIMIT).contains(&zxid.raw()) {
-            return Err(ImportError::Zxid(zxid.raw()));
+            return Err(TreeImportError::Zxid(zxid.raw()));
         }
 
         let mut tree = Self { zxid, ..Self::empty() };
         for ImportedSession { id, timeout_ms, password } in sessions {
             // A fence identifies the connection that a session is attached to. An imported session has no
             // connection yet, and the client's reconnect replaces this placeholder.
-            let fence = Fence(1);
+            let fence = ConnectionFence(1);
             let ephemerals = OrdSet::new();
-            let session =
-                Session { timeout_ms, password, fence, next_number: 1, linger_ms: 0, beside: 0, ephemerals };
+            let session = ReplicatedSession {
+                timeout_ms,
+                password,
+                fence,
+                next_number: 1,
+                linger_ms: 0,
+                beside: 0,
+                ephemerals,
+            };
             tree.sessions.insert(id, session);
             tree.passwords.insert(password, id);
         }
@@ -111,7 +118,8 @@ impl Tree {
                 Some(given) if &**path != CONFIG => Some(Node::from(given)),
                 _ => None,
             };
-            let node = Node { owner: Owner::None, children: 0, ..given.unwrap_or_else(|| Node::clone(node)) };
+            let node =
+                Node { owner: NodeLifetime::None, children: 0, ..given.unwrap_or_else(|| Node::clone(node)) };
             tree.import_node(path, node)?;
         }
         for (path, node) in nodes {
@@ -122,18 +130,18 @@ impl Tree {
         Ok(tree)
     }
 
-    fn import_node(&mut self, path: &str, node: Node) -> Result<(), ImportError> {
+    fn import_node(&mut self, path: &str, node: Node) -> Result<(), TreeImportError> {
         if !path::is_valid(path) {
-            return Err(ImportError::InvalidPath(path.to_owned()));
+            return Err(TreeImportError::InvalidPath(path.to_owned()));
         }
         if let Some((parent, _)) = path::split(path)
             && self.find(parent).is_none_or(|parent| parent.owner.is_ephemeral())
         {
-            return Err(ImportError::NoParent(path.to_owned()));
+            return Err(TreeImportError::NoParent(path.to_owned()));
         }
 
         // With the parent checked, only an ephemeral node's missing session can make this fail.
-        self.restore_node(path.to_owned(), node).map_err(|_| ImportError::NoSession(path.to_owned()))
+        self.restore_node(path.to_owned(), node).map_err(|_| TreeImportError::NoSession(path.to_owned()))
     }
 }
 
@@ -151,10 +159,10 @@ impl From<ImportedNode> for Node {
             aversion: node.aversion,
             creates: node.creates,
             owner: match node.lifetime {
-                Lifetime::Persistent => Owner::None,
-                Lifetime::Ephemeral(session) => Owner::Ephemeral(session),
-                Lifetime::Container => Owner::Container,
-                Lifetime::Ttl(ttl_ms) => Owner::Ttl(ttl_ms),
+                ImportedNodeKind::Persistent => NodeLifetime::None,
+                ImportedNodeKind::Ephemeral(session) => NodeLifetime::Ephemeral(session),
+                ImportedNodeKind::Container => NodeLifetime::Container,
+                ImportedNodeKind::Ttl(ttl_ms) => NodeLifetime::Ttl(ttl_ms),
             },
             children: 0,
         }

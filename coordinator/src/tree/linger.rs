@@ -10,7 +10,7 @@ use std::time::Duration;
 use loggos_protocol::ids::SessionId;
 
 use super::Tree;
-use super::node::Owner;
+use super::node::NodeLifetime;
 
 impl Tree {
     /// A live session's lock-delay and the paths of its ephemeral nodes; `None` if the session has no
@@ -31,7 +31,7 @@ impl Tree {
     /// The tree time from which `Remove` may delete a lingering node of the expired session `holder`.
     pub(crate) fn lingers_until(&self, path: &str, holder: SessionId) -> Option<i64> {
         match self.find(path)?.owner {
-            Owner::Lingering { session, until_ms } if session == holder => Some(until_ms),
+            NodeLifetime::Lingering { session, until_ms } if session == holder => Some(until_ms),
             _ => None,
         }
     }
@@ -40,7 +40,7 @@ impl Tree {
     pub(super) fn let_linger(&mut self, path: &str, session: SessionId, linger_ms: u32) {
         let until_ms = self.time_ms.saturating_add(linger_ms.into());
         if let Some(node) = Self::node_mut(&mut self.nodes, path) {
-            node.owner = Owner::Lingering { session, until_ms };
+            node.owner = NodeLifetime::Lingering { session, until_ms };
             self.lingering.insert((until_ms, path.into()));
         }
     }

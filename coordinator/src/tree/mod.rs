@@ -47,15 +47,15 @@ use thiserror::Error;
 pub use acl::digest_id;
 pub(crate) use acl::login_schemes_mark;
 pub use apply::CONFIG;
-pub use command::{Command, CreateKind, Entry, Write};
-pub use import::{ImportError, ImportedNode, ImportedSession, Lifetime};
+pub use command::{CreateKind, TreeCommand, TreeEntry, TreeWrite};
+pub use import::{ImportedNode, ImportedNodeKind, ImportedSession, TreeImportError};
 pub use quota::with_quotas;
-pub use sessions::{Fence, Stamp};
-pub use setting::Setting;
+pub use sessions::{ConnectionFence, SessionStamp};
+pub use setting::SessionSetting;
 
 use acl::SharedAcl;
-use node::{Node, Owner};
-use sessions::Session;
+use node::{Node, NodeLifetime};
+use sessions::ReplicatedSession;
 
 /// The upper byte of our session ids. It is positive, and differs from ZooKeeper's markers of containers and
 /// TTL nodes.
@@ -84,7 +84,7 @@ pub enum TreeError {
 
 /// The result of a successful tree command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum CommandResult {
     /// A session was created or moved.
     Session(SessionId),
     Created {
@@ -96,12 +96,12 @@ pub enum Outcome {
     /// A node was deleted or checked, or a session ended.
     Done,
     /// The result of each part of a multi. All have succeeded, or all have an error code.
-    Parts(Vec<Part>),
+    Parts(Vec<MultiOpResult>),
 }
 
 /// The result of one part of a multi.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Part {
+pub enum MultiOpResult {
     Created {
         /// The new node's path, including a sequence number.
         path: String,
@@ -133,10 +133,10 @@ impl NodeEvent {
 
 /// The effects of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Applied {
+pub struct AppliedEntry {
     /// The entry's zxid, or the last one if the entry takes none.
     pub zxid: Zxid,
-    pub outcome: Result<Outcome, ErrorCode>,
+    pub outcome: Result<CommandResult, ErrorCode>,
     /// The watch events, in order.
     pub events: Vec<NodeEvent>,
     /// The sessions that the entry has ended.
@@ -147,11 +147,11 @@ pub struct Applied {
     pub over_quota: Option<String>,
 }
 
-impl Applied {
+impl AppliedEntry {
     /// The session that was created or moved.
     pub fn session(&self) -> Option<SessionId> {
         match &self.outcome {
-            Ok(Outcome::Session(session)) => Some(*session),
+            Ok(CommandResult::Session(session)) => Some(*session),
             _ => None,
         }
     }
@@ -163,7 +163,7 @@ pub struct Tree {
     nodes: OrdMap<Arc<str>, Arc<Node>>,
     /// A cache of ACLs, because most nodes have one of a few.
     acls: OrdSet<SharedAcl>,
-    sessions: OrdMap<SessionId, Session>,
+    sessions: OrdMap<SessionId, ReplicatedSession>,
     /// The sessions by password, by which a duplicate `CreateSession` is recognised.
     passwords: OrdMap<[u8; 16], SessionId>,
     /// The ballot of the latest applied `LeaderStart`.
@@ -199,7 +199,7 @@ impl Default for Tree {
             // As in ZooKeeper, built-in nodes are not counted: the root's cversion begins at -1, its sequence
             // numbers at 0.
             creates: 0,
-            owner: Owner::None,
+            owner: NodeLifetime::None,
             children,
         };
 
@@ -409,7 +409,7 @@ impl Tree {
     /// replay with the same outcome.
     fn is_data(&self, path: &str, now_ms: i64) -> bool {
         self.nodes.get(path).is_some_and(|node| {
-            node.owner == Owner::Container
+            node.owner == NodeLifetime::Container
                 && node.creates == 0
                 && (node.data_len() > 0 || now_ms.saturating_sub(node.mtime_ms) <= UNUSED_CONTAINER_MS)
         })
@@ -418,12 +418,12 @@ impl Tree {
     fn is_unused(&self, path: &str, now_ms: i64) -> bool {
         let Some(node) = self.nodes.get(path).filter(|node| node.children == 0) else { return false };
         match node.owner {
-            Owner::Container => {
+            NodeLifetime::Container => {
                 node.creates > 0 || now_ms.saturating_sub(node.ctime_ms) > UNUSED_CONTAINER_MS
             }
-            Owner::Ttl(ttl_ms) => now_ms.saturating_sub(node.mtime_ms) > ttl_ms,
-            Owner::Lingering { until_ms, .. } => now_ms >= until_ms,
-            Owner::None | Owner::Ephemeral(_) => false,
+            NodeLifetime::Ttl(ttl_ms) => now_ms.saturating_sub(node.mtime_ms) > ttl_ms,
+            NodeLifetime::Lingering { until_ms, .. } => now_ms >= until_ms,
+            NodeLifetime::None | NodeLifetime::Ephemeral(_) => false,
         }
     }
 

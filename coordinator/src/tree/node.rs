@@ -13,7 +13,7 @@ const COPIED: usize = 1024;
 
 /// The kind of a node, which decides when the node is deleted automatically.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Owner {
+pub(super) enum NodeLifetime {
     None,
     /// Deleted when its session ends.
     Ephemeral(SessionId),
@@ -29,7 +29,7 @@ pub(super) enum Owner {
     },
 }
 
-impl Owner {
+impl NodeLifetime {
     /// Whether the node is or was owned by a session, and so can have no children.
     pub const fn is_ephemeral(self) -> bool {
         matches!(self, Self::Ephemeral(_) | Self::Lingering { .. })
@@ -50,7 +50,7 @@ pub(super) struct Node {
     pub aversion: i32,
     /// Children ever created: the next sequential child's number.
     pub creates: i32,
-    pub owner: Owner,
+    pub owner: NodeLifetime,
     pub children: i32,
 }
 
@@ -67,7 +67,7 @@ impl Node {
             cversion: self.creates.wrapping_mul(2).wrapping_sub(num_children),
             aversion: self.aversion,
             ephemeral_owner: match self.owner {
-                Owner::Ephemeral(session) | Owner::Lingering { session, .. } => session,
+                NodeLifetime::Ephemeral(session) | NodeLifetime::Lingering { session, .. } => session,
                 _ => SessionId::new(0),
             },
             data_length: self.data.as_ref().map_or(0, |data| i32::try_from(data.len()).unwrap_or(i32::MAX)),

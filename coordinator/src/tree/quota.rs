@@ -39,12 +39,12 @@ fn are_bound(ids: &[Id]) -> bool {
 
 /// A number of nodes and bytes of data: a total, or a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Usage {
+pub(super) struct QuotaUsage {
     pub count: i64,
     pub bytes: i64,
 }
 
-impl Usage {
+impl QuotaUsage {
     pub fn new(count: usize, bytes: usize) -> Self {
         let clamped = |number: usize| i64::try_from(number).unwrap_or(i64::MAX);
         Self { count: clamped(count), bytes: clamped(bytes) }
@@ -92,7 +92,12 @@ fn quota_path(limited: &str, name: &str) -> String {
 impl Tree {
     /// Checks a change against the quota that covers `path`, before the change is made. The node count and
     /// the byte count are each checked only if the change affects them.
-    pub(super) fn check_quota(&mut self, ids: &[Id], path: &str, change: Usage) -> Result<(), ErrorCode> {
+    pub(super) fn check_quota(
+        &mut self,
+        ids: &[Id],
+        path: &str,
+        change: QuotaUsage,
+    ) -> Result<(), ErrorCode> {
         let Some(limited) = self.limited(path) else { return Ok(()) };
         let limits = self.nodes.get(quota_path(limited, LIMITS).as_str()).and_then(|node| node.data.clone());
         let limit = |key| number(limits.as_deref().unwrap_or_default(), key).filter(|limit| *limit > -1);
@@ -121,7 +126,7 @@ impl Tree {
     }
 
     /// Records a change below a limited node, after it was made.
-    pub(super) fn note_usage(&mut self, path: &str, change: Usage) {
+    pub(super) fn note_usage(&mut self, path: &str, change: QuotaUsage) {
         let Some(limited) = self.limited(path).map(str::to_owned) else { return };
         let held = self.stated(&limited).map(|held| held.plus(change));
         let held = held.unwrap_or_else(|| self.counted(&limited));
@@ -163,25 +168,25 @@ impl Tree {
     }
 
     /// The usage of a subtree with a quota; `None` if it isn't tracked.
-    fn held(&self, limited: &str) -> Option<Usage> {
+    fn held(&self, limited: &str) -> Option<QuotaUsage> {
         self.nodes.get(quota_path(limited, STATS).as_str())?;
         Some(self.stated(limited).unwrap_or_else(|| self.counted(limited)))
     }
 
     /// The usage recorded in the stats node; `None` if that node is missing or malformed.
-    fn stated(&self, limited: &str) -> Option<Usage> {
-        Usage::parse(self.nodes.get(quota_path(limited, STATS).as_str())?.data.as_deref()?)
+    fn stated(&self, limited: &str) -> Option<QuotaUsage> {
+        QuotaUsage::parse(self.nodes.get(quota_path(limited, STATS).as_str())?.data.as_deref()?)
     }
 
     /// The usage found by walking the subtree.
-    fn counted(&self, limited: &str) -> Usage {
+    fn counted(&self, limited: &str) -> QuotaUsage {
         let itself = self.nodes.get(limited);
         let sizes = itself.into_iter().chain(self.below(limited).map(|(_, node)| node));
         let (count, bytes) = sizes.fold((0, 0), |(count, bytes), node| (count + 1, bytes + node.data_len()));
-        Usage::new(count, bytes)
+        QuotaUsage::new(count, bytes)
     }
 
-    fn write_stats(&mut self, limited: &str, held: Usage) {
+    fn write_stats(&mut self, limited: &str, held: QuotaUsage) {
         let Some(node) = Self::node_mut(&mut self.nodes, quota_path(limited, STATS).as_str()) else { return };
         let before = node.data_len();
         node.data = Some(std::sync::Arc::from(&held.text()[..]));
@@ -196,10 +201,10 @@ mod tests {
     #[test]
     fn texts_are_zookeepers() {
         let text = b"count=4,bytes=5=;byteHardLimit=10;countHardLimit=-1";
-        assert_eq!(Usage::parse(text), Some(Usage { count: 4, bytes: 5 }));
+        assert_eq!(QuotaUsage::parse(text), Some(QuotaUsage { count: 4, bytes: 5 }));
         assert_eq!((number(text, "byteHardLimit"), number(text, "countHardLimit")), (Some(10), Some(-1)));
         assert_eq!(number(b"count=x,bytes=\xff", "count"), None);
-        assert_eq!(Usage::parse(b""), None);
-        assert_eq!(&Usage { count: 4, bytes: -5 }.text()[..], b"count=4,bytes=-5");
+        assert_eq!(QuotaUsage::parse(b""), None);
+        assert_eq!(&QuotaUsage { count: 4, bytes: -5 }.text()[..], b"count=4,bytes=-5");
     }
 }

@@ -3,7 +3,7 @@
 //! to be wrong.
 
 use super::Tree;
-use super::node::Owner;
+use super::node::NodeLifetime;
 
 impl Tree {
     pub(super) fn rewind(&mut self, time_ms: i64) {
@@ -12,7 +12,7 @@ impl Tree {
 
         for (_, path) in std::mem::take(&mut self.lingering) {
             let node = Self::node_mut(&mut self.nodes, &path).expect("an indexed node exists");
-            if let Owner::Lingering { until_ms, .. } = &mut node.owner {
+            if let NodeLifetime::Lingering { until_ms, .. } = &mut node.owner {
                 *until_ms = until_ms.saturating_sub(by_ms);
                 self.lingering.insert((*until_ms, path));
             }

@@ -11,29 +11,29 @@ use loggos_protocol::ids::SessionId;
 use loggos_protocol::zookeeper::ErrorCode;
 use loggos_protocol::zookeeper::broker_session::declared_path;
 
-use super::node::Owner;
-use super::{NodeEvent, Outcome, SESSION_TAG, Tree};
+use super::node::NodeLifetime;
+use super::{CommandResult, NodeEvent, SESSION_TAG, Tree};
 
 /// Identifies the connection that a session is attached to, so that the tree can reject entries from earlier
 /// connections. Drawn at random, never 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Fence(pub u64);
+pub struct ConnectionFence(pub u64);
 
 /// The fence and sequence number of a session's entry, by which the tree drops duplicate and stale entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Stamp {
+pub struct SessionStamp {
     /// The fence of the connection on which the request was sent.
-    pub fence: Fence,
+    pub fence: ConnectionFence,
     /// The entry's sequence number on that connection, from 1 on, without gaps.
     pub number: u64,
 }
 
 /// The replicated state of a session.
 #[derive(Clone, Debug)]
-pub(super) struct Session {
+pub(super) struct ReplicatedSession {
     pub timeout_ms: u32,
     pub password: [u8; 16],
-    pub fence: Fence,
+    pub fence: ConnectionFence,
     /// The sequence number that the next entry from the current connection must have.
     pub next_number: u64,
     /// The lock-delay: how long the session's ephemeral nodes stay after the session has expired.
@@ -46,16 +46,17 @@ pub(super) struct Session {
 
 impl Tree {
     /// The fence of a session's current connection, and the sequence number of its next entry.
-    pub fn attachment(&self, session: SessionId) -> Option<Stamp> {
+    pub fn attachment(&self, session: SessionId) -> Option<SessionStamp> {
         let session = self.sessions.get(&session)?;
-        Some(Stamp { fence: session.fence, number: session.next_number })
+        Some(SessionStamp { fence: session.fence, number: session.next_number })
     }
 
     /// The timeout that a session has declared by writing its own ephemeral node. A node that another session
     /// has created is ignored.
     pub(crate) fn declared_timeout_ms(&self, session: SessionId) -> Option<u64> {
-        let node =
-            self.find(&declared_path(session)).filter(|node| node.owner == Owner::Ephemeral(session))?;
+        let node = self
+            .find(&declared_path(session))
+            .filter(|node| node.owner == NodeLifetime::Ephemeral(session))?;
         str::from_utf8(node.data.as_deref()?).ok()?.parse().ok()
     }
 
@@ -68,28 +69,40 @@ impl Tree {
         self.passwords.get(password).copied()
     }
 
-    pub(super) fn begin_session(&mut self, timeout_ms: u32, password: [u8; 16], fence: Fence) -> Outcome {
+    pub(super) fn begin_session(
+        &mut self,
+        timeout_ms: u32,
+        password: [u8; 16],
+        fence: ConnectionFence,
+    ) -> CommandResult {
         let id = SessionId::new(SESSION_TAG << 56 | self.zxid.raw());
         let ephemerals = OrdSet::new();
-        let session =
-            Session { timeout_ms, password, fence, next_number: 1, linger_ms: 0, beside: 0, ephemerals };
+        let session = ReplicatedSession {
+            timeout_ms,
+            password,
+            fence,
+            next_number: 1,
+            linger_ms: 0,
+            beside: 0,
+            ephemerals,
+        };
         self.sessions.insert(id, session);
         let earlier = self.passwords.insert(password, id);
         assert!(earlier.is_none(), "I19: a repeated entry creates no second session");
-        Outcome::Session(id)
+        CommandResult::Session(id)
     }
 
     /// Moves a session from the connection with the fence `before` to the connection with `fence`.
     pub(super) fn attach(
         &mut self,
         id: SessionId,
-        before: Fence,
-        fence: Fence,
-    ) -> Result<Outcome, ErrorCode> {
+        before: ConnectionFence,
+        fence: ConnectionFence,
+    ) -> Result<CommandResult, ErrorCode> {
         let session = self.sessions.get_mut(&id).ok_or(ErrorCode::SESSION_EXPIRED)?;
         if session.fence == fence {
             // A duplicate entry.
-            return Ok(Outcome::Session(id));
+            return Ok(CommandResult::Session(id));
         }
         if session.fence != before {
             return Err(ErrorCode::SESSION_MOVED);
@@ -97,11 +110,11 @@ impl Tree {
 
         session.fence = fence;
         session.next_number = 1;
-        Ok(Outcome::Session(id))
+        Ok(CommandResult::Session(id))
     }
 
     /// Whether the entry with this stamp is the session's next. If so, its number is consumed.
-    pub(super) fn admit(&mut self, id: SessionId, stamp: Stamp) -> bool {
+    pub(super) fn admit(&mut self, id: SessionId, stamp: SessionStamp) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else { return false };
         let next = session.fence == stamp.fence && session.next_number == stamp.number;
         if next {

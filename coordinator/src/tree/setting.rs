@@ -12,7 +12,7 @@ const LINGER_MAX_MS: u32 = 60_000;
 
 /// Something that a session can set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Setting {
+pub enum SessionSetting {
     /// The lock-delay: the session's ephemeral nodes stay for this many milliseconds after the session
     /// expires (see `linger`).
     Linger,
@@ -23,7 +23,7 @@ pub enum Setting {
     Beside,
 }
 
-impl Setting {
+impl SessionSetting {
     pub fn at(path: &str) -> Option<Self> {
         match path {
             "/zookeeper/loggos/linger" => Some(Self::Linger),
@@ -35,10 +35,10 @@ impl Setting {
 
 impl Tree {
     /// A session's setting, as the data and stat of its node.
-    pub fn setting(&self, session: SessionId, setting: Setting) -> (Bytes, Stat) {
+    pub fn setting(&self, session: SessionId, setting: SessionSetting) -> (Bytes, Stat) {
         let number = self.sessions.get(&session).map_or(0, |session| match setting {
-            Setting::Linger => session.linger_ms,
-            Setting::Beside => session.beside.into(),
+            SessionSetting::Linger => session.linger_ms,
+            SessionSetting::Beside => session.beside.into(),
         });
         let text = number.to_string();
         let data_length = i32::try_from(text.len()).unwrap_or(i32::MAX);
@@ -53,7 +53,7 @@ impl Tree {
     pub(super) fn change_setting(
         &mut self,
         session: SessionId,
-        setting: Setting,
+        setting: SessionSetting,
         data: Option<&Bytes>,
     ) -> Result<Stat, ErrorCode> {
         let text = data.and_then(|data| std::str::from_utf8(data).ok());
@@ -61,9 +61,11 @@ impl Tree {
 
         let known = self.sessions.get_mut(&session).ok_or(ErrorCode::SESSION_EXPIRED)?;
         match setting {
-            Setting::Linger if number > LINGER_MAX_MS => return Err(ErrorCode::BAD_ARGUMENTS),
-            Setting::Linger => known.linger_ms = number,
-            Setting::Beside => known.beside = u16::try_from(number).map_err(|_| ErrorCode::BAD_ARGUMENTS)?,
+            SessionSetting::Linger if number > LINGER_MAX_MS => return Err(ErrorCode::BAD_ARGUMENTS),
+            SessionSetting::Linger => known.linger_ms = number,
+            SessionSetting::Beside => {
+                known.beside = u16::try_from(number).map_err(|_| ErrorCode::BAD_ARGUMENTS)?
+            }
         }
         Ok(self.setting(session, setting).1)
     }

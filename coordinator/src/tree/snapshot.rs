@@ -14,13 +14,13 @@ use sha1::{Digest as _, Sha1};
 
 use super::acl::SharedAcl;
 use super::command::{TreeFields, put_acl, put_count, put_data, put_text};
-use super::node::{Node, Owner};
-use super::sessions::Session;
+use super::node::{Node, NodeLifetime};
+use super::sessions::ReplicatedSession;
 use super::{Tree, TreeError, path};
 
 const MAGIC: u32 = 0x4c47_5452;
 const VERSION: u8 = 4;
-/// The last version without `Session::beside`.
+/// The last version without `ReplicatedSession::beside`.
 const WITHOUT_BESIDE: u8 = 3;
 /// glibc returns a freed buffer of this capacity to the system, but may keep a smaller one resident.
 const MAPPED_BYTES: usize = 32 << 20;
@@ -77,7 +77,10 @@ impl Tree {
             let linger_ms = reader.try_get_u32()?;
             let beside = if version == WITHOUT_BESIDE { 0 } else { reader.try_get_u16()? };
             let ephemerals = OrdSet::new();
-            Ok((id, Session { timeout_ms, password, fence, next_number, linger_ms, beside, ephemerals }))
+            Ok((
+                id,
+                ReplicatedSession { timeout_ms, password, fence, next_number, linger_ms, beside, ephemerals },
+            ))
         })?;
         let passwords = sessions.iter().map(|(id, session)| (session.password, *id)).collect();
         let sessions = sessions.into_iter().collect();
@@ -105,17 +108,17 @@ impl Tree {
         self.data_bytes += node.data_len();
 
         match node.owner {
-            Owner::Ephemeral(session) => {
+            NodeLifetime::Ephemeral(session) => {
                 let session = self.sessions.get_mut(&session).ok_or(TreeError::Malformed)?;
                 session.ephemerals.insert(key.clone());
             }
-            Owner::Container | Owner::Ttl(_) => {
+            NodeLifetime::Container | NodeLifetime::Ttl(_) => {
                 self.expirable.insert(key.clone());
             }
-            Owner::Lingering { until_ms, .. } => {
+            NodeLifetime::Lingering { until_ms, .. } => {
                 self.lingering.insert((until_ms, key.clone()));
             }
-            Owner::None => {}
+            NodeLifetime::None => {}
         }
 
         let node = Node { acl: self.shared(node.acl.to_vec()), ..node };
@@ -146,7 +149,7 @@ fn hash(bytes: &[u8]) -> u64 {
     u64::from_be_bytes([a, b, c, d, e, f, g, h])
 }
 
-fn put_session(out: &mut Vec<u8>, id: SessionId, session: &Session) {
+fn put_session(out: &mut Vec<u8>, id: SessionId, session: &ReplicatedSession) {
     out.put_i64(id.raw());
     out.put_u32(session.timeout_ms);
     out.put_slice(&session.password);
@@ -170,15 +173,15 @@ fn put_node(out: &mut Vec<u8>, path: &str, node: &Node) {
     }
 
     let (kind, value) = match node.owner {
-        Owner::None => (0, 0),
-        Owner::Ephemeral(session) => (1, session.raw()),
-        Owner::Container => (2, 0),
-        Owner::Ttl(ttl_ms) => (3, ttl_ms),
-        Owner::Lingering { session, .. } => (4, session.raw()),
+        NodeLifetime::None => (0, 0),
+        NodeLifetime::Ephemeral(session) => (1, session.raw()),
+        NodeLifetime::Container => (2, 0),
+        NodeLifetime::Ttl(ttl_ms) => (3, ttl_ms),
+        NodeLifetime::Lingering { session, .. } => (4, session.raw()),
     };
     out.put_u8(kind);
     out.put_i64(value);
-    if let Owner::Lingering { until_ms, .. } = node.owner {
+    if let NodeLifetime::Lingering { until_ms, .. } = node.owner {
         out.put_i64(until_ms);
     }
 }
@@ -200,11 +203,11 @@ fn take_node(reader: &mut &[u8]) -> Result<(String, Node), TreeError> {
     let kind = reader.try_get_u8()?;
     let value = reader.try_get_i64()?;
     let owner = match kind {
-        0 => Owner::None,
-        1 => Owner::Ephemeral(SessionId::new(value)),
-        2 => Owner::Container,
-        3 => Owner::Ttl(value),
-        4 => Owner::Lingering { session: SessionId::new(value), until_ms: reader.try_get_i64()? },
+        0 => NodeLifetime::None,
+        1 => NodeLifetime::Ephemeral(SessionId::new(value)),
+        2 => NodeLifetime::Container,
+        3 => NodeLifetime::Ttl(value),
+        4 => NodeLifetime::Lingering { session: SessionId::new(value), until_ms: reader.try_get_i64()? },
         _ => return Err(TreeError::Malformed),
     };
 

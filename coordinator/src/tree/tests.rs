@@ -5,7 +5,10 @@ use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::{Acl, ErrorCode, EventType, Id, perms};
 use proptest::prelude::*;
 
-use super::{Applied, Command, CreateKind, Entry, Fence, Outcome, Part, Stamp, Tree, Write, with_quotas};
+use super::{
+    AppliedEntry, CommandResult, ConnectionFence, CreateKind, MultiOpResult, SessionStamp, Tree, TreeCommand,
+    TreeEntry, TreeWrite, with_quotas,
+};
 
 struct Bench {
     tree: Tree,
@@ -24,44 +27,44 @@ impl Bench {
     fn begin(&mut self) -> SessionId {
         self.begun += 1;
         let password = [self.begun; 16];
-        let fence = Fence(self.begun.into());
-        let applied = self.apply(Command::CreateSession { timeout_ms: 1000, password, fence });
+        let fence = ConnectionFence(self.begun.into());
+        let applied = self.apply(TreeCommand::CreateSession { timeout_ms: 1000, password, fence });
         applied.session().expect("a session")
     }
 
-    fn apply(&mut self, command: Command) -> Applied {
+    fn apply(&mut self, command: TreeCommand) -> AppliedEntry {
         self.time_ms += 1;
-        self.tree.apply(&Entry { time_ms: self.time_ms, command })
+        self.tree.apply(&TreeEntry { time_ms: self.time_ms, command })
     }
 
-    fn write(&mut self, write: Write) -> Result<Outcome, ErrorCode> {
+    fn write(&mut self, write: TreeWrite) -> Result<CommandResult, ErrorCode> {
         self.apply(self.command(vec![], write)).outcome
     }
 
     /// A write with the session's next stamp.
-    fn command(&self, ids: Vec<Id>, write: Write) -> Command {
+    fn command(&self, ids: Vec<Id>, write: TreeWrite) -> TreeCommand {
         let stamp = self.tree.attachment(self.session).unwrap_or_default();
-        Command::Write { session: self.session, stamp, ids, write }
+        TreeCommand::Write { session: self.session, stamp, ids, write }
     }
 
     fn create(&mut self, path: &str, kind: CreateKind) -> Result<String, ErrorCode> {
         match self.write(create(path, kind))? {
-            Outcome::Created { path, .. } => Ok(path),
+            CommandResult::Created { path, .. } => Ok(path),
             other => panic!("{other:?}"),
         }
     }
 }
 
-fn create(path: &str, kind: CreateKind) -> Write {
-    Write::Create { path: path.to_owned(), data: Some(Bytes::from_static(b"x")), acl: Acl::open(), kind }
+fn create(path: &str, kind: CreateKind) -> TreeWrite {
+    TreeWrite::Create { path: path.to_owned(), data: Some(Bytes::from_static(b"x")), acl: Acl::open(), kind }
 }
 
-fn delete(path: &str, version: i32) -> Write {
-    Write::Delete { path: path.to_owned(), version }
+fn delete(path: &str, version: i32) -> TreeWrite {
+    TreeWrite::Delete { path: path.to_owned(), version }
 }
 
-fn set(path: &str, version: i32) -> Write {
-    Write::SetData { path: path.to_owned(), data: None, version }
+fn set(path: &str, version: i32) -> TreeWrite {
+    TreeWrite::SetData { path: path.to_owned(), data: None, version }
 }
 
 use CreateKind::{Container, Ephemeral, Persistent, PersistentSequential, Ttl};
@@ -75,14 +78,14 @@ fn the_first_error_is_the_one_that_zookeeper_gives() {
     assert_eq!(bench.create("/b/c", Persistent), Err(ErrorCode::NO_NODE));
     assert_eq!(bench.create("/a/e/c", Persistent), Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS));
     assert_eq!(bench.create("/a/", Persistent), Err(ErrorCode::BAD_ARGUMENTS));
-    let no_acl = Write::Create { path: "/x".to_owned(), data: None, acl: vec![], kind: Persistent };
+    let no_acl = TreeWrite::Create { path: "/x".to_owned(), data: None, acl: vec![], kind: Persistent };
     assert_eq!(bench.write(no_acl), Err(ErrorCode::INVALID_ACL));
     assert_eq!(bench.write(delete("/a", -1)), Err(ErrorCode::NOT_EMPTY));
     assert_eq!(bench.write(delete("/a", 7)), Err(ErrorCode::BAD_VERSION));
     assert_eq!(bench.write(delete("/zookeeper", -1)), Err(ErrorCode::BAD_ARGUMENTS));
     assert_eq!(bench.write(set("/a", 1)), Err(ErrorCode::BAD_VERSION));
     assert_eq!(bench.write(set("/none", -1)), Err(ErrorCode::NO_NODE));
-    assert_eq!(bench.write(Write::Rejected(ErrorCode::BAD_ARGUMENTS)), Err(ErrorCode::BAD_ARGUMENTS));
+    assert_eq!(bench.write(TreeWrite::Rejected(ErrorCode::BAD_ARGUMENTS)), Err(ErrorCode::BAD_ARGUMENTS));
 }
 
 #[test]
@@ -105,9 +108,9 @@ fn counters_and_numbers_are_zookeepers() {
 fn a_broker_learns_its_epoch_from_a_multi_as_kafka_does() {
     let mut bench = Bench::new();
     let parts =
-        vec![create("/b", Ephemeral), Write::SetData { path: "/b".to_owned(), data: None, version: 0 }];
-    let Ok(Outcome::Parts(parts)) = bench.write(Write::Multi(parts)) else { panic!("a multi") };
-    let Part::Changed(stat) = &parts[1] else { panic!("{parts:?}") };
+        vec![create("/b", Ephemeral), TreeWrite::SetData { path: "/b".to_owned(), data: None, version: 0 }];
+    let Ok(CommandResult::Parts(parts)) = bench.write(TreeWrite::Multi(parts)) else { panic!("a multi") };
+    let MultiOpResult::Changed(stat) = &parts[1] else { panic!("{parts:?}") };
     assert_eq!((stat.czxid, stat.mzxid, stat.version), (bench.tree.zxid(), bench.tree.zxid(), 1));
     assert_eq!(stat.ephemeral_owner, bench.session);
 }
@@ -118,9 +121,9 @@ fn a_multi_is_all_or_nothing() {
     bench.create("/a", Persistent).expect("new");
     let before = (bench.tree.stat("/a"), bench.tree.node_count(), bench.tree.data_bytes());
     let parts = vec![create("/a/b", Ephemeral), delete("/a", -1), set("/a", -1)];
-    let applied = bench.apply(bench.command(vec![], Write::Multi(parts)));
+    let applied = bench.apply(bench.command(vec![], TreeWrite::Multi(parts)));
     let codes = [ErrorCode::OK, ErrorCode::NOT_EMPTY, ErrorCode::RUNTIME_INCONSISTENCY];
-    assert_eq!(applied.outcome, Ok(Outcome::Parts(codes.map(Part::Failed).to_vec())));
+    assert_eq!(applied.outcome, Ok(CommandResult::Parts(codes.map(MultiOpResult::Failed).to_vec())));
     assert!(applied.events.is_empty());
     assert_eq!((bench.tree.stat("/a"), bench.tree.node_count(), bench.tree.data_bytes()), before);
     assert_eq!(bench.tree.ephemeral_count(), 0);
@@ -133,14 +136,14 @@ fn a_multi_of_checks_and_sets_is_all_or_nothing() {
     bench.create("/a", Persistent).expect("new");
     let acl = Acl::open().into_iter().map(|acl| Acl { perms: perms::READ, ..acl }).collect();
     bench
-        .write(Write::Create { path: "/read-only".to_owned(), data: None, acl, kind: Persistent })
+        .write(TreeWrite::Create { path: "/read-only".to_owned(), data: None, acl, kind: Persistent })
         .expect("new");
     let before = bench.tree.stat("/a");
     let unwritable = ["/missing", "/read-only", "/a/", "/zookeeper/loggos/linger"].map(|path| set(path, -1));
-    let stale = [set("/a", 7), Write::Check { path: "/a".to_owned(), version: 7 }];
+    let stale = [set("/a", 7), TreeWrite::Check { path: "/a".to_owned(), version: 7 }];
     for failing in unwritable.into_iter().chain(stale) {
         for parts in [vec![set("/a", -1), failing.clone()], vec![failing.clone(), set("/a", -1)]] {
-            bench.write(Write::Multi(parts)).expect("a result for each part");
+            bench.write(TreeWrite::Multi(parts)).expect("a result for each part");
             assert_eq!(bench.tree.stat("/a"), before, "{failing:?}");
         }
     }
@@ -150,7 +153,7 @@ fn a_multi_of_checks_and_sets_is_all_or_nothing() {
 fn data_of_the_same_length_changes_no_clone_and_no_reply_and_is_rolled_back() {
     // Replies share data of this length with the tree.
     let data = |byte| Some(Bytes::from(vec![byte; 4096]));
-    let fill = |byte| Write::SetData { path: "/a".to_owned(), data: data(byte), version: -1 };
+    let fill = |byte| TreeWrite::SetData { path: "/a".to_owned(), data: data(byte), version: -1 };
     let mut bench = Bench::new();
     bench.create("/a", Persistent).expect("new");
     bench.write(fill(1)).expect("set");
@@ -164,7 +167,7 @@ fn data_of_the_same_length_changes_no_clone_and_no_reply_and_is_rolled_back() {
     assert_eq!(reply, data(2));
 
     bench.write(fill(4)).expect("set");
-    bench.write(Write::Multi(vec![fill(5), delete("/missing", -1)])).expect("a result for each part");
+    bench.write(TreeWrite::Multi(vec![fill(5), delete("/missing", -1)])).expect("a result for each part");
     assert_eq!(bench.tree.data("/a"), data(4));
 }
 
@@ -174,7 +177,7 @@ fn ephemerals_go_with_their_session_in_one_zxid() {
     bench.create("/a", Persistent).expect("new");
     bench.create("/a/one", Ephemeral).expect("new");
     bench.create("/a/two", Ephemeral).expect("new");
-    let applied = bench.apply(Command::Expire { session: bench.session, epoch: 0 });
+    let applied = bench.apply(TreeCommand::Expire { session: bench.session, epoch: 0 });
     let events: Vec<_> =
         applied.events.iter().map(|event| (event.event.event, event.event.path.as_str())).collect();
     let deleted = EventType::NodeDeleted;
@@ -182,7 +185,7 @@ fn ephemerals_go_with_their_session_in_one_zxid() {
     assert_eq!(events, [(deleted, "/a/one"), (children, "/a"), (deleted, "/a/two"), (children, "/a")]);
     assert_eq!(applied.ended, [bench.session]);
     assert_eq!(bench.create("/late", Persistent), Err(ErrorCode::SESSION_EXPIRED));
-    let again = bench.apply(Command::Expire { session: bench.session, epoch: 0 });
+    let again = bench.apply(TreeCommand::Expire { session: bench.session, epoch: 0 });
     assert!(again.outcome.is_err() && again.ended.is_empty());
 }
 
@@ -191,7 +194,7 @@ fn acls_guard_reads_writes_and_events() {
     let mut bench = Bench::new();
     let me = Id { scheme: "digest".to_owned(), id: "me:hash".to_owned() };
     let acl = vec![Acl { perms: perms::ALL, id: me.clone() }];
-    let write = Write::Create { path: "/mine".to_owned(), data: None, acl, kind: Persistent };
+    let write = TreeWrite::Create { path: "/mine".to_owned(), data: None, acl, kind: Persistent };
     let applied = bench.apply(bench.command(vec![], write));
     assert!(applied.events[0].readable_by(std::slice::from_ref(&me)) && !applied.events[0].readable_by(&[]));
     assert_eq!(bench.tree.get_data("/mine", &[]), Err(ErrorCode::NO_AUTH));
@@ -208,26 +211,30 @@ fn unused_containers_and_ttl_nodes_are_found_and_removed() {
     bench.write(delete("/c/x", -1)).expect("there");
     assert_eq!(bench.tree.removable(bench.time_ms, 10), ["/c"]);
     assert_eq!(bench.tree.removable(bench.time_ms + 6000, 10), ["/c", "/t"]);
-    bench.apply(Command::Remove { path: "/t".to_owned() }).outcome.expect_err("not yet");
-    bench.apply(Command::Remove { path: "/c".to_owned() }).outcome.expect("unused");
+    bench.apply(TreeCommand::Remove { path: "/t".to_owned() }).outcome.expect_err("not yet");
+    bench.apply(TreeCommand::Remove { path: "/c".to_owned() }).outcome.expect("unused");
     assert_eq!(bench.tree.stat("/c"), None);
 }
 
 #[test]
 fn a_container_that_holds_data_or_was_written_just_now_is_used() {
     let mut bench = Bench::new();
-    let empty =
-        |path: &str| Write::Create { path: path.to_owned(), data: None, acl: Acl::open(), kind: Container };
+    let empty = |path: &str| TreeWrite::Create {
+        path: path.to_owned(),
+        data: None,
+        acl: Acl::open(),
+        kind: Container,
+    };
     for path in ["/unused", "/new"] {
         bench.write(empty(path)).expect("new");
     }
     bench.create("/data", Container).expect("new");
     bench.time_ms += 299_000;
-    bench.write(Write::SetData { path: "/new".to_owned(), data: None, version: -1 }).expect("there");
+    bench.write(TreeWrite::SetData { path: "/new".to_owned(), data: None, version: -1 }).expect("there");
     assert_eq!(bench.tree.removable(bench.time_ms + 2000, 10), ["/unused"]);
     // Entries logged by earlier versions replay with the same outcome.
     bench.time_ms += 2000;
-    bench.apply(Command::Remove { path: "/data".to_owned() }).outcome.expect("older than five minutes");
+    bench.apply(TreeCommand::Remove { path: "/data".to_owned() }).outcome.expect("older than five minutes");
 }
 
 #[test]
@@ -242,7 +249,7 @@ fn an_unenforced_quota_is_reported() {
     ] {
         let path = path.to_owned();
         let acl = Acl::open();
-        bench.write(Write::Create { path, data: data(text), acl, kind: Persistent }).expect("new");
+        bench.write(TreeWrite::Create { path, data: data(text), acl, kind: Persistent }).expect("new");
     }
     let mut write = |bind: bool, path: &str| {
         let ids = with_quotas(&[Id { scheme: "ip".to_owned(), id: "::1".to_owned() }], bind);
@@ -258,23 +265,28 @@ fn an_unenforced_quota_is_reported() {
 #[test]
 fn each_entry_of_a_session_takes_effect_once_in_order_or_never() {
     let mut bench = Bench::new();
-    let stamp = |fence, number| Stamp { fence: Fence(fence), number };
+    let stamp = |fence, number| SessionStamp { fence: ConnectionFence(fence), number };
     let session = bench.session;
-    let entry = |stamp, path| Command::Write { session, stamp, ids: vec![], write: create(path, Persistent) };
+    let entry =
+        |stamp, path| TreeCommand::Write { session, stamp, ids: vec![], write: create(path, Persistent) };
     let zxid = bench.tree.zxid();
     assert!(bench.apply(entry(stamp(1, 2), "/two")).skipped, "a gap: the first is missing");
     assert!(!bench.apply(entry(stamp(1, 1), "/one")).skipped);
     assert!(bench.apply(entry(stamp(1, 1), "/one")).skipped, "a repetition");
     assert!(!bench.apply(entry(stamp(1, 2), "/two")).skipped);
     assert_eq!(bench.tree.zxid().raw(), zxid.raw() + 2, "what is skipped takes no zxid");
-    let attach = |before, fence| Command::Attach { session, before: Fence(before), fence: Fence(fence) };
-    assert_eq!(bench.apply(attach(1, 7)).outcome, Ok(Outcome::Session(session)));
+    let attach = |before, fence| TreeCommand::Attach {
+        session,
+        before: ConnectionFence(before),
+        fence: ConnectionFence(fence),
+    };
+    assert_eq!(bench.apply(attach(1, 7)).outcome, Ok(CommandResult::Session(session)));
     assert_eq!(bench.apply(attach(1, 8)).outcome, Err(ErrorCode::SESSION_MOVED));
     assert!(bench.apply(entry(stamp(1, 3), "/late")).skipped, "sealed by the attachment");
     assert!(!bench.apply(entry(stamp(7, 1), "/three")).skipped);
-    assert_eq!(bench.apply(attach(1, 7)).outcome, Ok(Outcome::Session(session)), "a repetition");
+    assert_eq!(bench.apply(attach(1, 7)).outcome, Ok(CommandResult::Session(session)), "a repetition");
     assert!(bench.apply(entry(stamp(7, 1), "/three")).skipped, "which doesn't count anew");
-    let begin = Command::CreateSession { timeout_ms: 1000, password: [1; 16], fence: Fence(1) };
+    let begin = TreeCommand::CreateSession { timeout_ms: 1000, password: [1; 16], fence: ConnectionFence(1) };
     let again = bench.apply(begin);
     assert_eq!((again.session(), again.skipped), (Some(session), true), "one password, one session");
     assert_eq!(bench.tree.stat("/late"), None);
@@ -284,13 +296,13 @@ fn each_entry_of_a_session_takes_effect_once_in_order_or_never() {
 fn what_a_former_leader_decided_alone_has_no_effect() {
     let mut bench = Bench::new();
     bench.tree.lead(5, 2000);
-    let old = bench.apply(Command::Expire { session: bench.session, epoch: 4 });
+    let old = bench.apply(TreeCommand::Expire { session: bench.session, epoch: 4 });
     assert!(old.skipped && old.ended.is_empty());
-    assert_eq!(bench.apply(Command::Expire { session: bench.session, epoch: 5 }).ended, [bench.session]);
+    assert_eq!(bench.apply(TreeCommand::Expire { session: bench.session, epoch: 5 }).ended, [bench.session]);
     assert_eq!(Tree::restore(&bench.tree.snapshot()).map(|tree| tree.epoch()), Ok(5));
 }
 
-fn any_write() -> impl Strategy<Value = Write> {
+fn any_write() -> impl Strategy<Value = TreeWrite> {
     let path = prop_oneof![Just("/a"), Just("/b"), Just("/a/c"), Just("/a/d"), Just("/b/e")];
     let kind = prop_oneof![
         4 => Just(Persistent),
@@ -303,9 +315,9 @@ fn any_write() -> impl Strategy<Value = Write> {
         0 | 1 => create(path, kind),
         2 => delete(path, version),
         3 => set(path, version),
-        _ => Write::Check { path: path.to_owned(), version },
+        _ => TreeWrite::Check { path: path.to_owned(), version },
     });
-    prop_oneof![3 => single.clone(), 1 => prop::collection::vec(single, 0..4).prop_map(Write::Multi)]
+    prop_oneof![3 => single.clone(), 1 => prop::collection::vec(single, 0..4).prop_map(TreeWrite::Multi)]
 }
 
 proptest! {
@@ -316,11 +328,11 @@ proptest! {
         let mut bench = Bench::new();
         for (write, dice) in writes {
             let command = match dice {
-                0 => Command::Expire { session: bench.session, epoch: 0 },
+                0 => TreeCommand::Expire { session: bench.session, epoch: 0 },
                 _ => bench.command(vec![], write),
             };
-            let entry = Entry { time_ms: bench.time_ms, command };
-            let read = Entry::decode(&entry.encode()).expect("ours");
+            let entry = TreeEntry { time_ms: bench.time_ms, command };
+            let read = TreeEntry::decode(&entry.encode()).expect("ours");
             prop_assert_eq!(&read, &entry);
             bench.tree.apply(&read);
             if dice == 0 {
@@ -375,7 +387,7 @@ proptest! {
 
     #[test]
     fn any_bytes_are_read_without_harm(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-        let _ = Entry::decode(&bytes);
+        let _ = TreeEntry::decode(&bytes);
         let _ = Tree::restore(&bytes);
     }
 }
@@ -393,7 +405,7 @@ fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
     let mut bench = Bench::new();
     let other = bench.session;
     bench.session = bench.begin();
-    let set_linger = |data: &'static [u8]| Write::SetData {
+    let set_linger = |data: &'static [u8]| TreeWrite::SetData {
         path: "/zookeeper/loggos/linger".to_owned(),
         data: Some(Bytes::from_static(data)),
         version: -1,
@@ -402,14 +414,14 @@ fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
         assert_eq!(bench.write(set_linger(wrong)), Err(ErrorCode::BAD_ARGUMENTS));
     }
     bench.write(set_linger(b"500")).expect("a valid setting");
-    assert_eq!(bench.tree.setting(bench.session, super::Setting::Linger).0, "500");
-    assert_eq!(bench.tree.setting(other, super::Setting::Linger).0, "0");
+    assert_eq!(bench.tree.setting(bench.session, super::SessionSetting::Linger).0, "500");
+    assert_eq!(bench.tree.setting(other, super::SessionSetting::Linger).0, "0");
     for path in ["/a", "/b"] {
         bench.create(path, CreateKind::Ephemeral).expect("a node");
     }
     let dead = bench.session;
     let epoch = bench.tree.epoch();
-    let applied = bench.apply(Command::Expire { session: dead, epoch });
+    let applied = bench.apply(TreeCommand::Expire { session: dead, epoch });
     assert_eq!((applied.events, applied.ended), (vec![], vec![dead]));
     let ends = bench.time_ms + 500;
     assert_eq!(bench.tree.stat("/a").expect("it lingers").ephemeral_owner, dead);
@@ -418,12 +430,12 @@ fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
     assert_eq!(bench.create("/a", CreateKind::Ephemeral), Err(ErrorCode::NODE_EXISTS));
     bench.tree = Tree::restore(&bench.tree.snapshot()).expect("a snapshot");
     // A client with the delete permission can delete a lingering node before the lock-delay ends.
-    bench.write(Write::Delete { path: "/b".to_owned(), version: -1 }).expect("gone");
+    bench.write(TreeWrite::Delete { path: "/b".to_owned(), version: -1 }).expect("gone");
     assert_eq!(["/a", "/b"].map(|path| bench.tree.lingers_until(path, dead)), [Some(ends), None]);
-    let early = bench.apply(Command::Remove { path: "/a".to_owned() });
+    let early = bench.apply(TreeCommand::Remove { path: "/a".to_owned() });
     assert_eq!(early.outcome, Err(ErrorCode::NOT_EMPTY));
     bench.time_ms = ends;
-    bench.apply(Command::Remove { path: "/a".to_owned() }).outcome.expect("it goes");
+    bench.apply(TreeCommand::Remove { path: "/a".to_owned() }).outcome.expect("it goes");
     assert_eq!((bench.tree.stat("/a"), bench.tree.lingering().count()), (None, 0));
 }
 
@@ -434,7 +446,7 @@ fn after_a_rewind_new_nodes_get_its_time_and_old_ones_keep_their_ttl() {
     bench.create("/ttl", CreateKind::Ttl(500)).expect("a node");
     bench.time_ms = 1999;
     let zxid = bench.tree.zxid();
-    assert_eq!(bench.apply(Command::decode(&Command::Rewind.encode()).expect("valid")).zxid, zxid);
+    assert_eq!(bench.apply(TreeCommand::decode(&TreeCommand::Rewind.encode()).expect("valid")).zxid, zxid);
     bench.tree = Tree::restore(&bench.tree.snapshot()).expect("a snapshot");
     bench.create("/new", CreateKind::Ttl(500)).expect("a node");
     assert_eq!(bench.tree.stat("/new").expect("it exists").ctime_ms, 2001);
@@ -449,10 +461,10 @@ fn a_closed_session_leaves_nothing_to_linger() {
     let mut bench = Bench::new();
     let data = Some(Bytes::from_static(b"500"));
     bench
-        .write(Write::SetData { path: "/zookeeper/loggos/linger".to_owned(), data, version: -1 })
+        .write(TreeWrite::SetData { path: "/zookeeper/loggos/linger".to_owned(), data, version: -1 })
         .expect("a valid setting");
     bench.create("/a", CreateKind::Ephemeral).expect("a node");
     let stamp = bench.tree.attachment(bench.session).expect("a session");
-    bench.apply(Command::Close { session: bench.session, stamp }).outcome.expect("closed");
+    bench.apply(TreeCommand::Close { session: bench.session, stamp }).outcome.expect("closed");
     assert_eq!(bench.tree.stat("/a"), None);
 }

@@ -8,15 +8,15 @@ use loggos_protocol::zookeeper::Request;
 use loggos_protocol::zookeeper::request::SetWatches;
 use loggos_trust::RegistryUser;
 
-use crate::tree::{CONFIG, CreateKind, Setting};
+use crate::tree::{CONFIG, CreateKind, SessionSetting};
 
 /// Whether a registry user, or a client that has not logged in, may send this request.
 pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
-    // Every user may write a `Setting`, such as the lock-delay. It is a virtual node whose value belongs to
-    // the caller's own session, so the write changes nobody else's data.
+    // Every user may write a `SessionSetting`, such as the lock-delay. It is a virtual node whose value
+    // belongs to the caller's own session, so the write changes nobody else's data.
     let writes = |path: &str| {
         user.is_some_and(|user| {
-            Setting::at(path).is_some() || user.write.iter().any(|root| is_within(path, root))
+            SessionSetting::at(path).is_some() || user.write.iter().any(|root| is_within(path, root))
         })
     };
     // Every user may read `CONFIG`, from which ZooKeeper's clients learn the ensemble's members.

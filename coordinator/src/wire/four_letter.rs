@@ -22,7 +22,7 @@ pub(crate) const NOT_SERVING: &str = "This ZooKeeper instance is not currently s
 
 /// One of ZooKeeper's four-letter commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Word {
+pub(crate) enum FourLetterWord {
     Ruok,
     Isro,
     Srvr,
@@ -48,7 +48,7 @@ pub(crate) enum Word {
 /// logged.
 pub(crate) const TRACE_MASK: i64 = 0b1_0011_0010;
 
-impl Word {
+impl FourLetterWord {
     pub fn of_bytes(bytes: &[u8; 4]) -> Option<Self> {
         Some(match bytes {
             b"ruok" => Self::Ruok,
@@ -76,7 +76,7 @@ impl Word {
 
 /// The figures that the four-letter words show. Lists are filled only for the words that need them.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Report {
+pub(crate) struct FourLetterReport {
     pub mode: ServerMode,
     pub uptime: Duration,
     /// Shortest, mean and longest time from a request's arrival to its reply.
@@ -95,7 +95,7 @@ pub(crate) struct Report {
     pub watching_connections: usize,
     pub watched_paths: usize,
     pub descriptors: (u64, u64),
-    pub clients: Vec<Client>,
+    pub clients: Vec<ConnectionReport>,
     /// Each session that has ephemeral nodes, with their paths.
     pub owners: Vec<(i64, Vec<String>)>,
     /// The sessions by deadline, in milliseconds since 1970. Only on a leader.
@@ -111,7 +111,7 @@ pub(crate) struct Report {
     pub trace_mask: i64,
     pub auth_failures: u64,
     /// Bytes of the replies to clients.
-    pub replies: Sizes,
+    pub replies: BufferStats,
     /// Bytes of the files of snapshots, and of those of votes.
     pub file_bytes: (u64, u64),
     /// The tree's approximate memory use, and the memory that this server has (0 if unknown).
@@ -136,12 +136,12 @@ pub(crate) struct Report {
     /// The members that report closed ports or slow lookups, each with its list as JSON.
     pub network_problems: Vec<(u16, String)>,
     /// Figures about the followers; `None` unless this server leads.
-    pub following: Option<Following>,
+    pub following: Option<FollowerStats>,
 }
 
 /// A leader's figures about the other members.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Following {
+pub(crate) struct FollowerStats {
     /// How long this server has been the leader.
     pub since: Duration,
     /// The number of other members that respond. The `synced_` fields count the members that have nearly
@@ -151,24 +151,24 @@ pub(crate) struct Following {
     pub synced_observers: usize,
     pub pending_syncs: usize,
     /// The sizes of the entries that this leader has proposed.
-    pub proposals: Sizes,
+    pub proposals: BufferStats,
 }
 
 /// The last, smallest and largest of a series of sizes, in bytes; -1 until the first is recorded.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Sizes {
+pub(crate) struct BufferStats {
     pub last: i64,
     pub least: i64,
     pub most: i64,
 }
 
-impl Default for Sizes {
+impl Default for BufferStats {
     fn default() -> Self {
         Self { last: -1, least: -1, most: -1 }
     }
 }
 
-impl Sizes {
+impl BufferStats {
     pub fn note(&mut self, bytes: usize) {
         self.last = i64::try_from(bytes).unwrap_or(i64::MAX);
         self.least = if self.least < 0 { self.last } else { self.least.min(self.last) };
@@ -178,7 +178,7 @@ impl Sizes {
 
 /// One connected client, as `cons`, `stat` and `dump` show it.
 #[derive(Clone, Debug)]
-pub(crate) struct Client {
+pub(crate) struct ConnectionReport {
     pub peer: SocketAddr,
     pub queued: usize,
     pub received: u64,
@@ -188,12 +188,12 @@ pub(crate) struct Client {
     pub timeout: Duration,
     /// When it connected, in milliseconds since 1970.
     pub since_ms: i64,
-    pub last: Last,
+    pub last: LastOperation,
 }
 
 /// The last operation of a client, and the latencies of all its operations, as `cons` shows them.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Last {
+pub(crate) struct LastOperation {
     /// ZooKeeper's abbreviation of the operation.
     pub operation: &'static str,
     /// The last non-negative xid, or -1.
@@ -208,7 +208,7 @@ pub(crate) struct Last {
     pub count: u32,
 }
 
-impl Default for Last {
+impl Default for LastOperation {
     fn default() -> Self {
         Self {
             operation: "NA",
@@ -224,7 +224,7 @@ impl Default for Last {
     }
 }
 
-impl Last {
+impl LastOperation {
     pub fn note(&mut self, op: i32, xid: i32, zxid: i64, at_ms: i64, took: Duration) {
         self.operation = operation(op);
         // Pings and the like have fixed negative xids.
@@ -275,35 +275,44 @@ const fn operation(code: i32) -> &'static str {
 
 /// The response to `word`. A server that can't serve clients answers most words with `NOT_SERVING`, which
 /// health checks rely on.
-pub(crate) fn respond(word: Word, report: &Report) -> String {
-    let always = matches!(word, Word::Ruok | Word::Isro | Word::Envi | Word::Gtmk | Word::Stmk(_));
+pub(crate) fn respond(word: FourLetterWord, report: &FourLetterReport) -> String {
+    let always = matches!(
+        word,
+        FourLetterWord::Ruok
+            | FourLetterWord::Isro
+            | FourLetterWord::Envi
+            | FourLetterWord::Gtmk
+            | FourLetterWord::Stmk(_)
+    );
     if !always && !report.serves() { NOT_SERVING.to_owned() } else { render(word, report) }
 }
 
-impl Report {
+impl FourLetterReport {
     pub fn serves(&self) -> bool {
         self.mode.serves()
     }
 }
 
 /// The output of `word`, even if the server doesn't serve clients.
-pub(crate) fn render(word: Word, report: &Report) -> String {
+pub(crate) fn render(word: FourLetterWord, report: &FourLetterReport) -> String {
     match word {
-        Word::Ruok => "imok".to_owned(),
-        Word::Isro => match report.mode {
+        FourLetterWord::Ruok => "imok".to_owned(),
+        FourLetterWord::Isro => match report.mode {
             ServerMode::ReadOnly => "ro",
             ServerMode::Looking | ServerMode::Removed => "null",
             _ => "rw",
         }
         .to_owned(),
-        Word::Srvr => format!("Zookeeper version: {VERSION}\n{}{}", read_only(report), server(report)),
-        Word::Stat => {
+        FourLetterWord::Srvr => {
+            format!("Zookeeper version: {VERSION}\n{}{}", read_only(report), server(report))
+        }
+        FourLetterWord::Stat => {
             let clients: String = report.clients.iter().map(|client| client_line(client, false)).collect();
             let read_only = read_only(report);
             format!("Zookeeper version: {VERSION}\n{read_only}Clients:\n{clients}\n{}", server(report))
         }
-        Word::Mntr => monitor(report),
-        Word::Conf => {
+        FourLetterWord::Mntr => monitor(report),
+        FourLetterWord::Conf => {
             let settings = lines(report.settings.iter().map(|(key, value)| format!("{key}={value}")));
             // A standalone server shows no membership.
             if report.membership.is_empty() {
@@ -312,38 +321,38 @@ pub(crate) fn render(word: Word, report: &Report) -> String {
                 format!("{settings}membership: \n{}", report.membership)
             }
         }
-        Word::Envi => environment(),
-        Word::Cons => {
+        FourLetterWord::Envi => environment(),
+        FourLetterWord::Cons => {
             report.clients.iter().map(|client| client_line(client, true)).collect::<String>() + "\n"
         }
-        Word::Crst => "Connection stats reset.\n".to_owned(),
-        Word::Srst => "Server stats reset.\n".to_owned(),
-        Word::Dump => dump(report),
-        Word::Dirs => {
+        FourLetterWord::Crst => "Connection stats reset.\n".to_owned(),
+        FourLetterWord::Srst => "Server stats reset.\n".to_owned(),
+        FourLetterWord::Dump => dump(report),
+        FourLetterWord::Dirs => {
             format!("datadir_size: {}\nlogdir_size: {}\n", report.file_bytes.0, report.file_bytes.1)
         }
-        Word::Wchs => format!(
+        FourLetterWord::Wchs => format!(
             "{} connections watching {} paths\nTotal watches:{}\n",
             report.watching_connections, report.watched_paths, report.watches
         ),
-        Word::Wchc => by_session(report),
-        Word::Wchp => lines(report.watched.iter().flat_map(|(path, sessions)| {
+        FourLetterWord::Wchc => by_session(report),
+        FourLetterWord::Wchp => lines(report.watched.iter().flat_map(|(path, sessions)| {
             std::iter::once(path.clone()).chain(sessions.iter().map(|session| format!("\t0x{session:x}")))
         })),
-        Word::Hash => format!("{:x}\t{:x}\n", report.zxid, report.digest),
-        Word::Gtmk => report.trace_mask.to_string(),
-        Word::Stmk(mask) => mask.to_string(),
+        FourLetterWord::Hash => format!("{:x}\t{:x}\n", report.zxid, report.digest),
+        FourLetterWord::Gtmk => report.trace_mask.to_string(),
+        FourLetterWord::Stmk(mask) => mask.to_string(),
     }
 }
 
-fn read_only(report: &Report) -> &'static str {
+fn read_only(report: &FourLetterReport) -> &'static str {
     if report.mode == ServerMode::ReadOnly { "READ-ONLY mode; serving only read-only clients\n" } else { "" }
 }
 
-fn server(report: &Report) -> String {
+fn server(report: &FourLetterReport) -> String {
     let (least, mean, most) = report.latency;
-    let proposals = report.following.map_or_else(String::new, |Following { proposals, .. }| {
-        let Sizes { last, least, most } = proposals;
+    let proposals = report.following.map_or_else(String::new, |FollowerStats { proposals, .. }| {
+        let BufferStats { last, least, most } = proposals;
         format!("Proposal sizes last/min/max: {last}/{least}/{most}\n")
     });
     format!(
@@ -362,15 +371,15 @@ fn server(report: &Report) -> String {
     )
 }
 
-fn client_line(client: &Client, full: bool) -> String {
+fn client_line(client: &ConnectionReport, full: bool) -> String {
     let counts = format!("queued={},recved={},sent={}", client.queued, client.received, client.sent);
     // A connection without a session has no details.
     let rest = if full && client.session != 0 { details(client) } else { String::new() };
     format!(" /{}[1]({counts}{rest})\n", client.peer)
 }
 
-fn details(client: &Client) -> String {
-    let Last { operation, xid, zxid, at_ms, took, least, most, sum, count } = client.last;
+fn details(client: &ConnectionReport) -> String {
+    let LastOperation { operation, xid, zxid, at_ms, took, least, most, sum, count } = client.last;
     let xid = if xid < 0 { String::new() } else { format!(",lcxid=0x{xid:x}") };
     format!(
         ",sid=0x{:x},lop={operation},est={},to={}{xid},lzxid=0x{zxid:x},lresp={at_ms},llat={},minlat={},avglat={},maxlat={}",
@@ -384,7 +393,7 @@ fn details(client: &Client) -> String {
     )
 }
 
-fn monitor(report: &Report) -> String {
+fn monitor(report: &FourLetterReport) -> String {
     let (least, mean, most) = report.latency;
     let mut pairs = vec![
         ("version", VERSION.to_owned()),
@@ -476,7 +485,7 @@ fn environment() -> String {
     format!("Environment:\n{}", lines(pairs.into_iter().map(|(key, value)| format!("{key}={value}"))))
 }
 
-fn dump(report: &Report) -> String {
+fn dump(report: &FourLetterReport) -> String {
     let mut text = "SessionTracker dump:\n".to_owned();
     if report.expiries.is_empty() && !report.session_ids.is_empty() {
         // Only the leader knows the sessions' deadlines.
@@ -520,7 +529,7 @@ fn date(at_ms: i64) -> String {
     time.unwrap_or_default().format("%a %b %d %H:%M:%S UTC %Y").to_string()
 }
 
-fn by_session(report: &Report) -> String {
+fn by_session(report: &FourLetterReport) -> String {
     let mut sessions: std::collections::BTreeMap<i64, Vec<&str>> = std::collections::BTreeMap::new();
     for (path, watchers) in &report.watched {
         for session in watchers {
@@ -551,25 +560,44 @@ mod tests {
 
     #[test]
     fn clients_that_compare_texts_find_theirs() {
-        let report = Report { mode: ServerMode::Standalone, zxid: 31, nodes: 5, ..Report::default() };
-        assert_eq!(respond(Word::Ruok, &report), "imok");
-        assert_eq!(respond(Word::Isro, &report), "rw");
-        let srvr = respond(Word::Srvr, &report);
+        let report = FourLetterReport {
+            mode: ServerMode::Standalone,
+            zxid: 31,
+            nodes: 5,
+            ..FourLetterReport::default()
+        };
+        assert_eq!(respond(FourLetterWord::Ruok, &report), "imok");
+        assert_eq!(respond(FourLetterWord::Isro, &report), "rw");
+        let srvr = respond(FourLetterWord::Srvr, &report);
         assert!(srvr.starts_with("Zookeeper version: 3.9.3-loggos-"), "{srvr}");
         assert!(srvr.contains("\nZxid: 0x1f\nMode: standalone\nNode count: 5\n"), "{srvr}");
-        assert!(respond(Word::Mntr, &report).contains("\nzk_znode_count\t5\n"));
-        assert!(respond(Word::Envi, &report).starts_with("Environment:\nzookeeper.version=3.9.3"));
+        assert!(respond(FourLetterWord::Mntr, &report).contains("\nzk_znode_count\t5\n"));
+        assert!(respond(FourLetterWord::Envi, &report).starts_with("Environment:\nzookeeper.version=3.9.3"));
     }
 
     #[test]
     fn a_server_without_a_leader_says_nothing_else() {
         for mode in [ServerMode::Looking, ServerMode::Removed] {
-            let report = Report { mode, ..Report::default() };
-            for word in [Word::Srvr, Word::Stat, Word::Mntr, Word::Conf, Word::Cons, Word::Dump, Word::Wchs] {
+            let report = FourLetterReport { mode, ..FourLetterReport::default() };
+            for word in [
+                FourLetterWord::Srvr,
+                FourLetterWord::Stat,
+                FourLetterWord::Mntr,
+                FourLetterWord::Conf,
+                FourLetterWord::Cons,
+                FourLetterWord::Dump,
+                FourLetterWord::Wchs,
+            ] {
                 assert_eq!(respond(word, &report), NOT_SERVING, "{word:?}");
             }
-            assert_eq!([respond(Word::Ruok, &report), respond(Word::Isro, &report)], ["imok", "null"]);
-            assert!(render(Word::Mntr, &report).contains("zk_server_state"), "operators get more over HTTP");
+            assert_eq!(
+                [respond(FourLetterWord::Ruok, &report), respond(FourLetterWord::Isro, &report)],
+                ["imok", "null"]
+            );
+            assert!(
+                render(FourLetterWord::Mntr, &report).contains("zk_server_state"),
+                "operators get more over HTTP"
+            );
         }
     }
 
@@ -586,7 +614,7 @@ mod tests {
 
     #[test]
     fn a_frame_s_length_is_no_word() {
-        assert_eq!(Word::of_bytes(&[0, 0, 0, 45]), None);
-        assert_eq!(Word::of_bytes(b"ruok"), Some(Word::Ruok));
+        assert_eq!(FourLetterWord::of_bytes(&[0, 0, 0, 45]), None);
+        assert_eq!(FourLetterWord::of_bytes(b"ruok"), Some(FourLetterWord::Ruok));
     }
 }

@@ -1,9 +1,9 @@
 //! The frames that wait to be sent to one client, in the order in which the driver queued them.
 //!
 //! The driver never waits for a client. Instead, the server stops reading the requests of a client that reads
-//! slowly ([`Outbox::wait_for_capacity`]). The client is disconnected when its backlog exceeds [`BYTES_MAX`],
-//! or when its backlog is large and all backlogs together exceed [`BYTES_ALL`]. The session survives the
-//! disconnect.
+//! slowly ([`ClientOutbox::wait_for_capacity`]). The client is disconnected when its backlog exceeds
+//! [`BYTES_MAX`], or when its backlog is large and all backlogs together exceed [`BYTES_ALL`]. The session
+//! survives the disconnect.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -25,7 +25,7 @@ const BYTES_ALL: usize = 1 << 30;
 const BYTES_DIRECT: usize = 4 << 10;
 
 /// The calls on a client's socket that never wait.
-pub(crate) trait Socket: Send + Sync {
+pub(crate) trait NonBlockingSocket: Send + Sync {
     /// Writes a prefix of `frames`, possibly empty, and returns its length.
     fn try_send(&self, frames: &[u8]) -> usize;
 
@@ -35,14 +35,14 @@ pub(crate) trait Socket: Send + Sync {
 }
 
 /// Unsent bytes of all clients of a server.
-pub(crate) type Unsent = Arc<AtomicUsize>;
+pub(crate) type UnsentBytes = Arc<AtomicUsize>;
 
 /// The bounded queue of frames that wait to be sent to one client.
 #[derive(Debug, Default)]
-pub(crate) struct Outbox {
+pub(crate) struct ClientOutbox {
     state: Mutex<QueuedFrames>,
-    socket: Option<Weak<dyn Socket>>,
-    all: Unsent,
+    socket: Option<Weak<dyn NonBlockingSocket>>,
+    all: UnsentBytes,
     outstanding: AtomicUsize,
     /// Wakes the sending task.
     sender: Notify,
@@ -63,9 +63,9 @@ struct QueuedFrames {
     unread: bool,
 }
 
-impl Outbox {
+impl ClientOutbox {
     /// An outbox that counts its unsent bytes in `all`.
-    pub fn new(all: Unsent) -> Self {
+    pub fn new(all: UnsentBytes) -> Self {
         Self {
             state: Mutex::default(),
             socket: None,
@@ -76,13 +76,13 @@ impl Outbox {
         }
     }
 
-    /// Enables [`Outbox::flush_directly`] and [`Outbox::acknowledge`].
-    pub fn with_socket(mut self, socket: Weak<dyn Socket>) -> Self {
+    /// Enables [`ClientOutbox::flush_directly`] and [`ClientOutbox::acknowledge`].
+    pub fn with_socket(mut self, socket: Weak<dyn NonBlockingSocket>) -> Self {
         self.socket = Some(socket);
         self
     }
 
-    /// Lets `write` append frames. They are sent at the next [`Outbox::flush`].
+    /// Lets `write` append frames. They are sent at the next [`ClientOutbox::flush`].
     pub fn queue(&self, write: impl FnOnce(&mut BytesMut)) {
         let mut state = self.state.lock();
         if state.closing || state.ended {
@@ -110,7 +110,8 @@ impl Outbox {
         self.sender.notify_one();
     }
 
-    /// As [`Outbox::flush`], but writes a small backlog directly to the socket if the sending task is idle.
+    /// As [`ClientOutbox::flush`], but writes a small backlog directly to the socket if the sending task is
+    /// idle.
     pub fn flush_directly(&self) {
         let mut state = self.state.lock();
         let is_direct =
@@ -225,7 +226,7 @@ impl Outbox {
         }
     }
 
-    fn socket(&self) -> Option<Arc<dyn Socket>> {
+    fn socket(&self) -> Option<Arc<dyn NonBlockingSocket>> {
         self.socket.as_ref()?.upgrade()
     }
 
@@ -235,7 +236,7 @@ impl Outbox {
     }
 }
 
-impl Drop for Outbox {
+impl Drop for ClientOutbox {
     fn drop(&mut self) {
         let state = self.state.get_mut();
         self.all.fetch_sub(state.frames.len() + state.sending, Ordering::Relaxed);
@@ -252,7 +253,7 @@ mod tests {
     #[derive(Default)]
     struct NarrowSocket(Mutex<Vec<u8>>);
 
-    impl Socket for NarrowSocket {
+    impl NonBlockingSocket for NarrowSocket {
         fn try_send(&self, frames: &[u8]) -> usize {
             self.0.lock().extend(frames.iter().take(2));
             frames.len().min(2)
@@ -264,8 +265,8 @@ mod tests {
     #[test]
     fn a_direct_write_never_overtakes_the_sending_task() {
         let socket = Arc::new(NarrowSocket::default());
-        let all = Unsent::default();
-        let outbox = Outbox::new(Arc::clone(&all)).with_socket(Arc::<NarrowSocket>::downgrade(&socket));
+        let all = UnsentBytes::default();
+        let outbox = ClientOutbox::new(Arc::clone(&all)).with_socket(Arc::<NarrowSocket>::downgrade(&socket));
         let send = |bytes: &[u8]| {
             outbox.queue(|out| out.extend_from_slice(bytes));
             outbox.flush_directly();
@@ -283,7 +284,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_queued_before_the_close_is_sent_and_nothing_after() {
-        let outbox = Outbox::default();
+        let outbox = ClientOutbox::default();
         outbox.queue(|out| out.extend_from_slice(b"a"));
         outbox.queue(|out| out.extend_from_slice(b"b"));
         outbox.close();
@@ -294,7 +295,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_reader_waits_for_responses_and_a_large_backlog_disconnects() {
-        let outbox = Outbox::default();
+        let outbox = ClientOutbox::default();
         (0..OUTSTANDING_MAX).for_each(|_| outbox.begin_request());
         let (has_capacity, ()) =
             tokio::join!(outbox.wait_for_capacity(), async { outbox.complete_request() });
@@ -306,10 +307,10 @@ mod tests {
 
     #[tokio::test]
     async fn backlogs_are_bounded_in_total_and_a_client_that_keeps_up_stays() {
-        let all = Unsent::default();
+        let all = UnsentBytes::default();
         all.store(BYTES_ALL, Ordering::Relaxed);
-        let modest = Outbox::new(Arc::clone(&all));
-        let greedy = Outbox::new(Arc::clone(&all));
+        let modest = ClientOutbox::new(Arc::clone(&all));
+        let greedy = ClientOutbox::new(Arc::clone(&all));
         for _ in 0..4 {
             modest.queue(|out| out.resize(BYTES_THROTTLE, 0));
             assert_eq!(modest.next().await.map(|frames| frames.len()), Some(BYTES_THROTTLE));

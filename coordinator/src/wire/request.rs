@@ -19,9 +19,10 @@ use sha1::{Digest as _, Sha1};
 
 use crate::peer::handshake::ReconfigRequest;
 use crate::tree::{
-    Command, CreateKind, Outcome, Part, Setting, Stamp, Tree, Write, login_schemes_mark, with_quotas,
+    CommandResult, CreateKind, MultiOpResult, SessionSetting, SessionStamp, Tree, TreeCommand, TreeWrite,
+    login_schemes_mark, with_quotas,
 };
-use crate::watches::{ConnectionId, TooManyWatches, WatchKind, Watches};
+use crate::watches::{ConnectionId, TooManyWatches, WatchKind, ZkWatchManager};
 
 /// addWatch's mode of a persistent watch.
 const MODE_PERSISTENT: i32 = 0;
@@ -38,7 +39,7 @@ const MULTI_READ_BYTES_MAX: usize = 4 << 20;
 
 /// What the socket and its TLS handshake reveal about a client.
 #[derive(Debug)]
-pub(crate) struct Transport {
+pub(crate) struct ClientTransport {
     pub peer: SocketAddr,
     pub is_tls: bool,
     /// Whether the client is a broker, and so is served before other clients.
@@ -62,7 +63,7 @@ pub(crate) struct WriteRules {
 
 /// A request as it was read from its socket.
 #[derive(Debug)]
-pub(crate) struct Arrival {
+pub(crate) struct IncomingZkRequest {
     pub header: RequestHeader,
     pub request: Result<Request, JuteError>,
     pub at: Instant,
@@ -71,11 +72,11 @@ pub(crate) struct Arrival {
 }
 
 /// A client's request, classified by how the server handles it.
-pub(crate) enum Classified {
+pub(crate) enum ClassifiedRequest {
     /// A ping, which bypasses the order of requests.
     Ping,
     /// A command, as an entry to be proposed; `last` ends the connection.
-    Command { entry: Bytes, shape: Shape, last: bool },
+    Command { entry: Bytes, shape: ReplyShape, last: bool },
     /// An `addauth`.
     Auth { scheme: String, auth: Bytes },
     /// A step of a SASL login.
@@ -91,7 +92,7 @@ pub(crate) enum Classified {
 }
 
 /// The form of a write's reply, which depends on the requested operation.
-pub(crate) struct Shape {
+pub(crate) struct ReplyShape {
     op: i32,
     /// The operations of a multi's parts.
     parts: Vec<i32>,
@@ -102,44 +103,48 @@ pub(crate) fn classify(
     code: i32,
     request: Result<Request, JuteError>,
     session: SessionId,
-    stamp: Stamp,
+    stamp: SessionStamp,
     rules: WriteRules,
     ids: &[Id],
-) -> Classified {
-    let unimplemented = Classified::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
+) -> ClassifiedRequest {
+    let unimplemented = ClassifiedRequest::Rejected { code: ErrorCode::UNIMPLEMENTED, last: true };
     let request = match request {
         Ok(request) => request,
         Err(JuteError::UnknownOperation { .. }) => return unimplemented,
         // A check is unimplemented outside a multi, whatever its body.
         Err(_) if code == op::CHECK => return unimplemented,
         // A malformed authentication ends the connection.
-        Err(_) if matches!(code, op::AUTH | op::SASL) => return Classified::Malformed,
+        Err(_) if matches!(code, op::AUTH | op::SASL) => return ClassifiedRequest::Malformed,
         // ZooKeeper gives a multi its place in the write order before decoding it, so a malformed multi goes
         // through the log too.
         Err(_) if code == op::MULTI => {
-            let write = Write::Rejected(ErrorCode::MARSHALLING_ERROR);
-            let entry = Command::Write { session, stamp, ids: ids.to_vec(), write }.encode();
-            return Classified::Command { entry, shape: Shape { op: code, parts: Vec::new() }, last: false };
+            let write = TreeWrite::Rejected(ErrorCode::MARSHALLING_ERROR);
+            let entry = TreeCommand::Write { session, stamp, ids: ids.to_vec(), write }.encode();
+            return ClassifiedRequest::Command {
+                entry,
+                shape: ReplyShape { op: code, parts: Vec::new() },
+                last: false,
+            };
         }
-        Err(_) => return Classified::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false },
+        Err(_) => return ClassifiedRequest::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false },
     };
 
-    let mut shape = Shape { op: request.op(), parts: Vec::new() };
+    let mut shape = ReplyShape { op: request.op(), parts: Vec::new() };
     let write = match request {
-        Request::Ping => return Classified::Ping,
-        Request::Auth { scheme, auth, .. } => return Classified::Auth { scheme, auth },
+        Request::Ping => return ClassifiedRequest::Ping,
+        Request::Auth { scheme, auth, .. } => return ClassifiedRequest::Auth { scheme, auth },
         Request::CloseSession => {
-            return Classified::Command {
-                entry: Command::Close { session, stamp }.encode(),
+            return ClassifiedRequest::Command {
+                entry: TreeCommand::Close { session, stamp }.encode(),
                 shape,
                 last: true,
             };
         }
         Request::Check { .. } | Request::DeleteContainer { .. } => return unimplemented,
-        Request::Sasl { token } => return Classified::Sasl(token),
+        Request::Sasl { token } => return ClassifiedRequest::Sasl(token),
         Request::Reconfig { joining, leaving, members, config } => {
             let identities = ids.iter().map(|id| (id.scheme.clone(), id.id.clone())).collect();
-            return Classified::Reconfig(ReconfigRequest {
+            return ClassifiedRequest::Reconfig(ReconfigRequest {
                 joining,
                 leaving,
                 members,
@@ -149,29 +154,29 @@ pub(crate) fn classify(
         }
         // One unreadable part fails the whole multi.
         Request::Multi(parts) if parts.iter().any(is_unreadable) => {
-            Write::Rejected(ErrorCode::MARSHALLING_ERROR)
+            TreeWrite::Rejected(ErrorCode::MARSHALLING_ERROR)
         }
         Request::Multi(parts) => {
             let parts: Vec<Request> = parts.into_iter().map(normalized).collect();
             shape.parts = parts.iter().map(Request::op).collect();
-            Write::Multi(parts.into_iter().map(write_of).collect())
+            TreeWrite::Multi(parts.into_iter().map(write_of).collect())
         }
         Request::Create(_) | Request::Delete { .. } | Request::SetData { .. } | Request::SetAcl { .. } => {
             write_of(request)
         }
-        read => return Classified::Read(read),
+        read => return ClassifiedRequest::Read(read),
     };
 
     let mut ids = with_quotas(ids, rules.quotas_bind);
     if rules.login_schemes {
         ids.push(login_schemes_mark());
     }
-    let entry = Command::Write { session, stamp, ids, write }.encode();
+    let entry = TreeCommand::Write { session, stamp, ids, write }.encode();
     if entry.len() > rules.entry_bytes_max {
         // The operator may allow frames that are longer than a ledger entry.
-        return Classified::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false };
+        return ClassifiedRequest::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false };
     }
-    Classified::Command { entry, shape, last: false }
+    ClassifiedRequest::Command { entry, shape, last: false }
 }
 
 /// Whether ZooKeeper fails to decode this part of a multi: unknown create flags, or TTL flags without a TTL.
@@ -193,47 +198,52 @@ fn normalized(part: Request) -> Request {
 }
 
 /// The tree's form of one write. Unknown create flags are rejected.
-fn write_of(request: Request) -> Write {
+fn write_of(request: Request) -> TreeWrite {
     match request {
         // This operation creates a container whatever its flags, unless they say sequential.
         Request::Create(Create { op: op::CREATE_CONTAINER, path, data, acl, flags: 0 | 1, .. }) => {
-            Write::Create { path, data, acl, kind: CreateKind::Container }
+            TreeWrite::Create { path, data, acl, kind: CreateKind::Container }
         }
         Request::Create(Create { op: op::CREATE_CONTAINER, flags: 2 | 3, .. }) => {
-            Write::Rejected(ErrorCode::BAD_ARGUMENTS)
+            TreeWrite::Rejected(ErrorCode::BAD_ARGUMENTS)
         }
         Request::Create(Create { path, data, acl, flags, ttl_ms, .. }) => {
             match CreateKind::from_flags(flags, ttl_ms) {
-                Some(kind) => Write::Create { path, data, acl, kind },
-                None => Write::Rejected(ErrorCode::BAD_ARGUMENTS),
+                Some(kind) => TreeWrite::Create { path, data, acl, kind },
+                None => TreeWrite::Rejected(ErrorCode::BAD_ARGUMENTS),
             }
         }
-        Request::Delete { path, version } => Write::Delete { path, version },
-        Request::SetData { path, data, version } => Write::SetData { path, data, version },
-        Request::SetAcl { path, acl, version } => Write::SetAcl { path, acl, version },
-        Request::Check { path, version } => Write::Check { path, version },
-        _ => Write::Rejected(ErrorCode::BAD_ARGUMENTS),
+        Request::Delete { path, version } => TreeWrite::Delete { path, version },
+        Request::SetData { path, data, version } => TreeWrite::SetData { path, data, version },
+        Request::SetAcl { path, acl, version } => TreeWrite::SetAcl { path, acl, version },
+        Request::Check { path, version } => TreeWrite::Check { path, version },
+        _ => TreeWrite::Rejected(ErrorCode::BAD_ARGUMENTS),
     }
 }
 
 /// The reply to a write, in the form of its operation.
-pub(crate) fn write_reply(shape: &Shape, outcome: Result<Outcome, ErrorCode>) -> Result<Reply, ErrorCode> {
+pub(crate) fn write_reply(
+    shape: &ReplyShape,
+    outcome: Result<CommandResult, ErrorCode>,
+) -> Result<Reply, ErrorCode> {
     Ok(match outcome? {
-        Outcome::Created { path, stat: _ } if shape.op == op::CREATE => Reply::Path(path),
-        Outcome::Created { path, stat } => Reply::PathStat(path, stat),
-        Outcome::Changed(stat) => Reply::Stat(stat),
-        Outcome::Done | Outcome::Session(_) => Reply::Empty,
-        Outcome::Parts(parts) => Reply::Parts(
+        CommandResult::Created { path, stat: _ } if shape.op == op::CREATE => Reply::Path(path),
+        CommandResult::Created { path, stat } => Reply::PathStat(path, stat),
+        CommandResult::Changed(stat) => Reply::Stat(stat),
+        CommandResult::Done | CommandResult::Session(_) => Reply::Empty,
+        CommandResult::Parts(parts) => Reply::Parts(
             parts
                 .into_iter()
                 .zip(&shape.parts)
                 .map(|(part, code)| match part {
-                    Part::Created { path, stat: _ } if *code == op::CREATE => PartReply::Create(path),
-                    Part::Created { path, stat } => PartReply::Create2(path, stat),
-                    Part::Changed(stat) => PartReply::SetData(stat),
-                    Part::Deleted => PartReply::Delete,
-                    Part::Checked => PartReply::Check,
-                    Part::Failed(code) => PartReply::Error(code),
+                    MultiOpResult::Created { path, stat: _ } if *code == op::CREATE => {
+                        PartReply::Create(path)
+                    }
+                    MultiOpResult::Created { path, stat } => PartReply::Create2(path, stat),
+                    MultiOpResult::Changed(stat) => PartReply::SetData(stat),
+                    MultiOpResult::Deleted => PartReply::Delete,
+                    MultiOpResult::Checked => PartReply::Check,
+                    MultiOpResult::Failed(code) => PartReply::Error(code),
                 })
                 .collect(),
         ),
@@ -275,9 +285,9 @@ pub(crate) fn with_proved(own: &[Id], proved: Vec<Id>) -> Result<Vec<Id>, ErrorC
 }
 
 /// Evaluates requests that don't change the tree.
-pub(crate) struct Reader<'a> {
+pub(crate) struct TreeReader<'a> {
     pub tree: &'a Tree,
-    pub watches: &'a mut Watches,
+    pub watches: &'a mut ZkWatchManager,
     pub connection: ConnectionId,
     pub session: SessionId,
     pub ids: &'a [Id],
@@ -285,11 +295,11 @@ pub(crate) struct Reader<'a> {
     pub missed: Vec<WatchEvent>,
 }
 
-impl Reader<'_> {
+impl TreeReader<'_> {
     /// Evaluates a read, and sets the watches that it requests.
     pub fn read(&mut self, request: Request) -> Result<Reply, ErrorCode> {
         if let Request::GetData { path, .. } | Request::Exists { path, .. } = &request
-            && let Some(setting) = Setting::at(path)
+            && let Some(setting) = SessionSetting::at(path)
         {
             let (data, stat) = self.tree.setting(self.session, setting);
             let with_data = matches!(request, Request::GetData { .. });

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{CoordinationServer, CoordinatorHandle, CoordinatorOptions};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::broker_session::{declared_path, negotiated_ms};
 use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Request};
@@ -22,7 +22,7 @@ async fn start(connections_max: usize) -> (CoordinatorHandle, String, TempDir) {
         connections_max,
         ..CoordinatorOptions::default()
     };
-    let handle = Coordinator::start(options).await.expect("it starts");
+    let handle = CoordinationServer::start(options).await.expect("it starts");
     let address = handle.client_addr().to_string();
     (handle, address, dir)
 }

@@ -12,9 +12,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::{ServerId, SlotRange};
-use loggos_coordinator::paxos::event::{Event, ReadId};
-use loggos_coordinator::paxos::message::{EXTENDS_GRANT, Message, Report};
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::event::{PaxosEvent, ReadId};
+use loggos_coordinator::paxos::message::{EXTENDS_GRANT, PaxosMessage, SlotReport};
+use loggos_coordinator::paxos::value::SlotValue;
 
 use crate::support::hand::{Ensemble, id};
 
@@ -97,11 +97,11 @@ impl Stage {
             "stall" => self.ensemble.nodes.get_mut(&server(1)).unwrap().stalled = true,
             "crash" => self.ensemble.crash(server(1)),
             "start" => self.ensemble.start(server(1)),
-            "transfer" => self.ensemble.feed(server(1), Event::Transfer(Some(server(2)))),
-            "unreachable" => self.ensemble.feed(server(1), Event::Unreachable(server(2))),
+            "transfer" => self.ensemble.feed(server(1), PaxosEvent::Transfer(Some(server(2)))),
+            "unreachable" => self.ensemble.feed(server(1), PaxosEvent::Unreachable(server(2))),
             "read" => {
                 self.reads += 1;
-                self.ensemble.feed(server(1), Event::Read(ReadId(self.reads)));
+                self.ensemble.feed(server(1), PaxosEvent::Read(ReadId(self.reads)));
             }
             "show" => self.shown = words[1..].iter().map(|word| (*word).to_owned()).collect(),
             "state" => self.write_state(transcript),
@@ -140,12 +140,12 @@ impl Stage {
     }
 }
 
-fn value_of(value: &Value) -> String {
+fn value_of(value: &SlotValue) -> String {
     match value {
-        Value::Noop => "noop".to_owned(),
-        Value::LeaderStart { ballot, .. } => format!("start({ballot})"),
-        Value::Config { config, .. } => format!("config({})", config.members.len()),
-        Value::Batch(batch) => {
+        SlotValue::Noop => "noop".to_owned(),
+        SlotValue::LeaderStart { ballot, .. } => format!("start({ballot})"),
+        SlotValue::Config { config, .. } => format!("config({})", config.members.len()),
+        SlotValue::Batch(batch) => {
             let text: Vec<_> =
                 batch.entries.iter().map(|entry| String::from_utf8_lossy(entry).into_owned()).collect();
             text.join("+")
@@ -158,56 +158,62 @@ fn slots_of(slots: &[SlotRange]) -> String {
     text.join(" ")
 }
 
-fn describe(message: &Message) -> String {
+fn describe(message: &PaxosMessage) -> String {
     let name = message.name();
     match message {
-        Message::Canvass { ballot, chosen_upto } => format!("{name} {ballot}, chosen to {chosen_upto}"),
-        Message::CanvassOk { ballot } | Message::TransferNow { ballot } => format!("{name} {ballot}"),
-        Message::CanvassNo { ballot, promised, chosen_upto } => {
+        PaxosMessage::Canvass { ballot, chosen_upto } => format!("{name} {ballot}, chosen to {chosen_upto}"),
+        PaxosMessage::CanvassOk { ballot } | PaxosMessage::TransferNow { ballot } => {
+            format!("{name} {ballot}")
+        }
+        PaxosMessage::CanvassNo { ballot, promised, chosen_upto } => {
             format!("{name} {ballot}, promised {promised}, chosen to {chosen_upto}")
         }
-        Message::Prepare { ballot, from_slot, released } if released.is_none() => {
+        PaxosMessage::Prepare { ballot, from_slot, released } if released.is_none() => {
             format!("{name} {ballot} from {from_slot}")
         }
-        Message::Prepare { ballot, from_slot, released } => {
+        PaxosMessage::Prepare { ballot, from_slot, released } => {
             format!("{name} {ballot} from {from_slot}, released by {released}")
         }
-        Message::Promise(promise) => {
+        PaxosMessage::Promise(promise) => {
             let mut text = format!("{name} {} from {}", promise.ballot, promise.from_slot);
             for (slot, report) in &promise.items {
                 match report {
-                    Report::Accepted { ballot, value } => {
+                    SlotReport::Accepted { ballot, value } => {
                         write!(text, ", accepted {slot} at {ballot}: {}", value_of(value)).unwrap();
                     }
-                    Report::Chosen { value } => write!(text, ", chosen {slot}: {}", value_of(value)).unwrap(),
+                    SlotReport::Chosen { value } => {
+                        write!(text, ", chosen {slot}: {}", value_of(value)).unwrap()
+                    }
                 }
             }
             text
         }
-        Message::Accept { ballot, slot, value, chosen_upto } => {
+        PaxosMessage::Accept { ballot, slot, value, chosen_upto } => {
             format!("{name} {ballot} {slot}: {}, chosen to {chosen_upto}", value_of(value))
         }
-        Message::Accepted { ballot, slots } => format!("{name} {ballot} {}", slots_of(slots)),
-        Message::Reject { ballot, promised, lease_left, .. } => {
+        PaxosMessage::Accepted { ballot, slots } => format!("{name} {ballot} {}", slots_of(slots)),
+        PaxosMessage::Reject { ballot, promised, lease_left, .. } => {
             format!("{name} {ballot}, promised {promised}, lease left {} ms", lease_left.as_millis())
         }
-        Message::Heartbeat(heartbeat) => {
+        PaxosMessage::Heartbeat(heartbeat) => {
             let released = if heartbeat.released { ", lease given up" } else { "" };
             format!("{name} {}, chosen to {}{released}", heartbeat.ballot, heartbeat.chosen_upto)
         }
-        Message::HeartbeatAck(ack) => format!("{name} {}, applied to {}", ack.ballot, ack.applied_upto),
-        Message::FetchChosen { from } => format!("{name} from {from}"),
-        Message::Chosen { first, values, chosen_upto } => {
+        PaxosMessage::HeartbeatAck(ack) => format!("{name} {}, applied to {}", ack.ballot, ack.applied_upto),
+        PaxosMessage::FetchChosen { from } => format!("{name} from {from}"),
+        PaxosMessage::Chosen { first, values, chosen_upto } => {
             let values: Vec<_> = values.iter().map(value_of).collect();
             format!("{name} from {first}: {}; chosen to {chosen_upto}", values.join(" "))
         }
-        Message::ReadIndex { id } | Message::ReadIndexNo { id } => format!("{name} {}", id & !EXTENDS_GRANT),
-        Message::ReadIndexOk { id, slot } => format!("{name} {}: {slot}", id & !EXTENDS_GRANT),
-        Message::SnapOffer { slot, .. }
-        | Message::SnapFetch { slot, .. }
-        | Message::SnapChunk { slot, .. } => {
+        PaxosMessage::ReadIndex { id } | PaxosMessage::ReadIndexNo { id } => {
+            format!("{name} {}", id & !EXTENDS_GRANT)
+        }
+        PaxosMessage::ReadIndexOk { id, slot } => format!("{name} {}: {slot}", id & !EXTENDS_GRANT),
+        PaxosMessage::SnapOffer { slot, .. }
+        | PaxosMessage::SnapFetch { slot, .. }
+        | PaxosMessage::SnapChunk { slot, .. } => {
             format!("{name} {slot}")
         }
-        Message::Forward { entries } => format!("{name} of {}", entries.len()),
+        PaxosMessage::Forward { entries } => format!("{name} of {}", entries.len()),
     }
 }

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::Slot;
-use loggos_coordinator::paxos::event::{Event, Options, ReadId};
-use loggos_coordinator::paxos::membership::Role;
-use loggos_coordinator::paxos::mutation::Mutations;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions, ReadId};
+use loggos_coordinator::paxos::membership::EnsembleRole;
+use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::value::SlotValue;
 
 use crate::support::hand::{Ensemble, entry, id, member};
 
@@ -27,7 +27,7 @@ fn an_ensemble_of_one_chooses_without_any_network() {
     ensemble.start(id(1));
     ensemble.elect();
     assert_eq!(ensemble.entries(id(1)), ["a"]);
-    ensemble.feed(id(1), Event::Read(ReadId(1)));
+    ensemble.feed(id(1), PaxosEvent::Read(ReadId(1)));
     assert!(ensemble.nodes[&id(1)].reads[&ReadId(1)]);
 }
 
@@ -56,16 +56,16 @@ fn three_elect_a_leader_and_apply_the_same_in_the_same_order() {
 #[test]
 fn a_distant_ensemble_keeps_its_leader_and_replaces_a_lost_one() {
     let lease = Duration::from_millis(1200);
-    let options = Options {
+    let options = PaxosOptions {
         heartbeat: Duration::from_millis(200),
         resend: Duration::from_millis(400),
         lease,
         election_min: lease,
         election_max: lease * 5 / 3,
-        ..Options::default()
+        ..PaxosOptions::default()
     };
-    let members = (1..=3).map(|n| member(n, Role::Voter)).collect();
-    let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
+    let members = (1..=3).map(|n| member(n, EnsembleRole::Voter)).collect();
+    let mut ensemble = Ensemble::with(members, options, PlantedBugs::NONE);
     ensemble.delay = Duration::from_millis(150);
     let first = ensemble.elect();
     ensemble.run(LONG);
@@ -143,7 +143,7 @@ fn a_gap_is_filled_with_a_noop_and_a_vote_beyond_it_survives() {
     ensemble.run(LONG);
     let leader = ensemble.leader().unwrap();
     assert_eq!(ensemble.entries(leader), ["seen"]);
-    let noops = ensemble.nodes[&leader].applied.iter().filter(|(_, value)| *value == Value::Noop).count();
+    let noops = ensemble.nodes[&leader].applied.iter().filter(|(_, value)| *value == SlotValue::Noop).count();
     assert_eq!(noops, 1);
     ensemble.start(id(1));
     ensemble.run(LONG);
@@ -197,8 +197,8 @@ fn reads_anywhere_see_all_that_was_chosen_before() {
     ensemble.until("chosen", |ensemble| ensemble.entries(leader) == ["a"]);
 
     for server in 1..=3 {
-        ensemble.feed(id(server), Event::Read(ReadId(1)));
-        ensemble.feed(id(server), Event::Read(ReadId(2)));
+        ensemble.feed(id(server), PaxosEvent::Read(ReadId(1)));
+        ensemble.feed(id(server), PaxosEvent::Read(ReadId(2)));
         ensemble.until("read", |ensemble| ensemble.nodes[&id(server)].reads.len() == 2);
         assert!(ensemble.nodes[&id(server)].reads.values().all(|ready| *ready));
         assert_eq!(ensemble.entries(id(server)), ["a"]);
@@ -215,13 +215,13 @@ fn an_isolated_leader_serves_no_read_even_under_its_lease() {
     while ensemble.leader().is_none_or(|leader| leader == old) {
         ensemble.run(Duration::from_millis(5));
         read += 1;
-        ensemble.feed(old, Event::Read(ReadId(read)));
+        ensemble.feed(old, PaxosEvent::Read(ReadId(read)));
     }
     let new = ensemble.leader().unwrap();
     ensemble.propose(new, "a");
     ensemble.run(Duration::from_millis(20));
     assert_eq!(ensemble.entries(new), ["a"]);
-    ensemble.feed(old, Event::Read(ReadId(9999)));
+    ensemble.feed(old, PaxosEvent::Read(ReadId(9999)));
     ensemble.run(LONG);
     let reads = &ensemble.nodes[&old].reads;
     assert_eq!(reads.len() as u64, read + 1, "every read gets a response");
@@ -235,7 +235,7 @@ fn followers_forward_entries_and_learn_their_outcome_at_once() {
     ensemble.run(Duration::from_millis(220));
     let follower = id(leader.raw() % 3 + 1);
     let before = ensemble.at;
-    ensemble.feed(follower, Event::Propose(vec![entry("x"), entry("y")]));
+    ensemble.feed(follower, PaxosEvent::Propose(vec![entry("x"), entry("y")]));
     ensemble.until("applied", |ensemble| ensemble.entries(follower) == ["x", "y"]);
     assert!(ensemble.at.since(before) < Duration::from_millis(10), "no heartbeat had to be waited for");
 }
@@ -246,7 +246,7 @@ fn many_entries_share_a_slot_and_slots_share_the_window() {
     let leader = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
     let before = ensemble.status(leader).chosen_upto;
-    ensemble.feed(leader, Event::Propose((0..100_000).map(|n| entry(&n.to_string())).collect()));
+    ensemble.feed(leader, PaxosEvent::Propose((0..100_000).map(|n| entry(&n.to_string())).collect()));
     ensemble.run(LONG);
     let limit = ensemble.options.queue_entries;
     assert_eq!(ensemble.entries(leader).len(), limit, "the queue is bounded");
@@ -257,25 +257,25 @@ fn many_entries_share_a_slot_and_slots_share_the_window() {
 
 #[test]
 fn touches_reach_the_leader_and_are_confirmed() {
-    use loggos_coordinator::paxos::event::Action;
+    use loggos_coordinator::paxos::event::PaxosAction;
     let mut ensemble = Ensemble::of(3);
     let leader = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
     let follower = id(leader.raw() % 3 + 1);
     for server in [leader, follower] {
-        ensemble.feed(server, Event::Touches { batch: 1, payload: entry("alive") });
+        ensemble.feed(server, PaxosEvent::Touches { batch: 1, payload: entry("alive") });
         ensemble.run(Duration::from_millis(200));
-        let touched = Action::Touched { from: server, payload: entry("alive") };
+        let touched = PaxosAction::Touched { from: server, payload: entry("alive") };
         let heard = ensemble.nodes[&leader].other_actions.iter().filter(|action| **action == touched).count();
         assert_eq!(heard, 1);
-        assert!(ensemble.nodes[&server].other_actions.contains(&Action::TouchesRegistered { batch: 1 }));
+        assert!(ensemble.nodes[&server].other_actions.contains(&PaxosAction::TouchesRegistered { batch: 1 }));
     }
     // At once, at any point of a round, because clients wait for it.
     for batch in 2..8 {
-        ensemble.feed(follower, Event::Touches { batch, payload: entry("alive") });
+        ensemble.feed(follower, PaxosEvent::Touches { batch, payload: entry("alive") });
         ensemble.run(Duration::from_millis(6));
         assert!(
-            ensemble.nodes[&follower].other_actions.contains(&Action::TouchesRegistered { batch }),
+            ensemble.nodes[&follower].other_actions.contains(&PaxosAction::TouchesRegistered { batch }),
             "batch {batch}"
         );
         ensemble.run(Duration::from_millis(3));
@@ -285,7 +285,7 @@ fn touches_reach_the_leader_and_are_confirmed() {
 /// A former leader's session expiries may still be chosen before the new one's `LeaderStart`.
 #[test]
 fn a_leader_confirms_no_touches_before_its_leader_start_is_chosen() {
-    use loggos_coordinator::paxos::event::Action;
+    use loggos_coordinator::paxos::event::PaxosAction;
     let mut ensemble = Ensemble::of(3);
     ensemble.lost.insert("Accepted");
     ensemble.until("a server follows a leader", |ensemble| {
@@ -293,9 +293,9 @@ fn a_leader_confirms_no_touches_before_its_leader_start_is_chosen() {
     });
     let follows = |n: &u16| ![id(0), id(*n)].contains(&ensemble.status(id(*n)).leader.leader);
     let follower = id((1..=3).find(follows).unwrap());
-    ensemble.feed(follower, Event::Touches { batch: 1, payload: entry("alive") });
+    ensemble.feed(follower, PaxosEvent::Touches { batch: 1, payload: entry("alive") });
     ensemble.run(Duration::from_millis(200));
-    let registered = Action::TouchesRegistered { batch: 1 };
+    let registered = PaxosAction::TouchesRegistered { batch: 1 };
     assert!(!ensemble.nodes[&follower].other_actions.contains(&registered));
     ensemble.lost.clear();
     ensemble.run(LONG);
@@ -347,7 +347,7 @@ fn a_leader_trusts_no_lease_of_servers_whose_clocks_were_set() {
     ensemble.run(Duration::from_millis(200));
     assert_eq!(ensemble.leader(), Some(leader));
     assert_eq!(ensemble.status(leader).lease_until, Some(Default::default()));
-    ensemble.feed(leader, Event::Read(ReadId(1)));
+    ensemble.feed(leader, PaxosEvent::Read(ReadId(1)));
     ensemble.run(Duration::from_millis(10));
     assert!(ensemble.nodes[&leader].reads[&ReadId(1)]);
 }
@@ -414,7 +414,7 @@ fn no_heartbeat_is_acknowledged_before_the_promise_is_durable() {
     ensemble.start(follower);
     ensemble.nodes.get_mut(&follower).expect("a member").stalled = true;
     ensemble.until("it follows", |ensemble| ensemble.nodes[&follower].view.leader == leader);
-    ensemble.feed(follower, Event::Touches { batch: 1, payload: entry("alive") });
+    ensemble.feed(follower, PaxosEvent::Touches { batch: 1, payload: entry("alive") });
     ensemble.run(ensemble.options.heartbeat * 3);
     assert!(!has_acknowledged(&ensemble));
 

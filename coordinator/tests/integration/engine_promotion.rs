@@ -4,19 +4,19 @@
 
 use std::time::Duration;
 
-use loggos_coordinator::paxos::engine::NotPromoted;
-use loggos_coordinator::paxos::event::{Event, Options, ReadId};
-use loggos_coordinator::paxos::membership::{ChangeError, Member, Role};
-use loggos_coordinator::paxos::message::Message;
-use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_coordinator::paxos::engine::PromotionBlocker;
+use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions, ReadId};
+use loggos_coordinator::paxos::membership::{ChangeError, EnsembleMember, EnsembleRole};
+use loggos_coordinator::paxos::message::PaxosMessage;
+use loggos_coordinator::paxos::mutation::PlantedBugs;
 
 use crate::support::hand::{Ensemble, entry, id, member};
 
 /// Voter 1 is dead, 2 leads, and learner 4 has 1's address but is not running yet.
-fn replacing(options: Options) -> Ensemble {
-    let mut members: Vec<_> = (1..=3).map(|n| member(n, Role::Voter)).collect();
-    members.push(Member { peer: members[0].peer.clone(), ..member(4, Role::Learner) });
-    let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
+fn replacing(options: PaxosOptions) -> Ensemble {
+    let mut members: Vec<_> = (1..=3).map(|n| member(n, EnsembleRole::Voter)).collect();
+    members.push(EnsembleMember { peer: members[0].peer.clone(), ..member(4, EnsembleRole::Learner) });
+    let mut ensemble = Ensemble::with(members, options, PlantedBugs::NONE);
     // Fast enough for each entry to get a slot of its own.
     (ensemble.delay, ensemble.write_time) = (Duration::from_micros(100), Duration::from_micros(100));
     ensemble.crash(id(1));
@@ -42,7 +42,7 @@ fn votes(ensemble: &Ensemble, server: u16) -> bool {
 /// response to the fetch before it.
 #[test]
 fn a_fetch_continues_at_once_if_an_announcement_overtook_its_response() {
-    let mut ensemble = replacing(Options { auto_promote: false, ..Options::default() });
+    let mut ensemble = replacing(PaxosOptions { auto_promote: false, ..PaxosOptions::default() });
     ensemble.bulk_delay = Duration::from_millis(3);
     ensemble.start(id(4));
     ensemble.run(Duration::from_millis(200));
@@ -58,7 +58,7 @@ fn a_fetch_continues_at_once_if_an_announcement_overtook_its_response() {
 /// Its sessions' keep-alives make it report its progress many times between two heartbeats.
 #[test]
 fn a_replaced_server_with_clients_gets_its_vote_under_load() {
-    let mut ensemble = replacing(Options::default());
+    let mut ensemble = replacing(PaxosOptions::default());
     ensemble.bulk_delay = Duration::from_millis(3);
     load(&mut ensemble, 200, Duration::from_millis(1));
     ensemble.start(id(4));
@@ -66,7 +66,7 @@ fn a_replaced_server_with_clients_gets_its_vote_under_load() {
         ensemble.propose(id(2), &step.to_string());
         ensemble.propose(id(4), &step.to_string());
         if step % 10 == 0 {
-            ensemble.feed(id(4), Event::Touches { batch: step + 1, payload: entry("session") });
+            ensemble.feed(id(4), PaxosEvent::Touches { batch: step + 1, payload: entry("session") });
         }
         ensemble.run(Duration::from_millis(1));
     }
@@ -76,7 +76,7 @@ fn a_replaced_server_with_clients_gets_its_vote_under_load() {
 
 #[test]
 fn a_learner_far_behind_fetches_from_a_follower_that_responds() {
-    let mut ensemble = replacing(Options { auto_promote: false, ..Options::default() });
+    let mut ensemble = replacing(PaxosOptions { auto_promote: false, ..PaxosOptions::default() });
     ensemble.start(id(4));
     // More than alpha slots pass between two heartbeats.
     for _ in 0..20 {
@@ -86,14 +86,14 @@ fn a_learner_far_behind_fetches_from_a_follower_that_responds() {
     }
     let mut responses = ensemble.trace.iter().map(|(_, envelope)| envelope).filter(|sent| sent.to == id(4));
     let has_values =
-        |message: &Message| matches!(message, Message::Chosen { values, .. } if values.len() > 64);
+        |message: &PaxosMessage| matches!(message, PaxosMessage::Chosen { values, .. } if values.len() > 64);
     assert!(responses.any(|sent| sent.from == id(3) && has_values(&sent.message)), "the leader is spared");
     ensemble.check();
 }
 
 #[test]
 fn a_learner_whose_fetches_take_longer_than_a_heartbeat_gets_its_vote_under_load() {
-    let mut ensemble = replacing(Options::default());
+    let mut ensemble = replacing(PaxosOptions::default());
     ensemble.bulk_delay = Duration::from_millis(60);
     load(&mut ensemble, 200, Duration::from_millis(1));
     ensemble.start(id(4));
@@ -105,10 +105,10 @@ fn a_learner_whose_fetches_take_longer_than_a_heartbeat_gets_its_vote_under_load
 /// Each read barrier begins a round of heartbeats, and brokers send them more often than heartbeats are due.
 #[test]
 fn a_replaced_server_gets_its_vote_under_steady_reads() {
-    let mut ensemble = replacing(Options::default());
+    let mut ensemble = replacing(PaxosOptions::default());
     ensemble.start(id(4));
     for read in 0..100 {
-        ensemble.feed(id(2), Event::Read(ReadId(read)));
+        ensemble.feed(id(2), PaxosEvent::Read(ReadId(read)));
         ensemble.run(Duration::from_millis(10));
     }
     assert!(votes(&ensemble, 4));
@@ -121,18 +121,18 @@ fn the_leader_tells_why_a_learner_has_no_vote() {
         ensemble.nodes[&id(2)].engine.as_ref().unwrap().not_promoted(ensemble.at).remove(&id(4))
     };
     let [mut ensemble, mut manual] =
-        [true, false].map(|auto_promote| replacing(Options { auto_promote, ..Options::default() }));
-    assert_eq!(reason(&ensemble), Some(NotPromoted::Silent));
+        [true, false].map(|auto_promote| replacing(PaxosOptions { auto_promote, ..PaxosOptions::default() }));
+    assert_eq!(reason(&ensemble), Some(PromotionBlocker::Silent));
 
     ensemble.lost.insert("Chosen");
     load(&mut ensemble, 100, Duration::from_millis(1));
     ensemble.start(id(4));
     ensemble.run(Duration::from_secs(1));
     let slots = ensemble.status(id(2)).chosen_upto.raw();
-    assert_eq!(reason(&ensemble), Some(NotPromoted::Lagging { slots }));
+    assert_eq!(reason(&ensemble), Some(PromotionBlocker::Lagging { slots }));
 
     ensemble.lost = ["Accepted"].into();
-    let in_progress = Some(NotPromoted::Rejected(ChangeError::InProgress));
+    let in_progress = Some(PromotionBlocker::Rejected(ChangeError::InProgress));
     ensemble.until("the change begins", |ensemble| reason(ensemble) == in_progress);
     ensemble.heal();
     ensemble.until("it votes", |ensemble| votes(ensemble, 4));
@@ -140,16 +140,16 @@ fn the_leader_tells_why_a_learner_has_no_vote() {
 
     manual.start(id(4));
     manual.run(Duration::from_secs(1));
-    assert_eq!(reason(&manual), Some(NotPromoted::Spare));
+    assert_eq!(reason(&manual), Some(PromotionBlocker::Spare));
 }
 
 #[test]
 fn a_member_that_lacks_a_single_slot_for_long_is_not_in_sync() {
     let state = |ensemble: &Ensemble, server| {
         let leader = ensemble.nodes[&id(2)].engine.as_ref().unwrap();
-        leader.member_state(&member(server, Role::Learner), ensemble.at).unwrap()
+        leader.member_state(&member(server, EnsembleRole::Learner), ensemble.at).unwrap()
     };
-    let mut ensemble = replacing(Options { auto_promote: false, ..Options::default() });
+    let mut ensemble = replacing(PaxosOptions { auto_promote: false, ..PaxosOptions::default() });
     ensemble.start(id(4));
     ensemble.until("it is in sync", |ensemble| state(ensemble, 4).in_sync);
 

@@ -2,19 +2,20 @@
 
 use std::time::Duration;
 
-use loggos_coordinator::paxos::event::{Event, Options, ReadId};
-use loggos_coordinator::paxos::membership::{Change, Role};
-use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions, ReadId};
+use loggos_coordinator::paxos::membership::{EnsembleRole, MembershipChange};
+use loggos_coordinator::paxos::mutation::PlantedBugs;
 
 use crate::support::hand::{Ensemble, entry, id, member};
 
 const ONE_WAY: Duration = Duration::from_millis(10);
-const THREE: [Role; 3] = [Role::Voter; 3];
+const THREE: [EnsembleRole; 3] = [EnsembleRole::Voter; 3];
 
 /// Members with these roles, of which server 1 leads.
-fn led(roles: &[Role], options: Options) -> Ensemble {
+fn led(roles: &[EnsembleRole], options: PaxosOptions) -> Ensemble {
     let members = (1..).zip(roles).map(|(n, role)| member(n, *role)).collect();
-    let mut ensemble = Ensemble::with(members, Options { auto_promote: false, ..options }, Mutations::NONE);
+    let mut ensemble =
+        Ensemble::with(members, PaxosOptions { auto_promote: false, ..options }, PlantedBugs::NONE);
     ensemble.elect_this(id(1));
     ensemble.delay = ONE_WAY;
     ensemble.run(Duration::from_millis(200));
@@ -37,7 +38,7 @@ fn write(ensemble: &mut Ensemble, server: u16) -> u128 {
 
 fn read(ensemble: &mut Ensemble, server: u16) -> u128 {
     let read = ReadId(ensemble.at.as_micros());
-    ensemble.feed(id(server), Event::Read(read));
+    ensemble.feed(id(server), PaxosEvent::Read(read));
     round_trips(ensemble, |ensemble| ensemble.nodes[&id(server)].reads.get(&read) == Some(&true))
 }
 
@@ -56,7 +57,7 @@ fn shared_votes(ensemble: &Ensemble) -> usize {
 
 #[test]
 fn every_one_of_three_voters_takes_one_round_trip() {
-    let mut ensemble = led(&THREE, Options::default());
+    let mut ensemble = led(&THREE, PaxosOptions::default());
     for server in 1..=3 {
         assert_eq!(write_and_read(&mut ensemble, server), (1, 1), "server {server}");
     }
@@ -68,29 +69,39 @@ fn every_one_of_three_voters_takes_one_round_trip() {
 
 #[test]
 fn two_full_voters_beside_a_witness_take_one_round_trip() {
-    let mut ensemble = led(&[Role::Voter, Role::Voter, Role::Witness], Options::default());
+    let mut ensemble =
+        led(&[EnsembleRole::Voter, EnsembleRole::Voter, EnsembleRole::Witness], PaxosOptions::default());
     assert_eq!(write_and_read(&mut ensemble, 2), (1, 1));
 }
 
 #[test]
 fn a_learner_and_a_follower_among_five_voters_wait_for_the_leader() {
-    let mut ensemble = led(&[Role::Voter; 5], Options::default());
+    let mut ensemble = led(&[EnsembleRole::Voter; 5], PaxosOptions::default());
     assert_eq!(write_and_read(&mut ensemble, 2), (2, 2));
     assert_eq!(shared_votes(&ensemble), 0);
 
     // A learner also fetches the value.
-    let mut ensemble = led(&[Role::Voter, Role::Voter, Role::Voter, Role::Learner], Options::default());
+    let mut ensemble = led(
+        &[EnsembleRole::Voter, EnsembleRole::Voter, EnsembleRole::Voter, EnsembleRole::Learner],
+        PaxosOptions::default(),
+    );
     assert_eq!(write_and_read(&mut ensemble, 4), (3, 2));
     assert_eq!(shared_votes(&ensemble), 0);
 }
 
 #[test]
 fn the_round_trips_follow_a_change_of_the_voters() {
-    let roles = [Role::Voter, Role::Voter, Role::Voter, Role::Learner, Role::Learner];
-    let mut ensemble = led(&roles, Options::default());
+    let roles = [
+        EnsembleRole::Voter,
+        EnsembleRole::Voter,
+        EnsembleRole::Voter,
+        EnsembleRole::Learner,
+        EnsembleRole::Learner,
+    ];
+    let mut ensemble = led(&roles, PaxosOptions::default());
     let change_to = |ensemble: &mut Ensemble, voters: &[u16]| {
-        let change = Change::Voters(voters.iter().copied().map(id).collect());
-        ensemble.feed(id(1), Event::Reconfigure { id: Default::default(), change });
+        let change = MembershipChange::Voters(voters.iter().copied().map(id).collect());
+        ensemble.feed(id(1), PaxosEvent::Reconfigure { id: Default::default(), change });
         ensemble.until("the change is chosen", |ensemble| {
             let leader = ensemble.nodes[&id(1)].engine.as_ref().expect("it runs");
             leader.configs().latest().1.voters().len() == voters.len()
@@ -109,7 +120,7 @@ fn the_round_trips_follow_a_change_of_the_voters() {
 
 #[test]
 fn a_vote_is_shared_only_with_a_follower_that_waits_for_it() {
-    let mut ensemble = led(&THREE, Options::default());
+    let mut ensemble = led(&THREE, PaxosOptions::default());
     write_and_read(&mut ensemble, 2);
     assert_eq!(shared_votes(&ensemble), 1);
 
@@ -121,7 +132,7 @@ fn a_vote_is_shared_only_with_a_follower_that_waits_for_it() {
 #[test]
 fn a_follower_does_not_count_a_vote_that_is_not_durable() {
     for stalled in [1, 2] {
-        let mut ensemble = led(&THREE, Options::default());
+        let mut ensemble = led(&THREE, PaxosOptions::default());
         ensemble.crash(id(3));
         ensemble.nodes.get_mut(&id(stalled)).expect("a member").stalled = true;
         ensemble.propose(id(2), "a");
@@ -136,13 +147,13 @@ fn a_follower_does_not_count_a_vote_that_is_not_durable() {
 #[test]
 fn a_write_that_only_a_follower_has_applied_is_read_everywhere() {
     for reader in [1, 3] {
-        let mut ensemble = led(&THREE, Options::default());
+        let mut ensemble = led(&THREE, PaxosOptions::default());
         write(&mut ensemble, 2);
         assert!(ensemble.entries(id(reader)).is_empty());
 
         // The leader hears no vote, but its rounds are acknowledged.
         ensemble.lost.insert("Accepted");
-        ensemble.feed(id(reader), Event::Read(ReadId(1)));
+        ensemble.feed(id(reader), PaxosEvent::Read(ReadId(1)));
         ensemble.run(ONE_WAY * 10);
         assert!(ensemble.nodes[&id(reader)].reads.is_empty());
 
@@ -160,7 +171,7 @@ fn a_write_that_only_a_follower_has_applied_is_read_everywhere() {
 
 #[test]
 fn a_write_that_only_a_follower_has_applied_survives_that_follower() {
-    let mut ensemble = led(&THREE, Options::default());
+    let mut ensemble = led(&THREE, PaxosOptions::default());
     ensemble.isolate(id(3));
     write(&mut ensemble, 2);
     assert!(ensemble.entries(id(1)).is_empty());
@@ -178,7 +189,7 @@ fn a_write_that_only_a_follower_has_applied_survives_that_follower() {
 /// connected to a follower.
 #[test]
 fn a_majority_that_confirms_a_read_elects_no_successor_for_a_lease() {
-    let mut ensemble = led(&THREE, Options::default());
+    let mut ensemble = led(&THREE, PaxosOptions::default());
     let ballot = ensemble.status(id(1)).promised;
     ensemble.lost.insert("Heartbeat");
     ensemble.run(Duration::from_millis(200));
@@ -194,8 +205,9 @@ fn a_majority_that_confirms_a_read_elects_no_successor_for_a_lease() {
 /// One slot further, a membership that the leader has not applied could elect its successor.
 #[test]
 fn the_first_open_slot_of_a_follower_stays_within_alpha_of_the_leader() {
-    let mut ensemble = led(&THREE, Options { alpha: 4, window: 4, batch_entries: 1, ..Options::default() });
-    ensemble.feed(id(2), Event::Propose(vec![entry("a"); 10]));
+    let mut ensemble =
+        led(&THREE, PaxosOptions { alpha: 4, window: 4, batch_entries: 1, ..PaxosOptions::default() });
+    ensemble.feed(id(2), PaxosEvent::Propose(vec![entry("a"); 10]));
     ensemble.run(ONE_WAY);
     ensemble.blocked.extend([(id(2), id(1)), (id(3), id(1))]);
     ensemble.run(ONE_WAY * 10);

@@ -5,17 +5,19 @@
 use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::digests::Digest;
-use loggos_coordinator::paxos::event::{Action, Event, Options, ReadId, Record, Violation};
-use loggos_coordinator::paxos::membership::Role;
-use loggos_coordinator::paxos::message::Message;
-use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_coordinator::paxos::digests::StateDigest;
+use loggos_coordinator::paxos::event::{
+    LedgerRecord, PaxosAction, PaxosEvent, PaxosOptions, ReadId, SafetyViolation,
+};
+use loggos_coordinator::paxos::membership::EnsembleRole;
+use loggos_coordinator::paxos::message::PaxosMessage;
+use loggos_coordinator::paxos::mutation::PlantedBugs;
 
 use crate::support::hand::{Ensemble, id, member};
 
 const LONG: Duration = Duration::from_secs(2);
 
-fn has_emitted(ensemble: &Ensemble, server: ServerId, matches: impl Fn(&Action) -> bool) -> bool {
+fn has_emitted(ensemble: &Ensemble, server: ServerId, matches: impl Fn(&PaxosAction) -> bool) -> bool {
     ensemble.nodes[&server].other_actions.iter().any(matches)
 }
 
@@ -23,12 +25,12 @@ fn differs(ensemble: &Ensemble, server: ServerId) -> bool {
     has_emitted(
         ensemble,
         server,
-        |action| matches!(action, Action::Stop(Violation::StateDiffers { slot }) if slot.raw() == 8),
+        |action| matches!(action, PaxosAction::Stop(SafetyViolation::StateDiffers { slot }) if slot.raw() == 8),
     )
 }
 
 fn digest(ensemble: &mut Ensemble, server: u16, value: u64) {
-    ensemble.feed(id(server), Event::Digest(Digest { slot: Slot::new(8), value }));
+    ensemble.feed(id(server), PaxosEvent::Digest(StateDigest { slot: Slot::new(8), value }));
 }
 
 #[test]
@@ -62,14 +64,18 @@ fn a_server_that_differs_from_the_majority_stops_and_the_others_go_on() {
 
 #[test]
 fn of_two_that_differ_neither_stops_and_it_is_reported() {
-    let members = vec![member(1, Role::Voter), member(2, Role::Voter), member(3, Role::Witness)];
-    let mut ensemble = Ensemble::with(members, Options::default(), Mutations::NONE);
+    let members = vec![
+        member(1, EnsembleRole::Voter),
+        member(2, EnsembleRole::Voter),
+        member(3, EnsembleRole::Witness),
+    ];
+    let mut ensemble = Ensemble::with(members, PaxosOptions::default(), PlantedBugs::NONE);
     ensemble.elect_this(id(1));
     ensemble.run(LONG);
     digest(&mut ensemble, 1, 5);
     digest(&mut ensemble, 2, 6);
     ensemble.run(LONG);
-    let is_dispute = |action: &Action| *action == Action::StatesDiffer { slot: Slot::new(8) };
+    let is_dispute = |action: &PaxosAction| *action == PaxosAction::StatesDiffer { slot: Slot::new(8) };
     assert_eq!(
         ensemble.nodes[&id(1)].other_actions.iter().filter(|action| is_dispute(action)).count(),
         1,
@@ -95,8 +101,8 @@ fn corrupt_records_are_rewritten_from_memory() {
     assert!(node.disk.records.iter().any(|record| record.slot() == open));
     // All records become corrupt, and a scrub finds that.
     node.disk.records.clear();
-    ensemble.feed(id(1), Event::CorruptionFound);
-    let repaired = |action: &Action| matches!(action, Action::Repaired { .. });
+    ensemble.feed(id(1), PaxosEvent::CorruptionFound);
+    let repaired = |action: &PaxosAction| matches!(action, PaxosAction::Repaired { .. });
     ensemble.until("the repair", |ensemble| has_emitted(ensemble, id(1), repaired));
     let disk = &ensemble.nodes[&id(1)].disk;
     let snapshot = disk.snapshot.as_ref().unwrap().0;
@@ -114,9 +120,13 @@ fn corrupt_records_are_rewritten_from_memory() {
 
 #[test]
 fn a_witness_writes_again_what_it_keeps() {
-    let members = vec![member(1, Role::Voter), member(2, Role::Voter), member(3, Role::Witness)];
-    let options = Options { auto_promote: false, ..Options::default() };
-    let mut ensemble = Ensemble::with(members, options, Mutations::NONE);
+    let members = vec![
+        member(1, EnsembleRole::Voter),
+        member(2, EnsembleRole::Voter),
+        member(3, EnsembleRole::Witness),
+    ];
+    let options = PaxosOptions { auto_promote: false, ..PaxosOptions::default() };
+    let mut ensemble = Ensemble::with(members, options, PlantedBugs::NONE);
     ensemble.elect_this(id(1));
     ensemble.run(LONG);
     ensemble.crash(id(2));
@@ -127,9 +137,9 @@ fn a_witness_writes_again_what_it_keeps() {
     let kept = ensemble.status(id(3)).votes_kept;
     assert!(kept >= 20);
     ensemble.nodes.get_mut(&id(3)).unwrap().disk.records.clear();
-    ensemble.feed(id(3), Event::CorruptionFound);
+    ensemble.feed(id(3), PaxosEvent::CorruptionFound);
     ensemble.until("the repair", |ensemble| {
-        has_emitted(ensemble, id(3), |action| matches!(action, Action::Repaired { .. }))
+        has_emitted(ensemble, id(3), |action| matches!(action, PaxosAction::Repaired { .. }))
     });
     // Its votes are needed: the full server that had them all is lost, and the other one lacks them.
     ensemble.crash(id(3));
@@ -149,7 +159,7 @@ fn a_machine_that_stalls_all_the_time_still_runs_for_election() {
     for _ in 0..200 {
         for server in 2..=3 {
             // Before anything that is due.
-            ensemble.feed(id(server), Event::Stalled(Duration::from_millis(60)));
+            ensemble.feed(id(server), PaxosEvent::Stalled(Duration::from_millis(60)));
         }
         ensemble.run(Duration::from_millis(30));
     }
@@ -164,7 +174,7 @@ fn a_machine_that_stalls_again_and_again_is_given_more_time() {
         ensemble.run(LONG);
         for server in 2..=3 {
             for _ in 0..stalls {
-                ensemble.feed(id(server), Event::Stalled(Duration::from_millis(500)));
+                ensemble.feed(id(server), PaxosEvent::Stalled(Duration::from_millis(500)));
                 ensemble.run(Duration::from_millis(200));
             }
         }
@@ -190,7 +200,7 @@ fn the_chosen_value_replaces_a_lost_vote_before_a_server_is_certain_again() {
     // Its last vote is gone; an earlier one for the same value is left.
     let disk = &mut ensemble.nodes.get_mut(&id(2)).unwrap().disk;
     for record in &mut disk.records {
-        if let Record::Accepted { ballot, slot: at, .. } = record
+        if let LedgerRecord::Accepted { ballot, slot: at, .. } = record
             && *at == slot
         {
             *ballot = Ballot::of(1, id(1));
@@ -201,14 +211,19 @@ fn the_chosen_value_replaces_a_lost_vote_before_a_server_is_certain_again() {
     assert!(ensemble.status(id(2)).uncertain);
     ensemble.until("it is certain", |ensemble| !ensemble.status(id(2)).uncertain);
     ensemble.run(LONG);
-    let is_learned = |record: &Record| matches!(record, Record::Learned { slot: at, .. } if *at == slot);
+    let is_learned =
+        |record: &LedgerRecord| matches!(record, LedgerRecord::Learned { slot: at, .. } if *at == slot);
     assert!(ensemble.nodes[&id(2)].disk.records.iter().any(is_learned), "nothing replaces the lost vote");
 }
 
 #[test]
 fn learners_that_keep_up_with_a_steady_load_become_voters() {
-    let members = vec![member(1, Role::Voter), member(2, Role::Learner), member(3, Role::Learner)];
-    let mut ensemble = Ensemble::with(members, Options::default(), Mutations::NONE);
+    let members = vec![
+        member(1, EnsembleRole::Voter),
+        member(2, EnsembleRole::Learner),
+        member(3, EnsembleRole::Learner),
+    ];
+    let mut ensemble = Ensemble::with(members, PaxosOptions::default(), PlantedBugs::NONE);
     ensemble.write_time = Duration::from_micros(100);
     ensemble.isolate(id(1));
     ensemble.elect();
@@ -221,19 +236,19 @@ fn learners_that_keep_up_with_a_steady_load_become_voters() {
         ensemble.run(Duration::from_micros(500));
     }
     let mut sent = ensemble.trace.iter().map(|(_, envelope)| &envelope.message);
-    assert!(sent.any(|message| matches!(message, Message::Accept { .. })), "only voters get proposals");
+    assert!(sent.any(|message| matches!(message, PaxosMessage::Accept { .. })), "only voters get proposals");
     ensemble.check();
 }
 
 #[test]
 fn a_leader_whose_disk_stalls_under_steady_reads_transfers_its_leadership() {
-    let members = (1..=3).map(|n| member(n, Role::Voter)).collect();
-    let mut ensemble = Ensemble::with(members, Options::default(), Mutations::NONE);
+    let members = (1..=3).map(|n| member(n, EnsembleRole::Voter)).collect();
+    let mut ensemble = Ensemble::with(members, PaxosOptions::default(), PlantedBugs::NONE);
     ensemble.elect_this(id(1));
     ensemble.nodes.get_mut(&id(1)).unwrap().stalled = true;
     ensemble.propose(id(1), "a");
     for read in 0..200 {
-        ensemble.feed(id(1), Event::Read(ReadId(read)));
+        ensemble.feed(id(1), PaxosEvent::Read(ReadId(read)));
         ensemble.run(Duration::from_millis(10));
     }
     assert!(ensemble.leader().is_some_and(|leader| leader != id(1)));

@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use loggos_coordinator::paxos::displacement::SILENCE_MIN;
-use loggos_coordinator::paxos::event::{ChangeError, Event};
-use loggos_coordinator::paxos::membership::{Change, MEMBERS_LIMIT, Member, Role};
-use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_coordinator::paxos::event::{ChangeError, PaxosEvent};
+use loggos_coordinator::paxos::membership::{EnsembleMember, EnsembleRole, MEMBERS_LIMIT, MembershipChange};
+use loggos_coordinator::paxos::mutation::PlantedBugs;
 
 use crate::membership::{change, manual};
 use crate::support::hand::{Ensemble, id, member};
@@ -16,9 +16,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// A full membership in which server 1 leads. All servers but the `running` ones are dead.
 fn full_with(voters: u16, running: &[u16]) -> Ensemble {
-    let role = |number| if number <= voters { Role::Voter } else { Role::Learner };
+    let role = |number| if number <= voters { EnsembleRole::Voter } else { EnsembleRole::Learner };
     let members = (1..=MEMBERS_LIMIT as u16).map(|number| member(number, role(number))).collect();
-    let mut ensemble = Ensemble::with(members, manual(), Mutations::NONE);
+    let mut ensemble = Ensemble::with(members, manual(), PlantedBugs::NONE);
     for server in (1..=MEMBERS_LIMIT as u16).filter(|server| !running.contains(server)) {
         ensemble.crash(id(server));
     }
@@ -32,8 +32,8 @@ fn full_with(voters: u16, running: &[u16]) -> Ensemble {
 fn join(ensemble: &mut Ensemble, request: u64, host: u16) -> Result<Vec<u16>, ChangeError> {
     let leader = ensemble.elect();
     let before = ensemble.status(leader).config;
-    let member = Member { token: host.into(), ..member(host, Role::Learner) };
-    change(ensemble, request, Change::Join { member })?;
+    let member = EnsembleMember { token: host.into(), ..member(host, EnsembleRole::Learner) };
+    change(ensemble, request, MembershipChange::Join { member })?;
 
     let after = ensemble.status(leader).config;
     let gone = before.members.iter().map(|member| member.id).filter(|server| after.has_removed(*server));
@@ -62,7 +62,7 @@ fn a_new_leader_listens_first_and_then_goes_on_with_the_count() {
     let silences = [(id(10), 3 * hour), (id(40), 2 * hour), (id(20), hour)].into();
     let ballot = ensemble.nodes[&id(1)].view.ballot;
     ensemble.blocked.insert((id(10), id(2)));
-    ensemble.feed(id(2), Event::Silences { ballot, silences });
+    ensemble.feed(id(2), PaxosEvent::Silences { ballot, silences });
     ensemble.elect_this(id(2));
     ensemble.run(2 * SECOND);
     assert_eq!(join(&mut ensemble, 1, 65), Err(ChangeError::Full));

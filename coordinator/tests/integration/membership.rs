@@ -5,9 +5,11 @@
 use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
-use loggos_coordinator::paxos::event::{Action, ChangeError, Event, Options, ReadId, RequestId};
-use loggos_coordinator::paxos::membership::{Change, Config, ConfigHistory, Role};
-use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_coordinator::paxos::event::{
+    ChangeError, MembershipChangeId, PaxosAction, PaxosEvent, PaxosOptions, ReadId,
+};
+use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleRole, MembershipChange};
+use loggos_coordinator::paxos::mutation::PlantedBugs;
 
 use crate::support::hand::{Ensemble, Node, entry, id, member};
 
@@ -19,24 +21,26 @@ pub fn voters(ensemble: &Ensemble, server: ServerId) -> Vec<u16> {
 
 fn outcome(node: &Node, request: u64) -> Option<Result<(), ChangeError>> {
     node.other_actions.iter().find_map(|action| match action {
-        Action::Reconfigured { id, outcome } if *id == RequestId(request) => Some(outcome.clone()),
+        PaxosAction::Reconfigured { id, outcome } if *id == MembershipChangeId(request) => {
+            Some(outcome.clone())
+        }
         _ => None,
     })
 }
 
 /// Requests a change from the leader, and waits for the outcome.
-pub fn change(ensemble: &mut Ensemble, request: u64, change: Change) -> Result<(), ChangeError> {
+pub fn change(ensemble: &mut Ensemble, request: u64, change: MembershipChange) -> Result<(), ChangeError> {
     let leader = ensemble.elect();
-    ensemble.feed(leader, Event::Reconfigure { id: RequestId(request), change });
+    ensemble.feed(leader, PaxosEvent::Reconfigure { id: MembershipChangeId(request), change });
     ensemble.until("an outcome", |ensemble| outcome(&ensemble.nodes[&leader], request).is_some());
     outcome(&ensemble.nodes[&leader], request).unwrap()
 }
 
 /// A new server joins as a learner, and is started under its assigned id.
 pub fn join(ensemble: &mut Ensemble, request: u64, host: u16) -> ServerId {
-    let mut new = member(host, Role::Learner);
+    let mut new = member(host, EnsembleRole::Learner);
     new.token = request + 1000;
-    change(ensemble, request, Change::Join { member: new.clone() }).unwrap();
+    change(ensemble, request, MembershipChange::Join { member: new.clone() }).unwrap();
     let leader = ensemble.elect();
     let config = ensemble.status(leader).config;
     let given = config.members.iter().find(|known| known.token == new.token).unwrap().id;
@@ -45,12 +49,12 @@ pub fn join(ensemble: &mut Ensemble, request: u64, host: u16) -> ServerId {
     given
 }
 
-pub fn manual() -> Options {
-    Options { auto_promote: false, ..Options::default() }
+pub fn manual() -> PaxosOptions {
+    PaxosOptions { auto_promote: false, ..PaxosOptions::default() }
 }
 
-pub fn full(n: u16) -> Vec<loggos_coordinator::paxos::membership::Member> {
-    (1..=n).map(|n| member(n, Role::Voter)).collect()
+pub fn full(n: u16) -> Vec<loggos_coordinator::paxos::membership::EnsembleMember> {
+    (1..=n).map(|n| member(n, EnsembleRole::Voter)).collect()
 }
 
 #[test]
@@ -73,7 +77,7 @@ fn one_grows_to_three_and_to_five_by_itself_and_shrinks_on_request() {
         assert_eq!(voters(&ensemble, *server), [1, 2, 3, 4, 5]);
     }
     ensemble.options.auto_promote = false;
-    let three = Change::Voters([id(2), id(3), id(4)].into());
+    let three = MembershipChange::Voters([id(2), id(3), id(4)].into());
     change(&mut ensemble, 10, three).unwrap();
     ensemble.until("a leader that remains", |ensemble| {
         ensemble.leader().is_some_and(|leader| leader != id(1) && leader != id(5))
@@ -92,30 +96,46 @@ fn one_grows_to_three_and_to_five_by_itself_and_shrinks_on_request() {
 
 #[test]
 fn one_change_at_a_time_and_only_to_a_live_majority() {
-    let mut ensemble = Ensemble::with(full(3), manual(), Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), manual(), PlantedBugs::NONE);
     let leader = ensemble.elect();
     ensemble.run(Duration::from_millis(200));
     let follower = id(leader.raw() % 3 + 1);
-    ensemble.feed(follower, Event::Reconfigure { id: RequestId(1), change: Change::Remove([id(9)].into()) });
+    ensemble.feed(
+        follower,
+        PaxosEvent::Reconfigure {
+            id: MembershipChangeId(1),
+            change: MembershipChange::Remove([id(9)].into()),
+        },
+    );
     assert_eq!(outcome(&ensemble.nodes[&follower], 1), Some(Err(ChangeError::NotLeader { leader })));
 
-    let (mut one, mut two) = (member(4, Role::Learner), member(5, Role::Learner));
+    let (mut one, mut two) = (member(4, EnsembleRole::Learner), member(5, EnsembleRole::Learner));
     (one.token, two.token) = (40, 50);
-    ensemble
-        .feed(leader, Event::Reconfigure { id: RequestId(2), change: Change::Join { member: one.clone() } });
-    ensemble
-        .feed(leader, Event::Reconfigure { id: RequestId(3), change: Change::Join { member: two.clone() } });
+    ensemble.feed(
+        leader,
+        PaxosEvent::Reconfigure {
+            id: MembershipChangeId(2),
+            change: MembershipChange::Join { member: one.clone() },
+        },
+    );
+    ensemble.feed(
+        leader,
+        PaxosEvent::Reconfigure {
+            id: MembershipChangeId(3),
+            change: MembershipChange::Join { member: two.clone() },
+        },
+    );
     assert_eq!(outcome(&ensemble.nodes[&leader], 3), Some(Err(ChangeError::InProgress)));
     ensemble.until("the first change", |ensemble| outcome(&ensemble.nodes[&leader], 2) == Some(Ok(())));
     // A repeated join is the same server.
-    assert_eq!(change(&mut ensemble, 4, Change::Join { member: one }), Ok(()));
-    assert_eq!(change(&mut ensemble, 5, Change::Join { member: two }), Ok(()));
+    assert_eq!(change(&mut ensemble, 4, MembershipChange::Join { member: one }), Ok(()));
+    assert_eq!(change(&mut ensemble, 5, MembershipChange::Join { member: two }), Ok(()));
     assert_eq!(ensemble.status(leader).config.members.len(), 5);
 
     // Neither has ever been started, so the ensemble would have no majority.
-    let five = Change::Voters([leader, id(4), id(5)].into());
+    let five = MembershipChange::Voters([leader, id(4), id(5)].into());
     assert_eq!(change(&mut ensemble, 6, five), Err(ChangeError::NoQuorum));
-    let even = Change::Voters([id(1), id(2)].into());
+    let even = MembershipChange::Voters([id(1), id(2)].into());
     assert!(matches!(change(&mut ensemble, 7, even), Err(ChangeError::Invalid(_))));
     ensemble.propose(leader, "a");
     ensemble.run(LONG);
@@ -170,8 +190,8 @@ fn a_new_server_catches_up_though_all_servers_of_the_beginning_are_gone() {
 
 #[test]
 fn a_spare_replaces_a_voter_that_is_dead_for_good() {
-    let options = Options { replace_after: Duration::from_secs(3), ..Options::default() };
-    let mut ensemble = Ensemble::with(full(3), options, Mutations::NONE);
+    let options = PaxosOptions { replace_after: Duration::from_secs(3), ..PaxosOptions::default() };
+    let mut ensemble = Ensemble::with(full(3), options, PlantedBugs::NONE);
     ensemble.elect_this(id(1));
     let spare = join(&mut ensemble, 1, 4);
     ensemble.run(LONG);
@@ -194,12 +214,12 @@ fn a_spare_replaces_a_voter_that_is_dead_for_good() {
 
 #[test]
 fn a_change_begun_by_a_leader_that_dies_is_carried_through_by_the_next() {
-    let mut ensemble = Ensemble::with(full(3), manual(), Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), manual(), PlantedBugs::NONE);
     ensemble.elect_this(id(1));
     let new = [join(&mut ensemble, 1, 4), join(&mut ensemble, 2, 5)];
     ensemble.run(LONG);
-    let five = Change::Voters([id(1), id(2), id(3), new[0], new[1]].into());
-    ensemble.feed(id(1), Event::Reconfigure { id: RequestId(3), change: five });
+    let five = MembershipChange::Voters([id(1), id(2), id(3), new[0], new[1]].into());
+    ensemble.feed(id(1), PaxosEvent::Reconfigure { id: MembershipChangeId(3), change: five });
     // The membership is chosen, the no-ops after it are not.
     ensemble.run(Duration::from_micros(2500));
     ensemble.crash(id(1));
@@ -224,7 +244,7 @@ fn leadership_is_transferred_without_waiting_for_the_lease() {
     ensemble.run(LONG);
     let new = id(old.raw() % 3 + 1);
     let before = ensemble.at;
-    ensemble.feed(old, Event::Transfer(Some(new)));
+    ensemble.feed(old, PaxosEvent::Transfer(Some(new)));
     assert_eq!(ensemble.status(old).lease_until, Some(Default::default()), "the lease is not used any more");
     ensemble.until("the new leader", |ensemble| ensemble.leader() == Some(new));
     assert!(ensemble.at.since(before) < Duration::from_millis(50), "{:?}", ensemble.at.since(before));
@@ -243,7 +263,7 @@ fn a_transfer_to_an_unreachable_server_is_aborted() {
     ensemble.run(LONG);
     let deaf = id(old.raw() % 3 + 1);
     ensemble.lost.insert("TransferNow");
-    ensemble.feed(old, Event::Transfer(Some(deaf)));
+    ensemble.feed(old, PaxosEvent::Transfer(Some(deaf)));
     ensemble.run(Duration::from_secs(3));
     let leader = ensemble.elect();
     ensemble.propose(leader, "a");
@@ -292,8 +312,8 @@ fn with_all_disks_slow_the_leader_stays_and_a_lost_one_is_replaced() {
 
 #[test]
 fn a_server_below_every_log_gets_a_snapshot_and_then_the_tail() {
-    let options = Options { snapshot_entries: 100, keep_slots: 20, ..Options::default() };
-    let mut ensemble = Ensemble::with(full(3), options, Mutations::NONE);
+    let options = PaxosOptions { snapshot_entries: 100, keep_slots: 20, ..PaxosOptions::default() };
+    let mut ensemble = Ensemble::with(full(3), options, PlantedBugs::NONE);
     let leader = ensemble.elect();
     let sleeper = id(leader.raw() % 3 + 1);
     ensemble.crash(sleeper);
@@ -306,7 +326,10 @@ fn a_server_below_every_log_gets_a_snapshot_and_then_the_tail() {
     ensemble.run(LONG);
     assert_eq!(ensemble.entries(sleeper).len(), 400);
     assert!(
-        ensemble.nodes[&sleeper].other_actions.iter().any(|action| matches!(action, Action::Restore { .. }))
+        ensemble.nodes[&sleeper]
+            .other_actions
+            .iter()
+            .any(|action| matches!(action, PaxosAction::Restore { .. }))
     );
     // All of them start from their snapshots.
     for server in 1..=3 {
@@ -324,8 +347,8 @@ fn a_server_below_every_log_gets_a_snapshot_and_then_the_tail() {
 
 fn two_and_a_witness() -> Ensemble {
     let mut members = full(2);
-    members.push(member(3, Role::Witness));
-    Ensemble::with(members, manual(), Mutations::NONE)
+    members.push(member(3, EnsembleRole::Witness));
+    Ensemble::with(members, manual(), PlantedBugs::NONE)
 }
 
 #[test]
@@ -393,7 +416,7 @@ fn two_full_voters_and_a_witness_survive_one_loss_after_another() {
 fn a_witness_never_leads_and_serves_no_reads() {
     let mut ensemble = two_and_a_witness();
     ensemble.elect();
-    ensemble.feed(id(3), Event::Read(ReadId(1)));
+    ensemble.feed(id(3), PaxosEvent::Read(ReadId(1)));
     assert!(!ensemble.nodes[&id(3)].reads[&ReadId(1)]);
     ensemble.crash(id(1));
     ensemble.crash(id(2));
@@ -407,7 +430,7 @@ fn a_witness_hears_of_memberships() {
     ensemble.elect_this(id(1));
     let new = join(&mut ensemble, 1, 4);
     ensemble.run(LONG);
-    let swapped = Change::Voters([id(1), new, id(3)].into());
+    let swapped = MembershipChange::Voters([id(1), new, id(3)].into());
     change(&mut ensemble, 2, swapped).unwrap();
     ensemble.propose(id(1), "a");
     ensemble.run(LONG);
@@ -432,7 +455,7 @@ fn a_witness_does_not_help_a_removed_server_to_lead() {
         ensemble.propose(id(1), &n.to_string());
         ensemble.run(Duration::from_millis(100));
     }
-    change(&mut ensemble, 2, Change::Voters([id(1), new, id(3)].into())).unwrap();
+    change(&mut ensemble, 2, MembershipChange::Voters([id(1), new, id(3)].into())).unwrap();
     for n in 10..13 {
         ensemble.propose(id(1), &n.to_string());
         ensemble.run(LONG);
@@ -493,7 +516,7 @@ fn corrupt_votes(ensemble: &mut Ensemble, server: ServerId, above: Slot) {
 
 #[test]
 fn a_server_that_promised_while_uncertain_is_prepared_again() {
-    let mut ensemble = Ensemble::with(full(3), manual(), Mutations::NONE);
+    let mut ensemble = Ensemble::with(full(3), manual(), PlantedBugs::NONE);
     ensemble.elect();
     ensemble.run(LONG);
     for server in 1..=3 {
@@ -504,7 +527,7 @@ fn a_server_that_promised_while_uncertain_is_prepared_again() {
     assert_ne!(ensemble.elect(), id(3));
     ensemble.run(LONG);
     assert!(!ensemble.status(id(3)).uncertain);
-    change(&mut ensemble, 1, Change::Voters([id(3)].into())).unwrap();
+    change(&mut ensemble, 1, MembershipChange::Voters([id(3)].into())).unwrap();
     ensemble.until("the one that is left leads", |ensemble| ensemble.leader() == Some(id(3)));
     ensemble.propose(id(3), "a");
     ensemble.run(LONG);
@@ -515,21 +538,22 @@ fn a_server_that_promised_while_uncertain_is_prepared_again() {
 /// loses its vote, and the old voters elect a leader, which proposes below that slot.
 #[test]
 fn a_leader_of_the_old_membership_ends_no_uncertainty_about_the_new_one() {
-    let mut ensemble = Ensemble::with(full(3), Options { alpha: 4, window: 4, ..manual() }, Mutations::NONE);
+    let mut ensemble =
+        Ensemble::with(full(3), PaxosOptions { alpha: 4, window: 4, ..manual() }, PlantedBugs::NONE);
     ensemble.elect_this(id(1));
     let new = [4, 5].map(|host| join(&mut ensemble, host.into(), host));
     assert_eq!((ensemble.elect(), new), (id(1), [id(4), id(5)]));
     ensemble.run(LONG);
     let before = ensemble.status(id(1)).chosen_upto;
-    let change = Change::Voters([id(1), id(4), id(5)].into());
-    ensemble.feed(id(1), Event::Reconfigure { id: RequestId(9), change });
+    let change = MembershipChange::Voters([id(1), id(4), id(5)].into());
+    ensemble.feed(id(1), PaxosEvent::Reconfigure { id: MembershipChangeId(9), change });
     while ensemble.status(id(1)).chosen_upto == before {
         ensemble.run(Duration::from_micros(100));
     }
     [2, 3, 5].into_iter().for_each(|server| ensemble.isolate(id(server)));
     // As many entries as are in flight, so that the batch doesn't wait.
     let precious = ["a", "b", "c", "d"];
-    ensemble.feed(id(1), Event::Propose(precious.map(entry).to_vec()));
+    ensemble.feed(id(1), PaxosEvent::Propose(precious.map(entry).to_vec()));
     ensemble.run(Duration::from_millis(200));
     let slot = before.next().plus(4);
     let votes = |ensemble: &Ensemble, server| {
@@ -601,7 +625,7 @@ fn a_restarted_acceptor_keeps_to_a_lease_that_it_did_not_store() {
     ensemble.crash(two);
     ensemble.start(one);
     ensemble.start(two);
-    ensemble.feed(one, Event::Unreachable(leader));
+    ensemble.feed(one, PaxosEvent::Unreachable(leader));
     while ensemble.status(leader).lease_until.is_some_and(|until| until > ensemble.at) {
         assert!(ensemble.nodes.values().filter(|node| node.view.leading).count() == 1);
         ensemble.run(Duration::from_millis(1));
@@ -612,13 +636,13 @@ fn a_restarted_acceptor_keeps_to_a_lease_that_it_did_not_store() {
 #[test]
 fn a_removal_may_be_repeated_but_names_no_unknown_server() {
     let apply = loggos_coordinator::paxos::membership::apply_change;
-    let five = Config::founding(full(5));
-    let removal = Change::Remove([id(4), id(5)].into());
+    let five = EnsembleConfig::founding(full(5));
+    let removal = MembershipChange::Remove([id(4), id(5)].into());
 
     let three = apply(&five, &removal).expect("an odd number stays");
     assert!(apply(&three, &removal).is_ok());
     assert_eq!(
-        apply(&three, &Change::Remove([id(1004)].into())),
+        apply(&three, &MembershipChange::Remove([id(1004)].into())),
         Err(ChangeError::Invalid("no such server"))
     );
 }
@@ -626,13 +650,13 @@ fn a_removal_may_be_repeated_but_names_no_unknown_server() {
 #[test]
 fn a_voter_whose_address_a_learner_has_taken_counts_as_replaced() {
     let apply = loggos_coordinator::paxos::membership::apply_change;
-    let mut before = Config::founding(full(3));
-    let mut learner = member(4, Role::Learner);
+    let mut before = EnsembleConfig::founding(full(3));
+    let mut learner = member(4, EnsembleRole::Learner);
     learner.peer.clone_from(&before.members[2].peer);
     before.members.push(learner);
     before.next_id = id(5);
 
-    let mut after = apply(&before, &Change::Voters([id(1), id(2), id(4)].into())).expect("a swap");
+    let mut after = apply(&before, &MembershipChange::Voters([id(1), id(2), id(4)].into())).expect("a swap");
     after.record_automatic_change(&before);
     assert!(after.has_replaced(id(3)), "no operator has removed it");
 }
@@ -640,15 +664,15 @@ fn a_voter_whose_address_a_learner_has_taken_counts_as_replaced() {
 #[test]
 fn an_even_number_needs_a_witness_or_a_zookeeper_reconfig() {
     let apply = loggos_coordinator::paxos::membership::apply_change;
-    let three = Config::founding(full(3));
-    assert!(apply(&three, &Change::Remove([id(3)].into())).is_err());
-    let roles = vec![(id(1), Role::Voter), (id(2), Role::Voter)];
-    let two = apply(&three, &Change::Roles(roles)).expect("one at a time, as ZooKeeper's tools go");
+    let three = EnsembleConfig::founding(full(3));
+    assert!(apply(&three, &MembershipChange::Remove([id(3)].into())).is_err());
+    let roles = vec![(id(1), EnsembleRole::Voter), (id(2), EnsembleRole::Voter)];
+    let two = apply(&three, &MembershipChange::Roles(roles)).expect("one at a time, as ZooKeeper's tools go");
     assert_eq!(two.voters(), [id(1), id(2)].into());
-    assert!(apply(&two, &Change::Remove([id(3)].into())).is_ok(), "it is no more even than before");
+    assert!(apply(&two, &MembershipChange::Remove([id(3)].into())).is_ok(), "it is no more even than before");
     let mut ensemble = two_and_a_witness();
     let leader = ensemble.elect();
-    ensemble.feed(leader, Event::Propose(vec![entry("a")]));
+    ensemble.feed(leader, PaxosEvent::Propose(vec![entry("a")]));
     ensemble.run(LONG);
     assert_eq!(ensemble.entries(leader), ["a"]);
 }

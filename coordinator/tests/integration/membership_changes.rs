@@ -4,25 +4,25 @@
 
 use std::time::Duration;
 
-use loggos_coordinator::paxos::event::{Event, Options};
-use loggos_coordinator::paxos::membership::Change;
-use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions};
+use loggos_coordinator::paxos::membership::MembershipChange;
+use loggos_coordinator::paxos::mutation::PlantedBugs;
 
 use crate::membership::{change, full, join, manual, voters};
 use crate::support::hand::{Ensemble, id};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn amend(add: &[u16], remove: &[u16]) -> Change {
-    Change::Amend {
+fn amend(add: &[u16], remove: &[u16]) -> MembershipChange {
+    MembershipChange::Amend {
         add: add.iter().copied().map(id).collect(),
         remove: remove.iter().copied().map(id).collect(),
     }
 }
 
 /// Three voters, of which the first leads.
-fn three(options: Options) -> Ensemble {
-    let mut ensemble = Ensemble::with(full(3), options, Mutations::NONE);
+fn three(options: PaxosOptions) -> Ensemble {
+    let mut ensemble = Ensemble::with(full(3), options, PlantedBugs::NONE);
     ensemble.peers_only = true;
     ensemble.elect_this(id(1));
     ensemble.run(SECOND);
@@ -71,15 +71,17 @@ fn a_voter_that_missed_a_replacement_makes_a_majority_with_the_new_voter() {
 
 #[test]
 fn a_dead_voter_is_replaced_although_every_leadership_is_short() {
-    let mut ensemble = three(Options { replace_after: 5 * SECOND, ..Options::default() });
+    let mut ensemble = three(PaxosOptions { replace_after: 5 * SECOND, ..PaxosOptions::default() });
     join(&mut ensemble, 1, 4);
     ensemble.crash(id(3));
 
     for (leader, successor) in [(1, 2), (2, 1)] {
         ensemble.run(2 * SECOND);
         let node = &ensemble.nodes[&id(leader)];
-        let report =
-            Event::Silences { ballot: node.view.ballot, silences: node.engine.as_ref().unwrap().silences() };
+        let report = PaxosEvent::Silences {
+            ballot: node.view.ballot,
+            silences: node.engine.as_ref().unwrap().silences(),
+        };
         ensemble.feed(id(successor), report);
         ensemble.elect_this(id(successor));
     }
@@ -91,10 +93,10 @@ fn a_dead_voter_is_replaced_although_every_leadership_is_short() {
 
 #[test]
 fn an_outdated_report_costs_no_live_voter_its_vote() {
-    let mut ensemble = three(Options::default());
+    let mut ensemble = three(PaxosOptions::default());
     join(&mut ensemble, 1, 4);
     let ballot = ensemble.nodes[&id(1)].view.ballot;
-    ensemble.feed(id(2), Event::Silences { ballot, silences: [(id(3), Duration::MAX)].into() });
+    ensemble.feed(id(2), PaxosEvent::Silences { ballot, silences: [(id(3), Duration::MAX)].into() });
 
     ensemble.blocked.insert((id(3), id(2)));
     ensemble.elect_this(id(2));

@@ -8,7 +8,7 @@ use loggos_coordinator::ledger::{IdentityFile, Ledger};
 use loggos_coordinator::paxos::codec::encode_history;
 use loggos_coordinator::paxos::membership::ConfigHistory;
 use loggos_coordinator::tree::Tree;
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{CoordinationServer, CoordinatorHandle, CoordinatorOptions};
 use loggos_storage::disk::{Disk, FsDisk};
 use zookeeper_client::Client;
 
@@ -71,17 +71,17 @@ fn corrupt(dir: &Path) {
 async fn corrupt_votes_are_written_again_while_the_server_runs() {
     let dir = tempfile::tempdir().expect("a directory");
     let (own, copied) = (dir.path().join("own"), dir.path().join("copied"));
-    let handle = Coordinator::start(options(&own, LONG * 60)).await.expect("a server starts");
+    let handle = CoordinationServer::start(options(&own, LONG * 60)).await.expect("a server starts");
     write(&handle, "/first", 100).await;
     handle.shutdown().await;
     // If no scrub finds it, the corruption prevents a start, because no other server has the lost votes.
     copy(&own, &copied);
     corrupt(&copied);
-    let error = Coordinator::start(options(&copied, LONG * 60)).await.expect_err("entries are lost");
+    let error = CoordinationServer::start(options(&copied, LONG * 60)).await.expect_err("entries are lost");
     assert!(error.to_string().contains("can't be read"), "{error}");
 
     let handle =
-        Coordinator::start(options(&own, Duration::from_millis(300))).await.expect("a server starts");
+        CoordinationServer::start(options(&own, Duration::from_millis(300))).await.expect("a server starts");
     write(&handle, "/second", 100).await;
     let released = || std::fs::read(own.join("released")).expect("a release mark");
     let before = released();
@@ -99,7 +99,7 @@ async fn corrupt_votes_are_written_again_while_the_server_runs() {
     handle.shutdown().await;
     for left in [own, crashed] {
         let handle =
-            Coordinator::start(options(&left, LONG * 60)).await.expect("nothing is missing any more");
+            CoordinationServer::start(options(&left, LONG * 60)).await.expect("nothing is missing any more");
         let client = within(Client::connect(&handle.client_addr().to_string())).await.expect("a client");
         for (parent, count) in [("/first", 100), ("/second", 100), ("/third", 20)] {
             let children = within(client.list_children(parent)).await.expect("the parent node");

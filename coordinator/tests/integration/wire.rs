@@ -1,7 +1,7 @@
 //! The protocol as clients see it: the handshake, the order of replies, nulls, errors.
 
 use bytes::Bytes;
-use loggos_coordinator::{Coordinator, CoordinatorOptions};
+use loggos_coordinator::{CoordinationServer, CoordinatorOptions};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::{XID_AUTH, XID_PING, XID_SET_WATCHES, op};
 use loggos_protocol::zookeeper::request::{Create, SetWatches};
@@ -254,16 +254,16 @@ async fn what_can_t_start_says_which_option_is_wrong() {
         peer_listen: free,
         ..CoordinatorOptions::default()
     };
-    let handle = within(Coordinator::start(options.clone())).await.expect("starts");
+    let handle = within(CoordinationServer::start(options.clone())).await.expect("starts");
     let taken = CoordinatorOptions { client_listen: handle.client_addr(), ..options.clone() };
-    let error = within(Coordinator::start(taken)).await.expect_err("the port is taken").to_string();
+    let error = within(CoordinationServer::start(taken)).await.expect_err("the port is taken").to_string();
     let address = handle.client_addr();
     let message =
         format!("--coordinator-listen: {address} is in use; stop what listens there, or give another port");
     assert_eq!(error, message);
     within(handle.shutdown()).await;
     let servers = vec!["a:1".to_owned(), "b:1".to_owned()];
-    let rejected = within(Coordinator::start(CoordinatorOptions { servers, ..options })).await;
+    let rejected = within(CoordinationServer::start(CoordinatorOptions { servers, ..options })).await;
     assert!(rejected.expect_err("no ensemble yet").to_string().starts_with("--servers: "));
 }
 

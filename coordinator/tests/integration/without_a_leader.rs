@@ -4,7 +4,7 @@
 use std::net::{Ipv4Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
-use loggos_coordinator::{Coordinator, CoordinatorOptions};
+use loggos_coordinator::{CoordinationServer, CoordinatorOptions};
 use loggos_harness::free_address;
 use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Request};
 
@@ -86,7 +86,7 @@ async fn probes_get_a_response_while_the_ensemble_forms() {
         servers: [1, 2, 3].map(|at| addresses[at].to_string()).to_vec(),
         ..CoordinatorOptions::default()
     };
-    let starting = tokio::spawn(Coordinator::start(options));
+    let starting = tokio::spawn(CoordinationServer::start(options));
     let address = addresses[0].to_string();
     let deadline = Instant::now() + DEADLINE;
     while tokio::net::TcpStream::connect(&address).await.is_err() {

@@ -3,20 +3,22 @@
 use std::sync::Arc;
 
 use loggos_coordinator::paxos::ballot::{EnsembleId, Incarnation, ServerId, Slot};
-use loggos_coordinator::paxos::engine::Engine;
-use loggos_coordinator::paxos::event::{Action, Actions, Event, Identity, Recovered};
-use loggos_coordinator::paxos::message::Message;
+use loggos_coordinator::paxos::engine::PaxosEngine;
+use loggos_coordinator::paxos::event::{
+    PaxosAction, PaxosActions, PaxosEvent, RecoveredPaxosState, ServerIdentity,
+};
+use loggos_coordinator::paxos::message::PaxosMessage;
 
 use crate::ensemble::{Ensemble, NOW};
 use crate::state::{Acceptor, State};
 
 impl Ensemble {
     /// Starts an incarnation from the disk.
-    pub fn start(&self, server: u16, acceptor: &mut Acceptor) -> Vec<Action> {
+    pub fn start(&self, server: u16, acceptor: &mut Acceptor) -> Vec<PaxosAction> {
         acceptor.incarnation += 1;
         acceptor.writes.clear();
         let disk = &acceptor.disk;
-        let recovered = Recovered {
+        let recovered = RecoveredPaxosState {
             promised: disk.promised,
             records: disk.records.clone(),
             chosen_upto: disk.chosen_upto,
@@ -25,21 +27,21 @@ impl Ensemble {
             entry: Arc::clone(self.founding().latest().1),
             uncertain_above: disk.uncertain_above,
         };
-        let identity = Identity {
+        let identity = ServerIdentity {
             ensemble: EnsembleId::new(1),
             server: ServerId::new(server),
             incarnation: Incarnation::new(acceptor.incarnation),
         };
-        let mut engine = Engine::new(identity, recovered, self.options(), self.mutations, 0);
-        let mut actions = Actions::new();
-        engine.step(NOW, Event::Start, &mut actions);
+        let mut engine = PaxosEngine::new(identity, recovered, self.options(), self.mutations, 0);
+        let mut actions = PaxosActions::new();
+        engine.step(NOW, PaxosEvent::Start, &mut actions);
         acceptor.engine = Some(engine);
         actions.take()
     }
 
     /// Feeds an event to an acceptor.
-    pub fn feed(&self, state: &mut State, server: u16, event: Event, delivered: bool) {
-        let mut actions = Actions::new();
+    pub fn feed(&self, state: &mut State, server: u16, event: PaxosEvent, delivered: bool) {
+        let mut actions = PaxosActions::new();
         let promised = state.acceptor(server).change(|acceptor| {
             let engine = acceptor.engine.as_mut()?;
             engine.step(NOW, event, &mut actions);
@@ -49,7 +51,7 @@ impl Ensemble {
         state.judge_memory(ServerId::new(server), promised);
         let actions = actions.take();
         for action in &actions {
-            if let Action::Persist(write) = action {
+            if let PaxosAction::Persist(write) = action {
                 state.judge_votes(promised, write);
             }
         }
@@ -57,12 +59,12 @@ impl Ensemble {
     }
 
     /// Performs an engine's actions. With `delivered`, its responses reach their proposers.
-    pub fn perform(&self, state: &mut State, server: u16, actions: Vec<Action>, delivered: bool) {
+    pub fn perform(&self, state: &mut State, server: u16, actions: Vec<PaxosAction>, delivered: bool) {
         let id = ServerId::new(server);
         let mut durable = Vec::new();
         for action in actions {
             match action {
-                Action::Persist(write) => {
+                PaxosAction::Persist(write) => {
                     if self.slow_disks {
                         state.acceptor(server).change(|acceptor| acceptor.writes.push_back(write));
                     } else {
@@ -70,13 +72,13 @@ impl Ensemble {
                         state.acceptor(server).change(|acceptor| acceptor.disk.take(write));
                     }
                 }
-                Action::Send(envelope) => {
+                PaxosAction::Send(envelope) => {
                     let left = match &envelope.message {
-                        Message::Promise(promise) => {
+                        PaxosMessage::Promise(promise) => {
                             state.judge_promise(id, promise);
                             promise.ballot
                         }
-                        Message::Accepted { ballot, slots } => {
+                        PaxosMessage::Accepted { ballot, slots } => {
                             for range in slots {
                                 for slot in range.first.raw()..=range.last.raw() {
                                     state.count(id, *ballot, Slot::new(slot));
@@ -93,15 +95,15 @@ impl Ensemble {
                         self.promise_or_vote(state, &envelope);
                     }
                 }
-                Action::Apply { slot, value } => {
+                PaxosAction::Apply { slot, value } => {
                     state.applied.insert((id, slot), value);
                 }
-                Action::Stop(_) => state.stopped = true,
+                PaxosAction::Stop(_) => state.stopped = true,
                 _ => {}
             }
         }
         for ticket in durable {
-            self.feed(state, server, Event::Persisted(ticket), delivered);
+            self.feed(state, server, PaxosEvent::Persisted(ticket), delivered);
         }
     }
 

@@ -13,13 +13,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_coordinator::paxos::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot};
-use loggos_coordinator::paxos::event::{Event, Options};
-use loggos_coordinator::paxos::membership::{Config, ConfigHistory, Member, Role};
-use loggos_coordinator::paxos::message::{Envelope, Heartbeat, Message};
-use loggos_coordinator::paxos::moment::{Moment, Now};
-use loggos_coordinator::paxos::mutation::{Mutation, Mutations};
-use loggos_coordinator::paxos::value::Value;
-use loggos_coordinator::paxos::value_choice::{Finding, Promises};
+use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions};
+use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole};
+use loggos_coordinator::paxos::message::{Envelope, Heartbeat, PaxosMessage};
+use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
+use loggos_coordinator::paxos::mutation::{PlantedBug, PlantedBugs};
+use loggos_coordinator::paxos::value::SlotValue;
+use loggos_coordinator::paxos::value_choice::{Promises, ValueConstraint};
 use loggos_protocol::ids::Timestamp;
 use stateright::{Model, Property};
 
@@ -28,7 +28,7 @@ use crate::script::Scene;
 use crate::state::{Acceptor, Disk, Proposer, Shared, State};
 
 /// The engines' clock is fixed.
-pub const NOW: Now = Now { at: Moment::from_millis(1), wall: Timestamp::new(1) };
+pub const NOW: ClockReadings = ClockReadings { at: MonotonicTime::from_millis(1), wall: Timestamp::new(1) };
 /// Proposers are numbered from here, apart from the acceptors.
 pub const PROPOSERS: u16 = 100;
 
@@ -57,7 +57,7 @@ pub struct Ensemble {
     pub duplicates: u32,
     /// The proposer that announces what is chosen, if any.
     pub announces: Option<usize>,
-    pub mutations: Mutations,
+    pub mutations: PlantedBugs,
     /// Done before the search begins.
     pub script: Vec<Scene>,
 }
@@ -79,20 +79,20 @@ impl Ensemble {
             disk_loss: false,
             duplicates: 0,
             announces: None,
-            mutations: Mutations::NONE,
+            mutations: PlantedBugs::NONE,
             script: Vec::new(),
         }
     }
 
-    pub fn options(&self) -> Options {
-        Options {
+    pub fn options(&self) -> PaxosOptions {
+        PaxosOptions {
             lease: Duration::ZERO,
             election_min: Duration::from_secs(1000),
             election_max: Duration::from_secs(1000),
             announce_after: Duration::ZERO,
             round_trip_max: Duration::ZERO,
             alpha: self.alpha,
-            ..Options::default()
+            ..PaxosOptions::default()
         }
     }
 
@@ -110,8 +110,8 @@ impl Ensemble {
 }
 
 /// A member without addresses.
-pub fn member(id: u16, role: Role) -> Member {
-    Member {
+pub fn member(id: u16, role: EnsembleRole) -> EnsembleMember {
+    EnsembleMember {
         id: ServerId::new(id),
         role,
         peer: String::new(),
@@ -124,8 +124,8 @@ pub fn member(id: u16, role: Role) -> Member {
 }
 
 /// A membership of these voters.
-fn config(voters: &[u16]) -> Config {
-    Config::founding(voters.iter().map(|id| member(*id, Role::Voter)).collect())
+fn config(voters: &[u16]) -> EnsembleConfig {
+    EnsembleConfig::founding(voters.iter().map(|id| member(*id, EnsembleRole::Voter)).collect())
 }
 
 /// A transition of the model.
@@ -150,7 +150,7 @@ pub enum Step {
 }
 
 impl Ensemble {
-    fn send(state: &mut State, proposer: usize, to: u16, message: Message) {
+    fn send(state: &mut State, proposer: usize, to: u16, message: PaxosMessage) {
         let envelope = Envelope {
             ensemble: EnsembleId::new(1),
             from: state.proposers[proposer].id(),
@@ -165,7 +165,7 @@ impl Ensemble {
     }
 
     /// The value that the proposer may propose in `slot` now.
-    fn proposal(&self, state: &State, number: usize, slot: Slot) -> Option<Value> {
+    fn proposal(&self, state: &State, number: usize, slot: Slot) -> Option<SlotValue> {
         let proposer = &state.proposers[number];
         let in_order = proposer.issued.keys().next_back().map_or(Slot::FIRST, |last| last.next()) == slot;
         if !in_order || slot.since(proposer.chosen_upto()) > self.window {
@@ -177,12 +177,12 @@ impl Ensemble {
             return None;
         }
         match proposer.promises.find(slot, &voters) {
-            Finding::Unknown => None,
-            Finding::Bound(value) => Some(value),
-            Finding::Free if slot <= proposer.promises.highest_reported() => Some(Value::Noop),
-            Finding::Free => match &self.next_config {
+            ValueConstraint::Unknown => None,
+            ValueConstraint::Bound(value) => Some(value),
+            ValueConstraint::Free if slot <= proposer.promises.highest_reported() => Some(SlotValue::Noop),
+            ValueConstraint::Free => match &self.next_config {
                 Some(voters) if slot == Slot::FIRST && number == 0 => {
-                    Some(Value::Config { config: Arc::new(config(voters)), time: Timestamp::new(0) })
+                    Some(SlotValue::Config { config: Arc::new(config(voters)), time: Timestamp::new(0) })
                 }
                 _ => Some(own_value(number)),
             },
@@ -195,11 +195,11 @@ impl Ensemble {
             return;
         };
         match &envelope.message {
-            Message::Promise(promise) => {
+            PaxosMessage::Promise(promise) => {
                 proposer.change(|proposer| proposer.promises.add(envelope.from, promise.clone()));
             }
             // Without announcements and changes nothing depends on what a proposer knows to be chosen.
-            Message::Accepted { ballot, slots }
+            PaxosMessage::Accepted { ballot, slots }
                 if *ballot == proposer.ballot && (self.announces.is_some() || self.slots > 1) =>
             {
                 proposer.change(|proposer| proposer.count(envelope.from, slots));
@@ -209,8 +209,8 @@ impl Ensemble {
     }
 }
 
-fn own_value(number: usize) -> Value {
-    Value::batch(Timestamp::new(0), vec![Bytes::from(vec![number as u8])])
+fn own_value(number: usize) -> SlotValue {
+    SlotValue::batch(Timestamp::new(0), vec![Bytes::from(vec![number as u8])])
 }
 
 /// Whether an entry is a proposer's own.
@@ -282,7 +282,7 @@ impl Model for Ensemble {
         }
         for (message, envelope) in &state.network {
             let message = *message;
-            let prepare = matches!(envelope.message, Message::Prepare { .. });
+            let prepare = matches!(envelope.message, PaxosMessage::Prepare { .. });
             for delivered in [true, false] {
                 // Votes count whether or not their proposer receives them, and slow disks respond later.
                 if delivered || (prepare && !self.slow_disks) {
@@ -311,7 +311,7 @@ impl Model for Ensemble {
                     steps.push(Step::LoseDisk(*server));
                 }
             }
-            if acceptor.engine.is_none() && self.mutations.has(Mutation::RejoinAfterOneInstance) {
+            if acceptor.engine.is_none() && self.mutations.has(PlantedBug::RejoinAfterOneInstance) {
                 steps.push(Step::Rejoin(*server));
             }
         }
@@ -323,7 +323,7 @@ impl Model for Ensemble {
             Step::Prepare(number) => {
                 let proposer = &mut state.proposers[number];
                 proposer.change(|proposer| proposer.prepared = true);
-                let message = Message::Prepare {
+                let message = PaxosMessage::Prepare {
                     ballot: proposer.ballot,
                     from_slot: Slot::FIRST,
                     released: Ballot::NONE,
@@ -341,7 +341,7 @@ impl Model for Ensemble {
                 let (ballot, chosen_upto) = (proposer.ballot, Slot::ZERO);
                 let voters = proposer.configs.at(slot).voters();
                 for to in voters {
-                    let message = Message::Accept { ballot, slot, value: value.clone(), chosen_upto };
+                    let message = PaxosMessage::Accept { ballot, slot, value: value.clone(), chosen_upto };
                     Self::send(&mut state, number, to.raw(), message);
                 }
             }
@@ -360,7 +360,7 @@ impl Model for Ensemble {
                     verdict: Default::default(),
                 };
                 for to in 1..=self.acceptors {
-                    Self::send(&mut state, number, to, Message::Heartbeat(heartbeat.clone()));
+                    Self::send(&mut state, number, to, PaxosMessage::Heartbeat(heartbeat.clone()));
                 }
             }
             Step::Deliver { message, again, delivered } => {
@@ -371,7 +371,7 @@ impl Model for Ensemble {
                     state.network.remove(&message);
                 }
                 let server = envelope.to.raw();
-                self.feed(&mut state, server, Event::Received(envelope), delivered);
+                self.feed(&mut state, server, PaxosEvent::Received(envelope), delivered);
             }
             Step::Persist { acceptor: server, delivered } => {
                 let ticket = state.acceptor(server).change(|acceptor| {
@@ -380,7 +380,7 @@ impl Model for Ensemble {
                     acceptor.disk.take(write);
                     Some(ticket)
                 })?;
-                self.feed(&mut state, server, Event::Persisted(ticket), delivered);
+                self.feed(&mut state, server, PaxosEvent::Persisted(ticket), delivered);
             }
             Step::Crash { acceptor, corrupt_above } => {
                 state.crashes += 1;

@@ -6,12 +6,12 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::event::Options;
-use loggos_coordinator::paxos::lease::{Grant, LeaderLease};
-use loggos_coordinator::paxos::membership::{Config, ConfigHistory, Member, Role};
-use loggos_coordinator::paxos::moment::Moment;
-use loggos_coordinator::paxos::mutation::Mutations;
-use loggos_coordinator::paxos::quorum::Tally;
+use loggos_coordinator::paxos::event::PaxosOptions;
+use loggos_coordinator::paxos::lease::{LeaderLease, LeaseGrant};
+use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole};
+use loggos_coordinator::paxos::moment::MonotonicTime;
+use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::quorum::VoteTally;
 use stateright::{Model, Property};
 
 pub const I14: &str = "I14: no other server is elected while the lease holds";
@@ -27,26 +27,26 @@ const ROUNDS: u64 = 1;
 /// The model's parameters.
 #[derive(Clone, Debug)]
 pub struct Leases {
-    pub mutations: Mutations,
+    pub mutations: PlantedBugs,
     /// How fast the acceptors' clocks run, in tenths of the true rate.
     pub rate_tenths: u32,
 }
 
 impl Leases {
-    fn options(&self) -> Options {
-        Options {
+    fn options(&self) -> PaxosOptions {
+        PaxosOptions {
             lease: Duration::from_millis(60),
             clock_drift_ppm: 100_000,
             announce_after: Duration::ZERO,
             round_trip_max: Duration::ZERO,
-            ..Options::default()
+            ..PaxosOptions::default()
         }
     }
 
     fn configs(&self) -> ConfigHistory {
-        let member = |n: u16| Member {
+        let member = |n: u16| EnsembleMember {
             id: ServerId::new(n),
-            role: Role::Voter,
+            role: EnsembleRole::Voter,
             peer: String::new(),
             bulk_port: 0,
             client: String::new(),
@@ -54,13 +54,13 @@ impl Leases {
             token: 0,
             standing: Default::default(),
         };
-        ConfigHistory::founding(Config::founding((1..=3).map(member).collect()), 64)
+        ConfigHistory::founding(EnsembleConfig::founding((1..=3).map(member).collect()), 64)
     }
 
     /// The reading of an acceptor's clock; the leader's clock shows the true time.
-    fn clock(&self, acceptor: u16, ticks: u32) -> Moment {
+    fn clock(&self, acceptor: u16, ticks: u32) -> MonotonicTime {
         let tenths = if acceptor == 1 { 10 } else { self.rate_tenths };
-        Moment::from_millis(1000).after(TICK * ticks * tenths / 10)
+        MonotonicTime::from_millis(1000).after(TICK * ticks * tenths / 10)
     }
 
     /// Merges states that differ only in what has expired.
@@ -76,12 +76,12 @@ impl Leases {
                 && *who == acceptor
                 && now >= at.after(lease)
             {
-                *at = Moment::ZERO;
+                *at = MonotonicTime::ZERO;
             }
         }
     }
 
-    fn lease_until(&self, state: &State) -> Moment {
+    fn lease_until(&self, state: &State) -> MonotonicTime {
         state.leader_lease.lease_until(self.configs().open(Slot::ZERO), &self.options())
     }
 
@@ -98,15 +98,15 @@ impl Leases {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct State {
     ticks: u32,
-    grants: Vec<Grant>,
+    grants: Vec<LeaseGrant>,
     leader_lease: LeaderLease,
     heartbeats: BTreeSet<(u64, u16)>,
     acknowledgements: BTreeSet<(u64, u16)>,
     /// The acceptors that have promised the candidate's ballot.
-    promised: Tally,
+    promised: VoteTally,
     /// The leader has sent the candidate `TransferNow`.
     transferred: bool,
-    restarted: Option<(u16, Moment)>,
+    restarted: Option<(u16, MonotonicTime)>,
     /// An acceptor promised within a lease's length of its restart.
     hasty: bool,
 }
@@ -129,14 +129,14 @@ impl Model for Leases {
 
     fn init_states(&self) -> Vec<State> {
         let options = self.options();
-        let fresh = Grant::after_start(Ballot::NONE, Moment::ZERO, &options, self.mutations);
+        let fresh = LeaseGrant::after_start(Ballot::NONE, MonotonicTime::ZERO, &options, self.mutations);
         vec![State {
             ticks: 0,
             grants: vec![fresh; 3],
             leader_lease: LeaderLease::new(self.clock(1, 0), self.mutations),
             heartbeats: BTreeSet::new(),
             acknowledgements: BTreeSet::new(),
-            promised: Tally::new(),
+            promised: VoteTally::new(),
             transferred: false,
             restarted: None,
             hasty: false,
@@ -207,7 +207,7 @@ impl Model for Leases {
                 let now = self.clock(acceptor, state.ticks);
                 let promised = if state.promised.has(ServerId::new(acceptor)) { CANDIDATE } else { LEADER };
                 state.grants[usize::from(acceptor) - 1] =
-                    Grant::after_start(promised, now, &options, self.mutations);
+                    LeaseGrant::after_start(promised, now, &options, self.mutations);
                 state.restarted = Some((acceptor, now));
             }
             Step::Transfer => {

@@ -14,7 +14,7 @@
 //! - I12, that no identity is given out again (here no server joins): `identities_are_new.rs`
 //! - I17 to I23 speak of states and sessions: `mod.rs` lists them
 //!
-//! mutants-covered: sixteen of `paxos::mutation::Mutation`. Each is switched on below and found by the
+//! mutants-covered: sixteen of `paxos::mutation::PlantedBug`. Each is switched on below and found by the
 //! checker: PromiseNotDurable, VoteNotDurable, PromiseInRecordOnly, CommitIndexIgnoresBallot,
 //! RecoveryPicksLowest, CorruptionCountsAsEmpty, RejoinAfterOneInstance, NoPhaseOneAtNewVoters,
 //! LeaseFromReceipt, NoWaitAfterRestart, LeaseKeptDuringTransfer, AcceptBelowPromise, OwnVoteCountsEarly,
@@ -36,10 +36,10 @@ mod state;
 use bytes::Bytes;
 use ensemble::{Ensemble, Step};
 use leases::{I14, I15, Leases};
-use loggos_coordinator::paxos::event::Record;
-use loggos_coordinator::paxos::membership::Role;
-use loggos_coordinator::paxos::mutation::{Mutation, Mutations};
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::event::LedgerRecord;
+use loggos_coordinator::paxos::membership::EnsembleRole;
+use loggos_coordinator::paxos::mutation::{PlantedBug, PlantedBugs};
+use loggos_coordinator::paxos::value::SlotValue;
 use loggos_protocol::ids::Timestamp;
 use pairs::{AHEAD, DEPOSED, I16, Pairs, SERVED, WRITTEN};
 use properties::{
@@ -90,8 +90,8 @@ where
     }
 }
 
-fn planted(mutation: Mutation) -> Mutations {
-    Mutations::only(mutation)
+fn planted(mutation: PlantedBug) -> PlantedBugs {
+    PlantedBugs::only(mutation)
 }
 
 /// A leader that all acceptors have promised, and a challenger.
@@ -106,14 +106,14 @@ fn a_leader_and_a_challenger_over_a_network_that_doubles() {
 
 #[test]
 fn without_p1a_two_values_are_chosen() {
-    caught(Ensemble { mutations: planted(Mutation::AcceptBelowPromise), ..led() }, &[I2, I5, I6]);
+    caught(Ensemble { mutations: planted(PlantedBug::AcceptBelowPromise), ..led() }, &[I2, I5, I6]);
 }
 
 #[test]
 fn what_is_announced_as_chosen_is_applied_only_where_it_was_accepted_at_that_ballot() {
     let ensemble = Ensemble { announces: Some(1), ..led() };
     holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
-    caught(Ensemble { mutations: planted(Mutation::CommitIndexIgnoresBallot), ..ensemble }, &[I8, I10]);
+    caught(Ensemble { mutations: planted(PlantedBug::CommitIndexIgnoresBallot), ..ensemble }, &[I8, I10]);
 }
 
 #[test]
@@ -132,8 +132,8 @@ fn two_slots_are_proposed_at_once_and_a_hole_is_filled() {
 fn crashes_at_every_write_lose_nothing_that_has_left() {
     let ensemble = Ensemble { slow_disks: true, crashes: 1, ..led() };
     holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
-    caught(Ensemble { mutations: planted(Mutation::PromiseNotDurable), ..ensemble.clone() }, &[I1, I9]);
-    caught(Ensemble { mutations: planted(Mutation::VoteNotDurable), ..ensemble }, &[I5, I6, I9]);
+    caught(Ensemble { mutations: planted(PlantedBug::PromiseNotDurable), ..ensemble.clone() }, &[I1, I9]);
+    caught(Ensemble { mutations: planted(PlantedBug::VoteNotDurable), ..ensemble }, &[I5, I6, I9]);
 }
 
 #[test]
@@ -141,10 +141,10 @@ fn corrupt_votes_are_never_counted_as_none() {
     let ensemble = Ensemble { corruption: true, crashes: 1, ..led() };
     holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
     caught(
-        Ensemble { mutations: planted(Mutation::CorruptionCountsAsEmpty), ..ensemble.clone() },
+        Ensemble { mutations: planted(PlantedBug::CorruptionCountsAsEmpty), ..ensemble.clone() },
         &[I4, I5, I6, I13],
     );
-    caught(Ensemble { mutations: planted(Mutation::PromiseInRecordOnly), ..ensemble }, &[I1, I9]);
+    caught(Ensemble { mutations: planted(PlantedBug::PromiseInRecordOnly), ..ensemble }, &[I1, I9]);
 }
 
 /// No deliberate bug invents a value, but a disk that returns another value than was written would.
@@ -155,8 +155,10 @@ fn a_value_that_was_never_proposed_is_noticed() {
     let mut state = model.init_states().remove(0);
     assert_eq!(model.broken(&state), [""; 0]);
     state.acceptor(1).change(|acceptor| {
-        let [Record::Accepted { value, .. }] = &mut acceptor.disk.records[..] else { panic!("one vote") };
-        *value = Value::batch(Timestamp::default(), vec![Bytes::from_static(b"rot")]);
+        let [LedgerRecord::Accepted { value, .. }] = &mut acceptor.disk.records[..] else {
+            panic!("one vote")
+        };
+        *value = SlotValue::batch(Timestamp::default(), vec![Bytes::from_static(b"rot")]);
     });
     assert_eq!(model.broken(&state), [I3]);
     let mut script = vec![
@@ -184,7 +186,7 @@ fn recovery_takes_the_value_of_the_highest_ballot() {
     ];
     let ensemble = Ensemble { rounds: vec![1, 2, 3], script, ..led() };
     holds(ensemble.clone(), &[CHOSEN, SURVIVES]);
-    caught(Ensemble { mutations: planted(Mutation::RecoveryPicksLowest), ..ensemble }, &[I4, I5, I6]);
+    caught(Ensemble { mutations: planted(PlantedBug::RecoveryPicksLowest), ..ensemble }, &[I4, I5, I6]);
 }
 
 /// Voters 1, 2, 3 become 1, 2, 4, two slots after the first proposer has had that chosen.
@@ -210,7 +212,7 @@ fn a_new_membership_needs_promises_of_its_own_majority() {
     script.push(Scene::Step(Step::Propose(0, 3)));
     let ensemble = Ensemble { script, ..changing() };
     holds(ensemble.clone(), &[CHOSEN, SURVIVES, MEMBERSHIP]);
-    caught(Ensemble { mutations: planted(Mutation::NoPhaseOneAtNewVoters), ..ensemble }, &[I4, I5, I6]);
+    caught(Ensemble { mutations: planted(PlantedBug::NoPhaseOneAtNewVoters), ..ensemble }, &[I4, I5, I6]);
 }
 
 /// A leader that proposes more than alpha slots beyond its chosen prefix misses a membership change.
@@ -247,7 +249,7 @@ fn five() -> Ensemble {
 /// that began after its rebuild. With promises that span instances that is unsafe, as this trace shows.
 #[test]
 fn one_instance_is_not_enough_to_vote_again() {
-    let model = Ensemble { mutations: planted(Mutation::RejoinAfterOneInstance), ..five() };
+    let model = Ensemble { mutations: planted(PlantedBug::RejoinAfterOneInstance), ..five() };
     let mut script = an_instance_completes_without_the_server_that_lost_its_disk();
     // R votes again; L gets its value chosen in the second slot with L R Z.
     script.push(Scene::Step(Step::Rejoin(2)));
@@ -270,7 +272,7 @@ fn the_checker_finds_that_one_instance_is_not_enough() {
     script.extend([1, 3, 5].map(Scene::LoseTo));
     script.push(Scene::Step(Step::Propose(0, 2)));
     let ensemble = Ensemble { script, ..five() };
-    caught(Ensemble { mutations: planted(Mutation::RejoinAfterOneInstance), ..ensemble }, &[I6, I12]);
+    caught(Ensemble { mutations: planted(PlantedBug::RejoinAfterOneInstance), ..ensemble }, &[I6, I12]);
 }
 
 /// The rule instead: a server that has lost its disk never votes under its old id.
@@ -286,8 +288,8 @@ fn without_the_lost_servers_vote_nothing_is_lost() {
 fn a_pair_chooses_a_value_once_both_votes_are_durable() {
     let pairs = Pairs { slow_disks: true, ..Pairs::new() };
     holds(pairs.clone(), &[AHEAD, SERVED]);
-    caught(Pairs { mutations: planted(Mutation::OwnVoteCountsEarly), ..pairs.clone() }, &[I8]);
-    caught(Pairs { mutations: planted(Mutation::VoteNotDurable), ..pairs }, &[I8]);
+    caught(Pairs { mutations: planted(PlantedBug::OwnVoteCountsEarly), ..pairs.clone() }, &[I8]);
+    caught(Pairs { mutations: planted(PlantedBug::VoteNotDurable), ..pairs }, &[I8]);
 }
 
 #[test]
@@ -295,21 +297,21 @@ fn what_a_pair_has_chosen_is_read_at_the_other_servers() {
     for reader in [1, 3] {
         let pairs = Pairs { reader: Some(reader), ..Pairs::new() };
         holds(pairs.clone(), &[AHEAD, SERVED]);
-        caught(Pairs { mutations: planted(Mutation::ReadIndexOmitsSharedVotes), ..pairs }, &[I16]);
+        caught(Pairs { mutations: planted(PlantedBug::ReadIndexOmitsSharedVotes), ..pairs }, &[I16]);
     }
 }
 
 #[test]
 fn a_pair_beside_a_witness_is_a_majority() {
-    let roles = vec![Role::Voter, Role::Voter, Role::Witness];
+    let roles = vec![EnsembleRole::Voter, EnsembleRole::Voter, EnsembleRole::Witness];
     holds(Pairs { roles, reader: Some(1), ..Pairs::new() }, &[AHEAD, SERVED]);
 }
 
 #[test]
 fn a_pair_of_five_voters_is_no_majority() {
-    let pairs = Pairs { roles: vec![Role::Voter; 5], cut: vec![(1, 4), (1, 5)], ..Pairs::new() };
+    let pairs = Pairs { roles: vec![EnsembleRole::Voter; 5], cut: vec![(1, 4), (1, 5)], ..Pairs::new() };
     holds(pairs.clone(), &[WRITTEN, SERVED]);
-    caught(Pairs { mutations: planted(Mutation::AnyPairChooses), ..pairs }, &[I8]);
+    caught(Pairs { mutations: planted(PlantedBug::AnyPairChooses), ..pairs }, &[I8]);
 }
 
 /// Servers 2 and 3 may elect server 3, of which server 1 hears only through server 2.
@@ -323,7 +325,7 @@ fn a_pair_with_a_deposed_leader_loses_no_write_and_serves_no_stale_read() {
 #[test]
 fn a_pair_with_a_learner_confirms_no_read() {
     let pairs = Pairs {
-        roles: vec![Role::Voter, Role::Voter, Role::Voter, Role::Learner],
+        roles: vec![EnsembleRole::Voter, EnsembleRole::Voter, EnsembleRole::Voter, EnsembleRole::Learner],
         writer: None,
         reader: Some(4),
         challenger: Some(3),
@@ -331,12 +333,12 @@ fn a_pair_with_a_learner_confirms_no_read() {
         ..Pairs::new()
     };
     holds(pairs.clone(), &[SERVED, DEPOSED]);
-    caught(Pairs { mutations: planted(Mutation::AnyMemberConfirmsRead), ..pairs }, &[I16]);
+    caught(Pairs { mutations: planted(PlantedBug::AnyMemberConfirmsRead), ..pairs }, &[I16]);
 }
 
 #[test]
 fn a_lease_keeps_others_from_being_elected() {
-    let leases = Leases { mutations: Mutations::NONE, rate_tenths: 11 };
+    let leases = Leases { mutations: PlantedBugs::NONE, rate_tenths: 11 };
     let sometimes =
         ["the lease holds", "the lease ends and another is elected", "leadership is handed over at once"];
     holds(leases, &sometimes);
@@ -345,13 +347,13 @@ fn a_lease_keeps_others_from_being_elected() {
 #[test]
 fn leases_used_wrongly_are_caught() {
     let leases = |mutation| Leases { mutations: planted(mutation), rate_tenths: 11 };
-    caught(leases(Mutation::LeaseFromReceipt), &[I14]);
-    caught(leases(Mutation::NoWaitAfterRestart), &[I14, I15]);
-    caught(leases(Mutation::LeaseKeptDuringTransfer), &[I14]);
+    caught(leases(PlantedBug::LeaseFromReceipt), &[I14]);
+    caught(leases(PlantedBug::NoWaitAfterRestart), &[I14, I15]);
+    caught(leases(PlantedBug::LeaseKeptDuringTransfer), &[I14]);
 }
 
 /// Outside the bound on clock rates a lease protects nothing: the model would see it.
 #[test]
 fn clocks_beyond_the_bound_break_the_lease() {
-    caught(Leases { mutations: Mutations::NONE, rate_tenths: 40 }, &[I14]);
+    caught(Leases { mutations: PlantedBugs::NONE, rate_tenths: 40 }, &[I14]);
 }

@@ -3,10 +3,10 @@
 //! `properties`.
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::event::{Record, Write};
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosWrite};
 use loggos_coordinator::paxos::message::Promise;
 use loggos_coordinator::paxos::quorum::majority;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::value::SlotValue;
 
 use crate::properties::{I1, I2, I4, I13};
 use crate::state::State;
@@ -26,16 +26,15 @@ impl State {
 
     /// I2 (P1a): a vote raises the promise to its own ballot, so that only a forbidden one is below it
     /// afterwards.
-    pub fn judge_votes(&mut self, promised: Ballot, write: &Write) {
-        let forbidden =
-            |record: &Record| matches!(record, Record::Accepted { ballot, .. } if *ballot < promised);
+    pub fn judge_votes(&mut self, promised: Ballot, write: &PaxosWrite) {
+        let forbidden = |record: &LedgerRecord| matches!(record, LedgerRecord::Accepted { ballot, .. } if *ballot < promised);
         self.note(I2, !write.records.iter().any(forbidden));
     }
 
     /// I4 (P2c): in some majority that has promised, no server has accepted anything in the slot, or the
     /// value is that of their highest vote. Votes count as they were cast, even if a disk has lost them
     /// since.
-    pub fn judge_proposal(&mut self, number: usize, slot: Slot, value: &Value) {
+    pub fn judge_proposal(&mut self, number: usize, slot: Slot, value: &SlotValue) {
         let proposer = &self.proposers[number];
         let voters = proposer.configs.at(slot).voters();
         let highest_vote = |server: &ServerId| {

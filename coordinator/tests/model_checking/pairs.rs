@@ -8,13 +8,16 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use loggos_coordinator::paxos::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot};
-use loggos_coordinator::paxos::engine::Engine;
-use loggos_coordinator::paxos::event::{Action, Actions, Event, Identity, ReadId, Record, Recovered, Write};
-use loggos_coordinator::paxos::membership::{Config, ConfigHistory, Role, has_live_majority};
-use loggos_coordinator::paxos::message::{Envelope, Message};
-use loggos_coordinator::paxos::moment::{Moment, Now};
-use loggos_coordinator::paxos::mutation::Mutations;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::engine::PaxosEngine;
+use loggos_coordinator::paxos::event::{
+    LedgerRecord, PaxosAction, PaxosActions, PaxosEvent, PaxosWrite, ReadId, RecoveredPaxosState,
+    ServerIdentity,
+};
+use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleRole, has_live_majority};
+use loggos_coordinator::paxos::message::{Envelope, PaxosMessage};
+use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
+use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::value::SlotValue;
 use stateright::{Model, Property};
 
 use crate::ensemble::{Ensemble, NOW, member};
@@ -30,13 +33,13 @@ pub const DEPOSED: &str = "two servers believe that they lead";
 
 const LEADER: u16 = 1;
 /// The fixed time after the start. Every election timeout has passed, but only the leader gets a tick.
-const LATER: Now = Now { at: Moment::from_millis(2_000_000), wall: NOW.wall };
+const LATER: ClockReadings = ClockReadings { at: MonotonicTime::from_millis(2_000_000), wall: NOW.wall };
 
 /// The model's parameters.
 #[derive(Clone, Debug)]
 pub struct Pairs {
     /// The roles of the servers from 1 on.
-    pub roles: Vec<Role>,
+    pub roles: Vec<EnsembleRole>,
     /// The server whose client writes once.
     pub writer: Option<u16>,
     /// The server whose client reads once.
@@ -47,21 +50,21 @@ pub struct Pairs {
     pub cut: Vec<(u16, u16)>,
     /// Writes take time; otherwise they are durable at once.
     pub slow_disks: bool,
-    pub mutations: Mutations,
+    pub mutations: PlantedBugs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct Server {
-    engine: Engine,
+    engine: PaxosEngine,
     disk: Disk,
-    writes: VecDeque<Write>,
+    writes: VecDeque<PaxosWrite>,
     /// The values of the slots from 1 on.
-    applied: Vec<Value>,
+    applied: Vec<SlotValue>,
 }
 
 impl Server {
     fn has_written(&self) -> bool {
-        self.applied.iter().any(|value| matches!(value, Value::Batch(_)))
+        self.applied.iter().any(|value| matches!(value, SlotValue::Batch(_)))
     }
 }
 
@@ -110,23 +113,23 @@ impl Pairs {
     /// Three voters with instant disks, and a write and a read at follower 2.
     pub fn new() -> Self {
         Self {
-            roles: vec![Role::Voter; 3],
+            roles: vec![EnsembleRole::Voter; 3],
             writer: Some(2),
             reader: Some(2),
             challenger: None,
             cut: Vec::new(),
             slow_disks: false,
-            mutations: Mutations::NONE,
+            mutations: PlantedBugs::NONE,
         }
     }
 
-    fn config(&self) -> Config {
-        Config::founding((1..).zip(&self.roles).map(|(id, role)| member(id, *role)).collect())
+    fn config(&self) -> EnsembleConfig {
+        EnsembleConfig::founding((1..).zip(&self.roles).map(|(id, role)| member(id, *role)).collect())
     }
 
     fn new_server(&self, server: ServerId) -> Server {
         let options = Ensemble::new(3).options();
-        let recovered = Recovered {
+        let recovered = RecoveredPaxosState {
             promised: Ballot::NONE,
             records: Vec::new(),
             chosen_upto: Slot::ZERO,
@@ -135,29 +138,32 @@ impl Pairs {
             entry: Arc::new(self.config()),
             uncertain_above: None,
         };
-        let identity = Identity { ensemble: EnsembleId::new(1), server, incarnation: Incarnation::new(1) };
-        let engine = Engine::new(identity, recovered, options, self.mutations, 0);
+        let identity =
+            ServerIdentity { ensemble: EnsembleId::new(1), server, incarnation: Incarnation::new(1) };
+        let engine = PaxosEngine::new(identity, recovered, options, self.mutations, 0);
         Server { engine, disk: Disk::default(), writes: VecDeque::new(), applied: Vec::new() }
     }
 
     /// Feeds an event to a server, and performs its actions.
-    fn feed(&self, state: &mut State, server: u16, event: Event) {
-        let now = if event == Event::Start { NOW } else { LATER };
-        let mut actions = Actions::new();
+    fn feed(&self, state: &mut State, server: u16, event: PaxosEvent) {
+        let now = if event == PaxosEvent::Start { NOW } else { LATER };
+        let mut actions = PaxosActions::new();
         state.server(server).change(|one| one.engine.step(now, event, &mut actions));
 
         for action in actions.take() {
             match action {
-                Action::Persist(write) => state.server(server).change(|one| one.writes.push_back(write)),
-                Action::Send(envelope) => state.send(envelope),
-                Action::Apply { value, .. } => state.server(server).change(|one| one.applied.push(value)),
-                Action::ReadReady(_) => {
+                PaxosAction::Persist(write) => state.server(server).change(|one| one.writes.push_back(write)),
+                PaxosAction::Send(envelope) => state.send(envelope),
+                PaxosAction::Apply { value, .. } => {
+                    state.server(server).change(|one| one.applied.push(value))
+                }
+                PaxosAction::ReadReady(_) => {
                     let seen = state.servers[&server].applied.len();
                     let is_fresh = matches!(state.read, Read::Waiting(needed) if needed <= seen);
                     state.read = if is_fresh { Read::Fresh } else { Read::Stale };
                 }
-                Action::ReadRejected(_) => state.read = Read::Rejected,
-                Action::Stop(_) => state.stopped = true,
+                PaxosAction::ReadRejected(_) => state.read = Read::Rejected,
+                PaxosAction::Stop(_) => state.stopped = true,
                 _ => {}
             }
         }
@@ -175,11 +181,11 @@ impl Pairs {
             one.writes.pop_front();
             one.disk.take(write);
         });
-        self.feed(state, server, Event::Persisted(ticket));
+        self.feed(state, server, PaxosEvent::Persisted(ticket));
     }
 
     fn deliver(&self, state: &mut State, envelope: &Envelope) {
-        self.feed(state, envelope.to.raw(), Event::Received(envelope.clone()));
+        self.feed(state, envelope.to.raw(), PaxosEvent::Received(envelope.clone()));
     }
 
     fn deliver_all(&self, state: &mut State) {
@@ -192,16 +198,16 @@ impl Pairs {
     fn is_lost(&self, envelope: &Envelope) -> bool {
         let (from, to) = (envelope.from.raw(), envelope.to.raw());
         let is_cut = self.cut.contains(&(from.min(to), from.max(to)));
-        let is_challenge = matches!(envelope.message, Message::TransferNow { .. });
+        let is_challenge = matches!(envelope.message, PaxosMessage::TransferNow { .. });
         envelope.message.is_bulk() || (is_cut && !is_challenge)
     }
 
     /// Whether a majority's disks hold votes of one ballot for `value` in `slot`.
-    fn is_chosen(&self, state: &State, slot: Slot, value: &Value) -> bool {
+    fn is_chosen(&self, state: &State, slot: Slot, value: &SlotValue) -> bool {
         let mut voters: BTreeMap<Ballot, BTreeSet<ServerId>> = BTreeMap::new();
         for (server, one) in &state.servers {
             for record in one.disk.records.iter().filter(|record| record.slot() == slot) {
-                if let Record::Accepted { ballot, value: voted, .. } = record
+                if let LedgerRecord::Accepted { ballot, value: voted, .. } = record
                     && voted == value
                 {
                     voters.entry(*ballot).or_default().insert(ServerId::new(*server));
@@ -230,10 +236,10 @@ impl Model for Pairs {
 
         let instant = Self { slow_disks: false, ..self.clone() };
         for id in ids {
-            instant.feed(&mut state, id.raw(), Event::Start);
+            instant.feed(&mut state, id.raw(), PaxosEvent::Start);
         }
         instant.deliver_all(&mut state);
-        instant.feed(&mut state, LEADER, Event::Tick);
+        instant.feed(&mut state, LEADER, PaxosEvent::Tick);
         instant.deliver_all(&mut state);
 
         let leader = state.servers[&LEADER].engine.status();
@@ -247,7 +253,7 @@ impl Model for Pairs {
                 to: ServerId::new(challenger),
                 to_incarnation: Incarnation::UNKNOWN,
                 config_slot: Slot::ZERO,
-                message: Message::TransferNow { ballot: leader.promised },
+                message: PaxosMessage::TransferNow { ballot: leader.promised },
             });
         }
         vec![state]
@@ -271,12 +277,12 @@ impl Model for Pairs {
         match step {
             Step::Write(writer) => {
                 state.is_write_sent = true;
-                self.feed(&mut state, writer, Event::Propose(vec!["entry".into()]));
+                self.feed(&mut state, writer, PaxosEvent::Propose(vec!["entry".into()]));
             }
             Step::Read(reader) => {
                 let needed = state.servers.values().map(|one| one.applied.len()).max()?;
                 state.read = Read::Waiting(needed);
-                self.feed(&mut state, reader, Event::Read(ReadId(1)));
+                self.feed(&mut state, reader, PaxosEvent::Read(ReadId(1)));
             }
             Step::Deliver(message) => {
                 let envelope = state.network.remove(&message)?;

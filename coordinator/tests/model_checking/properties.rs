@@ -2,8 +2,8 @@
 //! reach.
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
-use loggos_coordinator::paxos::event::Record;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::event::LedgerRecord;
+use loggos_coordinator::paxos::value::SlotValue;
 use stateright::Property;
 
 use crate::ensemble::{Ensemble, is_own_entry};
@@ -46,14 +46,14 @@ pub fn all() -> Vec<Property<Ensemble>> {
         }),
         Property::always(I7, |model, state: &State| {
             state.chosen().all(|(_, _, value)| match value {
-                Value::Batch(batch) => {
+                SlotValue::Batch(batch) => {
                     batch.entries.iter().all(|entry| is_own_entry(entry, model.rounds.len()))
                 }
                 _ => true,
             })
         }),
         Property::always(I8, |_, state: &State| {
-            let chosen = |slot: Slot, applied: &Value| {
+            let chosen = |slot: Slot, applied: &SlotValue| {
                 state.chosen().any(|(known, _, value)| known == slot && value == applied)
             };
             state.applied.iter().all(|((_, slot), value)| chosen(*slot, value))
@@ -72,10 +72,11 @@ pub fn all() -> Vec<Property<Ensemble>> {
         Property::always(I13, |_, state: &State| !state.breaches.contains(I13)),
         Property::always("no server detects a safety violation", |_, state: &State| !state.stopped),
         Property::sometimes(CHOSEN, |_, state: &State| {
-            state.chosen().any(|(_, _, value)| matches!(value, Value::Batch(_)))
+            state.chosen().any(|(_, _, value)| matches!(value, SlotValue::Batch(_)))
         }),
         Property::sometimes(HOLE_FILLED, |_, state: &State| {
-            let noop = state.chosen().any(|(slot, _, value)| slot == Slot::FIRST && *value == Value::Noop);
+            let noop =
+                state.chosen().any(|(slot, _, value)| slot == Slot::FIRST && *value == SlotValue::Noop);
             noop && state.chosen().any(|(slot, _, _)| slot > Slot::FIRST)
         }),
         Property::sometimes(MEMBERSHIP, |model, state: &State| {
@@ -87,7 +88,7 @@ pub fn all() -> Vec<Property<Ensemble>> {
         Property::sometimes(SURVIVES, |_, state: &State| {
             state.chosen().any(|(slot, ballot, value)| {
                 let earlier = state.proposers.iter().filter(|proposer| proposer.ballot < ballot);
-                matches!(value, Value::Batch(_))
+                matches!(value, SlotValue::Batch(_))
                     && earlier.filter_map(|proposer| proposer.issued.get(&slot)).any(|issued| issued == value)
             })
         }),
@@ -96,8 +97,8 @@ pub fn all() -> Vec<Property<Ensemble>> {
 
 fn one_value_per_proposal(state: &State) -> bool {
     state.acceptors.values().flat_map(|acceptor| &acceptor.disk.records).all(|record| match record {
-        Record::Accepted { ballot, slot, value } => state.issued(*slot, *ballot) == value,
-        Record::Learned { .. } => true,
+        LedgerRecord::Accepted { ballot, slot, value } => state.issued(*slot, *ballot) == value,
+        LedgerRecord::Learned { .. } => true,
     })
 }
 

@@ -6,24 +6,24 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
-use loggos_coordinator::paxos::engine::Engine;
-use loggos_coordinator::paxos::event::{Record, Write};
+use loggos_coordinator::paxos::engine::PaxosEngine;
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosWrite};
 use loggos_coordinator::paxos::membership::ConfigHistory;
 use loggos_coordinator::paxos::message::Envelope;
-use loggos_coordinator::paxos::quorum::Tally;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::quorum::VoteTally;
+use loggos_coordinator::paxos::value::SlotValue;
 use loggos_coordinator::paxos::value_choice::Promises;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Disk {
     pub promised: Ballot,
-    pub records: Vec<Record>,
+    pub records: Vec<LedgerRecord>,
     pub chosen_upto: Slot,
     pub uncertain_above: Option<Slot>,
 }
 
 impl Disk {
-    pub fn take(&mut self, write: Write) {
+    pub fn take(&mut self, write: PaxosWrite) {
         self.promised = self.promised.max(write.promise.unwrap_or_default());
         self.records.extend(write.records);
         self.chosen_upto = self.chosen_upto.max(write.chosen_upto);
@@ -34,9 +34,9 @@ impl Disk {
 
     /// Whether a restart from here would recall a vote, or know that it may have lost it.
     pub fn covers(&self, ballot: Ballot, slot: Slot) -> bool {
-        let recalls = |record: &Record| match record {
-            Record::Accepted { ballot: voted, slot: at, .. } => *at == slot && *voted >= ballot,
-            Record::Learned { slot: at, .. } => *at == slot,
+        let recalls = |record: &LedgerRecord| match record {
+            LedgerRecord::Accepted { ballot: voted, slot: at, .. } => *at == slot && *voted >= ballot,
+            LedgerRecord::Learned { slot: at, .. } => *at == slot,
         };
         self.uncertain_above.is_some_and(|above| slot > above) || self.records.iter().any(recalls)
     }
@@ -45,9 +45,9 @@ impl Disk {
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor {
     /// `None` while it has no disk.
-    pub engine: Option<Engine>,
+    pub engine: Option<PaxosEngine>,
     pub disk: Disk,
-    pub writes: VecDeque<Write>,
+    pub writes: VecDeque<PaxosWrite>,
     pub incarnation: u64,
     /// Once it has lost its disk: the slots that were chosen before.
     pub chosen_before_loss: Option<BTreeSet<Slot>>,
@@ -58,9 +58,9 @@ pub struct Proposer {
     pub ballot: Ballot,
     pub prepared: bool,
     pub promises: Promises,
-    pub issued: BTreeMap<Slot, Value>,
-    pub tallies: BTreeMap<Slot, Tally>,
-    pub chosen: BTreeMap<Slot, Value>,
+    pub issued: BTreeMap<Slot, SlotValue>,
+    pub tallies: BTreeMap<Slot, VoteTally>,
+    pub chosen: BTreeMap<Slot, SlotValue>,
     pub configs: ConfigHistory,
     pub announced: Slot,
 }
@@ -162,7 +162,7 @@ pub struct State {
     pub chosen: BTreeSet<(Slot, Ballot)>,
     /// The highest promise that left each server.
     pub promised: BTreeMap<ServerId, Ballot>,
-    pub applied: BTreeMap<(ServerId, Slot), Value>,
+    pub applied: BTreeMap<(ServerId, Slot), SlotValue>,
     /// The violated rules about transitions (see `moments`).
     pub breaches: BTreeSet<&'static str>,
     pub stopped: bool,
@@ -170,20 +170,20 @@ pub struct State {
 
 impl State {
     /// The value of a proposal that was voted for.
-    pub fn issued(&self, slot: Slot, ballot: Ballot) -> &Value {
+    pub fn issued(&self, slot: Slot, ballot: Ballot) -> &SlotValue {
         let proposer = self.proposers.iter().find(|proposer| proposer.ballot == ballot);
         &proposer.expect("it issued what was voted for").issued[&slot]
     }
 
     /// The chosen values.
-    pub fn chosen(&self) -> impl Iterator<Item = (Slot, Ballot, &Value)> {
+    pub fn chosen(&self) -> impl Iterator<Item = (Slot, Ballot, &SlotValue)> {
         self.chosen.iter().map(|(slot, ballot)| (*slot, *ballot, self.issued(*slot, *ballot)))
     }
 
     /// A vote has left its server.
     pub fn count(&mut self, server: ServerId, ballot: Ballot, slot: Slot) {
         self.votes.insert((server, ballot, slot));
-        let mut tally = Tally::new();
+        let mut tally = VoteTally::new();
         for (voter, voted, at) in &self.votes {
             if (*voted, *at) == (ballot, slot) {
                 tally.add(*voter);

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 
 use loggos_coordinator::paxos::ballot::ServerId;
 use loggos_coordinator::paxos::message::Envelope;
-use loggos_coordinator::paxos::moment::Moment;
-use loggos_coordinator::paxos::traffic::Traffic;
+use loggos_coordinator::paxos::moment::MonotonicTime;
+use loggos_coordinator::paxos::traffic::ResendFilter;
 
 use crate::clocks::True;
 
 #[derive(Clone, Debug, Default)]
 struct Connection {
-    traffic: Traffic,
+    traffic: ResendFilter,
     /// When its last queued byte has left.
     idle_at: True,
 }
@@ -36,7 +36,7 @@ impl Queues {
     /// Queues a message. Returns the messages that leave, each with its wait in microseconds.
     pub fn send(&mut self, envelope: Envelope, now: True, megabits: u64) -> Vec<(Envelope, u64)> {
         let Link { agreement, bulk } = self.links.entry((envelope.from, envelope.to)).or_default();
-        let moment = Moment::from_micros(now);
+        let moment = MonotonicTime::from_micros(now);
         let mut leaving = Vec::new();
         let mut queue = |envelope: Envelope, own: &mut Connection, other: &mut Connection| {
             if !own.traffic.admit(&envelope, moment) {

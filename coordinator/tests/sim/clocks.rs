@@ -3,7 +3,7 @@
 //! A server's monotonic clock is a line over true time; a jump moves it forward, never back. The wall clock
 //! is the monotonic one plus an offset that may change in either direction.
 
-use loggos_coordinator::paxos::moment::{Moment, Now};
+use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
 use loggos_protocol::ids::Timestamp;
 
 /// True time of the world, in microseconds since its beginning.
@@ -30,22 +30,22 @@ impl Clock {
     }
 
     /// The reading at `at`.
-    pub fn read(&self, at: True) -> Moment {
+    pub fn read(&self, at: True) -> MonotonicTime {
         let passed = i128::from(at.saturating_sub(self.since));
         let own = passed + passed * i128::from(self.drift_ppm) / 1_000_000;
-        Moment::from_micros(self.shown + u64::try_from(own).expect("clocks run forwards"))
+        MonotonicTime::from_micros(self.shown + u64::try_from(own).expect("clocks run forwards"))
     }
 
     /// Both clocks at `at`.
-    pub fn now(&self, at: True) -> Now {
+    pub fn now(&self, at: True) -> ClockReadings {
         let moment = self.read(at);
         let millis = i64::try_from(moment.as_micros() / 1000).expect("a world is short");
-        Now { at: moment, wall: Timestamp::new(EPOCH_MS + millis + self.wall_offset_ms) }
+        ClockReadings { at: moment, wall: Timestamp::new(EPOCH_MS + millis + self.wall_offset_ms) }
     }
 
     /// The first true time at which it shows `moment` or more; `None` for never.
-    pub fn when(&self, moment: Moment) -> Option<True> {
-        if moment == Moment::NEVER {
+    pub fn when(&self, moment: MonotonicTime) -> Option<True> {
+        if moment == MonotonicTime::NEVER {
             return None;
         }
         let left = i128::from(moment.as_micros().saturating_sub(self.shown));

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes};
 use loggos_coordinator::paxos::ballot::{Ballot, Slot};
-use loggos_coordinator::paxos::event::{Record, SnapshotMeta, Write};
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosWrite, SnapshotMeta};
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
@@ -18,15 +18,15 @@ const SNAPSHOTS_KEPT: usize = 3;
 /// A durable record, and the hint that was durable before it: what is lost lies above that.
 #[derive(Clone, Debug)]
 struct Kept {
-    record: Record,
+    record: LedgerRecord,
     hint: Slot,
 }
 
 /// The votes among these records.
 fn votes(records: &[Kept]) -> impl Iterator<Item = (Slot, Ballot)> {
     records.iter().filter_map(|kept| match kept.record {
-        Record::Accepted { ballot, slot, .. } => Some((slot, ballot)),
-        Record::Learned { .. } => None,
+        LedgerRecord::Accepted { ballot, slot, .. } => Some((slot, ballot)),
+        LedgerRecord::Learned { .. } => None,
     })
 }
 
@@ -107,15 +107,15 @@ pub struct Disk {
     /// Records up to here were released.
     pub released: Slot,
     snapshots: BTreeMap<Slot, Blob>,
-    waiting: Vec<Write>,
-    group: Option<Vec<Write>>,
+    waiting: Vec<PaxosWrite>,
+    group: Option<Vec<PaxosWrite>>,
     /// The snapshot being received, and its bytes so far.
     receiving: Option<(Slot, Vec<u8>)>,
 }
 
 impl Disk {
     /// Takes a write.
-    pub fn push(&mut self, write: Write) {
+    pub fn push(&mut self, write: PaxosWrite) {
         self.waiting.push(write);
     }
 
@@ -129,7 +129,7 @@ impl Disk {
     }
 
     /// The group is durable: these are its writes, in order.
-    pub fn finish_group(&mut self) -> Vec<Write> {
+    pub fn finish_group(&mut self) -> Vec<PaxosWrite> {
         let group = self.group.take().expect("a group was under way");
         self.keep_promise(&group);
         for write in &group {
@@ -140,7 +140,7 @@ impl Disk {
 
     /// A power cut: the group in flight is durable wholly, partly, or not at all. Returns the writes,
     /// truncated to their durable part.
-    pub fn crash(&mut self, rng: &mut SmallRng) -> (Torn, Vec<Write>) {
+    pub fn crash(&mut self, rng: &mut SmallRng) -> (Torn, Vec<PaxosWrite>) {
         self.waiting.clear();
         self.receiving = None;
         let end = self.end_group(rng);
@@ -149,7 +149,7 @@ impl Disk {
         end
     }
 
-    fn end_group(&mut self, rng: &mut SmallRng) -> (Torn, Vec<Write>) {
+    fn end_group(&mut self, rng: &mut SmallRng) -> (Torn, Vec<PaxosWrite>) {
         let Some(mut group) = self.group.take() else { return (Torn::Idle, vec![]) };
         let records: usize = group.iter().map(|write| write.records.len()).sum();
         let outcome = rng.random_range(0..4);
@@ -180,12 +180,12 @@ impl Disk {
         (torn, group)
     }
 
-    fn keep_promise(&mut self, group: &[Write]) {
+    fn keep_promise(&mut self, group: &[PaxosWrite]) {
         let promise = group.iter().filter_map(|write| write.promise).max();
         self.promise = self.promise.max(promise.unwrap_or(Ballot::NONE));
     }
 
-    fn keep(&mut self, write: &Write, count: usize) {
+    fn keep(&mut self, write: &PaxosWrite, count: usize) {
         let hint = self.chosen_upto;
         for record in &write.records[..count] {
             self.index(record);
@@ -197,9 +197,9 @@ impl Disk {
         }
     }
 
-    fn index(&mut self, record: &Record) {
+    fn index(&mut self, record: &LedgerRecord) {
         match record {
-            Record::Accepted { ballot, slot, .. } => {
+            LedgerRecord::Accepted { ballot, slot, .. } => {
                 self.lost.remove(&(*slot, *ballot));
                 if let Some(corruption) = &mut self.corruption {
                     corruption.lost.remove(&(*slot, *ballot));
@@ -207,7 +207,7 @@ impl Disk {
                 let known = self.votes.entry(*slot).or_default();
                 *known = (*known).max(*ballot);
             }
-            Record::Learned { slot, .. } => {
+            LedgerRecord::Learned { slot, .. } => {
                 self.learned.insert(*slot);
             }
         }
@@ -291,7 +291,7 @@ impl Disk {
     }
 
     /// The records, in the order in which they were written.
-    pub fn records(&self) -> impl Iterator<Item = &Record> {
+    pub fn records(&self) -> impl Iterator<Item = &LedgerRecord> {
         self.records.iter().map(|kept| &kept.record)
     }
 
@@ -361,21 +361,21 @@ impl Disk {
 #[cfg(test)]
 mod tests {
     use loggos_coordinator::paxos::ballot::ServerId;
-    use loggos_coordinator::paxos::event::Ticket;
-    use loggos_coordinator::paxos::value::Value;
+    use loggos_coordinator::paxos::event::LedgerWriteId;
+    use loggos_coordinator::paxos::value::SlotValue;
     use rand::SeedableRng;
 
     use super::*;
 
     /// A vote in this slot, of a server that knows of no corruption.
-    fn vote(slot: u64) -> Write {
-        let record = Record::Accepted {
+    fn vote(slot: u64) -> PaxosWrite {
+        let record = LedgerRecord::Accepted {
             ballot: Ballot::of(1, ServerId::FIRST),
             slot: Slot::new(slot),
-            value: Value::Noop,
+            value: SlotValue::Noop,
         };
-        Write {
-            ticket: Ticket(slot),
+        PaxosWrite {
+            ticket: LedgerWriteId(slot),
             promise: None,
             records: vec![record],
             chosen_upto: Slot::ZERO,

@@ -6,17 +6,19 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::event::{Action, Event, Record, Recovered, Status, Write};
-use loggos_coordinator::paxos::membership::{Config, ConfigHistory};
-use loggos_coordinator::paxos::moment::Moment;
+use loggos_coordinator::paxos::event::{
+    LedgerRecord, PaxosAction, PaxosEvent, PaxosStatus, PaxosWrite, RecoveredPaxosState,
+};
+use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig};
+use loggos_coordinator::paxos::moment::MonotonicTime;
 use loggos_coordinator::paxos::quorum::majority;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::value::SlotValue;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::EventType;
 
 use crate::clocks::True;
 use crate::disk::Disk;
-use crate::replica::{ClientId, Effect, Fence, Replica};
+use crate::replica::{ClientId, ConnectionFence, Effect, Replica};
 
 /// An event that the invariants observe.
 pub enum Observation<'a> {
@@ -25,11 +27,11 @@ pub enum Observation<'a> {
         /// The server.
         server: ServerId,
         /// The state recovered from disk at the start.
-        recovered: &'a Recovered,
+        recovered: &'a RecoveredPaxosState,
         /// The prefix that it has released, because it is covered elsewhere.
         released: Slot,
         /// Its clock.
-        at: Moment,
+        at: MonotonicTime,
     },
     /// A process ended, and its lease with it.
     Ended {
@@ -41,15 +43,15 @@ pub enum Observation<'a> {
         /// The server.
         server: ServerId,
         /// Its status before.
-        before: &'a Status,
+        before: &'a PaxosStatus,
         /// The event.
-        event: &'a Event,
+        event: &'a PaxosEvent,
         /// The actions of the step.
-        actions: &'a [Action],
+        actions: &'a [PaxosAction],
         /// Its status after.
-        after: &'a Status,
+        after: &'a PaxosStatus,
         /// Its clock.
-        at: Moment,
+        at: MonotonicTime,
         /// Its durable state at this moment.
         disk: &'a Disk,
     },
@@ -58,7 +60,7 @@ pub enum Observation<'a> {
         /// The server.
         server: ServerId,
         /// The write.
-        write: &'a Write,
+        write: &'a PaxosWrite,
     },
     /// A slot is chosen by durable votes.
     Chosen {
@@ -67,7 +69,7 @@ pub enum Observation<'a> {
         /// At which ballot.
         ballot: Ballot,
         /// The value.
-        value: &'a Value,
+        value: &'a SlotValue,
     },
     /// A server has applied a slot.
     Applied {
@@ -76,7 +78,7 @@ pub enum Observation<'a> {
         /// The slot.
         slot: Slot,
         /// The value.
-        value: &'a Value,
+        value: &'a SlotValue,
         /// The effects of its entries.
         effects: &'a [Effect],
         /// The state after it.
@@ -115,7 +117,7 @@ pub enum Observation<'a> {
     /// A server puts a reply on a connection.
     Replied {
         /// The connection.
-        fence: Fence,
+        fence: ConnectionFence,
         /// The zxid that the reply carries.
         zxid: Zxid,
     },
@@ -129,7 +131,7 @@ pub enum Observation<'a> {
     /// A connection has set a watch.
     Watching {
         /// The connection.
-        fence: Fence,
+        fence: ConnectionFence,
         /// The node.
         path: &'a str,
         /// As of when.
@@ -138,7 +140,7 @@ pub enum Observation<'a> {
     /// A server puts an event on a connection.
     WatchFired {
         /// The connection.
-        fence: Fence,
+        fence: ConnectionFence,
         /// The node.
         path: &'a str,
         /// The change's zxid.
@@ -159,7 +161,7 @@ pub struct Lease {
 #[derive(Clone, Debug)]
 pub struct Decided {
     /// The value.
-    pub value: Value,
+    pub value: SlotValue,
     /// The first ballot at which a majority had it.
     pub ballot: Ballot,
 }
@@ -168,7 +170,7 @@ pub struct Decided {
 #[derive(Clone, Debug)]
 pub struct Votes {
     /// The value.
-    pub value: Value,
+    pub value: SlotValue,
     /// Those whose vote was durable at some time.
     pub by: BTreeSet<ServerId>,
 }
@@ -184,7 +186,7 @@ pub struct Facts {
     /// Whether all clocks have kept within the bound that leases rely on.
     pub clocks_bounded: bool,
     /// The value of each proposal, as first seen.
-    pub proposals: BTreeMap<(Slot, Ballot), Value>,
+    pub proposals: BTreeMap<(Slot, Ballot), SlotValue>,
     /// Durable votes.
     pub votes: BTreeMap<Slot, BTreeMap<Ballot, Votes>>,
     /// The servers that have durably promised exactly this ballot.
@@ -213,7 +215,7 @@ pub struct Facts {
 
 impl Facts {
     /// Nothing has happened yet.
-    pub fn new(founding: Config, alpha: u64, lease: std::time::Duration) -> Self {
+    pub fn new(founding: EnsembleConfig, alpha: u64, lease: std::time::Duration) -> Self {
         Self {
             now: 0,
             alpha,
@@ -237,26 +239,26 @@ impl Facts {
     }
 
     /// The membership of `slot`; `None` if what decides it is not chosen yet.
-    pub fn config(&self, slot: Slot) -> Option<&Arc<Config>> {
+    pub fn config(&self, slot: Slot) -> Option<&Arc<EnsembleConfig>> {
         (slot.since(self.prefix) <= self.alpha).then(|| self.configs.at(slot))
     }
 
     /// All memberships that may matter: those that govern slots above `known`, and those proposed and not
     /// decided.
-    pub fn live_configs(&self, known: Slot) -> Vec<Arc<Config>> {
+    pub fn live_configs(&self, known: Slot) -> Vec<Arc<EnsembleConfig>> {
         let entries = self.configs.entries();
         let ended = |at: &usize| {
             entries.get(at + 1).is_some_and(|(next, _)| self.configs.governs_from(*next) <= known.next())
         };
         let governing = (0..entries.len()).filter(|at| !ended(at));
-        let mut configs: Vec<Arc<Config>> = governing.map(|at| Arc::clone(&entries[at].1)).collect();
+        let mut configs: Vec<Arc<EnsembleConfig>> = governing.map(|at| Arc::clone(&entries[at].1)).collect();
         let open = self.proposals.range((self.prefix.next(), Ballot::NONE)..);
         configs.extend(open.filter_map(|(_, value)| value.config().cloned()));
         configs
     }
 
     /// Records a durable write, and returns what it has chosen.
-    pub fn durable(&mut self, server: ServerId, write: &Write) -> Vec<(Slot, Ballot, Value)> {
+    pub fn durable(&mut self, server: ServerId, write: &PaxosWrite) -> Vec<(Slot, Ballot, SlotValue)> {
         if let Some(ballot) = write.promise {
             self.promises.entry(ballot).or_default().insert(server);
             let known = self.promised.entry(server).or_default();
@@ -264,7 +266,7 @@ impl Facts {
         }
         let mut touched = BTreeSet::new();
         for record in &write.records {
-            let Record::Accepted { ballot, slot, value } = record else { continue };
+            let LedgerRecord::Accepted { ballot, slot, value } = record else { continue };
             let at = self.votes.entry(*slot).or_default().entry(*ballot);
             at.or_insert_with(|| Votes { value: value.clone(), by: BTreeSet::new() }).by.insert(server);
             self.lost.remove(&(server, *slot, *ballot));
@@ -273,7 +275,7 @@ impl Facts {
         self.decide(touched)
     }
 
-    fn decide(&mut self, mut slots: BTreeSet<Slot>) -> Vec<(Slot, Ballot, Value)> {
+    fn decide(&mut self, mut slots: BTreeSet<Slot>) -> Vec<(Slot, Ballot, SlotValue)> {
         let mut news = Vec::new();
         while let Some(slot) = slots.pop_first() {
             let Some(config) = self.config(slot).cloned() else { continue };
@@ -349,7 +351,7 @@ impl Facts {
     }
 
     /// Records a proposal.
-    pub fn propose(&mut self, slot: Slot, ballot: Ballot, value: &Value) {
+    pub fn propose(&mut self, slot: Slot, ballot: Ballot, value: &SlotValue) {
         self.proposals.entry((slot, ballot)).or_insert_with(|| value.clone());
     }
 }

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
-use loggos_coordinator::paxos::event::{ChangeError, Event, RequestId};
-use loggos_coordinator::paxos::membership::{Change, Member, Role};
-use loggos_coordinator::paxos::mutation::Mutation;
+use loggos_coordinator::paxos::event::{ChangeError, MembershipChangeId, PaxosEvent};
+use loggos_coordinator::paxos::membership::{EnsembleMember, EnsembleRole, MembershipChange};
+use loggos_coordinator::paxos::mutation::PlantedBug;
 use loggos_coordinator::paxos::quorum::majority;
 use rand::RngExt;
 
@@ -30,7 +30,7 @@ pub struct Operator {
     joining: BTreeMap<u64, String>,
     requests: u64,
     /// The changes of voters that have no outcome yet.
-    open: BTreeSet<RequestId>,
+    open: BTreeSet<MembershipChangeId>,
     last_loss: True,
 }
 
@@ -47,19 +47,19 @@ impl Operator {
         }
     }
 
-    fn next_request(&mut self) -> RequestId {
+    fn next_request(&mut self) -> MembershipChangeId {
         self.requests += 1;
-        RequestId(self.requests)
+        MembershipChangeId(self.requests)
     }
 
     /// Records a request's outcome. Returns whether the leader rejected the change itself.
-    pub fn on_outcome(&mut self, id: RequestId, outcome: &Result<(), ChangeError>) -> bool {
+    pub fn on_outcome(&mut self, id: MembershipChangeId, outcome: &Result<(), ChangeError>) -> bool {
         self.open.remove(&id);
         matches!(outcome, Err(ChangeError::Invalid(_) | ChangeError::NoQuorum | ChangeError::InProgress))
     }
 
     /// Whether `id` is an operator's change without an outcome.
-    pub fn awaits(&self, id: RequestId) -> bool {
+    pub fn awaits(&self, id: MembershipChangeId) -> bool {
         self.open.contains(&id)
     }
 
@@ -114,7 +114,7 @@ impl World {
                     self.judge.coverage.count(Seen::ClockJump);
                 }
                 self.judge.facts.leases.remove(&victim);
-                return self.run_server_if_awake(victim, Event::Tick);
+                return self.run_server_if_awake(victim, PaxosEvent::Tick);
             }
             Fault::WallJump => {
                 let offset = self.rng.random_range(-100_000..100_000);
@@ -148,7 +148,7 @@ impl World {
             Fault::Transfer => {
                 let to = if self.rng.random_bool(0.5) { self.draw_server() } else { None };
                 let leader = self.leader().unwrap_or(victim);
-                return self.run_server_if_awake(leader, Event::Transfer(to));
+                return self.run_server_if_awake(leader, PaxosEvent::Transfer(to));
             }
             Fault::Reconfigure => return self.reconfigure(),
             Fault::Burst => {
@@ -297,7 +297,7 @@ impl World {
         }
         self.judge.coverage.count(Seen::LiveCorruption);
         self.operator.last_loss = self.judge.facts.now;
-        self.run_server(id, Event::CorruptionFound)
+        self.run_server(id, PaxosEvent::CorruptionFound)
     }
 
     /// The disk is lost: its id never starts again, and the machine joins under a new one.
@@ -307,7 +307,7 @@ impl World {
         }
         self.kill(id)?;
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
-        if self.plan.mutations.has(Mutation::RejoinAfterOneInstance) {
+        if self.plan.mutations.has(PlantedBug::RejoinAfterOneInstance) {
             // The deliberate bug from "Paxos Made Live": after a while it votes again as if nothing had
             // happened.
             server.disk = Disk::default();
@@ -342,10 +342,10 @@ impl World {
             return Ok(());
         }
         self.after(SECOND / 3, SimEvent::RequestJoin(token));
-        let member = Member {
+        let member = EnsembleMember {
             standing: Default::default(),
             id: ServerId::NONE,
-            role: Role::Learner,
+            role: EnsembleRole::Learner,
             client: peer.replace("2888", "2181"),
             zone: String::new(),
             peer,
@@ -355,20 +355,27 @@ impl World {
         let target = if self.rng.random_bool(0.7) { self.leader() } else { self.draw_server() };
         let Some(target) = target else { return Ok(()) };
         let id = self.operator.next_request();
-        self.run_server_if_awake(target, Event::Reconfigure { id, change: Change::Join { member } })
+        self.run_server_if_awake(
+            target,
+            PaxosEvent::Reconfigure { id, change: MembershipChange::Join { member } },
+        )
     }
 
     /// The operator changes the voters, or removes a learner.
     fn reconfigure(&mut self) -> Step {
         let config = self.judge.facts.configs.latest().1.clone();
         let alive = |id: &ServerId| self.servers.get(id).is_some_and(|server| !server.gone);
-        let mut full: Vec<ServerId> =
-            config.members.iter().filter(|m| m.role != Role::Witness && alive(&m.id)).map(|m| m.id).collect();
+        let mut full: Vec<ServerId> = config
+            .members
+            .iter()
+            .filter(|m| m.role != EnsembleRole::Witness && alive(&m.id))
+            .map(|m| m.id)
+            .collect();
         let learners: Vec<ServerId> =
-            config.members.iter().filter(|m| m.role == Role::Learner).map(|m| m.id).collect();
-        let witnesses = config.members.iter().filter(|m| m.role == Role::Witness).map(|m| m.id);
+            config.members.iter().filter(|m| m.role == EnsembleRole::Learner).map(|m| m.id).collect();
+        let witnesses = config.members.iter().filter(|m| m.role == EnsembleRole::Witness).map(|m| m.id);
         let change = if !learners.is_empty() && self.rng.random_bool(0.15) {
-            Change::Remove([learners[self.rng.random_range(0..learners.len())]].into())
+            MembershipChange::Remove([learners[self.rng.random_range(0..learners.len())]].into())
         } else {
             let sizes = [1, 3, 3, 5];
             let size = sizes[self.rng.random_range(0..sizes.len())];
@@ -377,7 +384,7 @@ impl World {
                 chosen.insert(full.swap_remove(self.rng.random_range(0..full.len())));
             }
             let voters = config.voters();
-            Change::Amend { add: &chosen - &voters, remove: &voters - &chosen }
+            MembershipChange::Amend { add: &chosen - &voters, remove: &voters - &chosen }
         };
         // While the voters change, the new ones may need a server that would lose its disk.
         if self.operator.last_loss + BETWEEN_LOSSES > self.now() {
@@ -386,7 +393,7 @@ impl World {
         let Some(leader) = self.leader() else { return Ok(()) };
         let id = self.operator.next_request();
         self.operator.open.insert(id);
-        self.run_server_if_awake(leader, Event::Reconfigure { id, change })
+        self.run_server_if_awake(leader, PaxosEvent::Reconfigure { id, change })
     }
 
     /// Ends all faults of links, clocks and disks, and restarts or resumes all servers. Removed servers keep

@@ -5,8 +5,8 @@
 use std::collections::HashMap;
 
 use loggos_coordinator::paxos::ballot::Slot;
-use loggos_coordinator::paxos::value::Value;
-use loggos_coordinator::tree::{Command, Outcome};
+use loggos_coordinator::paxos::value::SlotValue;
+use loggos_coordinator::tree::{CommandResult, TreeCommand};
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::ErrorCode;
 
@@ -14,11 +14,11 @@ use crate::facts::Facts;
 use crate::host::{Request, Response};
 use crate::invariants::ensure;
 use crate::reference::Reference;
-use crate::replica::Fence;
+use crate::replica::ConnectionFence;
 use crate::violation::Violation;
 use crate::workload::Operation;
 
-type Results = HashMap<(Fence, u64), (Zxid, Result<Outcome, ErrorCode>)>;
+type Results = HashMap<(ConnectionFence, u64), (Zxid, Result<CommandResult, ErrorCode>)>;
 
 /// The log through the reference tree: each write's zxid and result, and the state after each zxid.
 struct Replay {
@@ -31,17 +31,18 @@ fn replay(facts: &Facts) -> Replay {
     let mut replay = Replay { results: HashMap::new(), states: vec![tree.clone()] };
     for (slot, decided) in facts.chosen.range(..=facts.prefix) {
         match &decided.value {
-            Value::LeaderStart { ballot, time } => tree.lead(ballot.raw(), time.raw()),
-            Value::Noop => {}
+            SlotValue::LeaderStart { ballot, time } => tree.lead(ballot.raw(), time.raw()),
+            SlotValue::Noop => {}
             // A membership that was re-proposed inside another's window has no effect.
-            Value::Config { time, .. } if with_effect(facts, *slot) => tree.configure(time.raw()),
-            Value::Config { .. } => {}
-            Value::Batch(batch) => {
+            SlotValue::Config { time, .. } if with_effect(facts, *slot) => tree.configure(time.raw()),
+            SlotValue::Config { .. } => {}
+            SlotValue::Batch(batch) => {
                 for entry in &batch.entries {
-                    let command = Command::decode(entry).expect("entries are chosen as they were submitted");
+                    let command =
+                        TreeCommand::decode(entry).expect("entries are chosen as they were submitted");
                     let result = tree.apply(&command, batch.time.raw());
                     if let Some(result) = result
-                        && let Command::Write { stamp, .. } | Command::Close { stamp, .. } = &command
+                        && let TreeCommand::Write { stamp, .. } | TreeCommand::Close { stamp, .. } = &command
                     {
                         replay.results.insert((stamp.fence, stamp.number), (Zxid::new(tree.zxid), result));
                     }

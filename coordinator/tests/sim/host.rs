@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes};
 use loggos_coordinator::paxos::ballot::{Ballot, Slot};
-use loggos_coordinator::paxos::event::{Event, LeaderView, ReadId, Status};
-use loggos_coordinator::paxos::moment::Moment;
+use loggos_coordinator::paxos::event::{LeaderView, PaxosEvent, PaxosStatus, ReadId};
+use loggos_coordinator::paxos::moment::MonotonicTime;
 use loggos_coordinator::session_expiry::SessionExpiry;
-use loggos_coordinator::tree::{Applied, Command, Outcome, Tree, Write};
-use loggos_coordinator::watches::{ConnectionId, WatchKind, Watches};
+use loggos_coordinator::tree::{AppliedEntry, CommandResult, Tree, TreeCommand, TreeWrite};
+use loggos_coordinator::watches::{ConnectionId, WatchKind, ZkWatchManager};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::{ErrorCode, EventType, Stat};
 
 use crate::clocks::True;
-use crate::replica::{ClientId, Effect, Fence, Replica, Stamp};
+use crate::replica::{ClientId, ConnectionFence, Effect, Replica, SessionStamp};
 
 /// Entries that are not applied yet are proposed again after so long.
 const PROPOSE_AGAIN: Duration = Duration::from_millis(300);
@@ -28,7 +28,7 @@ pub struct OperationId(pub usize);
 #[derive(Clone, Debug, PartialEq)]
 pub enum Request {
     /// Change the tree.
-    Write(Write),
+    Write(TreeWrite),
     /// End the session.
     Close,
     /// A node's data: from this server's state, or fresh; with a watch or without.
@@ -53,7 +53,7 @@ pub enum Request {
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
     /// A write, or the end.
-    Applied(Result<Outcome, ErrorCode>),
+    Applied(Result<CommandResult, ErrorCode>),
     /// Data.
     Data(Result<(Option<Bytes>, Stat), ErrorCode>),
     /// Children.
@@ -68,7 +68,7 @@ pub enum ToServer {
         /// The client.
         client: ClientId,
         /// The connection's name.
-        fence: Fence,
+        fence: ConnectionFence,
         /// The session to come back to.
         session: Option<SessionId>,
         /// How long a new one lives in silence.
@@ -79,7 +79,7 @@ pub enum ToServer {
     /// A request.
     Request {
         /// On which connection.
-        fence: Fence,
+        fence: ConnectionFence,
         /// Its name.
         operation: OperationId,
         /// The request.
@@ -88,14 +88,14 @@ pub enum ToServer {
     /// A ping.
     Ping {
         /// On which connection.
-        fence: Fence,
+        fence: ConnectionFence,
         /// When it was sent.
         sent: True,
     },
     /// The client has hung up.
     Gone {
         /// The connection.
-        fence: Fence,
+        fence: ConnectionFence,
     },
 }
 
@@ -118,11 +118,11 @@ pub enum ToClient {
 #[derive(Debug)]
 pub enum Output {
     /// For the engine.
-    Engine(Event),
+    Engine(PaxosEvent),
     /// An entry, to be noted as submitted, and for the engine.
     Propose(Vec<Bytes>),
     /// For a client.
-    Client(ClientId, Fence, ToClient),
+    Client(ClientId, ConnectionFence, ToClient),
     /// A fresh read is requested under this number.
     ReadRequested(u64),
     /// It was served.
@@ -130,11 +130,11 @@ pub enum Output {
     /// A write of this slot is acknowledged.
     Acknowledged(Slot),
     /// A reply is queued on a connection.
-    Replied(Fence, Zxid),
+    Replied(ConnectionFence, Zxid),
     /// A watch was set.
-    Watching(Fence, String, Zxid),
+    Watching(ConnectionFence, String, Zxid),
     /// A watch fired.
-    WatchFired(Fence, String, Zxid),
+    WatchFired(ConnectionFence, String, Zxid),
     /// The client of this session is promised a further timeout from then on.
     Safe(SessionId, True, u32),
 }
@@ -167,22 +167,22 @@ struct Connection {
 }
 
 /// The active sessions, with the times of their pings.
-type Heard = Vec<(Fence, SessionId, True)>;
+type Heard = Vec<(ConnectionFence, SessionId, True)>;
 
 /// All connections of one incarnation of a server.
 #[derive(Default)]
 pub struct Host {
-    connections: BTreeMap<Fence, Connection>,
-    names: BTreeMap<ConnectionId, Fence>,
-    watches: Watches,
-    reads: BTreeMap<u64, Fence>,
+    connections: BTreeMap<ConnectionFence, Connection>,
+    names: BTreeMap<ConnectionId, ConnectionFence>,
+    watches: ZkWatchManager,
+    reads: BTreeMap<u64, ConnectionFence>,
     next_read: u64,
     heard: Heard,
     in_flight: Option<(u64, Heard)>,
     batches: u64,
     leading: Option<(Ballot, SessionExpiry)>,
     leader_known: bool,
-    proposed_at: Moment,
+    proposed_at: MonotonicTime,
     out: Vec<Output>,
 }
 
@@ -193,12 +193,12 @@ impl Host {
     }
 
     /// Queues an event for the engine.
-    pub fn say(&mut self, event: Event) {
+    pub fn say(&mut self, event: PaxosEvent) {
         self.out.push(Output::Engine(event));
     }
 
     /// The connections and whose they are, when the process ends.
-    pub fn clients(&self) -> Vec<(ClientId, Fence)> {
+    pub fn clients(&self) -> Vec<(ClientId, ConnectionFence)> {
         self.connections.iter().map(|(fence, connection)| (connection.client, *fence)).collect()
     }
 
@@ -208,13 +208,14 @@ impl Host {
             ToServer::Open { client, fence, session, timeout_ms, sent } => {
                 let command = match session {
                     Some(session) => {
-                        let before = replica.tree.attachment(session).map_or(Fence(0), |stamp| stamp.fence);
-                        Command::Attach { session, before, fence }
+                        let before =
+                            replica.tree.attachment(session).map_or(ConnectionFence(0), |stamp| stamp.fence);
+                        TreeCommand::Attach { session, before, fence }
                     }
                     None => {
                         let mut password = [0; 16];
                         password[..8].copy_from_slice(&fence.0.to_be_bytes());
-                        Command::CreateSession { timeout_ms, password, fence }
+                        TreeCommand::CreateSession { timeout_ms, password, fence }
                     }
                 };
                 let entry = command.encode();
@@ -244,21 +245,27 @@ impl Host {
         }
     }
 
-    fn drop_connection(&mut self, fence: Fence) {
+    fn drop_connection(&mut self, fence: ConnectionFence) {
         self.connections.remove(&fence);
         self.names.remove(&ConnectionId::new(fence.0));
         self.watches.remove_connection(ConnectionId::new(fence.0));
     }
 
-    fn request(&mut self, fence: Fence, operation: OperationId, request: Request, replica: &Replica) {
+    fn request(
+        &mut self,
+        fence: ConnectionFence,
+        operation: OperationId,
+        request: Request,
+        replica: &Replica,
+    ) {
         let Some(connection) = self.connections.get_mut(&fence) else { return };
         let Some(session) = connection.session else { return };
-        let stamp = Stamp { fence, number: connection.writes + 1 };
+        let stamp = SessionStamp { fence, number: connection.writes + 1 };
         let command = match &request {
             Request::Write(write) => {
-                Some(Command::Write { session, stamp, ids: vec![], write: write.clone() })
+                Some(TreeCommand::Write { session, stamp, ids: vec![], write: write.clone() })
             }
-            Request::Close => Some(Command::Close { session, stamp }),
+            Request::Close => Some(TreeCommand::Close { session, stamp }),
             Request::Get { .. } | Request::Children { .. } => None,
         };
         let number = command.as_ref().map(|_| stamp.number);
@@ -269,7 +276,7 @@ impl Host {
     }
 
     /// Proposes the writes that follow no pending read, which must not see them.
-    fn propose_ready(&mut self, fence: Fence) {
+    fn propose_ready(&mut self, fence: ConnectionFence) {
         let Some(connection) = self.connections.get_mut(&fence) else { return };
         for pending in connection.queue.iter_mut().take_while(|pending| pending.number.is_some()) {
             if let (Some(entry), Some(number)) = (pending.held.take(), pending.number) {
@@ -280,12 +287,12 @@ impl Host {
     }
 
     /// Replies to the requests that are ready, in order.
-    fn pump(&mut self, fence: Fence, replica: &Replica) {
+    fn pump(&mut self, fence: ConnectionFence, replica: &Replica) {
         self.reply_to_ready(fence, replica);
         self.propose_ready(fence);
     }
 
-    fn reply_to_ready(&mut self, fence: Fence, replica: &Replica) {
+    fn reply_to_ready(&mut self, fence: ConnectionFence, replica: &Replica) {
         while let Some(connection) = self.connections.get_mut(&fence)
             && let Some(first) = connection.queue.front_mut()
         {
@@ -299,7 +306,7 @@ impl Host {
                     first.read = Some(self.next_read);
                     self.reads.insert(self.next_read, fence);
                     self.out.push(Output::ReadRequested(self.next_read));
-                    self.out.push(Output::Engine(Event::Read(ReadId(self.next_read))));
+                    self.out.push(Output::Engine(PaxosEvent::Read(ReadId(self.next_read))));
                 }
                 return;
             } else {
@@ -315,7 +322,7 @@ impl Host {
         }
     }
 
-    fn reply(&mut self, fence: Fence, response: Response, zxid: Zxid) {
+    fn reply(&mut self, fence: ConnectionFence, response: Response, zxid: Zxid) {
         let Some(connection) = self.connections.get_mut(&fence) else { return };
         let Some(first) = connection.queue.pop_front() else { return };
         self.out.push(Output::Replied(fence, zxid));
@@ -324,15 +331,15 @@ impl Host {
     }
 
     /// An entry was applied: watchers first, then replies.
-    pub fn applied(&mut self, slot: Slot, effect: &Effect, replica: &Replica, now: Moment) {
+    pub fn applied(&mut self, slot: Slot, effect: &Effect, replica: &Replica, now: MonotonicTime) {
         let applied = &effect.applied;
         self.fire(applied);
         self.keep_time(effect, applied, replica, now);
         match &effect.command {
-            Some(Command::CreateSession { fence, .. } | Command::Attach { fence, .. }) => {
+            Some(TreeCommand::CreateSession { fence, .. } | TreeCommand::Attach { fence, .. }) => {
                 self.attached(*fence, applied);
             }
-            Some(Command::Write { stamp, .. } | Command::Close { stamp, .. }) if !applied.skipped => {
+            Some(TreeCommand::Write { stamp, .. } | TreeCommand::Close { stamp, .. }) if !applied.skipped => {
                 self.on_write_applied(*stamp, slot, applied, replica);
             }
             _ => {}
@@ -340,7 +347,13 @@ impl Host {
         self.hang_up(applied);
     }
 
-    fn on_write_applied(&mut self, stamp: Stamp, slot: Slot, applied: &Applied, replica: &Replica) {
+    fn on_write_applied(
+        &mut self,
+        stamp: SessionStamp,
+        slot: Slot,
+        applied: &AppliedEntry,
+        replica: &Replica,
+    ) {
         let Some(connection) = self.connections.get_mut(&stamp.fence) else { return };
         connection.unapplied.remove(&stamp.number);
         if let Some(waiting) =
@@ -351,7 +364,7 @@ impl Host {
         self.pump(stamp.fence, replica);
     }
 
-    fn fire(&mut self, applied: &Applied) {
+    fn fire(&mut self, applied: &AppliedEntry) {
         for event in &applied.events {
             if event.event.event == EventType::NodeChildrenChanged {
                 continue;
@@ -368,9 +381,10 @@ impl Host {
     }
 
     /// Updates the leader's session deadlines.
-    fn keep_time(&mut self, effect: &Effect, applied: &Applied, replica: &Replica, now: Moment) {
+    fn keep_time(&mut self, effect: &Effect, applied: &AppliedEntry, replica: &Replica, now: MonotonicTime) {
         let Some((_, expiry)) = &mut self.leading else { return };
-        let opens = matches!(effect.command, Some(Command::CreateSession { .. } | Command::Attach { .. }));
+        let opens =
+            matches!(effect.command, Some(TreeCommand::CreateSession { .. } | TreeCommand::Attach { .. }));
         if let Some(session) = applied.session().filter(|_| opens)
             && let Some(timeout_ms) = replica.tree.session_timeout_ms(session)
         {
@@ -381,11 +395,11 @@ impl Host {
         }
     }
 
-    fn attached(&mut self, fence: Fence, applied: &Applied) {
+    fn attached(&mut self, fence: ConnectionFence, applied: &AppliedEntry) {
         if let Some(session) = applied.session() {
             // An older connection of this session to this server is closed.
             let older = self.connections.iter().filter(|(f, c)| c.session == Some(session) && **f != fence);
-            let older: Vec<(Fence, ClientId)> = older.map(|(f, c)| (*f, c.client)).collect();
+            let older: Vec<(ConnectionFence, ClientId)> = older.map(|(f, c)| (*f, c.client)).collect();
             for (old, client) in older {
                 self.drop_connection(old);
                 self.out.push(Output::Client(client, old, ToClient::Closed));
@@ -413,9 +427,9 @@ impl Host {
     }
 
     /// Closes the connections of sessions that ended.
-    fn hang_up(&mut self, applied: &Applied) {
+    fn hang_up(&mut self, applied: &AppliedEntry) {
         for session in &applied.ended {
-            let of_session: Vec<(Fence, ClientId)> = self
+            let of_session: Vec<(ConnectionFence, ClientId)> = self
                 .connections
                 .iter()
                 .filter(|(_, connection)| connection.session == Some(*session))
@@ -434,7 +448,7 @@ impl Host {
         for (fence, connection) in std::mem::take(&mut self.connections) {
             self.out.push(Output::Client(connection.client, fence, ToClient::Closed));
         }
-        (self.names, self.watches) = (BTreeMap::new(), Watches::default());
+        (self.names, self.watches) = (BTreeMap::new(), ZkWatchManager::default());
         self.reads.clear();
     }
 
@@ -465,7 +479,7 @@ impl Host {
     }
 
     /// Leadership has changed.
-    pub fn leader(&mut self, view: LeaderView, replica: &Replica, now: Moment) {
+    pub fn leader(&mut self, view: LeaderView, replica: &Replica, now: MonotonicTime) {
         let was = self.leading.as_ref().map(|(ballot, _)| *ballot);
         if !view.leading {
             self.leading = None;
@@ -482,7 +496,7 @@ impl Host {
         }
     }
 
-    fn propose_again(&mut self, now: Moment) {
+    fn propose_again(&mut self, now: MonotonicTime) {
         self.proposed_at = now;
         for connection in self.connections.values() {
             if !connection.unapplied.is_empty() {
@@ -492,7 +506,7 @@ impl Host {
     }
 
     /// This leader has received touches.
-    pub fn touched(&mut self, mut payload: &[u8], now: Moment) {
+    pub fn touched(&mut self, mut payload: &[u8], now: MonotonicTime) {
         let Some((_, expiry)) = &mut self.leading else { return };
         while payload.len() >= 8 {
             expiry.touch(SessionId::new(payload.get_i64()), monotonic(now));
@@ -515,14 +529,15 @@ impl Host {
     }
 
     /// Handles the host's timers. `lag` is the engine's lag behind its followers.
-    pub fn tick(&mut self, now: Moment, lag: Duration, status: &Status, replica: &Replica) {
+    pub fn tick(&mut self, now: MonotonicTime, lag: Duration, status: &PaxosStatus, replica: &Replica) {
         if self.in_flight.is_none() && !self.heard.is_empty() {
             self.batches += 1;
             let heard = std::mem::take(&mut self.heard);
             let mut payload = Vec::new();
             heard.iter().for_each(|(_, session, _)| payload.put_i64(session.raw()));
             self.in_flight = Some((self.batches, heard));
-            self.out.push(Output::Engine(Event::Touches { batch: self.batches, payload: payload.into() }));
+            self.out
+                .push(Output::Engine(PaxosEvent::Touches { batch: self.batches, payload: payload.into() }));
         }
         if self.leader_known && now.since(self.proposed_at) >= PROPOSE_AGAIN {
             self.propose_again(now);
@@ -534,13 +549,13 @@ impl Host {
             let decisions: Vec<Bytes> = expiry
                 .expired_batch(monotonic(now), lag, |_| 1000)
                 .into_iter()
-                .map(|session| Command::Expire { session, epoch: epoch.raw() }.encode())
+                .map(|session| TreeCommand::Expire { session, epoch: epoch.raw() }.encode())
                 .collect();
             if !decisions.is_empty() {
                 self.out.push(Output::Propose(decisions));
             }
         }
-        let fences: Vec<Fence> = self.connections.keys().copied().collect();
+        let fences: Vec<ConnectionFence> = self.connections.keys().copied().collect();
         for fence in fences {
             self.pump(fence, replica);
         }
@@ -559,6 +574,6 @@ fn read_now(tree: &Tree, request: &Request) -> Response {
     }
 }
 
-fn monotonic(now: Moment) -> Duration {
+fn monotonic(now: MonotonicTime) -> Duration {
     Duration::from_micros(now.as_micros())
 }

@@ -1,10 +1,10 @@
 //! Passes every observation to the facts, the rules and the trace.
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
-use loggos_coordinator::paxos::event::{Action, Event, Record, Write};
-use loggos_coordinator::paxos::membership::{Config, Role};
-use loggos_coordinator::paxos::message::Message;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosAction, PaxosEvent, PaxosWrite};
+use loggos_coordinator::paxos::membership::{EnsembleConfig, EnsembleRole};
+use loggos_coordinator::paxos::message::PaxosMessage;
+use loggos_coordinator::paxos::value::SlotValue;
 
 use crate::coverage::{Coverage, Seen};
 use crate::facts::{Facts, Observation};
@@ -58,12 +58,12 @@ impl Judge {
     ///
     /// # Errors
     /// The rule that it, or what is chosen by it, breaks.
-    pub fn durable(&mut self, server: ServerId, write: &Write) -> Result<(), Broken> {
+    pub fn durable(&mut self, server: ServerId, write: &PaxosWrite) -> Result<(), Broken> {
         let news = self.facts.durable(server, write);
         self.see(&Observation::Durable { server, write })?;
-        let votes = write.records.iter().any(|record| matches!(record, Record::Accepted { .. }));
+        let votes = write.records.iter().any(|record| matches!(record, LedgerRecord::Accepted { .. }));
         let role = self.facts.configs.latest().1.role(server);
-        if votes && role == Some(Role::Witness) {
+        if votes && role == Some(EnsembleRole::Witness) {
             self.coverage.count(Seen::WitnessVoted);
         }
         for (slot, ballot, value) in news {
@@ -73,17 +73,17 @@ impl Judge {
         Ok(())
     }
 
-    fn note_proposals(&mut self, server: ServerId, actions: &[Action]) {
+    fn note_proposals(&mut self, server: ServerId, actions: &[PaxosAction]) {
         for action in actions {
             match action {
-                Action::Send(envelope) => {
-                    if let Message::Accept { ballot, slot, value, .. } = &envelope.message {
+                PaxosAction::Send(envelope) => {
+                    if let PaxosMessage::Accept { ballot, slot, value, .. } = &envelope.message {
                         self.facts.propose(*slot, *ballot, value);
                     }
                 }
-                Action::Persist(write) => {
+                PaxosAction::Persist(write) => {
                     for record in &write.records {
-                        if let Record::Accepted { ballot, slot, value } = record
+                        if let LedgerRecord::Accepted { ballot, slot, value } = record
                             && ballot.owner() == server
                         {
                             self.facts.propose(*slot, *ballot, value);
@@ -95,31 +95,31 @@ impl Judge {
         }
     }
 
-    fn count_step(&mut self, actions: &[Action]) {
+    fn count_step(&mut self, actions: &[PaxosAction]) {
         for action in actions {
             match action {
-                Action::Send(envelope) => match &envelope.message {
-                    Message::Canvass { .. } => self.coverage.count(Seen::Canvass),
-                    Message::CanvassNo { .. } => self.coverage.count(Seen::CanvassRejected),
-                    Message::Reject { .. } => self.coverage.count(Seen::Rejected),
-                    Message::TransferNow { .. } => self.coverage.count(Seen::Transfer),
-                    Message::Chosen { values, .. } if !values.is_empty() => {
+                PaxosAction::Send(envelope) => match &envelope.message {
+                    PaxosMessage::Canvass { .. } => self.coverage.count(Seen::Canvass),
+                    PaxosMessage::CanvassNo { .. } => self.coverage.count(Seen::CanvassRejected),
+                    PaxosMessage::Reject { .. } => self.coverage.count(Seen::Rejected),
+                    PaxosMessage::TransferNow { .. } => self.coverage.count(Seen::Transfer),
+                    PaxosMessage::Chosen { values, .. } if !values.is_empty() => {
                         self.coverage.count(Seen::CaughtUpByLog)
                     }
                     _ => {}
                 },
-                Action::ReadReady(_) => self.coverage.count(Seen::ReadIndexRead),
-                Action::ReadRejected(_) => self.coverage.count(Seen::ReadRejected),
+                PaxosAction::ReadReady(_) => self.coverage.count(Seen::ReadIndexRead),
+                PaxosAction::ReadRejected(_) => self.coverage.count(Seen::ReadRejected),
                 _ => {}
             }
         }
     }
 
-    fn count_choice(&mut self, slot: Slot, value: &Value) {
+    fn count_choice(&mut self, slot: Slot, value: &SlotValue) {
         match value {
-            Value::Noop => self.coverage.count(Seen::NoopFilled),
-            Value::LeaderStart { .. } => self.coverage.count(Seen::Election),
-            Value::Config { config, .. } => {
+            SlotValue::Noop => self.coverage.count(Seen::NoopFilled),
+            SlotValue::LeaderStart { .. } => self.coverage.count(Seen::Election),
+            SlotValue::Config { config, .. } => {
                 self.coverage.count(Seen::ConfigChosen);
                 let entries = self.facts.configs.entries();
                 let before =
@@ -128,13 +128,13 @@ impl Judge {
                     self.count_change(&before, config);
                 }
             }
-            Value::Batch(_) => {}
+            SlotValue::Batch(_) => {}
         }
     }
 
-    fn count_change(&mut self, before: &Config, after: &Config) {
+    fn count_change(&mut self, before: &EnsembleConfig, after: &EnsembleConfig) {
         let (old, new) = (before.voters(), after.voters());
-        let promoted = |id: &&ServerId| before.role(**id) == Some(Role::Learner);
+        let promoted = |id: &&ServerId| before.role(**id) == Some(EnsembleRole::Learner);
         if new.iter().any(|id| promoted(&id)) {
             self.coverage.count(Seen::Promoted);
         }
@@ -150,7 +150,7 @@ impl Judge {
     fn print(&self, seen: &Observation<'_>) {
         let line = match seen {
             Observation::Stepped { server, event, actions, after, .. } => {
-                let quiet = matches!(event, Event::Tick) && actions.is_empty();
+                let quiet = matches!(event, PaxosEvent::Tick) && actions.is_empty();
                 if quiet {
                     return;
                 }
@@ -181,27 +181,27 @@ impl Judge {
 }
 
 /// Whether a follower receives its leader's own vote.
-fn is_shared_vote(event: &Event) -> bool {
-    let Event::Received(envelope) = event else { return false };
-    matches!(&envelope.message, Message::Accepted { ballot, .. } if ballot.owner() == envelope.from)
+fn is_shared_vote(event: &PaxosEvent) -> bool {
+    let PaxosEvent::Received(envelope) = event else { return false };
+    matches!(&envelope.message, PaxosMessage::Accepted { ballot, .. } if ballot.owner() == envelope.from)
 }
 
-fn show_value(value: &Value) -> String {
+fn show_value(value: &SlotValue) -> String {
     match value {
-        Value::Noop => "noop".into(),
-        Value::LeaderStart { ballot, .. } => format!("start of {ballot}"),
-        Value::Config { config, .. } => {
+        SlotValue::Noop => "noop".into(),
+        SlotValue::LeaderStart { ballot, .. } => format!("start of {ballot}"),
+        SlotValue::Config { config, .. } => {
             let members: Vec<String> =
                 config.members.iter().map(|m| format!("{}:{:?}", m.id, m.role)).collect();
             format!("config {}", members.join(" "))
         }
-        Value::Batch(batch) => format!("batch of {} #{:08x}", batch.entries.len(), fingerprint(value)),
+        SlotValue::Batch(batch) => format!("batch of {} #{:08x}", batch.entries.len(), fingerprint(value)),
     }
 }
 
-fn fingerprint(value: &Value) -> u32 {
+fn fingerprint(value: &SlotValue) -> u32 {
     match value {
-        Value::Batch(batch) => {
+        SlotValue::Batch(batch) => {
             let mut hasher = crc32fast::Hasher::new();
             batch.entries.iter().for_each(|entry| hasher.update(entry));
             hasher.finalize()
@@ -210,26 +210,28 @@ fn fingerprint(value: &Value) -> u32 {
     }
 }
 
-fn show_write(write: &Write) -> String {
+fn show_write(write: &PaxosWrite) -> String {
     let records: Vec<String> = write
         .records
         .iter()
         .map(|record| match record {
-            Record::Accepted { ballot, slot, value } => format!("vote {ballot}@{slot} {}", show_value(value)),
-            Record::Learned { slot, .. } => format!("learned {slot}"),
+            LedgerRecord::Accepted { ballot, slot, value } => {
+                format!("vote {ballot}@{slot} {}", show_value(value))
+            }
+            LedgerRecord::Learned { slot, .. } => format!("learned {slot}"),
         })
         .collect();
     let promise = write.promise.map_or(String::new(), |ballot| format!("promise {ballot} "));
     format!("w{} {promise}{}", write.ticket.0, records.join(", "))
 }
 
-fn show_message(message: &Message) -> String {
+fn show_message(message: &PaxosMessage) -> String {
     match message {
-        Message::Accept { ballot, slot, value, chosen_upto } => {
+        PaxosMessage::Accept { ballot, slot, value, chosen_upto } => {
             format!("Accept {ballot}@{slot} {} upto {chosen_upto}", show_value(value))
         }
-        Message::Accepted { ballot, slots } => format!("Accepted {ballot} {slots:?}"),
-        Message::Promise(promise) => {
+        PaxosMessage::Accepted { ballot, slots } => format!("Accepted {ballot} {slots:?}"),
+        PaxosMessage::Promise(promise) => {
             let slots: Vec<String> = promise.items.iter().map(|(slot, _)| slot.to_string()).collect();
             format!(
                 "Promise {} from {} upto {} [{}] certain below {} part {}/{}",
@@ -242,34 +244,36 @@ fn show_message(message: &Message) -> String {
                 promise.parts
             )
         }
-        Message::Chosen { first, values, chosen_upto } => {
+        PaxosMessage::Chosen { first, values, chosen_upto } => {
             format!("Chosen {} from {first} upto {chosen_upto}", values.len())
         }
-        Message::SnapChunk { slot, offset, total, bytes } => {
+        PaxosMessage::SnapChunk { slot, offset, total, bytes } => {
             format!("SnapChunk {slot} {offset}+{}/{total}", bytes.len())
         }
-        Message::Forward { entries } => format!("Forward {}", entries.len()),
+        PaxosMessage::Forward { entries } => format!("Forward {}", entries.len()),
         other => format!("{other:?}"),
     }
 }
 
-fn show_event(event: &Event) -> String {
+fn show_event(event: &PaxosEvent) -> String {
     match event {
-        Event::Received(envelope) => format!("from {}: {}", envelope.from, show_message(&envelope.message)),
-        Event::Propose(entries) => format!("Propose {}", entries.len()),
+        PaxosEvent::Received(envelope) => {
+            format!("from {}: {}", envelope.from, show_message(&envelope.message))
+        }
+        PaxosEvent::Propose(entries) => format!("Propose {}", entries.len()),
         other => format!("{other:?}"),
     }
 }
 
-fn show_action(action: &Action) -> String {
+fn show_action(action: &PaxosAction) -> String {
     match action {
-        Action::Persist(write) => format!("Persist {}", show_write(write)),
-        Action::Send(envelope) => format!("to {}: {}", envelope.to, show_message(&envelope.message)),
-        Action::Apply { slot, value } => format!("Apply {slot} {}", show_value(value)),
-        Action::StoreSnapshotChunk { slot, offset, bytes, .. } => {
+        PaxosAction::Persist(write) => format!("Persist {}", show_write(write)),
+        PaxosAction::Send(envelope) => format!("to {}: {}", envelope.to, show_message(&envelope.message)),
+        PaxosAction::Apply { slot, value } => format!("Apply {slot} {}", show_value(value)),
+        PaxosAction::StoreSnapshotChunk { slot, offset, bytes, .. } => {
             format!("StoreSnapshotChunk {slot} {offset}+{}", bytes.len())
         }
-        Action::TakeSnapshot { slot, .. } => format!("TakeSnapshot {slot}"),
+        PaxosAction::TakeSnapshot { slot, .. } => format!("TakeSnapshot {slot}"),
         other => format!("{other:?}"),
     }
 }

@@ -1,6 +1,6 @@
 //! The clients' history as a black box: each register by itself, without trust in zxids.
 
-use loggos_coordinator::tree::{Outcome, Write};
+use loggos_coordinator::tree::{CommandResult, TreeWrite};
 use loggos_harness::register::{Call, Entry, FOREVER, Observed, Verdict, search};
 use loggos_protocol::zookeeper::ErrorCode;
 
@@ -17,11 +17,13 @@ fn entries(register: &str, history: &[Operation]) -> Vec<Entry> {
 fn entry(register: &str, operation: &Operation) -> Option<Entry> {
     let response = operation.completed.as_ref().map(|(_, response, _)| response);
     let call = match &operation.request {
-        Request::Write(Write::Create { path, data, .. }) if path == register => Call::Create(data.clone()?),
-        Request::Write(Write::SetData { path, data, version }) if path == register => {
+        Request::Write(TreeWrite::Create { path, data, .. }) if path == register => {
+            Call::Create(data.clone()?)
+        }
+        Request::Write(TreeWrite::SetData { path, data, version }) if path == register => {
             Call::Set { value: data.clone()?, version: *version }
         }
-        Request::Write(Write::Multi(parts)) => return multi(register, operation, parts),
+        Request::Write(TreeWrite::Multi(parts)) => return multi(register, operation, parts),
         Request::Get { path, fresh: true, .. } if path == register => Call::Get,
         _ => return None,
     };
@@ -31,7 +33,7 @@ fn entry(register: &str, operation: &Operation) -> Option<Entry> {
         // A session that had ended already: it took no effect.
         Some(Response::Applied(Err(ErrorCode::SESSION_EXPIRED))) => return None,
         Some(Response::Applied(Err(code)) | Response::Data(Err(code))) => Observed::Failed(*code),
-        Some(Response::Applied(Ok(Outcome::Created { stat, .. } | Outcome::Changed(stat)))) => {
+        Some(Response::Applied(Ok(CommandResult::Created { stat, .. } | CommandResult::Changed(stat)))) => {
             Observed::Version(stat.version)
         }
         Some(Response::Data(Ok((data, stat)))) => Observed::Value(data.clone()?, stat.version),
@@ -41,8 +43,9 @@ fn entry(register: &str, operation: &Operation) -> Option<Entry> {
     Some(Entry { call, observed, from: operation.invoked, to })
 }
 
-fn multi(register: &str, operation: &Operation, parts: &[Write]) -> Option<Entry> {
-    let (Write::Check { path, version }, Write::SetData { data, .. }) = (parts.first()?, parts.get(1)?)
+fn multi(register: &str, operation: &Operation, parts: &[TreeWrite]) -> Option<Entry> {
+    let (TreeWrite::Check { path, version }, TreeWrite::SetData { data, .. }) =
+        (parts.first()?, parts.get(1)?)
     else {
         return None;
     };
@@ -52,8 +55,8 @@ fn multi(register: &str, operation: &Operation, parts: &[Write]) -> Option<Entry
     let call = Call::Set { value: data.clone()?, version: *version };
     let (observed, to) = match &operation.completed {
         None => (Observed::Unknown, FOREVER),
-        Some((at, Response::Applied(Ok(Outcome::Parts(parts))), _)) => match parts.get(1)? {
-            loggos_coordinator::tree::Part::Changed(stat) => (Observed::Version(stat.version), *at),
+        Some((at, Response::Applied(Ok(CommandResult::Parts(parts))), _)) => match parts.get(1)? {
+            loggos_coordinator::tree::MultiOpResult::Changed(stat) => (Observed::Version(stat.version), *at),
             // It failed for this or another reason, and changed nothing.
             _ => return None,
         },

@@ -49,7 +49,7 @@ mod world;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 
-use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_coordinator::paxos::mutation::PlantedBugs;
 use loggos_seeds::{FRESH_SEEDS, Seeds, sized};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -104,7 +104,7 @@ fn catching(world: &mut World, run: fn(&mut World) -> Result<(), Broken>) -> Res
 
 /// Runs one seed to its end.
 fn run(seed: u64, trace: bool) -> (Coverage, Result<(), Broken>) {
-    let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::NONE);
+    let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), PlantedBugs::NONE);
     let links = Links::of(seed);
     if links == Links::Narrow {
         plan.conditions.megabits = Some([10, 30, 100][seed as usize % 3]);

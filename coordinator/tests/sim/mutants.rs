@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use loggos_coordinator::paxos::mutation::{Mutation, Mutations};
+use loggos_coordinator::paxos::mutation::{PlantedBug, PlantedBugs};
 use loggos_seeds::assert_bugs_are_caught;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -15,42 +15,42 @@ use crate::world::World;
 /// So many seeds are searched when a bug's seed no longer catches it.
 const SEARCHED_SEEDS: u64 = 200;
 
-const BUGS: &[(Mutation, &str, u64)] = &[
-    (Mutation::PromiseNotDurable, "I9", 0),
-    (Mutation::VoteNotDurable, "I9", 0),
-    (Mutation::PromiseInRecordOnly, "I2", 0),
-    (Mutation::CommitIndexIgnoresBallot, "I10", 2),
-    (Mutation::RecoveryPicksLowest, "I4", 2),
-    (Mutation::CorruptionCountsAsEmpty, "I13", 40),
-    (Mutation::RejoinAfterOneInstance, "I1", 0),
-    (Mutation::NoPhaseOneAtNewVoters, "I4", 10),
-    (Mutation::LeaseFromReceipt, "I14", 5),
-    (Mutation::NoWaitAfterRestart, "I15", 2),
-    (Mutation::LeaseKeptDuringTransfer, "I14", 7),
-    (Mutation::AcceptBelowPromise, "I2", 5),
-    (Mutation::ServerIdReused, "I12", 2),
-    (Mutation::OwnVoteCountsEarly, "I8", 0),
-    (Mutation::AnyPairChooses, "I8", 1),
-    (Mutation::ReadIndexOmitsSharedVotes, "I16", 0),
-    (Mutation::AnyMemberConfirmsRead, "I16", 0),
+const BUGS: &[(PlantedBug, &str, u64)] = &[
+    (PlantedBug::PromiseNotDurable, "I9", 0),
+    (PlantedBug::VoteNotDurable, "I9", 0),
+    (PlantedBug::PromiseInRecordOnly, "I2", 0),
+    (PlantedBug::CommitIndexIgnoresBallot, "I10", 2),
+    (PlantedBug::RecoveryPicksLowest, "I4", 2),
+    (PlantedBug::CorruptionCountsAsEmpty, "I13", 40),
+    (PlantedBug::RejoinAfterOneInstance, "I1", 0),
+    (PlantedBug::NoPhaseOneAtNewVoters, "I4", 10),
+    (PlantedBug::LeaseFromReceipt, "I14", 5),
+    (PlantedBug::NoWaitAfterRestart, "I15", 2),
+    (PlantedBug::LeaseKeptDuringTransfer, "I14", 7),
+    (PlantedBug::AcceptBelowPromise, "I2", 5),
+    (PlantedBug::ServerIdReused, "I12", 2),
+    (PlantedBug::OwnVoteCountsEarly, "I8", 0),
+    (PlantedBug::AnyPairChooses, "I8", 1),
+    (PlantedBug::ReadIndexOmitsSharedVotes, "I16", 0),
+    (PlantedBug::AnyMemberConfirmsRead, "I16", 0),
 ];
 
 /// Makes the faults that a bug needs more frequent.
-fn provoke(plan: &mut Plan, mutation: Mutation) {
+fn provoke(plan: &mut Plan, mutation: PlantedBug) {
     let more: &[Fault] = match mutation {
-        Mutation::RecoveryPicksLowest => &[Fault::DropProposals],
-        Mutation::CorruptionCountsAsEmpty => &[Fault::BitRot, Fault::DropProposals],
-        Mutation::RejoinAfterOneInstance => &[Fault::DiskLoss],
-        Mutation::NoPhaseOneAtNewVoters => &[Fault::Spare, Fault::Reconfigure, Fault::DropProposals],
-        Mutation::ServerIdReused => &[Fault::Spare, Fault::Reconfigure],
-        Mutation::LeaseFromReceipt => &[Fault::Pause],
-        Mutation::LeaseKeptDuringTransfer => &[Fault::Transfer],
-        Mutation::ReadIndexOmitsSharedVotes => &[Fault::PartitionOneWay],
-        Mutation::AnyMemberConfirmsRead => &[Fault::PartitionFully],
+        PlantedBug::RecoveryPicksLowest => &[Fault::DropProposals],
+        PlantedBug::CorruptionCountsAsEmpty => &[Fault::BitRot, Fault::DropProposals],
+        PlantedBug::RejoinAfterOneInstance => &[Fault::DiskLoss],
+        PlantedBug::NoPhaseOneAtNewVoters => &[Fault::Spare, Fault::Reconfigure, Fault::DropProposals],
+        PlantedBug::ServerIdReused => &[Fault::Spare, Fault::Reconfigure],
+        PlantedBug::LeaseFromReceipt => &[Fault::Pause],
+        PlantedBug::LeaseKeptDuringTransfer => &[Fault::Transfer],
+        PlantedBug::ReadIndexOmitsSharedVotes => &[Fault::PartitionOneWay],
+        PlantedBug::AnyMemberConfirmsRead => &[Fault::PartitionFully],
         _ => &[Fault::Crash],
     };
     plan.faults.extend(more.iter().map(|fault| (*fault, 15)));
-    if mutation == Mutation::LeaseFromReceipt {
+    if mutation == PlantedBug::LeaseFromReceipt {
         // Acknowledgements that wait while the leader is paused are sent in time, and received late.
         plan.conditions.long = 0.0;
         plan.gap = 1_000_000;
@@ -58,7 +58,7 @@ fn provoke(plan: &mut Plan, mutation: Mutation) {
         plan.drift_ppm = plan.drift_ppm.min(2_000);
         plan.faults.retain(|(fault, _)| *fault != Fault::ClockJump);
     }
-    if mutation == Mutation::AnyMemberConfirmsRead {
+    if mutation == PlantedBug::AnyMemberConfirmsRead {
         // A leader must keep one of four followers, while the other three elect its successor.
         plan.founders = 5;
         plan.witness = false;
@@ -71,8 +71,8 @@ fn provoke(plan: &mut Plan, mutation: Mutation) {
     }
 }
 
-fn breaks(mutation: Mutation, rule: &str, seed: u64) -> bool {
-    let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), Mutations::only(mutation));
+fn breaks(mutation: PlantedBug, rule: &str, seed: u64) -> bool {
+    let mut plan = Plan::draw(&mut SmallRng::seed_from_u64(seed), PlantedBugs::only(mutation));
     provoke(&mut plan, mutation);
     let mut world = World::new(plan, seed, false);
     let outcome = catching(&mut world, |world| world.run_until(world.plan.duration));
@@ -81,7 +81,7 @@ fn breaks(mutation: Mutation, rule: &str, seed: u64) -> bool {
 
 #[test]
 fn every_deliberate_bug_is_caught() {
-    for mutation in Mutation::ALL {
+    for mutation in PlantedBug::ALL {
         assert!(BUGS.iter().any(|(bug, ..)| *bug == mutation), "{mutation:?} has no rule and no seed");
     }
     assert_bugs_are_caught(BUGS, |_| 0..SEARCHED_SEEDS, breaks);

@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use loggos_coordinator::paxos::ballot::ServerId;
-use loggos_coordinator::paxos::event::{Event, Options};
-use loggos_coordinator::paxos::mutation::Mutations;
-use loggos_coordinator::tree::{Command, Write};
+use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions};
+use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::tree::{TreeCommand, TreeWrite};
 use loggos_protocol::ids::SessionId;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use crate::coverage::Seen;
 use crate::network::Conditions;
 use crate::plan::{Plan, SECOND};
-use crate::replica::{Fence, Stamp};
+use crate::replica::{ConnectionFence, SessionStamp};
 use crate::world::{Step, World};
 
 const ENTRIES: u64 = 30;
@@ -22,12 +22,12 @@ impl World {
     /// Has `server` propose `count` entries of `bytes` each. Their session is unknown, so none is stored.
     pub fn burst(&mut self, server: ServerId, count: u64, bytes: usize) -> Step {
         let data = Some(Bytes::from(vec![0; bytes]));
-        let write = Write::SetData { path: "/large".to_owned(), data, version: -1 };
-        let stamp = Stamp { fence: Fence(u64::MAX), number: 1 };
-        let entry = Command::Write { session: SessionId::new(1), stamp, ids: Vec::new(), write }.encode();
+        let write = TreeWrite::SetData { path: "/large".to_owned(), data, version: -1 };
+        let stamp = SessionStamp { fence: ConnectionFence(u64::MAX), number: 1 };
+        let entry = TreeCommand::Write { session: SessionId::new(1), stamp, ids: Vec::new(), write }.encode();
 
         self.judge.facts.submitted.insert(entry.clone());
-        self.run_server_if_awake(server, Event::Propose(vec![entry; count as usize]))
+        self.run_server_if_awake(server, PaxosEvent::Propose(vec![entry; count as usize]))
     }
 }
 
@@ -41,10 +41,10 @@ fn quiet_world(megabits: u64) -> (World, ServerId) {
         founders: 3,
         witness: false,
         clients: 0,
-        options: Options::default(),
+        options: PaxosOptions::default(),
         conditions: Conditions { delay: 500, megabits: Some(megabits), ..Conditions::default() },
         faults: Vec::new(),
-        ..Plan::draw(&mut SmallRng::seed_from_u64(0), Mutations::NONE)
+        ..Plan::draw(&mut SmallRng::seed_from_u64(0), PlantedBugs::NONE)
     };
     let mut world = World::new(plan, megabits, false);
     check(world.run_until(2 * SECOND));

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use loggos_coordinator::paxos::event::Options;
-use loggos_coordinator::paxos::mutation::Mutations;
+use loggos_coordinator::paxos::event::PaxosOptions;
+use loggos_coordinator::paxos::mutation::PlantedBugs;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 
@@ -70,7 +70,7 @@ pub struct Plan {
     /// Further clients that only read. No write holds them up on the minority's side of a partition.
     pub readers: u32,
     /// The engines' settings.
-    pub options: Options,
+    pub options: PaxosOptions,
     /// The network.
     pub conditions: Conditions,
     /// Between two faults, on average.
@@ -88,12 +88,12 @@ pub struct Plan {
     /// Bytes of a snapshot that travel at once.
     pub chunk: usize,
     /// A deliberate bug.
-    pub mutations: Mutations,
+    pub mutations: PlantedBugs,
 }
 
 impl Plan {
     /// The plan of a seed.
-    pub fn draw(rng: &mut SmallRng, mutations: Mutations) -> Self {
+    pub fn draw(rng: &mut SmallRng, mutations: PlantedBugs) -> Self {
         let founders = [1, 2, 3, 3, 3, 5][rng.random_range(0..6)];
         let witness = founders == 2;
         let wild_clocks = rng.random_bool(0.15);
@@ -132,7 +132,7 @@ impl Plan {
             spares,
             clients: rng.random_range(2..6),
             readers: 0,
-            options: Options {
+            options: PaxosOptions {
                 window,
                 alpha: window * [1, 1, 2, 4][rng.random_range(0..4)],
                 batch_entries: rng.random_range(1..8),
@@ -144,7 +144,7 @@ impl Plan {
                     Duration::from_secs(rng.random_range(3..8))
                 },
                 auto_promote: rng.random_bool(0.9),
-                ..Options::default()
+                ..PaxosOptions::default()
             },
             conditions: Conditions {
                 loss: rate(rng, 0.15),

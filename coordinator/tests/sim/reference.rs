@@ -5,11 +5,11 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use loggos_coordinator::tree::{Command, CreateKind, Outcome, Part, Write};
+use loggos_coordinator::tree::{CommandResult, CreateKind, MultiOpResult, TreeCommand, TreeWrite};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::{ErrorCode, Stat};
 
-use crate::replica::Fence;
+use crate::replica::ConnectionFence;
 
 /// Below it, the paths of limited nodes are repeated.
 const QUOTAS: &str = "/zookeeper/quota";
@@ -34,7 +34,7 @@ struct Znode {
 pub struct Reference {
     nodes: BTreeMap<String, Znode>,
     /// Live sessions: the connection that each belongs to, and how many of its operations were done there.
-    sessions: BTreeMap<i64, (Fence, u64)>,
+    sessions: BTreeMap<i64, (ConnectionFence, u64)>,
     passwords: BTreeMap<[u8; 16], i64>,
     epoch: u64,
     /// The last zxid given.
@@ -158,10 +158,10 @@ impl Reference {
     }
 
     /// Applies a command; `None` if it is out of turn, or has no result for a client's write.
-    pub fn apply(&mut self, command: &Command, time_ms: i64) -> Option<Result<Outcome, ErrorCode>> {
+    pub fn apply(&mut self, command: &TreeCommand, time_ms: i64) -> Option<Result<CommandResult, ErrorCode>> {
         self.time_ms = self.time_ms.max(time_ms);
         match command {
-            Command::Attach { session, before, fence } => {
+            TreeCommand::Attach { session, before, fence } => {
                 if let Some(held) = self.sessions.get_mut(&session.raw())
                     && held.0 == *before
                     && before != fence
@@ -170,7 +170,7 @@ impl Reference {
                 }
                 None
             }
-            Command::CreateSession { password, fence, .. } => {
+            TreeCommand::CreateSession { password, fence, .. } => {
                 if self.passwords.get(password).is_some_and(|session| self.sessions.contains_key(session)) {
                     return None;
                 }
@@ -180,27 +180,27 @@ impl Reference {
                 self.passwords.insert(*password, id);
                 None
             }
-            Command::Expire { session, epoch } => {
+            TreeCommand::Expire { session, epoch } => {
                 if *epoch == self.epoch {
                     self.zxid += 1;
                     self.end(session.raw());
                 }
                 None
             }
-            Command::Close { session, stamp } => {
+            TreeCommand::Close { session, stamp } => {
                 self.takes_turn(session.raw(), stamp.fence, stamp.number).then(|| {
                     self.end(session.raw());
-                    Ok(Outcome::Done)
+                    Ok(CommandResult::Done)
                 })
             }
-            Command::Write { session, stamp, write, .. } => self
+            TreeCommand::Write { session, stamp, write, .. } => self
                 .takes_turn(session.raw(), stamp.fence, stamp.number)
                 .then(|| self.write(session.raw(), write)),
             other => panic!("the workload makes no {other:?}"),
         }
     }
 
-    fn takes_turn(&mut self, session: i64, fence: Fence, number: u64) -> bool {
+    fn takes_turn(&mut self, session: i64, fence: ConnectionFence, number: u64) -> bool {
         match self.sessions.get_mut(&session) {
             Some((held, done)) if *held == fence && *done + 1 == number => {
                 *done += 1;
@@ -219,12 +219,12 @@ impl Reference {
         }
     }
 
-    fn write(&mut self, session: i64, write: &Write) -> Result<Outcome, ErrorCode> {
-        let Write::Multi(parts) = write else {
+    fn write(&mut self, session: i64, write: &TreeWrite) -> Result<CommandResult, ErrorCode> {
+        let TreeWrite::Multi(parts) = write else {
             return self.one(session, write).map(|part| match part {
-                Part::Created { path, stat } => Outcome::Created { path, stat },
-                Part::Changed(stat) => Outcome::Changed(stat),
-                _ => Outcome::Done,
+                MultiOpResult::Created { path, stat } => CommandResult::Created { path, stat },
+                MultiOpResult::Changed(stat) => CommandResult::Changed(stat),
+                _ => CommandResult::Done,
             });
         };
         let mut copy = self.clone();
@@ -233,30 +233,30 @@ impl Reference {
             match copy.one(session, part) {
                 Ok(result) => results.push(result),
                 Err(code) => {
-                    let mut failed = vec![Part::Failed(ErrorCode::OK); at];
-                    failed.push(Part::Failed(code));
-                    failed.resize(parts.len(), Part::Failed(ErrorCode::RUNTIME_INCONSISTENCY));
-                    return Ok(Outcome::Parts(failed));
+                    let mut failed = vec![MultiOpResult::Failed(ErrorCode::OK); at];
+                    failed.push(MultiOpResult::Failed(code));
+                    failed.resize(parts.len(), MultiOpResult::Failed(ErrorCode::RUNTIME_INCONSISTENCY));
+                    return Ok(CommandResult::Parts(failed));
                 }
             }
         }
         *self = copy;
-        Ok(Outcome::Parts(results))
+        Ok(CommandResult::Parts(results))
     }
 
-    fn one(&mut self, session: i64, write: &Write) -> Result<Part, ErrorCode> {
+    fn one(&mut self, session: i64, write: &TreeWrite) -> Result<MultiOpResult, ErrorCode> {
         match write {
-            Write::Create { path, data, kind, .. } => self.create(session, path, data.clone(), *kind),
-            Write::Delete { path, version } => {
+            TreeWrite::Create { path, data, kind, .. } => self.create(session, path, data.clone(), *kind),
+            TreeWrite::Delete { path, version } => {
                 let node = self.nodes.get(path).ok_or(ErrorCode::NO_NODE)?;
                 fits(*version, node.version)?;
                 if !self.children_of(path).is_empty() {
                     return Err(ErrorCode::NOT_EMPTY);
                 }
                 self.unlink(path);
-                Ok(Part::Deleted)
+                Ok(MultiOpResult::Deleted)
             }
-            Write::SetData { path, data, version } => {
+            TreeWrite::SetData { path, data, version } => {
                 let (zxid, time_ms) = (self.zxid, self.time_ms);
                 let node = self.nodes.get(path).ok_or(ErrorCode::NO_NODE)?;
                 self.check_quota(path, 0, length(data.as_ref()) - length(node.data.as_ref()))?;
@@ -266,12 +266,12 @@ impl Reference {
                 node.version += 1;
                 (node.changed, node.changed_ms) = (zxid, time_ms);
                 self.recount(path);
-                Ok(Part::Changed(self.stat_of(path)))
+                Ok(MultiOpResult::Changed(self.stat_of(path)))
             }
-            Write::Check { path, version } => {
+            TreeWrite::Check { path, version } => {
                 let node = self.nodes.get(path).ok_or(ErrorCode::NO_NODE)?;
                 fits(*version, node.version)?;
-                Ok(Part::Checked)
+                Ok(MultiOpResult::Checked)
             }
             other => panic!("the workload makes no {other:?}"),
         }
@@ -283,7 +283,7 @@ impl Reference {
         path: &str,
         data: Option<Bytes>,
         kind: CreateKind,
-    ) -> Result<Part, ErrorCode> {
+    ) -> Result<MultiOpResult, ErrorCode> {
         let above = parent(path);
         let parent = self.nodes.get(&above).ok_or(ErrorCode::NO_NODE)?;
         let sequential = matches!(kind, CreateKind::PersistentSequential | CreateKind::EphemeralSequential);
@@ -313,7 +313,7 @@ impl Reference {
         parent.children_changed = zxid;
         let stat = self.stat_of(&path);
         self.recount(&path);
-        Ok(Part::Created { path, stat })
+        Ok(MultiOpResult::Created { path, stat })
     }
 
     fn unlink(&mut self, path: &str) {

@@ -3,11 +3,11 @@
 use bytes::Bytes;
 use loggos_coordinator::paxos::ballot::Slot;
 use loggos_coordinator::paxos::membership::ConfigHistory;
-use loggos_coordinator::paxos::value::Value;
-use loggos_coordinator::tree::{Applied, Command, Entry, Tree};
+use loggos_coordinator::paxos::value::SlotValue;
+use loggos_coordinator::tree::{AppliedEntry, Tree, TreeCommand, TreeEntry};
 use loggos_protocol::ids::Zxid;
 
-pub use loggos_coordinator::tree::{Fence, Stamp};
+pub use loggos_coordinator::tree::{ConnectionFence, SessionStamp};
 
 /// A client of the world.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -17,9 +17,9 @@ pub struct ClientId(pub u32);
 #[derive(Clone, Debug)]
 pub struct Effect {
     /// The entry; `None` for a membership.
-    pub command: Option<Command>,
+    pub command: Option<TreeCommand>,
     /// The tree's result.
-    pub applied: Applied,
+    pub applied: AppliedEntry,
 }
 
 /// The tree.
@@ -38,26 +38,32 @@ impl Replica {
     }
 
     /// Applies a slot's value, entry by entry: `each` looks at every effect with the state right after it.
-    pub fn apply(&mut self, slot: Slot, value: &Value, mut each: impl FnMut(&Effect, &Self)) -> Vec<Effect> {
+    pub fn apply(
+        &mut self,
+        slot: Slot,
+        value: &SlotValue,
+        mut each: impl FnMut(&Effect, &Self),
+    ) -> Vec<Effect> {
         let mut effects = Vec::new();
         let mut keep = |effect: Effect, replica: &Self| {
             each(&effect, replica);
             effects.push(effect);
         };
         match value {
-            Value::Noop => {}
-            Value::LeaderStart { ballot, time } => self.tree.lead(ballot.raw(), time.raw()),
-            Value::Config { config, time } if self.configs.admits(slot) => {
+            SlotValue::Noop => {}
+            SlotValue::LeaderStart { ballot, time } => self.tree.lead(ballot.raw(), time.raw()),
+            SlotValue::Config { config, time } if self.configs.admits(slot) => {
                 self.configs.push(slot, config.clone());
                 let text = |zxid: Zxid| Bytes::from(format!("{:?} {zxid}", config.voters()));
                 let applied = self.tree.configure(time.raw(), text);
                 keep(Effect { command: None, applied }, self);
             }
-            Value::Config { .. } => {}
-            Value::Batch(batch) => {
+            SlotValue::Config { .. } => {}
+            SlotValue::Batch(batch) => {
                 for bytes in &batch.entries {
-                    let command = Command::decode(bytes).expect("entries are chosen as they were submitted");
-                    let entry = Entry { time_ms: batch.time.raw(), command };
+                    let command =
+                        TreeCommand::decode(bytes).expect("entries are chosen as they were submitted");
+                    let entry = TreeEntry { time_ms: batch.time.raw(), command };
                     let applied = self.tree.apply(&entry);
                     keep(Effect { command: Some(entry.command), applied }, self);
                 }

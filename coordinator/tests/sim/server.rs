@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use loggos_coordinator::paxos::ballot::{EnsembleId, Incarnation, ServerId};
 use loggos_coordinator::paxos::codec;
-use loggos_coordinator::paxos::engine::Engine;
-use loggos_coordinator::paxos::event::{Identity, Recovered, Status};
-use loggos_coordinator::paxos::membership::{Config, ConfigHistory};
+use loggos_coordinator::paxos::engine::PaxosEngine;
+use loggos_coordinator::paxos::event::{PaxosStatus, RecoveredPaxosState, ServerIdentity};
+use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig};
 
 use crate::clocks::{Clock, True};
 use crate::disk::Disk;
@@ -22,9 +22,9 @@ const ENSEMBLE: EnsembleId = EnsembleId::new(0x51);
 /// A process.
 pub struct Process {
     /// The engine under test.
-    pub engine: Engine,
+    pub engine: PaxosEngine,
     /// Its latest status.
-    pub status: Status,
+    pub status: PaxosStatus,
     /// The state machine.
     pub replica: Replica,
     /// The connections.
@@ -89,7 +89,7 @@ impl Server {
     }
 
     /// The state that it recovers from its disk.
-    pub fn recover(&self, founding: &Config, alpha: u64) -> (Recovered, Replica) {
+    pub fn recover(&self, founding: &EnsembleConfig, alpha: u64) -> (RecoveredPaxosState, Replica) {
         let snapshot = self.disk.snapshot();
         let configs = match snapshot {
             Some((_, blob)) => {
@@ -101,7 +101,7 @@ impl Server {
             Some((_, blob)) => Replica::restore(configs.clone(), &blob.state),
             None => Replica::new(configs.clone()),
         };
-        let recovered = Recovered {
+        let recovered = RecoveredPaxosState {
             promised: self.disk.promise,
             records: self.disk.records().cloned().collect(),
             chosen_upto: self.disk.chosen_upto,
@@ -114,11 +114,11 @@ impl Server {
     }
 
     /// Starts a new incarnation.
-    pub fn begin(&mut self, recovered: Recovered, replica: Replica, plan: &Plan, seed: u64) {
+    pub fn begin(&mut self, recovered: RecoveredPaxosState, replica: Replica, plan: &Plan, seed: u64) {
         self.incarnations += 1;
         let incarnation = Incarnation::new(self.incarnations);
-        let identity = Identity { ensemble: ENSEMBLE, server: self.id, incarnation };
-        let engine = Engine::new(identity, recovered, plan.options.clone(), plan.mutations, seed);
+        let identity = ServerIdentity { ensemble: ENSEMBLE, server: self.id, incarnation };
+        let engine = PaxosEngine::new(identity, recovered, plan.options.clone(), plan.mutations, seed);
         let status = engine.status();
         self.received.clear();
         self.process =

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::membership::{Config, Member};
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::membership::{EnsembleConfig, EnsembleMember};
+use loggos_coordinator::paxos::value::SlotValue;
 use loggos_harness::register::Entry;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::ErrorCode;
@@ -15,7 +15,7 @@ use loggos_protocol::zookeeper::ErrorCode;
 use crate::facts::Decided;
 use crate::host::{OperationId, Response};
 
-use crate::replica::{ClientId, Fence, Stamp};
+use crate::replica::{ClientId, ConnectionFence, SessionStamp};
 use crate::workload::Operation;
 
 /// What was observed when a rule was violated.
@@ -32,7 +32,7 @@ pub enum Violation {
     #[error("server {server} stores a vote {ballot} in slot {slot} above its promise {promised}")]
     VoteAbovePromise { server: ServerId, ballot: Ballot, slot: Slot, promised: Ballot },
     #[error("ballot {ballot} carries two values in slot {slot}: {first:?} and {value:?}")]
-    TwoValues { ballot: Ballot, slot: Slot, first: Option<Value>, value: Value },
+    TwoValues { ballot: Ballot, slot: Slot, first: Option<SlotValue>, value: SlotValue },
     #[error("ballot {ballot} proposes in slot {slot}, whose membership is not chosen yet")]
     UnknownMembership { ballot: Ballot, slot: Slot },
     #[error(
@@ -40,16 +40,16 @@ pub enum Violation {
     )]
     UnjustifiedProposal {
         ballot: Ballot,
-        value: Box<Value>,
+        value: Box<SlotValue>,
         slot: Slot,
         voters: BTreeSet<ServerId>,
         promised: BTreeSet<ServerId>,
         highest: BTreeMap<ServerId, Ballot>,
     },
     #[error("slot {slot} is chosen twice: {first:?}, and at {ballot} {value:?}")]
-    ChosenTwice { slot: Slot, first: Option<Decided>, ballot: Ballot, value: Value },
+    ChosenTwice { slot: Slot, first: Option<Decided>, ballot: Ballot, value: SlotValue },
     #[error("server {server} votes at {ballot} in slot {slot} for {value:?}; chosen: {chosen:?}")]
-    VoteAgainstChosen { server: ServerId, ballot: Ballot, slot: Slot, value: Value, chosen: Decided },
+    VoteAgainstChosen { server: ServerId, ballot: Ballot, slot: Slot, value: SlotValue, chosen: Decided },
     #[error("slot {slot} is chosen at {ballot}, and {voters:?} voted otherwise at {later}")]
     ChosenAgainstVotes { slot: Slot, ballot: Ballot, voters: BTreeSet<ServerId>, later: Ballot },
     #[error("slot {slot} holds an entry that was never submitted: {entry:?}")]
@@ -61,7 +61,7 @@ pub enum Violation {
     #[error("server {server} applies {slot} after {applied}")]
     AppliedOutOfOrder { server: ServerId, slot: Slot, applied: Slot },
     #[error("server {server} applies {value:?} in slot {slot}, where {chosen:?} is chosen")]
-    AppliedNotChosen { server: ServerId, value: Value, slot: Slot, chosen: Option<Decided> },
+    AppliedNotChosen { server: ServerId, value: SlotValue, slot: Slot, chosen: Option<Decided> },
     #[error("server {server} sends its vote {ballot} in slot {slot}, which is not durable")]
     VoteNotDurable { server: ServerId, ballot: Ballot, slot: Slot },
     #[error("server {server} has sent its vote {ballot} in slot {slot} and starts without it")]
@@ -73,19 +73,19 @@ pub enum Violation {
     #[error("server {server} at {chosen_upto} proposes in slot {slot}")]
     BeyondAlpha { server: ServerId, chosen_upto: Slot, slot: Slot },
     #[error("server {server} uses {own:?} for slot {slot}, where {governing:?} governs")]
-    WrongMembership { server: ServerId, own: Config, slot: Slot, governing: Config },
+    WrongMembership { server: ServerId, own: EnsembleConfig, slot: Slot, governing: EnsembleConfig },
     #[error("server {server} shows {shown:?} after slot {slot}, where the voters are {voters:?}")]
     WrongConfigNode { server: ServerId, shown: Bytes, slot: Slot, voters: BTreeSet<ServerId> },
     #[error("two memberships in effect are less than alpha slots apart: {pair:?}")]
-    MembershipsTooClose { pair: Vec<(Slot, Arc<Config>)> },
+    MembershipsTooClose { pair: Vec<(Slot, Arc<EnsembleConfig>)> },
     #[error("ids are assigned again: {config:?}")]
-    NextIdDecreased { config: Config },
+    NextIdDecreased { config: EnsembleConfig },
     #[error("member {server} returns: {before:?}, then {after:?}")]
-    UnassignedId { server: ServerId, before: Config, after: Config },
+    UnassignedId { server: ServerId, before: EnsembleConfig, after: EnsembleConfig },
     #[error("member {server} was removed before")]
     RemovedMember { server: ServerId },
     #[error("a member was {before:?} and is {after:?}")]
-    MemberChanged { before: Box<Member>, after: Box<Member> },
+    MemberChanged { before: Box<EnsembleMember>, after: Box<EnsembleMember> },
     #[error("server {server} starts with an empty disk under an id that had state")]
     EmptyDisk { server: ServerId },
     #[error("server {server} promises {ballot} as if certain below {certain_below}, and has lost {lost:?}")]
@@ -111,11 +111,11 @@ pub enum Violation {
     #[error("client {client:?} saw zxid {before} and then {zxid}")]
     ZxidWentBack { client: ClientId, before: Zxid, zxid: Zxid },
     #[error("{session} returns to {fence:?} in slot {slot}")]
-    FenceReused { session: SessionId, fence: Fence, slot: Slot },
+    FenceReused { session: SessionId, fence: ConnectionFence, slot: Slot },
     #[error("{session} writes in slot {slot} after its end")]
     WriteAfterEnd { session: SessionId, slot: Slot },
     #[error("{session} applies {stamp:?} in slot {slot}; {due:?} was due")]
-    WriteOutOfOrder { session: SessionId, stamp: Stamp, slot: Slot, due: (Fence, u64) },
+    WriteOutOfOrder { session: SessionId, stamp: SessionStamp, slot: Slot, due: (ConnectionFence, u64) },
     #[error("{path} is listed as a child and does not exist")]
     MissingChild { path: String },
     #[error("{path} belongs to session {session}, which has ended")]
@@ -129,9 +129,9 @@ pub enum Violation {
     #[error("{path} comes after {last}")]
     SequenceWentBack { path: String, last: i64 },
     #[error("{fence:?} is notified of {path} at {zxid}, watched since {since:?}")]
-    UnexpectedEvent { fence: Fence, path: String, zxid: Zxid, since: Option<Zxid> },
+    UnexpectedEvent { fence: ConnectionFence, path: String, zxid: Zxid, since: Option<Zxid> },
     #[error("{fence:?} gets a reply of {zxid} before the event on {path} of {changed:?}")]
-    ReplyBeforeEvent { fence: Fence, zxid: Zxid, path: String, changed: Option<Zxid> },
+    ReplyBeforeEvent { fence: ConnectionFence, zxid: Zxid, path: String, changed: Option<Zxid> },
     #[error("{path} holds the lock with {token} after {last}")]
     TokenWentBack { path: String, token: Zxid, last: Zxid },
     #[error("the quota of {path} shows {shown:?}, and a walk finds {counted}")]

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use loggos_coordinator::paxos::ballot::ServerId;
-use loggos_coordinator::tree::{CreateKind, Outcome, Write};
+use loggos_coordinator::tree::{CommandResult, CreateKind, TreeWrite};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::{Acl, ErrorCode};
 use rand::RngExt;
@@ -14,7 +14,7 @@ use rand::rngs::SmallRng;
 use crate::clocks::True;
 use crate::coverage::{Coverage, Seen};
 use crate::host::{OperationId, Request, Response, ToClient, ToServer};
-use crate::replica::{ClientId, Fence};
+use crate::replica::{ClientId, ConnectionFence};
 use crate::violation::Violation;
 
 /// Registers: written, compared-and-set and read fresh; judged as such by `linearizability`.
@@ -47,7 +47,7 @@ const REQUEST_TIMEOUT: u64 = 2_500_000;
 #[derive(Clone, Debug)]
 pub struct Operation {
     /// On which connection.
-    pub fence: Fence,
+    pub fence: ConnectionFence,
     /// Its position among the connection's writes.
     pub number: Option<u64>,
     /// The request.
@@ -69,7 +69,7 @@ enum Phase {
 struct Client {
     id: ClientId,
     phase: Phase,
-    fence: Fence,
+    fence: ConnectionFence,
     server: ServerId,
     session: Option<SessionId>,
     timeout_ms: u32,
@@ -106,7 +106,7 @@ impl Workload {
             .map(|n| Client {
                 id: ClientId(n),
                 phase: Phase::Away { until: 0 },
-                fence: Fence(0),
+                fence: ConnectionFence(0),
                 server: ServerId::NONE,
                 session: None,
                 timeout_ms: rng.random_range(1_000..5_000),
@@ -160,7 +160,7 @@ impl Workload {
                 if client.session.is_some() && server != client.server {
                     coverage.count(Seen::SessionMoved);
                 }
-                (client.fence, client.server, client.writes) = (Fence(self.fences), server, 0);
+                (client.fence, client.server, client.writes) = (ConnectionFence(self.fences), server, 0);
                 client.phase = Phase::Opening { since: now };
                 let (fence, session, timeout_ms) = (client.fence, client.session, client.timeout_ms);
                 vec![(server, ToServer::Open { client: id, fence, session, timeout_ms, sent: now })]
@@ -222,7 +222,7 @@ impl Workload {
     pub fn receive(
         &mut self,
         id: ClientId,
-        fence: Fence,
+        fence: ConnectionFence,
         message: ToClient,
         now: True,
         coverage: &mut Coverage,
@@ -287,16 +287,16 @@ impl Client {
                 }
             }
             (
-                Request::Write(Write::Create { path, .. }),
-                Response::Applied(Ok(Outcome::Created { path: made, .. })),
+                Request::Write(TreeWrite::Create { path, .. }),
+                Response::Applied(Ok(CommandResult::Created { path: made, .. })),
             ) if path.starts_with("/lock/") => {
                 self.lock = Some(made.clone());
                 coverage.count(Seen::LockPassedOn);
             }
-            (Request::Write(Write::Delete { path, .. }), _) if self.lock.as_ref() == Some(path) => {
+            (Request::Write(TreeWrite::Delete { path, .. }), _) if self.lock.as_ref() == Some(path) => {
                 self.lock = None
             }
-            (Request::Write(Write::Multi(_)), _) => coverage.count(Seen::MultiWritten),
+            (Request::Write(TreeWrite::Multi(_)), _) => coverage.count(Seen::MultiWritten),
             (Request::Close, Response::Applied(Ok(_))) => {
                 (self.session, self.lock) = (None, None);
                 coverage.count(Seen::SessionClosed);
@@ -331,37 +331,37 @@ impl Client {
             28..44 => return Request::Get { path: register, fresh: true, watch: false },
             44..52 => return Request::Get { path: register, fresh: false, watch: rng.random_bool(0.5) },
             52..58 => create(&node, value, CreateKind::Persistent),
-            58..63 => Write::Delete { path: node, version: -1 },
+            58..63 => TreeWrite::Delete { path: node, version: -1 },
             63..66 => {
                 return Request::Get { path: node, fresh: rng.random_bool(0.3), watch: rng.random_bool(0.5) };
             }
             66..70 => create(&format!("/e/c{}-{}", self.id.0, value % 4), value, CreateKind::Ephemeral),
             70..75 => return Request::Children { path: "/e".into(), fresh: rng.random_bool(0.5) },
             75..82 => match &self.lock {
-                Some(path) => Write::Delete { path: path.clone(), version: -1 },
+                Some(path) => TreeWrite::Delete { path: path.clone(), version: -1 },
                 None => create("/lock/l-", value, CreateKind::EphemeralSequential),
             },
             82..85 => create("/q/q-", value, CreateKind::PersistentSequential),
             85..87 => return Request::Children { path: "/lock".into(), fresh: true },
-            87..92 => Write::Multi(vec![
-                Write::Check { path: register.clone(), version: known },
+            87..92 => TreeWrite::Multi(vec![
+                TreeWrite::Check { path: register.clone(), version: known },
                 set(&register, value, -1),
                 create(&node, value, CreateKind::Persistent),
             ]),
-            92..95 => Write::Multi(vec![
-                Write::Delete { path: node.clone(), version: -1 },
+            92..95 => TreeWrite::Multi(vec![
+                TreeWrite::Delete { path: node.clone(), version: -1 },
                 create(&node, value, CreateKind::Ephemeral),
             ]),
             95..98 => create(BASE[rng.random_range(0..BASE.len())], value, CreateKind::Persistent),
-            98 => Write::Delete { path: "/q".into(), version: -1 },
+            98 => TreeWrite::Delete { path: "/q".into(), version: -1 },
             99 => return Request::Close,
-            100..104 => Write::SetData {
+            100..104 => TreeWrite::SetData {
                 path: quota(limited, "zookeeper_limits"),
                 data: Some(hard_limits(rng)),
                 version: -1,
             },
-            104 => Write::Delete { path: quota(limited, "zookeeper_limits"), version: -1 },
-            105 => Write::Delete { path: quota(limited, "zookeeper_stats"), version: -1 },
+            104 => TreeWrite::Delete { path: quota(limited, "zookeeper_limits"), version: -1 },
+            105 => TreeWrite::Delete { path: quota(limited, "zookeeper_stats"), version: -1 },
             106..108 => {
                 let path = quota(limited, "zookeeper_stats");
                 return Request::Get { path, fresh: rng.random_bool(0.5), watch: false };
@@ -388,10 +388,10 @@ fn bytes_of(value: u64) -> Option<Bytes> {
     Some(Bytes::from(format!("v{value}")))
 }
 
-fn create(path: &str, value: u64, kind: CreateKind) -> Write {
-    Write::Create { path: path.to_owned(), data: bytes_of(value), acl: Acl::open(), kind }
+fn create(path: &str, value: u64, kind: CreateKind) -> TreeWrite {
+    TreeWrite::Create { path: path.to_owned(), data: bytes_of(value), acl: Acl::open(), kind }
 }
 
-fn set(path: &str, value: u64, version: i32) -> Write {
-    Write::SetData { path: path.to_owned(), data: bytes_of(value), version }
+fn set(path: &str, value: u64, version: i32) -> TreeWrite {
+    TreeWrite::SetData { path: path.to_owned(), data: bytes_of(value), version }
 }

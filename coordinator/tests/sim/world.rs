@@ -9,12 +9,12 @@ use std::time::Duration;
 
 use loggos_coordinator::paxos::ballot::{Incarnation, ServerId, Slot};
 use loggos_coordinator::paxos::codec;
-use loggos_coordinator::paxos::digests::Digest;
-use loggos_coordinator::paxos::event::{Action, Actions, Event, Status};
-use loggos_coordinator::paxos::membership::{Config, Member, Role};
+use loggos_coordinator::paxos::digests::StateDigest;
+use loggos_coordinator::paxos::event::{PaxosAction, PaxosActions, PaxosEvent, PaxosStatus};
+use loggos_coordinator::paxos::membership::{EnsembleConfig, EnsembleMember, EnsembleRole};
 use loggos_coordinator::paxos::message::Envelope;
-use loggos_coordinator::paxos::moment::Moment;
-use loggos_coordinator::tree::Command;
+use loggos_coordinator::paxos::moment::MonotonicTime;
+use loggos_coordinator::tree::TreeCommand;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
@@ -28,7 +28,7 @@ use crate::invariants::{Broken, DIGESTS_EVERY};
 use crate::judge::Judge;
 use crate::network::Network;
 use crate::plan::Plan;
-use crate::replica::{ClientId, Effect, Fence};
+use crate::replica::{ClientId, ConnectionFence, Effect};
 use crate::server::Server;
 use crate::workload::Workload;
 
@@ -61,7 +61,7 @@ pub enum SimEvent {
     /// A client's message arrives.
     ToServer(ServerId, ToServer),
     /// A server's message to a client arrives.
-    ToClient(ClientId, Fence, ToClient),
+    ToClient(ClientId, ConnectionFence, ToClient),
     /// Something fails.
     Fault,
     /// A machine sends a join request.
@@ -95,7 +95,7 @@ pub struct World {
     pub operator: Operator,
     /// Whether faults still happen.
     pub failing: bool,
-    founding: Config,
+    founding: EnsembleConfig,
     queue: BTreeMap<(True, u64), SimEvent>,
     order: u64,
 }
@@ -108,9 +108,9 @@ impl World {
     pub fn new(plan: Plan, seed: u64, trace: bool) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x5eed);
         let count = plan.founders + u16::from(plan.witness);
-        let member = |n: u16| Member {
+        let member = |n: u16| EnsembleMember {
             id: ServerId::new(n),
-            role: if n > plan.founders { Role::Witness } else { Role::Voter },
+            role: if n > plan.founders { EnsembleRole::Witness } else { EnsembleRole::Voter },
             peer: format!("host{n}:2888"),
             bulk_port: 2889,
             client: format!("host{n}:2181"),
@@ -118,7 +118,7 @@ impl World {
             token: 0,
             standing: Default::default(),
         };
-        let founding = Config::founding((1..=count).map(member).collect());
+        let founding = EnsembleConfig::founding((1..=count).map(member).collect());
         let mut facts = Facts::new(founding.clone(), plan.options.alpha, plan.options.lease);
         facts.clocks_bounded = !plan.wild_clocks;
         let workload = Workload::new(plan.clients, plan.readers, &mut rng);
@@ -244,7 +244,7 @@ impl World {
         let seed = self.rng.random();
         server.begin(recovered, replica, &self.plan, seed);
         self.after(HOST_TICK, SimEvent::Tick(id, incarnation));
-        self.run_server(id, Event::Start)
+        self.run_server(id, PaxosEvent::Start)
     }
 
     /// A process ends: what was being written may be durable or not, what was not is lost.
@@ -283,7 +283,7 @@ impl World {
         };
         self.judge.say(|| format!("{id} goes on"));
         let span = self.now() - self.servers[&id].paused_at;
-        self.run_server(id, Event::Stalled(Duration::from_micros(span)))?;
+        self.run_server(id, PaxosEvent::Stalled(Duration::from_micros(span)))?;
         for what in waiting {
             self.dispatch(what)?;
         }
@@ -291,7 +291,7 @@ impl World {
     }
 
     /// Feeds an event, and what follows from it on this server.
-    pub fn run_server(&mut self, id: ServerId, event: Event) -> Step {
+    pub fn run_server(&mut self, id: ServerId, event: PaxosEvent) -> Step {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             self.step(id, &event)?;
@@ -301,12 +301,12 @@ impl World {
         Ok(())
     }
 
-    fn step(&mut self, id: ServerId, event: &Event) -> Step {
+    fn step(&mut self, id: ServerId, event: &PaxosEvent) -> Step {
         let now = self.now();
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
         let Some(process) = server.process.as_mut() else { return Ok(()) };
         let at = server.clock.now(now);
-        let mut actions = Actions::new();
+        let mut actions = PaxosActions::new();
         process.engine.step(at, event.clone(), &mut actions);
         let actions = actions.take();
         let after = process.engine.status();
@@ -330,18 +330,18 @@ impl World {
         Ok(())
     }
 
-    fn perform(&mut self, id: ServerId, action: Action, at: Moment) -> Step {
+    fn perform(&mut self, id: ServerId, action: PaxosAction, at: MonotonicTime) -> Step {
         let now = self.now();
         let Some(server) = self.servers.get_mut(&id) else { return Ok(()) };
         let Some(process) = server.process.as_mut() else { return Ok(()) };
         let incarnation = process.incarnation;
         match action {
-            Action::Persist(write) => {
+            PaxosAction::Persist(write) => {
                 server.disk.push(write);
                 self.begin_group(id);
             }
-            Action::Send(envelope) => self.send(envelope),
-            Action::Apply { slot, value } => {
+            PaxosAction::Send(envelope) => self.send(envelope),
+            PaxosAction::Apply { slot, value } => {
                 let host = &mut process.host;
                 let effects = process
                     .replica
@@ -352,18 +352,20 @@ impl World {
                 let replica = &process.replica;
                 if slot.raw().is_multiple_of(DIGESTS_EVERY) {
                     let value = replica.digest();
-                    process.host.say(Event::Digest(Digest { slot, value }));
+                    process.host.say(PaxosEvent::Digest(StateDigest { slot, value }));
                 }
                 let seen =
                     Observation::Applied { server: id, slot, value: &value, effects: &effects, replica };
                 self.judge.see(&seen)?;
             }
-            Action::Leader(view) => process.host.leader(view, &process.replica, at),
-            Action::ReadReady(read) => process.host.read_ready(read, &process.replica),
-            Action::ReadRejected(read) => process.host.read_rejected(read),
-            Action::Touched { payload, .. } => process.host.touched(&payload, at),
-            Action::TouchesRegistered { batch } => process.host.touches_registered(batch, &process.replica),
-            Action::Reconfigured { id: request, outcome } => {
+            PaxosAction::Leader(view) => process.host.leader(view, &process.replica, at),
+            PaxosAction::ReadReady(read) => process.host.read_ready(read, &process.replica),
+            PaxosAction::ReadRejected(read) => process.host.read_rejected(read),
+            PaxosAction::Touched { payload, .. } => process.host.touched(&payload, at),
+            PaxosAction::TouchesRegistered { batch } => {
+                process.host.touches_registered(batch, &process.replica)
+            }
+            PaxosAction::Reconfigured { id: request, outcome } => {
                 let (slot, config) = process.engine.configs().latest();
                 let config = config.clone();
                 if outcome.is_ok() && self.operator.awaits(request) {
@@ -371,23 +373,23 @@ impl World {
                 }
                 self.reconfigured(request, outcome);
             }
-            Action::TakeSnapshot { slot, head } => {
+            PaxosAction::TakeSnapshot { slot, head } => {
                 let blob = Blob { head, state: process.replica.snapshot() };
                 let time = self.rng.random_range(1_000..200_000);
                 self.after(time, SimEvent::SnapshotDone(id, incarnation, slot, blob));
             }
-            Action::Release { upto } => {
+            PaxosAction::Release { upto } => {
                 if !server.is_full(now) {
                     server.disk.release(upto);
                 }
             }
-            Action::SendSnapshotChunk { envelope } => self.send_chunk(id, envelope),
-            Action::StoreSnapshotChunk { slot, offset, total, bytes } => {
+            PaxosAction::SendSnapshotChunk { envelope } => self.send_chunk(id, envelope),
+            PaxosAction::StoreSnapshotChunk { slot, offset, total, bytes } => {
                 let time = self.rng.random_range(50..2_000);
                 let chunk = Chunk { slot, offset, total, bytes };
                 self.after(time, SimEvent::ChunkDone(id, incarnation, chunk));
             }
-            Action::Restore { slot } => {
+            PaxosAction::Restore { slot } => {
                 let blob = server.disk.snapshot_at(slot).expect("it was stored before it is installed");
                 let configs = codec::decode_history(blob.head.clone(), self.plan.options.alpha)
                     .expect("it was encoded by an engine");
@@ -396,20 +398,20 @@ impl World {
                 self.judge.coverage.count(Seen::SnapshotTransferred);
                 self.judge.see(&Observation::Restored { server: id, slot, replica: &process.replica })?;
             }
-            Action::Peers(_) => {}
+            PaxosAction::Peers(_) => {}
             // Without space, a start finds the corruption again.
-            Action::Repaired { .. } if server.is_full(now) => {}
-            Action::Repaired { upto } => {
+            PaxosAction::Repaired { .. } if server.is_full(now) => {}
+            PaxosAction::Repaired { upto } => {
                 server.disk.repaired(upto);
                 self.judge.coverage.count(Seen::Repaired);
             }
-            Action::StatesDiffer { slot } => {
+            PaxosAction::StatesDiffer { slot } => {
                 return Err(Broken {
                     rule: "the leader saw states differ",
                     detail: format!("server {id}: after slot {slot}"),
                 });
             }
-            Action::Stop(violation) => {
+            PaxosAction::Stop(violation) => {
                 return Err(Broken {
                     rule: "the engine saw safety broken",
                     detail: format!("server {id}: {violation}"),
@@ -419,7 +421,7 @@ impl World {
         Ok(())
     }
 
-    fn drain_host(&mut self, id: ServerId, events: &mut VecDeque<Event>) -> Step {
+    fn drain_host(&mut self, id: ServerId, events: &mut VecDeque<PaxosEvent>) -> Step {
         let Some(process) = self.servers.get_mut(&id).and_then(|server| server.process.as_mut()) else {
             return Ok(());
         };
@@ -429,7 +431,7 @@ impl World {
                 Output::Engine(event) => events.push_back(event),
                 Output::Propose(entries) => {
                     self.judge.facts.submitted.extend(entries.iter().cloned());
-                    events.push_back(Event::Propose(entries));
+                    events.push_back(PaxosEvent::Propose(entries));
                 }
                 Output::Client(client, fence, message) => {
                     self.after(CLIENT_DELAY, SimEvent::ToClient(client, fence, message));
@@ -477,7 +479,7 @@ impl World {
         let process = server.process.as_mut().expect("it runs");
         process.wake_at = 0;
         if process.engine.next_deadline() <= due {
-            return self.run_server(id, Event::Tick);
+            return self.run_server(id, PaxosEvent::Tick);
         }
         self.schedule_wake(id);
         Ok(())
@@ -514,7 +516,7 @@ impl World {
 const FIRST_FAULT_AT: True = 1_000_000;
 
 /// The lease that a leader may use. It has none before its `LeaderStart` is applied.
-fn lease_of(status: &Status, clock: &Clock) -> Option<Lease> {
+fn lease_of(status: &PaxosStatus, clock: &Clock) -> Option<Lease> {
     let until = status.lease_until.filter(|_| status.leader.leading)?;
     let ends = clock.when(until).unwrap_or(True::MAX);
     Some(Lease { ballot: status.leader.ballot, ends })
@@ -525,7 +527,7 @@ impl Judge {
     fn count_effects(&mut self, effects: &[Effect]) {
         for effect in effects {
             match &effect.command {
-                Some(Command::Expire { .. }) if effect.applied.outcome.is_ok() => {
+                Some(TreeCommand::Expire { .. }) if effect.applied.outcome.is_ok() => {
                     self.coverage.count(Seen::SessionExpired);
                 }
                 _ if effect.applied.skipped => self.coverage.count(Seen::DuplicateEntry),

@@ -15,8 +15,10 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use futures::future::BoxFuture;
 use futures::{FutureExt, StreamExt};
 use loggos_broker::BrokerHandle;
-use loggos_broker::authentication::{Authentication, Authenticator, Grant, log_failed_handshake};
-use loggos_broker::security::{Identity, Principal, Security};
+use loggos_broker::authentication::{
+    Authentication, AuthenticationGrant, Authenticator, log_failed_handshake,
+};
+use loggos_broker::security::{ClientIdentity, Principal, Security};
 use loggos_console::coordinator_routes;
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_runtime::http;
@@ -31,13 +33,13 @@ use crate::api;
 
 #[derive(Clone, Debug)]
 pub struct Caller {
-    identity: Identity,
+    identity: ClientIdentity,
     address: SocketAddr,
-    grant: Grant,
+    grant: AuthenticationGrant,
 }
 
 impl Caller {
-    pub const fn identity(&self) -> &Identity {
+    pub const fn identity(&self) -> &ClientIdentity {
         &self.identity
     }
 
@@ -76,7 +78,7 @@ struct Peer {
     address: SocketAddr,
     is_encrypted: bool,
     /// The broker's authentication of its certificate.
-    grant: Option<Grant>,
+    grant: Option<AuthenticationGrant>,
     /// Its certificates, if no broker was running to check them.
     chain: Vec<CertificateDer<'static>>,
 }
@@ -86,18 +88,18 @@ impl Peer {
         Self { address, is_encrypted: false, grant: None, chain: Vec::new() }
     }
 
-    fn caller_with(&self, grant: Grant, mechanism: &'static str) -> Caller {
+    fn caller_with(&self, grant: AuthenticationGrant, mechanism: &'static str) -> Caller {
         let principal = grant.principal.clone();
         let is_encrypted = self.is_encrypted;
-        let identity = Identity { principal, listener: "HTTP".into(), mechanism, is_encrypted };
+        let identity = ClientIdentity { principal, listener: "HTTP".into(), mechanism, is_encrypted };
         Caller { identity, address: self.address, grant }
     }
 
     /// A caller that no broker has checked: it has a certificate of the cluster's authority, or no login.
     fn caller_as(&self, principal: Principal, mechanism: &'static str) -> Caller {
         let grant = match principal {
-            Principal::Guest => Grant::guest(),
-            _ => Grant::by_certificate(principal, self.chain.clone()),
+            Principal::Guest => AuthenticationGrant::guest(),
+            _ => AuthenticationGrant::by_certificate(principal, self.chain.clone()),
         };
         self.caller_with(grant, mechanism)
     }

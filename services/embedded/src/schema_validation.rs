@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use loggos_broker::api::{RecordCheck, SchemaValidator, Violation};
+use loggos_broker::api::{RecordCheck, SchemaValidator, SchemaViolation};
 use loggos_broker::config::{SchemaValidation, SubjectNameStrategy, TopicConfig};
 use loggos_protocol::acl::{Operation, Resource};
 use loggos_protocol::batch::RawRecord;
@@ -81,9 +81,10 @@ struct Accepted {
 }
 
 impl Rule<'_> {
-    fn check(&mut self, data: &[u8], record: &RawRecord<'_>) -> Result<(), Violation> {
+    fn check(&mut self, data: &[u8], record: &RawRecord<'_>) -> Result<(), SchemaViolation> {
         let part = self.part;
-        let invalid = |error: DecodeError| Violation::Invalid(format!("the {part} is invalid: {error}"));
+        let invalid =
+            |error: DecodeError| SchemaViolation::Invalid(format!("the {part} is invalid: {error}"));
         let frame = Frame::read(data, record.last_header(self.header)).map_err(invalid)?;
 
         let last = self.last.as_ref().filter(|last| last.id == frame.id);
@@ -106,7 +107,8 @@ impl Rule<'_> {
             return Ok(());
         }
 
-        let unparsed = |_| Violation::Unknown(format!("the {part} has schema {id}, which can't be parsed"));
+        let unparsed =
+            |_| SchemaViolation::Unknown(format!("the {part} has schema {id}, which can't be parsed"));
         let schema = self.store.parse(&stored).map_err(unparsed)?;
         let payload = frame.payload(schema.format()).map_err(invalid)?;
         self.last =
@@ -115,7 +117,7 @@ impl Rule<'_> {
     }
 
     /// The error doesn't name the record's type, since the producer may have no right to see the schema.
-    fn find(&self, frame: &Frame<'_>) -> Result<Arc<Stored>, Violation> {
+    fn find(&self, frame: &Frame<'_>) -> Result<Arc<Stored>, SchemaViolation> {
         let Self { store, topic, part, strategy, .. } = self;
         let id = frame.id;
         let subject = |record_name: &str| match strategy {
@@ -130,7 +132,7 @@ impl Rule<'_> {
 
         store.in_subject(id, &|stored| Some(subject(&record_name(stored)?))).ok_or_else(|| {
             let subject = subject("<record name>");
-            Violation::Unknown(format!(
+            SchemaViolation::Unknown(format!(
                 "the {part} has schema {id}, which is no version of subject {subject}"
             ))
         })

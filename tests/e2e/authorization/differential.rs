@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use std::fs::{self, File};
 use std::path::PathBuf;
 
-use loggos_broker::security::authorizer::{Action, Authorizer, Policy};
+use loggos_broker::security::authorizer::{AclAction, Authorizer, AuthorizerConfig};
 use loggos_harness::{Coordinator, root};
 use loggos_protocol::acl::Operation::*;
 use loggos_protocol::acl::Permission::{Allow, Deny};
@@ -63,14 +63,18 @@ fn cases() -> (String, Vec<(String, bool)>) {
             );
         }
         let _ = writeln!(script, "load {}", set % 3 == 0);
-        let authorizer = Authorizer::new(Policy::new("User:root", set % 3 == 0).expect("valid"), acls);
+        let authorizer =
+            Authorizer::new(AuthorizerConfig::new("User:root", set % 3 == 0).expect("valid"), acls);
         for number in 0..QUESTIONS {
             let user = random.pick(&["x", "x", "x", "x", "x", "y", "y", "y", "z", "root"]);
             let host = random.pick(&["127.0.0.1", "::1"]).parse().expect("an address");
             let resource = Resource { resource_type: random.pick(TYPES), name: random.pick(NAMES) };
             let is_any = number % 10 == 0;
-            let action =
-                Action { user, host, operation: if is_any { Write } else { random.pick(&OPERATIONS[3..]) } };
+            let action = AclAction {
+                user,
+                host,
+                operation: if is_any { Write } else { random.pick(&OPERATIONS[3..]) },
+            };
             let requested =
                 format!("{user} {host} {} {}", action.operation.code(), resource.resource_type.code());
             let (question, response) = if is_any {

@@ -3,9 +3,11 @@
 
 use std::sync::Arc;
 
-use loggos_coordinator::ledger::{Identity, IdentityFile};
+use loggos_coordinator::ledger::{IdentityFile, StoredServerIdentity};
 use loggos_coordinator::paxos::ballot::{EnsembleId, ServerId};
-use loggos_coordinator::paxos::membership::{Config, MEMBERS_LIMIT, Member, Role, Standing};
+use loggos_coordinator::paxos::membership::{
+    EnsembleConfig, EnsembleMember, EnsembleRole, MEMBERS_LIMIT, VoteProvenance,
+};
 use loggos_harness::{Ensemble, Node, eventually, free_port, loggos};
 use loggos_storage::disk::{Disk, FsDisk};
 use tempfile::TempDir;
@@ -119,26 +121,26 @@ async fn a_voter_that_missed_a_replacement_responds_to_the_new_voter() {
 }
 
 /// A full membership of one voter and its spares, at free ports.
-fn full_membership() -> Config {
+fn full_membership() -> EnsembleConfig {
     let member = |number: u16| {
         let port = free_port();
-        Member {
+        EnsembleMember {
             id: ServerId::new(number),
-            role: if number == 1 { Role::Voter } else { Role::Learner },
+            role: if number == 1 { EnsembleRole::Voter } else { EnsembleRole::Learner },
             peer: format!("127.0.0.1:{port}"),
             bulk_port: port,
             client: format!("127.0.0.1:{port}"),
             zone: String::new(),
             token: number.into(),
-            standing: Standing::Ordinary,
+            standing: VoteProvenance::Ordinary,
         }
     };
-    Config::founding((1..=MEMBERS_LIMIT as u16).map(member).collect())
+    EnsembleConfig::founding((1..=MEMBERS_LIMIT as u16).map(member).collect())
 }
 
 /// The server with this id among the founders in `config`. Its identity is written here, because 63 real
 /// joins would take a CPU minute.
-fn founder(dir: &TempDir, config: &Config, number: u16) -> Node {
+fn founder(dir: &TempDir, config: &EnsembleConfig, number: u16) -> Node {
     let member = config.member(ServerId::new(number)).expect("a member");
     let flags = ["--grow-to", "1"].map(str::to_owned);
     let node = Node::new(dir.path().join(format!("server{number}")), &flags, member.peer.clone());
@@ -147,7 +149,7 @@ fn founder(dir: &TempDir, config: &Config, number: u16) -> Node {
     std::fs::create_dir_all(&ledger).expect("a directory");
     let disk: Arc<dyn Disk> = Arc::new(FsDisk);
     let mut file = IdentityFile::open(&disk, &ledger, member.token).expect("a new identity");
-    let identity = Identity {
+    let identity = StoredServerIdentity {
         ensemble: EnsembleId::new(1),
         server: member.id,
         founding: config.clone(),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use libfuzzer_sys::fuzz_target;
 use loggos_disk_sim::{Faults, SimDisk};
-use loggos_log::import::{self, Import};
+use loggos_log::import::{self, LogDirImport};
 use loggos_log::{LogDir, LogDirOptions};
 use loggos_protocol::batch::{BatchHeader, HEADER_LEN};
 use loggos_protocol::ids::{BrokerId, Timestamp, TopicId};
@@ -55,7 +55,7 @@ fuzz_target!(|data: &[u8]| {
         rest = others;
     }
     let Ok(listed) = import::list(&disk, kafka) else { return };
-    let request = Import {
+    let request = LogDirImport {
         broker_id: BrokerId::new(1),
         cluster_id: "c".to_owned(),
         directory_id: None,

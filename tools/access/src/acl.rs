@@ -5,7 +5,7 @@ use std::io::Write;
 use clap::{Args, Subcommand};
 use loggos_client::admin::{Admin, ConfigOwner};
 use loggos_config::keys;
-use loggos_control::security::authorizer::{Policy, why_ineffective};
+use loggos_control::security::authorizer::{AuthorizerConfig, why_ineffective};
 use loggos_protocol::acl::{
     Acl, AclEntry, AclFilter, CLUSTER_NAME, Operation, PatternFilter, PatternType, Permission, Resource,
     ResourcePattern, ResourceType, WILDCARD,
@@ -134,7 +134,7 @@ impl Rule {
 pub struct Settings {
     pub is_enforced: bool,
     pub allow_if_no_acl: bool,
-    pub policy: Policy,
+    pub policy: AuthorizerConfig,
 }
 
 impl Settings {
@@ -146,7 +146,7 @@ impl Settings {
 
         let allow_if_no_acl = configs.is_enabled("allow.everyone.if.no.acl.found");
         let value = |name| configs.value(name).unwrap_or_default();
-        let policy = Policy::new(value("super.users"), allow_if_no_acl).map_err(Failure::failed)?;
+        let policy = AuthorizerConfig::new(value("super.users"), allow_if_no_acl).map_err(Failure::failed)?;
         Ok(Self {
             is_enforced: !value(keys::broker::authorizer_class_name.name).is_empty(),
             allow_if_no_acl,

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use clap::{Args, Subcommand};
 use loggos_client::admin::Admin;
 use loggos_client::{ConsumerConfig, OffsetSpec, SimpleConsumer};
-use loggos_control::security::audit::{TOPIC, Verifier};
+use loggos_control::security::audit::{AuditChainVerifier, TOPIC};
 use loggos_protocol::ids::{PartitionId, TopicName, TopicPartition};
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
@@ -40,7 +40,7 @@ pub struct Verify {
 
 #[derive(Default)]
 struct Findings {
-    verifier: Verifier,
+    verifier: AuditChainVerifier,
     entries: u64,
     failed: u64,
     problems: Vec<String>,

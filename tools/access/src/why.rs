@@ -6,7 +6,9 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use clap::Args;
 use loggos_control::security::audit;
-use loggos_control::security::authorizer::{Action, Authorizer, Decision, allow_command, why_ineffective};
+use loggos_control::security::authorizer::{
+    AclAction, AclDecision, Authorizer, allow_command, why_ineffective,
+};
 use loggos_protocol::acl::{ANY_USER, Acl, AclFilter, Operation, Resource, ResourceType, WILDCARD};
 use loggos_runtime::options::Bootstrap;
 use loggos_runtime::terminal;
@@ -56,7 +58,7 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
         _ => return Err(Failure::Usage("name one resource".to_owned())),
     };
     let user = options.user.trim_prefix("User:");
-    let action = Action {
+    let action = AclAction {
         user,
         host: options.host.unwrap_or(Ipv4Addr::UNSPECIFIED.into()),
         operation: options.operation,
@@ -84,7 +86,7 @@ pub async fn run(Shown { options, json }: Shown<Options>) -> Result<(), Failure>
     Ok(())
 }
 
-fn explain(settings: &Settings, acls: &[Acl], action: Action<'_>, resource: Resource<'_>) -> Explanation {
+fn explain(settings: &Settings, acls: &[Acl], action: AclAction<'_>, resource: Resource<'_>) -> Explanation {
     let authorizer = Authorizer::new(settings.policy.clone(), acls.to_vec());
     let mut notes: Vec<String> = acls.iter().filter_map(|acl| near_miss(acl, action, resource)).collect();
     if !settings.is_enforced {
@@ -95,7 +97,7 @@ fn explain(settings: &Settings, acls: &[Acl], action: Action<'_>, resource: Reso
     // cluster create and delete topics, and lets any writer be idempotent. The arms below do likewise.
     let on_cluster = authorizer.decide(action, Resource::CLUSTER);
     let writes =
-        || authorizer.allows_any(Action { operation: Operation::Write, ..action }, ResourceType::Topic);
+        || authorizer.allows_any(AclAction { operation: Operation::Write, ..action }, ResourceType::Topic);
     let (allowed, reason, remedy) = match (action.operation, authorizer.decide(action, resource)) {
         _ if audit::protects(&authorizer, action, resource) => (false, audit::TOPIC_RULE.to_owned(), None),
         (_, decision) if decision.is_allowed() => (true, decision.to_string(), None),
@@ -105,7 +107,7 @@ fn explain(settings: &Settings, acls: &[Acl], action: Action<'_>, resource: Reso
             (true, format!("by the cluster: {on_cluster}"), None)
         }
         (Operation::IdempotentWrite, _) if writes() => (true, "the user may write a topic".to_owned(), None),
-        (_, Decision::NoMatch) => {
+        (_, AclDecision::NoMatch) => {
             let count = acls.iter().filter(|acl| applies(acl, resource)).count();
             if settings.allow_if_no_acl {
                 notes.push(
@@ -115,7 +117,7 @@ fn explain(settings: &Settings, acls: &[Acl], action: Action<'_>, resource: Reso
             }
             let reason = format!(
                 "{} ({resource} has {count} ACL{})",
-                Decision::NoMatch,
+                AclDecision::NoMatch,
                 if count == 1 { "" } else { "s" }
             );
             (false, reason, allow_command(action.user, action.operation, resource))
@@ -132,7 +134,7 @@ fn applies(Acl { pattern, .. }: &Acl, resource: Resource<'_>) -> bool {
 }
 
 /// Explains why an ACL that seems meant for this user does not apply.
-fn near_miss(acl: &Acl, action: Action<'_>, resource: Resource<'_>) -> Option<String> {
+fn near_miss(acl: &Acl, action: AclAction<'_>, resource: Resource<'_>) -> Option<String> {
     let named = &acl.entry.principal;
     let requested = format!("User:{}", action.user);
     let is_theirs = *named == requested || named == ANY_USER;

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use clap::{Args, Subcommand};
-use loggos_coordinator::paxos::membership::Role;
+use loggos_coordinator::paxos::membership::EnsembleRole;
 use loggos_coordinator::{MemberHealth, ServerMode};
 use loggos_runtime::terminal;
 use serde::Deserialize;
@@ -136,7 +136,8 @@ fn members(status: &Value) -> impl Iterator<Item = &Value> {
 }
 
 fn voters(status: &Value) -> Vec<u64> {
-    let voting = members(status).filter(|member| Role::deserialize(&member["role"]).is_ok_and(Role::votes));
+    let voting = members(status)
+        .filter(|member| EnsembleRole::deserialize(&member["role"]).is_ok_and(EnsembleRole::votes));
     voting.filter_map(|member| member["server"].as_u64()).collect()
 }
 

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use loggos_coordinator::recovery::{PeerState, Preview, RecoveryError, Survivor};
+use loggos_coordinator::recovery::{PeerState, RecoveryError, RecoveryPreview, Survivor};
 use loggos_inspect::model::humanize;
 use loggos_protocol::printable::shell_word;
 use loggos_runtime::credentials::default_data_dirs;
@@ -133,7 +133,7 @@ fn owner_of_data(data_dir: &Path) -> Option<u32> {
     metadata.is_dir().then(|| metadata.uid())
 }
 
-fn describe(preview: &Preview) -> String {
+fn describe(preview: &RecoveryPreview) -> String {
     let time =
         preview.time.map_or_else(|| "none".to_owned(), |at| humanize::time(at, "%Y-%m-%d %H:%M:%S UTC"));
     let mut text = String::new();

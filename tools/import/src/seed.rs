@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use loggos_coordinator::tree::{ImportError, ImportedNode, Tree};
+use loggos_coordinator::tree::{ImportedNode, Tree, TreeImportError};
 use loggos_coordinator::{LedgerError, ledger};
 use loggos_protocol::ids::Zxid;
 use loggos_storage::disk::FsDisk;
@@ -18,7 +18,7 @@ const FIRST: Zxid = Zxid::new(1);
 #[derive(Debug, thiserror::Error)]
 pub enum SeedError {
     #[error(transparent)]
-    Tree(#[from] ImportError),
+    Tree(#[from] TreeImportError),
     #[error(transparent)]
     Ledger(#[from] LedgerError),
 }

@@ -20,13 +20,13 @@ use rustls::server::ClientHello;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
-use super::outcome::{Basis, Failure, Grant};
-use super::revocations::Revocations;
-use super::settings::Settings;
-use super::tls::Tls;
-use super::users::Users;
-use crate::listeners::Protocol;
-use crate::rejection_log::{self, Kind, Reason};
+use super::outcome::{AuthenticationFailure, AuthenticationGrant, GrantBasis};
+use super::revocations::CertificateRevocations;
+use super::settings::AuthenticationSettings;
+use super::tls::ListenerTls;
+use super::users::CredentialCache;
+use crate::listeners::SecurityProtocol;
+use crate::rejection_log::{self, ClientRejection, RejectionKind};
 use crate::security::{Principal, Security};
 
 /// The shortest session. A token that is valid only thanks to the allowed clock skew gets this lifetime.
@@ -35,30 +35,34 @@ const SESSION_MIN_MS: i64 = 1000;
 const SESSION_MAX_MS: i64 = i32::MAX as i64;
 
 /// The state that the authenticators of all listeners share.
-pub(super) struct Shared {
+pub(super) struct AuthenticatorContext {
     pub trust: Trust,
     pub security: Arc<Security>,
-    pub users: Users,
-    pub revocations: Revocations,
+    pub users: CredentialCache,
+    pub revocations: CertificateRevocations,
     pub backoff: Mutex<Backoff>,
 }
 
 pub struct Authenticator {
-    pub settings: Settings,
-    pub(super) shared: Arc<Shared>,
+    pub settings: AuthenticationSettings,
+    pub(super) shared: Arc<AuthenticatorContext>,
 }
 
 impl Authenticator {
     /// Performs the TLS handshake with a client, and checks the client's certificate. A failure is logged.
     #[boxed]
-    pub async fn accept_tls(&self, tcp: TcpStream, peer: SocketAddr) -> Option<(Stream, Option<Grant>)> {
+    pub async fn accept_tls(
+        &self,
+        tcp: TcpStream,
+        peer: SocketAddr,
+    ) -> Option<(Stream, Option<AuthenticationGrant>)> {
         let (stream, is_internal) =
             self.handshake(tcp).await.inspect_err(|reason| rejection_log::report(peer, None, reason)).ok()?;
 
         match self.check_certificate(stream.peer_certificates(), is_internal).await {
             // On SASL_SSL a certificate only lets the client proceed to the SASL login, and gives it no
             // principal.
-            Ok(_) if !is_internal && self.settings.protocol == Some(Protocol::SaslSsl) => {
+            Ok(_) if !is_internal && self.settings.protocol == Some(SecurityProtocol::SaslSsl) => {
                 Some((stream, None))
             }
             Ok(grant) => Some((stream, grant)),
@@ -71,7 +75,7 @@ impl Authenticator {
 
     /// Performs the TLS handshake. Also returns whether the client requested, by ALPN, the cluster's internal
     /// TLS, which every listener serves.
-    async fn handshake(&self, tcp: TcpStream) -> Result<(Stream, bool), Reason> {
+    async fn handshake(&self, tcp: TcpStream) -> Result<(Stream, bool), ClientRejection> {
         let credentials = self.shared.trust.credentials();
         let public = self.settings.tls.as_ref().and_then(|tls| tls.config(credentials.as_ref()));
         let internal = credentials.map(|credentials| credentials.server_config());
@@ -97,7 +101,7 @@ impl Authenticator {
         }
     }
 
-    fn no_tls(&self) -> Reason {
+    fn no_tls(&self) -> ClientRejection {
         let remedy = match self.settings.protocol {
             Some(protocol) if !protocol.has_tls() => {
                 format!("set security.protocol={} there", protocol.name())
@@ -105,8 +109,8 @@ impl Authenticator {
             Some(_) => "this server has no secret yet; give it --secret or ssl.keystore.location".to_owned(),
             None => "set security.protocol=PLAINTEXT there, or start this server with --secure".to_owned(),
         };
-        Reason::new(
-            Kind::Tls,
+        ClientRejection::new(
+            RejectionKind::Tls,
             format_args!("it speaks TLS, which listener {} doesn't", self.settings.name),
             remedy,
         )
@@ -122,31 +126,41 @@ impl Authenticator {
         &self,
         chain: Vec<CertificateDer<'static>>,
         is_internal: bool,
-    ) -> Result<Option<Grant>, Failure> {
+    ) -> Result<Option<AuthenticationGrant>, AuthenticationFailure> {
         let principal = match (self.identify(&chain), chain.first()) {
             (Some(Subject::Server), _) => Principal::Server,
             (Some(Subject::User { name, issued_at }), _) if !is_internal => {
                 self.shared.revocations.loaded().await;
                 if !self.shared.revocations.allows(&name, issued_at) {
                     let remedy = "issue another with loggos user create --certificate";
-                    return Err(Failure::new("its certificate is revoked", remedy).of(&name));
+                    return Err(AuthenticationFailure::new("its certificate is revoked", remedy).of(&name));
                 }
                 Principal::user(&name)
             }
             _ if is_internal => {
-                return Err(Failure::new("it has no server certificate", "give it the cluster's secret"));
+                return Err(AuthenticationFailure::new(
+                    "it has no server certificate",
+                    "give it the cluster's secret",
+                ));
             }
             (Some(subject), _) => {
                 let what = format_args!("its certificate is that of {subject}, and doesn't count here");
-                let failure = Failure::new(what, "issue one with loggos user renew NAME --certificate");
-                return Err(Failure { user: subject.user_name().map(str::to_owned), ..failure });
+                let failure =
+                    AuthenticationFailure::new(what, "issue one with loggos user renew NAME --certificate");
+                return Err(AuthenticationFailure {
+                    user: subject.user_name().map(str::to_owned),
+                    ..failure
+                });
             }
-            (_, Some(leaf)) if self.settings.protocol != Some(Protocol::SaslSsl) => {
-                return Ok(Some(Grant::new(self.map_subject(leaf)?, Basis::Truststore(chain))));
+            (_, Some(leaf)) if self.settings.protocol != Some(SecurityProtocol::SaslSsl) => {
+                return Ok(Some(AuthenticationGrant::new(
+                    self.map_subject(leaf)?,
+                    GrantBasis::Truststore(chain),
+                )));
             }
             _ => return Ok(None),
         };
-        Ok(Some(Grant::by_certificate(principal, chain)))
+        Ok(Some(AuthenticationGrant::by_certificate(principal, chain)))
     }
 
     /// The subject of a certificate chain; `None` unless the chain is valid now and from the cluster's own
@@ -156,19 +170,19 @@ impl Authenticator {
     }
 
     /// Maps a certificate from one of the truststore's authorities to a user.
-    fn map_subject(&self, leaf: &[u8]) -> Result<Principal, Failure> {
+    fn map_subject(&self, leaf: &[u8]) -> Result<Principal, AuthenticationFailure> {
         // Check the dates again: a resumed TLS session skips the verification, and may outlive the
         // certificate.
-        let is_valid = self.settings.tls.as_ref().is_some_and(Tls::has_truststore)
+        let is_valid = self.settings.tls.as_ref().is_some_and(ListenerTls::has_truststore)
             && principal::validity(leaf)
                 .is_some_and(|seconds| seconds.contains(&(clock::now().raw() / 1000)));
         let subject = match principal::subject(leaf) {
             Some(subject) if is_valid => subject,
-            _ => return Err(Failure::new("its certificate is not valid", "issue it another")),
+            _ => return Err(AuthenticationFailure::new("its certificate is not valid", "issue it another")),
         };
 
         let user = self.settings.mapping.apply(&subject).ok_or_else(|| {
-            Failure::new(
+            AuthenticationFailure::new(
                 format_args!("no rule names a user for '{subject}'"),
                 "extend ssl.principal.mapping.rules",
             )
@@ -178,39 +192,53 @@ impl Authenticator {
 
     /// Checks a password against the listener's fixed users, or else the SCRAM credentials.
     #[boxed]
-    pub async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
+    pub async fn check_password(
+        &self,
+        user: &str,
+        password: Password,
+    ) -> Result<AuthenticationGrant, AuthenticationFailure> {
         if !self.settings.mechanisms.contains_key(&Mechanism::Plain) {
-            return Err(Failure::new("it sent a password", "add PLAIN to sasl.enabled.mechanisms"));
+            return Err(AuthenticationFailure::new(
+                "it sent a password",
+                "add PLAIN to sasl.enabled.mechanisms",
+            ));
         }
 
         match self.settings.fixed_users.get(user) {
-            Some(fixed) if *fixed == password => Ok(Grant::new(Principal::user(user), Basis::Fixed)),
-            Some(_) => Err(Failure::from(SaslError::WrongProof).of(user)),
-            None if self.settings.has_only_fixed_users => Err(Failure::from(SaslError::WrongProof).of(user)),
+            Some(fixed) if *fixed == password => {
+                Ok(AuthenticationGrant::new(Principal::user(user), GrantBasis::Fixed))
+            }
+            Some(_) => Err(AuthenticationFailure::from(SaslError::WrongProof).of(user)),
+            None if self.settings.has_only_fixed_users => {
+                Err(AuthenticationFailure::from(SaslError::WrongProof).of(user))
+            }
             None => self.shared.users.check_password(user, password).await,
         }
     }
 
     #[boxed]
-    pub async fn check_token(&self, token: &str) -> Result<Grant, Failure> {
+    pub async fn check_token(&self, token: &str) -> Result<AuthenticationGrant, AuthenticationFailure> {
         let remedy = "set sasl.oauthbearer.expected.issuer and .audience";
-        let issuer =
-            self.settings.issuer.as_ref().ok_or_else(|| Failure::new("no OAuth issuer is set", remedy))?;
+        let issuer = self
+            .settings
+            .issuer
+            .as_ref()
+            .ok_or_else(|| AuthenticationFailure::new("no OAuth issuer is set", remedy))?;
 
         let claims = issuer
             .validate(token, clock::now().raw() / 1000)
             .await
-            .map_err(|error| Failure::new(&error, error.remedy()))?;
+            .map_err(|error| AuthenticationFailure::new(&error, error.remedy()))?;
 
         let left_ms = claims.expires.saturating_mul(1000).saturating_sub(clock::now().raw());
         let left = Duration::from_millis(left_ms.clamp(SESSION_MIN_MS, SESSION_MAX_MS).unsigned_abs());
-        Ok(Grant {
+        Ok(AuthenticationGrant {
             expires: Some(Instant::now() + left),
-            ..Grant::new(Principal::user(&claims.subject), Basis::Fixed)
+            ..AuthenticationGrant::new(Principal::user(&claims.subject), GrantBasis::Fixed)
         })
     }
 
-    pub fn users(&self) -> &Users {
+    pub fn users(&self) -> &CredentialCache {
         &self.shared.users
     }
 
@@ -222,12 +250,20 @@ impl Authenticator {
         peer: SocketAddr,
         client_id: Option<&str>,
         mechanism: &str,
-        failure: &Failure,
+        failure: &AuthenticationFailure,
     ) {
-        let Failure { what, remedy, user, code } = failure;
+        let AuthenticationFailure { what, remedy, user, code } = failure;
         let for_user = user.as_ref().map(|user| format!(" for user '{user}'")).unwrap_or_default();
-        let kind = if *code == ErrorCode::SASL_AUTHENTICATION_FAILED { Kind::Login } else { Kind::Sasl };
-        rejection_log::report(peer, client_id, &Reason::new(kind, format_args!("{what}{for_user}"), remedy));
+        let kind = if *code == ErrorCode::SASL_AUTHENTICATION_FAILED {
+            RejectionKind::Login
+        } else {
+            RejectionKind::Sasl
+        };
+        rejection_log::report(
+            peer,
+            client_id,
+            &ClientRejection::new(kind, format_args!("{what}{for_user}"), remedy),
+        );
         self.shared.security.audit.login_failed(peer, &self.settings.name, mechanism, user.as_deref());
 
         let delay = self.shared.backoff.lock().failed(peer.ip(), self.settings.failure_delay, Instant::now());
@@ -235,16 +271,16 @@ impl Authenticator {
     }
 
     /// Why a client's earlier authentication is no longer valid; `None` if it still is.
-    pub fn withdrawal(&self, grant: &Grant) -> Option<&'static str> {
+    pub fn withdrawal(&self, grant: &AuthenticationGrant) -> Option<&'static str> {
         match &grant.basis {
-            Basis::Fixed => None,
-            Basis::OpenMode => self.mode_change(),
-            Basis::Credential(hash, credential) => {
+            GrantBasis::Fixed => None,
+            GrantBasis::OpenMode => self.mode_change(),
+            GrantBasis::Credential(hash, credential) => {
                 let is_current =
                     self.users().credential(grant.principal.name(), *hash).as_ref() == Some(credential);
                 (!is_current).then_some("its password was changed or deleted")
             }
-            Basis::Certificate(chain) => match self.identify(chain) {
+            GrantBasis::Certificate(chain) => match self.identify(chain) {
                 Some(Subject::Server) => None,
                 Some(Subject::User { name, issued_at })
                     if self.shared.revocations.allows(&name, issued_at) =>
@@ -253,7 +289,7 @@ impl Authenticator {
                 }
                 _ => Some("its certificate is no longer valid"),
             },
-            Basis::Truststore(chain) => {
+            GrantBasis::Truststore(chain) => {
                 let is_trusted = self.settings.tls.as_ref().is_some_and(|tls| tls.trusts(chain));
                 (!is_trusted).then_some("the truststore no longer accepts its certificate")
             }
@@ -266,9 +302,9 @@ impl Authenticator {
 
     /// On a SASL_SSL listener that also requires a client certificate: the grant for that certificate, so
     /// that the connection can be closed when the certificate becomes invalid.
-    pub fn admission(&self, stream: &Stream) -> Option<Grant> {
-        let is_required = self.settings.protocol == Some(Protocol::SaslSsl)
-            && self.settings.tls.as_ref().is_some_and(Tls::requires_certificate);
+    pub fn admission(&self, stream: &Stream) -> Option<AuthenticationGrant> {
+        let is_required = self.settings.protocol == Some(SecurityProtocol::SaslSsl)
+            && self.settings.tls.as_ref().is_some_and(ListenerTls::requires_certificate);
         if !is_required {
             return None;
         }
@@ -277,14 +313,15 @@ impl Authenticator {
         if chain.is_empty() {
             return None;
         }
-        let basis = if self.identify(&chain).is_some() { Basis::Certificate } else { Basis::Truststore };
-        Some(Grant::new(Principal::Unauthenticated, basis(chain)))
+        let basis =
+            if self.identify(&chain).is_some() { GrantBasis::Certificate } else { GrantBasis::Truststore };
+        Some(AuthenticationGrant::new(Principal::Unauthenticated, basis(chain)))
     }
 
     /// Waits until a grant is withdrawn or expires. For streaming responses, during which the client can't
     /// log in again.
     #[boxed]
-    pub async fn ended(&self, grant: &Grant, is_encrypted: bool) {
+    pub async fn ended(&self, grant: &AuthenticationGrant, is_encrypted: bool) {
         let withdrawn = self.withdrawn(grant, is_encrypted);
         match grant.expires {
             Some(expiry) => _ = tokio::time::timeout_at(expiry.into(), withdrawn).await,
@@ -294,13 +331,13 @@ impl Authenticator {
 
     /// Waits until a connection with this grant must be closed, and returns the reason.
     #[boxed]
-    pub async fn withdrawn(&self, grant: &Grant, is_encrypted: bool) -> &'static str {
-        let Shared { trust, security, revocations, .. } = &*self.shared;
+    pub async fn withdrawn(&self, grant: &AuthenticationGrant, is_encrypted: bool) -> &'static str {
+        let AuthenticatorContext { trust, security, revocations, .. } = &*self.shared;
         let mut modes = trust.changes();
         let mut users = security.store.changes();
         let mut revoked = revocations.changes();
         let mut reloads = match grant.basis {
-            Basis::Truststore(_) => self.settings.tls.as_ref().map(Tls::changes),
+            GrantBasis::Truststore(_) => self.settings.tls.as_ref().map(ListenerTls::changes),
             _ => None,
         };
         let needs_open_mode = !is_encrypted && self.settings.protocol.is_none();
@@ -316,18 +353,18 @@ impl Authenticator {
             // No channel can close, because `self` keeps all senders alive.
             tokio::select! {
                 _ = modes.changed() => {}
-                _ = users.changed(), if matches!(grant.basis, Basis::Credential(..)) => {}
-                _ = revoked.changed(), if matches!(grant.basis, Basis::Certificate(_)) => {}
+                _ = users.changed(), if matches!(grant.basis, GrantBasis::Credential(..)) => {}
+                _ = revoked.changed(), if matches!(grant.basis, GrantBasis::Certificate(_)) => {}
                 Some(_) = OptionFuture::from(reloads.as_mut().map(watch::Receiver::changed)) => {}
             }
         }
     }
 }
 
-fn handshake_failure(error: &std::io::Error) -> Reason {
+fn handshake_failure(error: &std::io::Error) -> ClientRejection {
     let (what, remedy) = handshake_advice(error);
-    let kind = if has_hung_up(error) { Kind::HungUp } else { Kind::Tls };
-    Reason::new(kind, what, remedy)
+    let kind = if has_hung_up(error) { RejectionKind::HungUp } else { RejectionKind::Tls };
+    ClientRejection::new(kind, what, remedy)
 }
 
 /// Logs a TLS handshake that failed where there is no [`Authenticator`].

@@ -22,7 +22,7 @@ const REPEAT_FACTOR: u32 = 4;
 
 /// A keystore's certificate whose expiry is monitored. Certificates from the cluster's own authority renew
 /// themselves, and need no monitoring.
-pub(super) struct Certificate {
+pub(super) struct KeystoreCertificate {
     /// The listener that serves the certificate; `None` for the client certificate towards an external
     /// coordinator.
     pub listener: Option<String>,
@@ -30,7 +30,7 @@ pub(super) struct Certificate {
     pub lifetime: Lifetime,
 }
 
-impl Certificate {
+impl KeystoreCertificate {
     /// The report for `loggos doctor`; `None` unless the certificate is due for renewal.
     pub fn into_fact(self, now: SystemTime) -> Option<ExpiringCertificate> {
         if !self.lifetime.needs_renewal(now) {
@@ -48,12 +48,12 @@ impl Certificate {
 /// Warns of expiring certificates. Remembers for each keystore the certificate's lifetime, and the time that
 /// was left at the last warning.
 #[derive(Default)]
-pub(super) struct Reporter(BTreeMap<Option<String>, (Lifetime, Duration)>);
+pub(super) struct CertificateExpiryReporter(BTreeMap<Option<String>, (Lifetime, Duration)>);
 
-impl Reporter {
+impl CertificateExpiryReporter {
     /// Sets the certificate's metrics, and logs a warning if one is due.
-    pub fn report(&mut self, certificate: &Certificate, now: SystemTime) {
-        let Certificate { listener, subject, lifetime } = certificate;
+    pub fn report(&mut self, certificate: &KeystoreCertificate, now: SystemTime) {
+        let KeystoreCertificate { listener, subject, lifetime } = certificate;
         let left = lifetime.left(now);
 
         let labels = || [("listener", listener.as_deref().unwrap_or(COORDINATOR_LABEL).to_owned())];
@@ -79,7 +79,7 @@ impl Reporter {
         }
     }
 
-    fn is_warning_due(&self, certificate: &Certificate, now: SystemTime) -> bool {
+    fn is_warning_due(&self, certificate: &KeystoreCertificate, now: SystemTime) -> bool {
         let lifetime = certificate.lifetime;
         match self.0.get(&certificate.listener) {
             Some((warned, left_then)) if *warned == lifetime => {

@@ -29,14 +29,14 @@ use loggos_trust::Trust;
 use tokio::sync::Notify;
 
 use crate::security::Security;
-use authenticator::Shared;
+use authenticator::AuthenticatorContext;
 pub use authenticator::{Authenticator, log_failed_handshake};
-pub use outcome::Basis;
-pub use outcome::{Failure, Grant};
-pub use reloadable::Reloadable;
+pub use outcome::GrantBasis;
+pub use outcome::{AuthenticationFailure, AuthenticationGrant};
+pub use reloadable::ReloadableConfigs;
 pub use revocations::revoke_certificates;
 pub use settings::AuthenticationConfigError;
-pub use settings::Settings;
+pub use settings::AuthenticationSettings;
 pub use users::{NAME_BYTES_MAX, credential_in};
 
 /// How often the files of keystores and truststores are checked for changes.
@@ -45,18 +45,23 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Authentication {
     /// The authenticators of the listeners in order, and then the HTTP port's.
     all: Vec<Arc<Authenticator>>,
-    shared: Arc<Shared>,
+    shared: Arc<AuthenticatorContext>,
     /// The registry, whose session may have a keystore too if the coordinator is external.
     registry: Registry,
     reload: Notify,
 }
 
 impl Authentication {
-    /// Creates the authenticators. `settings` must come from `Settings::read_all`, which puts the HTTP port
-    /// last.
-    pub fn new(settings: Vec<Settings>, trust: Trust, security: Arc<Security>, registry: Registry) -> Self {
-        let shared = Arc::new(Shared {
-            users: users::Users::new(security.store.clone(), registry.clone(), trust.clone()),
+    /// Creates the authenticators. `settings` must come from `AuthenticationSettings::read_all`, which puts
+    /// the HTTP port last.
+    pub fn new(
+        settings: Vec<AuthenticationSettings>,
+        trust: Trust,
+        security: Arc<Security>,
+        registry: Registry,
+    ) -> Self {
+        let shared = Arc::new(AuthenticatorContext {
+            users: users::CredentialCache::new(security.store.clone(), registry.clone(), trust.clone()),
             revocations: Default::default(),
             backoff: Default::default(),
             trust,
@@ -115,7 +120,7 @@ impl Authentication {
             return;
         }
 
-        let mut reporter = expiry::Reporter::default();
+        let mut reporter = expiry::CertificateExpiryReporter::default();
         loop {
             let this = Arc::clone(self);
             let mut reloading = tokio::task::spawn_blocking(move || this.reload_stores());
@@ -132,25 +137,25 @@ impl Authentication {
 
     /// Reloads the keystores and truststores. Does blocking I/O.
     fn reload_stores(&self) {
-        self.with_stores().for_each(tls::Tls::reload);
+        self.with_stores().for_each(tls::ListenerTls::reload);
         self.registry.session().reload_certificates();
     }
 
-    fn report_expiry(&self, reporter: &mut expiry::Reporter) {
+    fn report_expiry(&self, reporter: &mut expiry::CertificateExpiryReporter) {
         for certificate in self.certificates() {
             reporter.report(&certificate, SystemTime::now());
         }
     }
 
-    fn certificates(&self) -> Vec<expiry::Certificate> {
-        let mut certificates = Vec::from_iter(self.with_stores().filter_map(tls::Tls::certificate));
+    fn certificates(&self) -> Vec<expiry::KeystoreCertificate> {
+        let mut certificates = Vec::from_iter(self.with_stores().filter_map(tls::ListenerTls::certificate));
         if let Some((subject, lifetime)) = self.registry.session().keystore_certificate() {
-            certificates.push(expiry::Certificate { listener: None, subject, lifetime });
+            certificates.push(expiry::KeystoreCertificate { listener: None, subject, lifetime });
         }
         certificates
     }
 
-    fn with_stores(&self) -> impl Iterator<Item = &tls::Tls> {
+    fn with_stores(&self) -> impl Iterator<Item = &tls::ListenerTls> {
         let all = self.all.iter().filter_map(|one| one.settings.tls.as_ref());
         all.filter(|tls| tls.has_keystore || tls.has_truststore())
     }

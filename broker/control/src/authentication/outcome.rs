@@ -13,17 +13,17 @@ use crate::security::Principal;
 
 /// The result of a successful authentication.
 #[derive(Clone, Debug)]
-pub struct Grant {
+pub struct AuthenticationGrant {
     /// The principal that the client's requests are authorized as.
     pub principal: Principal,
-    pub(crate) basis: Basis,
+    pub(crate) basis: GrantBasis,
     /// When the session expires unless the client re-authenticates.
     pub expires: Option<Instant>,
 }
 
 /// What a client's authentication depends on. When that basis becomes invalid, the connection is closed.
 #[derive(Clone, Debug)]
-pub enum Basis {
+pub enum GrantBasis {
     /// The authentication depends on nothing that can change while the broker runs.
     Fixed,
     /// The client is admitted only as long as the cluster doesn't require security.
@@ -36,23 +36,23 @@ pub enum Basis {
     Truststore(Vec<CertificateDer<'static>>),
 }
 
-impl Grant {
-    pub const fn new(principal: Principal, basis: Basis) -> Self {
+impl AuthenticationGrant {
+    pub const fn new(principal: Principal, basis: GrantBasis) -> Self {
         Self { principal, basis, expires: None }
     }
 
     /// The grant for a client without a login, valid until the cluster requires logins.
     pub const fn guest() -> Self {
-        Self::new(Principal::Guest, Basis::OpenMode)
+        Self::new(Principal::Guest, GrantBasis::OpenMode)
     }
 
     /// The grant for a verified certificate chain from the cluster's authority.
     pub const fn by_certificate(principal: Principal, chain: Vec<CertificateDer<'static>>) -> Self {
-        Self::new(principal, Basis::Certificate(chain))
+        Self::new(principal, GrantBasis::Certificate(chain))
     }
 
     pub fn by_credential(user: &str, hash: Hash, credential: Credential) -> Self {
-        Self::new(Principal::user(user), Basis::Credential(hash, credential))
+        Self::new(Principal::user(user), GrantBasis::Credential(hash, credential))
     }
 
     pub fn user(&self) -> Option<&str> {
@@ -62,14 +62,14 @@ impl Grant {
 
 /// A failed authentication. The details are only for the log: the response reveals nothing about the user.
 #[derive(Clone, Debug)]
-pub struct Failure {
+pub struct AuthenticationFailure {
     pub what: String,
     pub remedy: &'static str,
     pub user: Option<String>,
     pub code: ErrorCode,
 }
 
-impl Failure {
+impl AuthenticationFailure {
     pub fn new(what: impl Display, remedy: &'static str) -> Self {
         Self {
             what: printable(&what.to_string()),
@@ -93,7 +93,7 @@ impl Failure {
     }
 }
 
-impl From<SaslError> for Failure {
+impl From<SaslError> for AuthenticationFailure {
     fn from(error: SaslError) -> Self {
         Self::new(error, "check the client's user name, password and sasl.mechanism")
     }

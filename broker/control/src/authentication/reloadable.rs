@@ -22,13 +22,13 @@ const FOLLOWED: [&Key; 7] = [
 ];
 
 /// The broker's startup configs, with the files from which TLS passwords and stores are read again.
-pub struct Reloadable {
+pub struct ReloadableConfigs {
     /// The configs' values when the broker started.
     pub start: Configs,
     files: BTreeMap<String, PathBuf>,
 }
 
-impl Reloadable {
+impl ReloadableConfigs {
     pub fn new(start: &Configs, files: &BTreeMap<String, PathBuf>) -> Self {
         let followed = files.iter().map(|(name, path)| (name.to_ascii_lowercase(), path.clone()));
         let files = followed.filter(|(name, _)| FOLLOWED.iter().any(|key| name.ends_with(key.name)));

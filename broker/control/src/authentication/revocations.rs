@@ -17,13 +17,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(200);
 const LOAD_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Each user's revocation time, keyed by the path of the user's node; `None` until the times have been read.
-type Times = Option<BTreeMap<String, i64>>;
+type RevocationTimes = Option<BTreeMap<String, i64>>;
 
 /// This broker's copy of the times before which each user's certificates are revoked.
 #[derive(Default)]
-pub(super) struct Revocations(watch::Sender<Times>);
+pub(super) struct CertificateRevocations(watch::Sender<RevocationTimes>);
 
-impl Revocations {
+impl CertificateRevocations {
     /// Whether a user's certificate issued at `issued_at`, in seconds, is known not to be revoked.
     pub fn allows(&self, user: &str, issued_at: i64) -> bool {
         let is_later = |not_before: &i64| issued_at.saturating_mul(1000) >= *not_before;
@@ -34,7 +34,7 @@ impl Revocations {
         let _ = tokio::time::timeout(LOAD_DEADLINE, self.changes().wait_for(Option::is_some)).await;
     }
 
-    pub fn changes(&self) -> watch::Receiver<Times> {
+    pub fn changes(&self) -> watch::Receiver<RevocationTimes> {
         self.0.subscribe()
     }
 

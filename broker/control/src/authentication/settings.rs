@@ -14,9 +14,9 @@ use loggos_trust::sasl::Mechanism;
 use loggos_trust::verifier::ServerCertificate;
 use rustls::pki_types::CertificateDer;
 
-use super::Reloadable;
-use super::tls::{Tls, TlsError};
-use crate::listeners::{ListenerSpec, Protocol};
+use super::ReloadableConfigs;
+use super::tls::{ListenerTls, TlsError};
+use crate::listeners::{ListenerSpec, SecurityProtocol};
 use loggos_config::ClientAuth;
 use loggos_config::keys::{broker, listener as key};
 use loggos_config::scope::{self, Scope};
@@ -69,10 +69,10 @@ pub enum SettingsError {
 }
 
 /// One listener's security protocol, TLS and SASL settings.
-pub struct Settings {
+pub struct AuthenticationSettings {
     pub name: Arc<str>,
     /// The listener's security protocol; `None` if the listener follows the cluster's security mode.
-    pub protocol: Option<Protocol>,
+    pub protocol: Option<SecurityProtocol>,
     pub is_inter_broker: bool,
     /// The enabled SASL mechanisms, each with its session lifetime (`connections.max.reauth.ms`).
     pub mechanisms: BTreeMap<Mechanism, Option<Duration>>,
@@ -82,7 +82,7 @@ pub struct Settings {
     pub max_connections: Option<usize>,
     pub max_connection_creation_rate: Option<u32>,
     pub(super) failure_delay: Duration,
-    pub(super) tls: Option<Tls>,
+    pub(super) tls: Option<ListenerTls>,
     pub(super) mapping: MappingRules,
     pub(super) fixed_users: BTreeMap<String, Password>,
     /// Whether PLAIN accepts only the users of the JAAS config, as in Kafka, and not the SCRAM users.
@@ -90,10 +90,10 @@ pub struct Settings {
     pub(super) issuer: Option<Issuer>,
 }
 
-impl Settings {
+impl AuthenticationSettings {
     /// The settings of each listener in order, and then the HTTP port's.
     pub fn read_all(
-        configs: &Arc<Reloadable>,
+        configs: &Arc<ReloadableConfigs>,
         listeners: &[ListenerSpec],
         expects_secret: bool,
     ) -> Result<Vec<Self>, AuthenticationConfigError> {
@@ -133,7 +133,7 @@ impl Settings {
     /// without an audience; only then does the HTTP port do so by default.
     fn read(
         spec: &ListenerSpec,
-        configs: &Arc<Reloadable>,
+        configs: &Arc<ReloadableConfigs>,
         audience_is_optional: bool,
     ) -> Result<Self, SettingsError> {
         let scope = Scope::new(&configs.start, &spec.name);
@@ -142,7 +142,7 @@ impl Settings {
         // The broker-wide `ssl.client.auth` doesn't apply where clients have another way to log in (KIP-684).
         let own_client_auth = scope.listener_override(key::ssl_client_auth);
         let client_auth = match spec.protocol {
-            Some(Protocol::SaslSsl) => own_client_auth.unwrap_or(ClientAuth::None),
+            Some(SecurityProtocol::SaslSsl) => own_client_auth.unwrap_or(ClientAuth::None),
             None if spec.name == HTTP => own_client_auth.unwrap_or(ClientAuth::Requested),
             _ => config.ssl_client_auth,
         };
@@ -152,8 +152,10 @@ impl Settings {
         let has_issuer = oauth.is_set(key::sasl_oauthbearer_expected_issuer);
         let has_audience = oauth.is_set(key::sasl_oauthbearer_expected_audience);
 
-        let tls =
-            spec.protocol.is_none_or(Protocol::has_tls).then(|| Tls::load(&spec.name, configs, client_auth));
+        let tls = spec
+            .protocol
+            .is_none_or(SecurityProtocol::has_tls)
+            .then(|| ListenerTls::load(&spec.name, configs, client_auth));
 
         let enabled = match spec.protocol {
             Some(protocol) if !protocol.has_sasl() => Vec::new(),
@@ -201,9 +203,9 @@ impl Settings {
     /// Whether the listener admits clients that neither log in nor have a certificate.
     pub fn admits_anonymous(&self) -> bool {
         match self.protocol {
-            None | Some(Protocol::Plaintext) => true,
+            None | Some(SecurityProtocol::Plaintext) => true,
             Some(protocol) => {
-                !protocol.has_sasl() && !self.tls.as_ref().is_some_and(Tls::requires_certificate)
+                !protocol.has_sasl() && !self.tls.as_ref().is_some_and(ListenerTls::requires_certificate)
             }
         }
     }
@@ -246,13 +248,16 @@ fn listener_truststore(scope: Scope<'_>) -> Result<Option<TrustStore>, StoreErro
 
 /// The root certificates for connecting to the OAuth issuer; empty to use the system's roots. Never uses the
 /// listener's truststore, because an authority listed there is also trusted for client certificates.
-fn issuer_roots(configs: &Reloadable, listener: &str) -> Result<Vec<CertificateDer<'static>>, StoreError> {
+fn issuer_roots(
+    configs: &ReloadableConfigs,
+    listener: &str,
+) -> Result<Vec<CertificateDer<'static>>, StoreError> {
     let configs = configs.current()?;
     let scope = Scope::new(&configs, listener).for_mechanism(Mechanism::OAuthBearer.name());
     issuer_truststore(scope)?.map_or_else(|| Ok(Vec::new()), |own| own.certificates())
 }
 
-fn issuer(spec: &ListenerSpec, configs: &Arc<Reloadable>) -> Result<Issuer, SettingsError> {
+fn issuer(spec: &ListenerSpec, configs: &Arc<ReloadableConfigs>) -> Result<Issuer, SettingsError> {
     let listener = &spec.name;
     let scope = Scope::new(&configs.start, &spec.name).for_mechanism(Mechanism::OAuthBearer.name());
     let config = scope.config();

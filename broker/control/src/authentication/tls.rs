@@ -18,8 +18,8 @@ use rustls::version::{TLS12, TLS13};
 use rustls::{ConfigBuilder, ServerConfig, WantsVerifier};
 use tokio::sync::watch;
 
-use super::Reloadable;
-use super::expiry::Certificate;
+use super::ReloadableConfigs;
+use super::expiry::KeystoreCertificate;
 use loggos_config::scope::Scope;
 use loggos_config::{ClientAuth, Configs, ListenerConfig};
 
@@ -32,23 +32,23 @@ pub enum TlsError {
 }
 
 /// One listener's keystore and truststore, and the rustls config that is built from them.
-pub(super) struct Tls {
+pub(super) struct ListenerTls {
     listener: String,
-    configs: Arc<Reloadable>,
+    configs: Arc<ReloadableConfigs>,
     pub has_keystore: bool,
     /// The truststore's config name and file, for messages.
     truststore: Option<String>,
     crl_file: Option<PathBuf>,
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
     client_auth: ClientAuth,
-    current: Mutex<Loaded>,
+    current: Mutex<LoadedStores>,
     reloads: Mutex<Reloads>,
     changes: watch::Sender<()>,
 }
 
 /// The current contents of a listener's keystore, truststore and revocation lists.
 #[derive(Default)]
-struct Loaded {
+struct LoadedStores {
     pair: Option<KeyPair>,
     trusted: Vec<CertificateDer<'static>>,
     revocations: Option<Arc<RevocationLists>>,
@@ -66,10 +66,10 @@ struct Reloads {
     failure: Option<StoreError>,
 }
 
-impl Tls {
+impl ListenerTls {
     pub fn load(
         listener: &str,
-        configs: &Arc<Reloadable>,
+        configs: &Arc<ReloadableConfigs>,
         client_auth: ClientAuth,
     ) -> Result<Self, TlsError> {
         let (keystore, truststore) = stores(&configs.start, listener)?;
@@ -127,7 +127,7 @@ impl Tls {
         current.config.clone()
     }
 
-    fn build(&self, loaded: &Loaded) -> Option<ServerConfig> {
+    fn build(&self, loaded: &LoadedStores) -> Option<ServerConfig> {
         let certificates: Arc<dyn ResolvesServerCert> = match &loaded.pair {
             Some(pair) => Arc::new(SingleCertAndKey::from(Arc::clone(&pair.certified))),
             None => loaded.credentials.as_ref()?.certificates(),
@@ -146,7 +146,7 @@ impl Tls {
         Some(builder.with_cert_resolver(certificates))
     }
 
-    fn verifier(&self, own: &[CertificateDer<'_>], loaded: &Loaded) -> Arc<ClientVerifier> {
+    fn verifier(&self, own: &[CertificateDer<'_>], loaded: &LoadedStores) -> Arc<ClientVerifier> {
         let verifier =
             ClientVerifier::new(own, &loaded.trusted, self.truststore.clone(), self.requires_certificate());
         Arc::new(verifier.with_revocations(loaded.revocations.clone()))
@@ -202,7 +202,7 @@ impl Tls {
         }
     }
 
-    fn renew_verifier(&self, current: &mut Loaded) {
+    fn renew_verifier(&self, current: &mut LoadedStores) {
         // A new config also drops the TLS sessions that clients could resume.
         current.verifier = Some(self.verifier(&[], current));
         current.config = None;
@@ -233,11 +233,11 @@ impl Tls {
     }
 
     /// The keystore's certificate that new connections get.
-    pub fn certificate(&self) -> Option<Certificate> {
+    pub fn certificate(&self) -> Option<KeystoreCertificate> {
         let current = self.current.lock();
         let pair = current.pair.as_ref()?;
         let listener = Some(self.listener.clone());
-        Some(Certificate { listener, subject: pair.subject.clone(), lifetime: pair.lifetime })
+        Some(KeystoreCertificate { listener, subject: pair.subject.clone(), lifetime: pair.lifetime })
     }
 }
 

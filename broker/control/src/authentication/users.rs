@@ -16,8 +16,8 @@ use loggos_trust::sasl::{Mechanism, SaslError, nonce};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use super::outcome::{Failure, Grant};
-use crate::security::Store;
+use super::outcome::{AuthenticationFailure, AuthenticationGrant};
+use crate::security::SecurityStore;
 use loggos_config::Configs;
 
 pub const NAME_BYTES_MAX: usize = 1024;
@@ -37,26 +37,26 @@ pub fn credential_in(configs: &Configs, hash: Hash) -> Option<Credential> {
 }
 
 /// Looks up users' SCRAM credentials, and checks passwords against them.
-pub struct Users {
-    store: Store,
+pub struct CredentialCache {
+    store: SecurityStore,
     registry: Registry,
     trust: Trust,
     syncs: Semaphore,
     /// A single permit, so that PBKDF2 uses one core at most.
     hashing: Arc<Semaphore>,
-    verified: Mutex<HashMap<String, Verified>>,
+    verified: Mutex<HashMap<String, VerifiedPassword>>,
 }
 
 /// A cache entry for a password that matched a credential.
 #[derive(Clone)]
-struct Verified {
+struct VerifiedPassword {
     hash: Hash,
     credential: Credential,
     keyed_hash: Vec<u8>,
 }
 
-impl Users {
-    pub(super) fn new(store: Store, registry: Registry, trust: Trust) -> Self {
+impl CredentialCache {
+    pub(super) fn new(store: SecurityStore, registry: Registry, trust: Trust) -> Self {
         let syncs = Semaphore::new(SYNCS_MAX);
         let hashing = Arc::new(Semaphore::new(1));
         Self { store, registry, trust, syncs, hashing, verified: Mutex::default() }
@@ -100,7 +100,11 @@ impl Users {
         }
     }
 
-    pub(super) async fn check_password(&self, user: &str, password: Password) -> Result<Grant, Failure> {
+    pub(super) async fn check_password(
+        &self,
+        user: &str,
+        password: Password,
+    ) -> Result<AuthenticationGrant, AuthenticationFailure> {
         let keyed_hash = Hash::Sha256.hmac(PROCESS_KEY.as_bytes(), password.expose().as_bytes());
         if let Some(grant) = self.cached_grant(user, &keyed_hash) {
             return Ok(grant);
@@ -116,8 +120,8 @@ impl Users {
 
         let known = Hash::ALL.map(|hash| (hash, self.credential(user, hash)));
         let failure = match known {
-            [(_, None), (_, None)] => Failure::unknown_user(user, Mechanism::Plain),
-            _ => Failure::from(SaslError::WrongProof).of(user),
+            [(_, None), (_, None)] => AuthenticationFailure::unknown_user(user, Mechanism::Plain),
+            _ => AuthenticationFailure::from(SaslError::WrongProof).of(user),
         };
 
         // A decoy is hashed in place of a missing credential, so that an unknown user doesn't fail faster.
@@ -133,15 +137,16 @@ impl Users {
         if verified.len() >= VERIFIED_MAX {
             verified.clear();
         }
-        verified.insert(user.to_owned(), Verified { hash, credential: credential.clone(), keyed_hash });
-        Ok(Grant::by_credential(user, hash, credential))
+        verified
+            .insert(user.to_owned(), VerifiedPassword { hash, credential: credential.clone(), keyed_hash });
+        Ok(AuthenticationGrant::by_credential(user, hash, credential))
     }
 
     /// Admits the password that last matched, as long as the user still has that credential. The comparison
     /// need not take constant time, because no client can compute a hash under `PROCESS_KEY`.
-    fn cached_grant(&self, user: &str, keyed_hash: &[u8]) -> Option<Grant> {
+    fn cached_grant(&self, user: &str, keyed_hash: &[u8]) -> Option<AuthenticationGrant> {
         let known = self.verified.lock().get(user).filter(|known| known.keyed_hash == keyed_hash)?.clone();
         let current = self.credential(user, known.hash).filter(|current| *current == known.credential)?;
-        Some(Grant::by_credential(user, known.hash, current))
+        Some(AuthenticationGrant::by_credential(user, known.hash, current))
     }
 }

@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use loggos_planner::BrokerState;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
-use crate::metadata::View;
+use crate::metadata::ClusterView;
 
 /// The timers behind the balancer's delay and its timeout for absent brokers.
 #[derive(Clone, Debug)]
-pub struct Absences {
+pub struct BrokerAbsences {
     /// The registry session in which the other fields were observed.
     session: Option<i64>,
     live: BTreeMap<BrokerId, (BrokerEpoch, BrokerState)>,
@@ -27,7 +27,7 @@ pub struct Absences {
     requested_since: Option<Instant>,
 }
 
-impl Absences {
+impl BrokerAbsences {
     pub const fn new(now: Instant) -> Self {
         Self {
             session: None,
@@ -40,7 +40,7 @@ impl Absences {
     }
 
     /// Updates the times from the newest metadata view.
-    pub fn observe(&mut self, view: &View, now: Instant) {
+    pub fn observe(&mut self, view: &ClusterView, now: Instant) {
         if view.session.is_some() && view.session != self.session {
             // Start over: between two registry sessions, this broker may have missed absent brokers
             // returning.

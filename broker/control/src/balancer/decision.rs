@@ -12,12 +12,12 @@ use loggos_planner::{
 };
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 
-use super::history::History;
-use super::report::{Report, Reports};
-use super::stalls::Stalls;
+use super::history::BalancerHistory;
+use super::report::{BrokerDiskReport, BrokerDiskReports};
+use super::stalls::ReplicaStalls;
 use crate::controller::election;
 use crate::controller::reassignment::{self, TopicSteps};
-use crate::metadata::{Fitness, PartitionView, TopicView, View};
+use crate::metadata::{ClusterView, PartitionView, PlacementEligibility, TopicView};
 
 /// Replicas fall behind all the time, so the status mentions a stalled replica only after this fraction (1/N)
 /// of the broker timeout.
@@ -25,13 +25,13 @@ const NOTABLE_STALL_FRACTION: u32 = 10;
 
 /// The balancer's configs.
 #[derive(Clone, Copy, Debug)]
-pub struct Settings {
+pub struct BalancerSettings {
     pub mode: Scope,
     pub delay: Duration,
     pub broker_timeout: Duration,
 }
 
-impl From<&BrokerConfig> for Settings {
+impl From<&BrokerConfig> for BalancerSettings {
     fn from(configs: &BrokerConfig) -> Self {
         let mode = match configs.loggos_balance_mode {
             BalanceMode::Off => Scope::Requested,
@@ -48,27 +48,27 @@ impl From<&BrokerConfig> for Settings {
 
 /// Everything that a round of the balancer bases its decision on.
 #[derive(Clone, Copy)]
-pub struct Inputs<'a> {
-    pub view: &'a View,
+pub struct BalancerInputs<'a> {
+    pub view: &'a ClusterView,
     /// The brokers' disk reports, which must be newer than the view. Then the bytes of a move count as in
     /// flight, as stored on the target's disk, or as both, but are never missed.
-    pub reports: &'a Reports,
-    pub history: &'a History,
+    pub reports: &'a BrokerDiskReports,
+    pub history: &'a BalancerHistory,
     /// The stalled replicas, already updated from `view` and `reports`.
-    pub stalls: &'a Stalls,
-    pub settings: Settings,
+    pub stalls: &'a ReplicaStalls,
+    pub settings: BalancerSettings,
     pub now: Instant,
 }
 
 /// The result of a round of the balancer: the moves to begin, and what other moves wait for.
-pub struct Decision {
+pub struct BalancerDecision {
     pub cluster: Cluster,
     /// The moves to begin now.
     pub plan: Plan,
     pub waits: Vec<Wait>,
 }
 
-pub fn decide(inputs: Inputs<'_>) -> Decision {
+pub fn decide(inputs: BalancerInputs<'_>) -> BalancerDecision {
     let cluster = cluster(inputs);
 
     let mut waits = Vec::new();
@@ -85,11 +85,11 @@ pub fn decide(inputs: Inputs<'_>) -> Decision {
         waits.extend(timeouts(inputs, &cluster));
     }
     let plan = loggos_planner::next_moves(&cluster, scope);
-    Decision { cluster, plan, waits }
+    BalancerDecision { cluster, plan, waits }
 }
 
 /// The brokers whose replicas will be rebuilt unless they return or catch up.
-fn timeouts(inputs: Inputs<'_>, cluster: &Cluster) -> Vec<Wait> {
+fn timeouts(inputs: BalancerInputs<'_>, cluster: &Cluster) -> Vec<Wait> {
     let mut waits = Vec::new();
     for (&broker, known) in &cluster.brokers {
         let has_replicas = inputs.view.replica_counts.contains_key(&broker);
@@ -130,19 +130,19 @@ fn can_rebuild(cluster: &Cluster, broker: BrokerId) -> bool {
     })
 }
 
-fn timeout_left(inputs: Inputs<'_>, broker: BrokerId) -> Option<Duration> {
-    let Settings { broker_timeout, delay, .. } = inputs.settings;
+fn timeout_left(inputs: BalancerInputs<'_>, broker: BrokerId) -> Option<Duration> {
+    let BalancerSettings { broker_timeout, delay, .. } = inputs.settings;
     inputs.history.absences.timeout_left(broker, broker_timeout, delay, inputs.now)
 }
 
-fn left_after(inputs: Inputs<'_>, elapsed: Duration) -> Duration {
-    let Settings { broker_timeout, delay, .. } = inputs.settings;
+fn left_after(inputs: BalancerInputs<'_>, elapsed: Duration) -> Duration {
+    let BalancerSettings { broker_timeout, delay, .. } = inputs.settings;
     inputs.history.absences.left_after(elapsed, broker_timeout, delay, inputs.now)
 }
 
 /// Whether a fault that has lasted for `elapsed` has timed out. A fault that was observed only once never
 /// has.
-fn has_timed_out(inputs: Inputs<'_>, elapsed: Option<Duration>) -> bool {
+fn has_timed_out(inputs: BalancerInputs<'_>, elapsed: Option<Duration>) -> bool {
     elapsed.is_some_and(|elapsed| !elapsed.is_zero() && left_after(inputs, elapsed).is_zero())
 }
 
@@ -151,12 +151,12 @@ pub(super) fn milliseconds(duration: Duration) -> u64 {
 }
 
 /// The cluster as the planner sees it.
-fn cluster(inputs: Inputs<'_>) -> Cluster {
-    let Inputs { view, reports, .. } = inputs;
+fn cluster(inputs: BalancerInputs<'_>) -> Cluster {
+    let BalancerInputs { view, reports, .. } = inputs;
 
     let mut brokers = view.live_brokers_for_planner();
     for (id, broker) in &mut brokers {
-        broker.disk = reports.get(id).and_then(Report::usable_disk);
+        broker.disk = reports.get(id).and_then(BrokerDiskReport::usable_disk);
         broker.room_per_disk = reports.get(id).and_then(|report| report.room_per_disk);
         broker.quota_bytes = inputs.history.quotas.of(*id);
         broker.is_sick = has_timed_out(inputs, inputs.stalls.without_disk(*id, inputs.now));
@@ -174,7 +174,7 @@ fn cluster(inputs: Inputs<'_>) -> Cluster {
         brokers.insert(id, Broker { presence, state: view.broker_states.of(id), ..Broker::default() });
     }
 
-    let fitness = Fitness::new(view);
+    let fitness = PlacementEligibility::new(view);
     let kept = view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
     let topics = kept.map(|topic| Topic {
         name: topic.name.clone(),
@@ -194,7 +194,7 @@ fn cluster(inputs: Inputs<'_>) -> Cluster {
 }
 
 /// The brokers that can't take some replicas: what each broker lacks, and the first topic that needs it.
-pub(super) fn unfit_brokers(view: &View, cluster: &Cluster) -> Vec<Unfit> {
+pub(super) fn unfit_brokers(view: &ClusterView, cluster: &Cluster) -> Vec<Unfit> {
     let mut examples = BTreeMap::new();
     for (id, broker) in &cluster.brokers {
         if broker.is_sick {
@@ -204,7 +204,7 @@ pub(super) fn unfit_brokers(view: &View, cluster: &Cluster) -> Vec<Unfit> {
         }
     }
 
-    let fitness = Fitness::new(view);
+    let fitness = PlacementEligibility::new(view);
     for topic in view.topics.values() {
         for lack in fitness.lacks_for(topic) {
             examples.entry(lack).or_insert_with(|| Some(topic.name.clone()));
@@ -224,7 +224,12 @@ pub(super) fn is_growing(topic: &TopicView) -> bool {
     keys::topic::loggos_replicas_grow.is_enabled(&topic.configs)
 }
 
-fn partition(inputs: Inputs<'_>, topic: &TopicView, id: PartitionId, known: &PartitionView) -> Partition {
+fn partition(
+    inputs: BalancerInputs<'_>,
+    topic: &TopicView,
+    id: PartitionId,
+    known: &PartitionView,
+) -> Partition {
     let is_online = |broker: &BrokerId| inputs.view.is_online(*broker, topic.id, id);
     let size_on = |broker: &BrokerId| inputs.reports.get(broker)?.size(&topic.name, id);
 
@@ -259,7 +264,7 @@ fn partition(inputs: Inputs<'_>, topic: &TopicView, id: PartitionId, known: &Par
 /// No write drops any of a partition's original replicas: `reassignment::complete` does that once all new
 /// replicas are in sync. A write fails if its topic has changed since `view`, so a move never overrides a
 /// user's reassignment or another controller's.
-pub fn steps(view: &View, moves: &[Move]) -> BTreeMap<TopicName, TopicSteps> {
+pub fn steps(view: &ClusterView, moves: &[Move]) -> BTreeMap<TopicName, TopicSteps> {
     let mut writes = BTreeMap::<TopicName, TopicSteps>::new();
     for planned in moves {
         let id = planned.partition.partition;
@@ -285,7 +290,7 @@ pub fn steps(view: &View, moves: &[Move]) -> BTreeMap<TopicName, TopicSteps> {
 
 /// Whether `loggos balance --execute` is finished: no move of the balancer is in progress, and none can
 /// begin.
-pub fn is_finished(decision: &Decision) -> bool {
+pub fn is_finished(decision: &BalancerDecision) -> bool {
     let mut partitions = decision.cluster.topics.iter().flat_map(|topic| &topic.partitions);
     let has_own_move = partitions.any(|partition| partition.is_reassigning() && partition.reason.is_some());
     decision.plan.moves.is_empty() && !has_own_move
@@ -303,7 +308,7 @@ pub fn nearly_full_disks(cluster: &Cluster) -> BTreeMap<BrokerId, Disk> {
 }
 
 /// Whether the changes from `before` to `view` call for a round before the next regular one.
-pub fn is_round_due(before: &View, view: &View) -> bool {
+pub fn is_round_due(before: &ClusterView, view: &ClusterView) -> bool {
     if view.brokers != before.brokers
         || view.controller != before.controller
         || view.broker_states != before.broker_states

@@ -12,7 +12,7 @@ use imbl::OrdMap;
 use loggos_planner::Replicas;
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
-use crate::metadata::{TopicView, View};
+use crate::metadata::{ClusterView, TopicView};
 
 /// How long a move is remembered. After a day, traffic and retention may justify the opposite move.
 pub const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
@@ -21,16 +21,16 @@ const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
 
 /// The brokers that each partition was recently moved away from.
 #[derive(Clone, Debug, Default)]
-pub struct Departures {
+pub struct RecentMoves {
     /// When each partition was moved away from each broker.
     left_at: OrdMap<(TopicId, PartitionId, BrokerId), Instant>,
     pruned_at: Option<Instant>,
     /// The view that was observed last.
-    view: Arc<View>,
+    view: Arc<ClusterView>,
 }
 
 /// The brokers that belong to the cluster. A stopped broker still belongs as long as it has a replica.
-fn members(view: &View) -> BTreeSet<BrokerId> {
+fn members(view: &ClusterView) -> BTreeSet<BrokerId> {
     view.brokers.keys().chain(view.replica_counts.keys()).copied().collect()
 }
 
@@ -38,9 +38,9 @@ fn has_expired(left_at: Instant, now: Instant) -> bool {
     now.saturating_duration_since(left_at) >= KEPT_FOR
 }
 
-impl Departures {
+impl RecentMoves {
     /// Records the moves between the last observed view and `view`.
-    pub fn observe(&mut self, view: &Arc<View>, now: Instant) {
+    pub fn observe(&mut self, view: &Arc<ClusterView>, now: Instant) {
         let before = std::mem::replace(&mut self.view, Arc::clone(view));
 
         // Forget all moves if the brokers or their states have changed, or balancing was requested: each of
@@ -106,7 +106,7 @@ mod tests {
     const PARTITION: PartitionId = PartitionId::new(0);
 
     /// A view of brokers 1 to 3, in which the broker `replica` has the only replica.
-    fn view_with(replica: i32) -> View {
+    fn view_with(replica: i32) -> ClusterView {
         let partition = PartitionView { replicas: vec![BrokerId::new(replica)], ..PartitionView::default() };
         let name = TopicName::new("orders");
         let topic = TopicView {
@@ -119,7 +119,7 @@ mod tests {
         };
 
         let brokers = (1..=3).map(|id| (BrokerId::new(id), BrokerView::in_epoch(BrokerEpoch::new(1))));
-        let mut view = View { brokers: brokers.collect(), ..View::default() };
+        let mut view = ClusterView { brokers: brokers.collect(), ..ClusterView::default() };
         view.set_topic(&name, Some(topic));
         view
     }
@@ -127,11 +127,11 @@ mod tests {
     #[test]
     fn departures_are_kept_until_the_cluster_changes_or_a_day_has_passed() {
         let began = Instant::now();
-        let mut departures = Departures::default();
+        let mut departures = RecentMoves::default();
         departures.observe(&Arc::new(view_with(1)), began);
         departures.observe(&Arc::new(view_with(2)), began);
         departures.observe(&Arc::new(view_with(3)), began + KEPT_FOR / 2);
-        let left_after = |view: View, elapsed| -> Vec<i32> {
+        let left_after = |view: ClusterView, elapsed| -> Vec<i32> {
             let mut departures = departures.clone();
             departures.observe(&Arc::new(view), began + elapsed);
             departures.of(TopicId::NONE, PARTITION, began + elapsed).iter().map(|id| id.raw()).collect()

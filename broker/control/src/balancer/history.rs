@@ -3,26 +3,30 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use super::absences::Absences;
-use super::departures::Departures;
-use super::quotas::Quotas;
-use crate::metadata::View;
+use super::absences::BrokerAbsences;
+use super::departures::RecentMoves;
+use super::quotas::InferredDiskQuotas;
+use crate::metadata::ClusterView;
 
 /// What the balancer has observed over time: absent brokers, recent moves and disk quotas.
 #[derive(Clone, Debug)]
-pub struct History {
-    pub absences: Absences,
-    pub departures: Departures,
-    pub quotas: Quotas,
+pub struct BalancerHistory {
+    pub absences: BrokerAbsences,
+    pub departures: RecentMoves,
+    pub quotas: InferredDiskQuotas,
 }
 
-impl History {
+impl BalancerHistory {
     pub fn new(now: Instant) -> Self {
-        Self { absences: Absences::new(now), departures: Departures::default(), quotas: Quotas::default() }
+        Self {
+            absences: BrokerAbsences::new(now),
+            departures: RecentMoves::default(),
+            quotas: InferredDiskQuotas::default(),
+        }
     }
 
     /// Updates the history from the newest metadata view.
-    pub fn observe(&mut self, view: &Arc<View>, now: Instant) {
+    pub fn observe(&mut self, view: &Arc<ClusterView>, now: Instant) {
         self.absences.observe(view, now);
         self.departures.observe(view, now);
     }

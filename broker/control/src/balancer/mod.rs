@@ -42,15 +42,15 @@ use loggos_registry::{Registry, RegistryError};
 use parking_lot::Mutex;
 
 use crate::controller::{Admin, AdminError};
-use crate::metadata::{Metadata, View};
-use crate::transaction::Peers;
-use decision::{Decision, Inputs, Settings};
-use history::History;
-use progress::Tracker;
-use quotas::{Quotas, Sample};
-use report::Reports;
+use crate::metadata::{ClusterView, Metadata};
+use crate::transaction::BrokerConnectionPool;
+use decision::{BalancerDecision, BalancerInputs, BalancerSettings};
+use history::BalancerHistory;
+use progress::ReassignmentTracker;
+use quotas::{DiskQuotaSample, InferredDiskQuotas};
+use report::BrokerDiskReports;
 pub use reports::{DiskCondition, reserved_field};
-use stalls::Stalls;
+use stalls::ReplicaStalls;
 
 const MODE: &str = keys::broker::loggos_balance_mode.name;
 /// How long a round or a plan waits for a broker's report.
@@ -98,27 +98,27 @@ pub struct Balancer {
     registry: Registry,
     metadata: Metadata,
     admin: Admin,
-    peers: Peers,
+    peers: BrokerConnectionPool,
     default_mode: DefaultMode,
-    history: Mutex<History>,
-    stalls: Arc<Mutex<Stalls>>,
-    tracker: Arc<Mutex<Tracker>>,
+    history: Mutex<BalancerHistory>,
+    stalls: Arc<Mutex<ReplicaStalls>>,
+    tracker: Arc<Mutex<ReassignmentTracker>>,
     /// The cached status. The lock also serializes clients' queries, so that together they use one thread at
     /// most.
-    last_status: tokio::sync::Mutex<Option<KeptStatus>>,
+    last_status: tokio::sync::Mutex<Option<CachedBalancerStatus>>,
 }
 
 /// A balancer status that is served again until it expires or the view changes.
-struct KeptStatus {
+struct CachedBalancerStatus {
     status: Status,
     view_version: u64,
     expires_at: Instant,
 }
 
 /// A snapshot of the cluster, with the balancer's decision and status for that snapshot.
-struct Survey {
-    view: Arc<View>,
-    decision: Decision,
+struct BalancerSnapshot {
+    view: Arc<ClusterView>,
+    decision: BalancerDecision,
     status: Status,
     planning_time: Duration,
 }
@@ -129,7 +129,7 @@ impl Balancer {
         registry: Registry,
         metadata: Metadata,
         admin: Admin,
-        peers: Peers,
+        peers: BrokerConnectionPool,
         default_mode: DefaultMode,
     ) -> Self {
         Self {
@@ -139,7 +139,7 @@ impl Balancer {
             admin,
             peers,
             default_mode,
-            history: Mutex::new(History::new(Instant::now())),
+            history: Mutex::new(BalancerHistory::new(Instant::now())),
             stalls: Arc::default(),
             tracker: Arc::default(),
             last_status: tokio::sync::Mutex::default(),
@@ -166,7 +166,7 @@ impl Balancer {
     }
 
     /// The newest view, and the history up to it. The lock keeps an older view from being observed later.
-    fn observe(&self) -> (Arc<View>, History) {
+    fn observe(&self) -> (Arc<ClusterView>, BalancerHistory) {
         let mut history = self.history.lock();
         let view = self.metadata.view();
         history.observe(&view, Instant::now());
@@ -174,13 +174,16 @@ impl Balancer {
     }
 
     /// Updates the inferred disk quotas from the brokers' reports, and returns the quotas.
-    fn observe_quotas(&self, view: &View, reports: &Reports) -> Quotas {
+    fn observe_quotas(&self, view: &ClusterView, reports: &BrokerDiskReports) -> InferredDiskQuotas {
         let mut samples = Vec::new();
         for (id, report) in reports {
             let Some(broker) = view.brokers.get(id) else { continue };
             let Some(disk) = report.disk else { continue };
             let log_bytes = report.log_bytes();
-            samples.push((*id, Sample { epoch: broker.epoch, disk, is_full: report.is_full, log_bytes }));
+            samples.push((
+                *id,
+                DiskQuotaSample { epoch: broker.epoch, disk, is_full: report.is_full, log_bytes },
+            ));
         }
 
         let mut history = self.history.lock();
@@ -197,13 +200,13 @@ impl Balancer {
         let mut last_status = self.last_status.lock().await;
 
         if query.with_plan {
-            let Survey { decision, status, .. } = self.survey(REPORT_TIMEOUT).await?;
+            let BalancerSnapshot { decision, status, .. } = self.survey(REPORT_TIMEOUT).await?;
             let plan = in_background(move || status::whole_plan(&decision.cluster)).await?;
             return Ok(Status { plan: Some(plan), ..status });
         }
 
         if query.with_topics {
-            let Survey { view, decision, status, .. } = self.survey(STATUS_REPORT_TIMEOUT).await?;
+            let BalancerSnapshot { view, decision, status, .. } = self.survey(STATUS_REPORT_TIMEOUT).await?;
             return Ok(Status { topics: status::topic_terms(&view, &decision.cluster), ..status });
         }
 
@@ -214,17 +217,18 @@ impl Balancer {
             return Ok(kept.status.clone());
         }
 
-        let Survey { view, status, planning_time, .. } = self.survey(STATUS_REPORT_TIMEOUT).await?;
+        let BalancerSnapshot { view, status, planning_time, .. } = self.survey(STATUS_REPORT_TIMEOUT).await?;
         let expires_at = Instant::now() + STATUS_LIFETIME + planning_time;
-        *last_status = Some(KeptStatus { status: status.clone(), view_version: view.version, expires_at });
+        *last_status =
+            Some(CachedBalancerStatus { status: status.clone(), view_version: view.version, expires_at });
         Ok(status)
     }
 
-    fn settings(&self, view: &View) -> Settings {
-        Settings::from(&self.admin.broker_config(view))
+    fn settings(&self, view: &ClusterView) -> BalancerSettings {
+        BalancerSettings::from(&self.admin.broker_config(view))
     }
 
-    async fn survey(&self, report_timeout: Duration) -> Result<Survey, AdminError> {
+    async fn survey(&self, report_timeout: Duration) -> Result<BalancerSnapshot, AdminError> {
         let (view, mut history) = self.observe();
         let reports = reports::collect(&self.peers, &view, report_timeout).await;
         history.quotas = self.observe_quotas(&view, &reports);
@@ -241,12 +245,18 @@ impl Balancer {
             let now = Instant::now();
             stalls.observe(&view, &reports, now);
 
-            let inputs =
-                Inputs { view: &view, reports: &reports, history: &history, stalls: &stalls, settings, now };
+            let inputs = BalancerInputs {
+                view: &view,
+                reports: &reports,
+                history: &history,
+                stalls: &stalls,
+                settings,
+                now,
+            };
             let decision = decision::decide(inputs);
             let status =
                 Status { is_off_by_default, ..status::describe(inputs, &decision, &mut tracker.lock()) };
-            Survey { view, decision, status, planning_time: now.elapsed() }
+            BalancerSnapshot { view, decision, status, planning_time: now.elapsed() }
         })
         .await
     }

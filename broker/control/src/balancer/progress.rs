@@ -9,11 +9,11 @@ use loggos_planner::{Cluster, Move, Obstacle, Partition, Reason};
 use loggos_protocol::ids::{TopicName, TopicPartition};
 
 use super::decision::milliseconds;
-use super::report::{GAP_MAX, Reports};
+use super::report::{BrokerDiskReports, GAP_MAX};
 
 /// The observed progress of one reassignment.
 #[derive(Clone, Copy, Debug)]
-struct Course {
+struct ObservedReassignment {
     first_seen: Instant,
     first_missing_bytes: u64,
     least_missing_bytes: u64,
@@ -21,14 +21,14 @@ struct Course {
 
 /// Tracks the progress of all reassignments, for estimates of the time left and for stall alerts.
 #[derive(Debug, Default)]
-pub struct Tracker {
+pub struct ReassignmentTracker {
     observed_at: Option<Instant>,
-    courses: BTreeMap<TopicPartition, Course>,
+    courses: BTreeMap<TopicPartition, ObservedReassignment>,
     /// Since when moves or repairs have been due without any progress.
     stalled_since: Option<Instant>,
 }
 
-impl Tracker {
+impl ReassignmentTracker {
     /// Records the progress of the reassignments in `moving`, and sets each one's estimated time left.
     pub fn observe(&mut self, moving: &mut [Progress], obstacles: &[Obstacle], now: Instant) {
         if self.observed_at.is_some_and(|at| now.saturating_duration_since(at) > GAP_MAX) {
@@ -41,7 +41,11 @@ impl Tracker {
         for progress in moving.iter_mut() {
             let partition = &progress.reassignment.partition;
             let missing = missing_bytes(progress);
-            let new = Course { first_seen: now, first_missing_bytes: missing, least_missing_bytes: missing };
+            let new = ObservedReassignment {
+                first_seen: now,
+                first_missing_bytes: missing,
+                least_missing_bytes: missing,
+            };
             let mut course = earlier.remove(partition).unwrap_or(new);
 
             // A copy that only keeps up with the producers is no progress.
@@ -73,7 +77,7 @@ const fn blocks_repair(obstacle: &Obstacle) -> bool {
     matches!(obstacle.reason, Reason::LostReplica | Reason::Retirement | Reason::FullDisk)
 }
 
-fn time_left(course: Course, missing_bytes: u64, now: Instant) -> Option<Duration> {
+fn time_left(course: ObservedReassignment, missing_bytes: u64, now: Instant) -> Option<Duration> {
     let gained_bytes = course.first_missing_bytes.checked_sub(missing_bytes)?;
     let elapsed = now.saturating_duration_since(course.first_seen).as_secs_f64();
     // Without a gain the quotient is infinite or NaN, which gives `None`.
@@ -85,7 +89,7 @@ pub const fn missing_bytes(progress: &Progress) -> u64 {
 }
 
 /// All reassignments in progress, without estimates of the time left.
-pub fn moving(cluster: &Cluster, reports: &Reports) -> Vec<Progress> {
+pub fn moving(cluster: &Cluster, reports: &BrokerDiskReports) -> Vec<Progress> {
     let mut moving = Vec::new();
     for topic in &cluster.topics {
         let partitions = topic.partitions.iter().filter(|partition| partition.is_reassigning());
@@ -94,7 +98,7 @@ pub fn moving(cluster: &Cluster, reports: &Reports) -> Vec<Progress> {
     moving
 }
 
-fn progress_of(topic: &TopicName, partition: &Partition, reports: &Reports) -> Progress {
+fn progress_of(topic: &TopicName, partition: &Partition, reports: &BrokerDiskReports) -> Progress {
     let replica_bytes = partition.bytes.unwrap_or(0);
     let copied_to = |broker| {
         if partition.isr.contains(broker) {
@@ -136,7 +140,7 @@ mod tests {
     fn the_time_left_follows_the_gain_and_keeping_up_is_a_stall() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
-        let mut tracker = Tracker::default();
+        let mut tracker = ReassignmentTracker::default();
         let mut observe = |seconds, bytes, copied_bytes| {
             let mut moving = copying(bytes, copied_bytes);
             tracker.observe(&mut moving, &[], at(seconds));

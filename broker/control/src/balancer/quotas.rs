@@ -12,7 +12,7 @@ const SCARCE_FRACTION: u64 = 20;
 
 /// One broker's disk usage, as reported in one round of the balancer.
 #[derive(Clone, Copy, Debug)]
-pub struct Sample {
+pub struct DiskQuotaSample {
     pub epoch: BrokerEpoch,
     pub disk: loggos_planner::Disk,
     /// Whether writes are refused at this moment.
@@ -28,10 +28,10 @@ struct Quota {
 
 /// The disk quota of each broker that seems to have one.
 #[derive(Clone, Debug, Default)]
-pub struct Quotas(BTreeMap<BrokerId, Quota>);
+pub struct InferredDiskQuotas(BTreeMap<BrokerId, Quota>);
 
-impl Quotas {
-    pub fn observe(&mut self, broker: BrokerId, sample: Sample) {
+impl InferredDiskQuotas {
+    pub fn observe(&mut self, broker: BrokerId, sample: DiskQuotaSample) {
         // Forget a quota after the broker's restart, or if its logs have outgrown the quota: it was probably
         // raised.
         let is_outdated = |quota: &Quota| quota.epoch != sample.epoch || quota.log_bytes < sample.log_bytes;
@@ -61,10 +61,13 @@ mod tests {
     /// logs).
     fn quota_after(reports: &[(i64, u64, bool, u64)]) -> Option<u64> {
         let broker = BrokerId::new(1);
-        let mut quotas = Quotas::default();
+        let mut quotas = InferredDiskQuotas::default();
         for &(epoch, available_bytes, is_full, log_bytes) in reports {
             let disk = Disk { total_bytes: 1_000, available_bytes };
-            quotas.observe(broker, Sample { epoch: BrokerEpoch::new(epoch), disk, is_full, log_bytes });
+            quotas.observe(
+                broker,
+                DiskQuotaSample { epoch: BrokerEpoch::new(epoch), disk, is_full, log_bytes },
+            );
         }
         quotas.of(broker)
     }

@@ -11,7 +11,7 @@ pub(super) const GAP_MAX: Duration = Duration::from_secs(120);
 
 /// What a broker has reported of its disk and its replicas.
 #[derive(Clone, Debug, Default)]
-pub struct Report {
+pub struct BrokerDiskReport {
     /// The total space of the broker's working file systems.
     pub disk: Option<Disk>,
     pub room_per_disk: Option<RoomPerDisk>,
@@ -23,7 +23,7 @@ pub struct Report {
     pub reserved: BTreeMap<TopicName, BTreeMap<PartitionId, u64>>,
 }
 
-impl Report {
+impl BrokerDiskReport {
     /// The disk space that the broker can use: none is available while writes are refused.
     pub(super) fn usable_disk(&self) -> Option<Disk> {
         let disk = self.disk?;
@@ -44,4 +44,4 @@ impl Report {
 }
 
 /// The reports of the brokers that have responded.
-pub type Reports = BTreeMap<BrokerId, Report>;
+pub type BrokerDiskReports = BTreeMap<BrokerId, BrokerDiskReport>;

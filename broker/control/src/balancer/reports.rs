@@ -11,9 +11,9 @@ use loggos_protocol::kafka::messages::DescribeLogDirsResponse;
 use loggos_protocol::kafka::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use serde::{Deserialize, Serialize};
 
-use super::report::{Report, Reports};
-use crate::metadata::View;
-use crate::transaction::Peers;
+use super::report::{BrokerDiskReport, BrokerDiskReports};
+use crate::metadata::ClusterView;
+use crate::transaction::BrokerConnectionPool;
 
 /// The first version with a directory's total and usable bytes.
 const DESCRIBE_LOG_DIRS_VERSION: i16 = 4;
@@ -53,7 +53,11 @@ pub fn reserved_field(bytes: u64) -> Bytes {
 }
 
 /// The reports of the live brokers that respond within `timeout`.
-pub async fn collect(peers: &Peers, view: &View, timeout: Duration) -> Reports {
+pub async fn collect(
+    peers: &BrokerConnectionPool,
+    view: &ClusterView,
+    timeout: Duration,
+) -> BrokerDiskReports {
     let request = &DiskHealth::request();
     let calls = view.brokers.keys().copied().map(|broker| async move {
         let call = peers.call(broker, request, DESCRIBE_LOG_DIRS_VERSION);
@@ -63,7 +67,7 @@ pub async fn collect(peers: &Peers, view: &View, timeout: Duration) -> Reports {
     join_all(calls).await.into_iter().flatten().collect()
 }
 
-fn report(response: &DescribeLogDirsResponse) -> Option<Report> {
+fn report(response: &DescribeLogDirsResponse) -> Option<BrokerDiskReport> {
     if response.results.is_empty() {
         return None;
     }
@@ -88,7 +92,7 @@ fn report(response: &DescribeLogDirsResponse) -> Option<Report> {
 
 /// Builds a report of the disk space, without replica sizes. A failing log directory removes only its own
 /// space from the broker's total.
-fn capacity(directories: &[DescribeLogDirsResult]) -> Report {
+fn capacity(directories: &[DescribeLogDirsResult]) -> BrokerDiskReport {
     let mut writable = Vec::new();
     let mut full = Vec::new();
     for sharing in by_file_system(directories) {
@@ -109,14 +113,18 @@ fn capacity(directories: &[DescribeLogDirsResult]) -> Report {
     };
     if writable.is_empty() {
         // Keep the bytes that still seem available, since they distinguish a quota from a full disk.
-        return Report { is_full: !full.is_empty(), disk: full.into_iter().reduce(add), ..Report::default() };
+        return BrokerDiskReport {
+            is_full: !full.is_empty(),
+            disk: full.into_iter().reduce(add),
+            ..BrokerDiskReport::default()
+        };
     }
 
     let full = full.into_iter().map(|one| Disk { available_bytes: 0, ..one });
-    Report {
+    BrokerDiskReport {
         disk: writable.iter().copied().chain(full).reduce(add),
         room_per_disk: room_per_disk(&writable),
-        ..Report::default()
+        ..BrokerDiskReport::default()
     }
 }
 
@@ -164,7 +172,7 @@ mod tests {
         directory
     }
 
-    fn report_of(results: Vec<DescribeLogDirsResult>) -> Report {
+    fn report_of(results: Vec<DescribeLogDirsResult>) -> BrokerDiskReport {
         report(&DescribeLogDirsResponse::default().with_results(results)).expect("it has directories")
     }
 

@@ -12,7 +12,7 @@ use loggos_registry::RegistryError;
 
 use super::{Balancer, REPORT_TIMEOUT};
 use crate::controller::AdminError;
-use crate::metadata::{BrokerStates, View};
+use crate::metadata::{BrokerStates, ClusterView};
 
 /// How often to try a write that conflicts with concurrent writes.
 const ATTEMPTS: usize = 10;
@@ -74,7 +74,7 @@ impl Balancer {
             Err(error) => return Err(error),
         };
 
-        let is_newer = |view: &View| view.broker_states.is_newer_than(states);
+        let is_newer = |view: &ClusterView| view.broker_states.is_newer_than(states);
         self.metadata.wait_for(VIEW_TIMEOUT, is_newer).await;
         Ok(is_written)
     }

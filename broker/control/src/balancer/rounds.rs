@@ -11,9 +11,9 @@ use loggos_protocol::ids::BrokerId;
 use loggos_registry::RegistryError;
 use tokio::time::Instant;
 
-use super::{Balancer, REPORT_TIMEOUT, Survey, decision};
-use crate::controller::{AdminError, Failover};
-use crate::metadata::View;
+use super::{Balancer, BalancerSnapshot, REPORT_TIMEOUT, decision};
+use crate::controller::{AdminError, FailoverProgress};
+use crate::metadata::ClusterView;
 
 loggos_metrics::declare! {
     MOVES_TOTAL: Counter(Count) = "loggos_balance_moves_total",
@@ -43,7 +43,7 @@ impl Balancer {
     pub(super) async fn run_rounds(&self) {
         let mut views = self.metadata.changes();
         let mut pause = PAUSE_MIN;
-        let mut failover = Failover::default();
+        let mut failover = FailoverProgress::default();
         loop {
             if !self.is_in_charge(&self.metadata.view()) {
                 publish(&Status::default());
@@ -56,7 +56,7 @@ impl Balancer {
             // Wait out a failover: a round makes every broker describe all its logs, and a partition without
             // a leader can't move anyway.
             while is_failing_over(&self.metadata.view(), &mut failover) {
-                tokio::time::sleep(Failover::POLL_INTERVAL).await;
+                tokio::time::sleep(FailoverProgress::POLL_INTERVAL).await;
             }
 
             let before = self.metadata.view();
@@ -79,13 +79,13 @@ impl Balancer {
 
     /// Whether this broker should run rounds. A single broker has nothing to move, and so runs none unless
     /// asked to.
-    fn is_in_charge(&self, view: &View) -> bool {
+    fn is_in_charge(&self, view: &ClusterView) -> bool {
         let has_others = view.brokers.len() > 1 || view.replica_counts.keys().any(|id| *id != self.me);
         view.controller == Some(self.me) && (has_others || view.broker_states.is_balance_requested)
     }
 
     /// Waits for a view that calls for a round, at most for `interval`.
-    async fn wait_for_cause(&self, mut before: Arc<View>, interval: Duration) {
+    async fn wait_for_cause(&self, mut before: Arc<ClusterView>, interval: Duration) {
         let deadline = Instant::now() + interval;
         let mut views = self.metadata.changes();
         loop {
@@ -122,7 +122,7 @@ impl Balancer {
         Ok(Round { planning_time: survey.planning_time, interval: interval_after(&survey.status, delay) })
     }
 
-    async fn begin_moves(&self, view: &View, moves: &[Move]) -> Result<(), RegistryError> {
+    async fn begin_moves(&self, view: &ClusterView, moves: &[Move]) -> Result<(), RegistryError> {
         for (name, write) in decision::steps(view, moves) {
             // Stop if this broker is no longer the controller: the new controller doesn't know the remaining
             // moves, and would count on the same disk space.
@@ -153,7 +153,7 @@ impl Balancer {
     }
 
     /// Clears a finished request to balance, and publishes which disks are nearly full.
-    async fn tidy_states(&self, survey: &Survey) -> Result<(), RegistryError> {
+    async fn tidy_states(&self, survey: &BalancerSnapshot) -> Result<(), RegistryError> {
         let mut states = survey.view.broker_states.clone();
         if decision::is_finished(&survey.decision) {
             states.is_balance_requested = false;
@@ -174,7 +174,7 @@ impl Balancer {
 
     /// Gives each growing topic the `min.insync.replicas` of a new topic once it has three replicas in sync.
     /// Raising the config earlier would block producers while the new replicas catch up.
-    async fn finish_growth(&self, view: &View) -> Result<(), AdminError> {
+    async fn finish_growth(&self, view: &ClusterView) -> Result<(), AdminError> {
         for topic in view.topics.values().filter(|topic| decision::is_growing(topic)) {
             let has_grown = topic
                 .partitions
@@ -194,7 +194,7 @@ struct Round {
     interval: Duration,
 }
 
-fn is_failing_over(view: &View, failover: &mut Failover) -> bool {
+fn is_failing_over(view: &ClusterView, failover: &mut FailoverProgress) -> bool {
     let is_lost = |broker: &BrokerId| *broker != BrokerId::NONE && !view.brokers.contains_key(broker);
     let unelected = if view.replica_counts.keys().any(is_lost) {
         let partitions = view.topics.values().flat_map(|topic| topic.partitions.values());

@@ -11,15 +11,15 @@ use loggos_planner::BrokerState;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, TopicId};
 
 use super::departures::KEPT_FOR;
-use super::report::{GAP_MAX, Reports};
-use crate::metadata::View;
+use super::report::{BrokerDiskReports, GAP_MAX};
+use crate::metadata::ClusterView;
 
 /// How long replicas have not advanced, and how long brokers have had no working disk.
 #[derive(Debug, Default)]
-pub struct Stalls {
+pub struct ReplicaStalls {
     /// The time and the session of the last observation.
     observed: Option<(Instant, Option<i64>)>,
-    lagging: BTreeMap<BrokerId, Lagging>,
+    lagging: BTreeMap<BrokerId, LaggingReplicas>,
     /// Since when each live broker has reported no working disk.
     diskless_since: BTreeMap<BrokerId, Instant>,
     /// Each broker's longest stall as the target of a move. The entry outlasts the move, so that later moves
@@ -36,7 +36,7 @@ struct StalledCopy {
 
 /// A broker's replicas that are out of sync although they have a leader.
 #[derive(Debug, Default)]
-struct Lagging {
+struct LaggingReplicas {
     /// When any of the broker's lagging replicas last grew. The other replicas may just be waiting for their
     /// turn, as under a throttle.
     advanced_at: Option<Instant>,
@@ -62,7 +62,7 @@ struct Sample {
     is_online: bool,
 }
 
-impl Lagging {
+impl LaggingReplicas {
     fn stalled_for(&self, replica: Replica, now: Instant) -> Duration {
         let since = self.advanced_at.map_or(replica.lags_since, |at| at.max(replica.lags_since));
         let since = replica.offline_since.map_or(since, |at| at.min(since));
@@ -70,9 +70,9 @@ impl Lagging {
     }
 }
 
-impl Stalls {
+impl ReplicaStalls {
     /// Updates the stalls from a view, and from the reports that were collected after that view.
-    pub fn observe(&mut self, view: &View, reports: &Reports, now: Instant) {
+    pub fn observe(&mut self, view: &ClusterView, reports: &BrokerDiskReports, now: Instant) {
         let continues = self.observed.is_some_and(|(at, session)| {
             session == view.session && now.saturating_duration_since(at) <= GAP_MAX
         });
@@ -114,7 +114,7 @@ impl Stalls {
 
     /// Records the stalled targets of moves. A stalled copy counts against its broker until the broker
     /// restarts, one of its replicas advances, or a day has passed.
-    fn note_copies(&mut self, view: &View, now: Instant) {
+    fn note_copies(&mut self, view: &ClusterView, now: Instant) {
         self.stalled_copies.retain(|id, stalled| {
             let is_same_run = view.brokers.get(id).is_some_and(|broker| broker.epoch == stalled.epoch);
             let has_advanced = self.lagging.get(id).is_some_and(|lagging| lagging.has_grown);
@@ -143,12 +143,14 @@ impl Stalls {
         broker: BrokerId,
         key: (TopicId, PartitionId),
         Sample { bytes, is_online }: Sample,
-        earlier: Option<&Lagging>,
+        earlier: Option<&LaggingReplicas>,
         now: Instant,
     ) {
         let advanced_at = earlier.and_then(|earlier| earlier.advanced_at);
-        let lagging =
-            self.lagging.entry(broker).or_insert_with(|| Lagging { advanced_at, ..Lagging::default() });
+        let lagging = self
+            .lagging
+            .entry(broker)
+            .or_insert_with(|| LaggingReplicas { advanced_at, ..LaggingReplicas::default() });
 
         let new = Replica { lags_since: now, offline_since: None, bytes };
         let known = earlier.and_then(|earlier| earlier.replicas.get(&key)).copied().unwrap_or(new);
@@ -195,7 +197,7 @@ mod tests {
     use loggos_protocol::ids::TopicName;
 
     use super::*;
-    use crate::balancer::report::Report;
+    use crate::balancer::report::BrokerDiskReport;
     use crate::metadata::{BrokerView, PartitionView, TopicView};
 
     const LEADER: BrokerId = BrokerId::new(1);
@@ -203,7 +205,7 @@ mod tests {
     const FIRST: (TopicId, PartitionId) = (TopicId::NONE, PartitionId::new(0));
 
     /// Two partitions whose follower is out of sync.
-    fn lagging_view() -> View {
+    fn lagging_view() -> ClusterView {
         let partition = PartitionView {
             replicas: vec![LEADER, FOLLOWER],
             leader: LEADER,
@@ -221,7 +223,7 @@ mod tests {
         };
 
         let brokers = [LEADER, FOLLOWER].map(|id| (id, BrokerView::in_epoch(BrokerEpoch::new(1))));
-        let mut view = View { brokers: brokers.into(), ..View::default() };
+        let mut view = ClusterView { brokers: brokers.into(), ..ClusterView::default() };
         view.set_topic(&name, Some(topic));
         view
     }
@@ -239,14 +241,14 @@ mod tests {
         restarted.brokers.insert(FOLLOWER, BrokerView::in_epoch(BrokerEpoch::new(2)));
 
         let start = Instant::now();
-        let mut stalls = Stalls::default();
+        let mut stalls = ReplicaStalls::default();
         for (seconds, view, expected) in [
             (0, &copying, Some(0)),
             (60, &copying, Some(60)),
             (90, &withdrawn, Some(60)),
             (99, &restarted, None),
         ] {
-            stalls.observe(view, &Reports::new(), start + Duration::from_secs(seconds));
+            stalls.observe(view, &BrokerDiskReports::new(), start + Duration::from_secs(seconds));
             assert_eq!(stalls.as_target(FOLLOWER).map(|stall| stall.as_secs()), expected);
         }
     }
@@ -254,11 +256,17 @@ mod tests {
     #[test]
     fn a_stall_outlasts_restarts_and_ends_with_an_advance_a_maintenance_or_a_gap() {
         let start = Instant::now();
-        let mut stalls = Stalls::default();
-        let mut stall_at = |seconds, view: &View, sizes: Option<[u64; 2]>| {
+        let mut stalls = ReplicaStalls::default();
+        let mut stall_at = |seconds, view: &ClusterView, sizes: Option<[u64; 2]>| {
             let report = sizes.map(|sizes| {
                 let sizes = (0..).map(PartitionId::new).zip(sizes).collect();
-                (FOLLOWER, Report { sizes: [(TopicName::new("t"), sizes)].into(), ..Report::default() })
+                (
+                    FOLLOWER,
+                    BrokerDiskReport {
+                        sizes: [(TopicName::new("t"), sizes)].into(),
+                        ..BrokerDiskReport::default()
+                    },
+                )
             });
             let now = start + Duration::from_secs(seconds);
             stalls.observe(view, &report.into_iter().collect(), now);

@@ -7,14 +7,18 @@ use loggos_planner::messages::{BrokerStatus, LISTED_MOVES_MAX, Status, TopicTerm
 use loggos_planner::{BrokerState, Cluster, Scope};
 use loggos_protocol::ids::{BrokerId, TopicName};
 
-use super::decision::{self, Decision, Inputs, milliseconds};
-use super::progress::{self, Tracker};
-use crate::metadata::View;
+use super::decision::{self, BalancerDecision, BalancerInputs, milliseconds};
+use super::progress::{self, ReassignmentTracker};
+use crate::metadata::ClusterView;
 
 /// Builds the balancer's status, without the full plan. Also updates `tracker` with the reassignments in
 /// progress.
-pub fn describe(inputs: Inputs<'_>, decision: &Decision, tracker: &mut Tracker) -> Status {
-    let Decision { cluster, plan, waits } = decision;
+pub fn describe(
+    inputs: BalancerInputs<'_>,
+    decision: &BalancerDecision,
+    tracker: &mut ReassignmentTracker,
+) -> Status {
+    let BalancerDecision { cluster, plan, waits } = decision;
 
     let mut moving = progress::moving(cluster, inputs.reports);
     tracker.observe(&mut moving, &plan.obstacles, inputs.now);
@@ -44,7 +48,7 @@ pub fn describe(inputs: Inputs<'_>, decision: &Decision, tracker: &mut Tracker) 
     }
 }
 
-pub fn topic_terms(view: &View, cluster: &Cluster) -> BTreeMap<TopicName, TopicTerms> {
+pub fn topic_terms(view: &ClusterView, cluster: &Cluster) -> BTreeMap<TopicName, TopicTerms> {
     let mut all = BTreeMap::new();
     for topic in &cluster.topics {
         let configs = &view.topics[&topic.name].configs;

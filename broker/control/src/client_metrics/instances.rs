@@ -8,8 +8,8 @@ use loggos_protocol::facts::ClientName;
 use loggos_protocol::kafka::ErrorCode;
 use uuid::Uuid;
 
-use super::otlp::Values;
-use super::subscription::{Client, Terms};
+use super::otlp::ClientMetricValues;
+use super::subscription::{RequestedMetrics, TelemetryClient};
 
 /// The most client instances that are tracked. Further clients are throttled.
 const INSTANCES_MAX: usize = 16_384;
@@ -26,12 +26,12 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct ClientReport {
     pub name: ClientName,
-    pub metrics: Values,
+    pub metrics: ClientMetricValues,
 }
 
 /// The header fields of a PushTelemetry request.
 #[derive(Clone, Copy, Debug)]
-pub struct Push {
+pub struct TelemetryPush {
     pub subscription_id: i32,
     pub terminating: bool,
 }
@@ -52,15 +52,21 @@ impl Instance {
 
 /// All clients that have pushed recently. Fetching a subscription leaves no state.
 #[derive(Debug, Default)]
-pub struct Instances {
+pub struct ClientInstances {
     by_id: BTreeMap<Uuid, Instance>,
     values: usize,
     next_sweep: Duration,
 }
 
-impl Instances {
+impl ClientInstances {
     /// Decides whether a PushTelemetry request is accepted. The errors are checked in Kafka's order.
-    pub fn admit(&mut self, now: Duration, id: Uuid, terms: &Terms, push: Push) -> Result<(), ErrorCode> {
+    pub fn admit(
+        &mut self,
+        now: Duration,
+        id: Uuid,
+        terms: &RequestedMetrics,
+        push: TelemetryPush,
+    ) -> Result<(), ErrorCode> {
         self.sweep(now);
 
         let known = self.by_id.get(&id);
@@ -88,7 +94,7 @@ impl Instances {
     }
 
     /// Stores the values of an admitted push.
-    pub fn store(&mut self, client: &Client, metrics: Values) {
+    pub fn store(&mut self, client: &TelemetryClient, metrics: ClientMetricValues) {
         let Some(instance) = self.by_id.get_mut(&client.instance_id) else { return };
         self.values -= instance.values();
         instance.report = None;
@@ -124,24 +130,24 @@ mod tests {
     use super::super::subscription::tests::client;
     use super::*;
 
-    fn terms() -> Terms {
-        Terms { metrics: ["*".to_owned()].into(), interval: Duration::from_secs(60) }
+    fn terms() -> RequestedMetrics {
+        RequestedMetrics { metrics: ["*".to_owned()].into(), interval: Duration::from_secs(60) }
     }
 
-    fn valid() -> Push {
-        Push { subscription_id: terms().id(), terminating: false }
+    fn valid() -> TelemetryPush {
+        TelemetryPush { subscription_id: terms().id(), terminating: false }
     }
 
     #[test]
     fn pushes_are_rejected_in_kafkas_order() {
-        let mut instances = Instances::default();
-        let stale = Push { subscription_id: 0, ..valid() };
+        let mut instances = ClientInstances::default();
+        let stale = TelemetryPush { subscription_id: 0, ..valid() };
         for (second, push, expected) in [
             (0, valid(), Ok(())),
             (1, stale, Err(ErrorCode::THROTTLING_QUOTA_EXCEEDED)),
             (60, stale, Err(ErrorCode::UNKNOWN_SUBSCRIPTION_ID)),
             (61, valid(), Ok(())),
-            (62, Push { terminating: true, ..valid() }, Ok(())),
+            (62, TelemetryPush { terminating: true, ..valid() }, Ok(())),
             (63, stale, Err(ErrorCode::INVALID_REQUEST)),
         ] {
             let now = Duration::from_secs(second);
@@ -151,8 +157,8 @@ mod tests {
 
     #[test]
     fn memory_is_bounded_and_freed_when_clients_fall_silent() {
-        let mut instances = Instances::default();
-        let metrics: Values = (0..8).map(|number| (number.to_string(), 1.0)).collect();
+        let mut instances = ClientInstances::default();
+        let metrics: ClientMetricValues = (0..8).map(|number| (number.to_string(), 1.0)).collect();
         for client in (1..20_000).map(client) {
             if instances.admit(Duration::ZERO, client.instance_id, &terms(), valid()).is_ok() {
                 instances.store(&client, metrics.clone());

@@ -24,11 +24,11 @@ use loggos_protocol::registry::path::{self, CLIENT_METRICS_CONFIGS as ROOT};
 use loggos_registry::{Registry, RegistryError};
 use parking_lot::{Mutex, MutexGuard};
 
-pub use instances::{Instances, Push};
-pub use otlp::Values;
+pub use instances::{ClientInstances, TelemetryPush};
+pub use otlp::ClientMetricValues;
 pub use otlp::decode;
-pub use software::Offer;
-use subscription::Subscription;
+pub use software::TelemetryOffer;
+use subscription::ClientMetricsSubscription;
 
 use loggos_config::Configs;
 
@@ -43,12 +43,12 @@ pub struct ClientMetrics {
     registry: Registry,
     started: Instant,
     cache: Mutex<Cache>,
-    instances: Mutex<Instances>,
+    instances: Mutex<ClientInstances>,
 }
 
 struct Cache {
     read_at: Option<Instant>,
-    subscriptions: Arc<[Subscription]>,
+    subscriptions: Arc<[ClientMetricsSubscription]>,
     /// Whether an operator has created `subscriptions`; false for the built-in default.
     is_subscribed: bool,
 }
@@ -70,16 +70,16 @@ impl ClientMetrics {
     }
 
     /// The latest values of each client id, with its instances combined.
-    pub fn by_client_id(&self) -> BTreeMap<String, Values> {
+    pub fn by_client_id(&self) -> BTreeMap<String, ClientMetricValues> {
         self.grouped(|name| name.client_id)
     }
 
     /// The latest values of each client id and host, with its instances combined.
-    pub fn by_name(&self) -> BTreeMap<ClientName, Values> {
+    pub fn by_name(&self) -> BTreeMap<ClientName, ClientMetricValues> {
         self.grouped(|name| name)
     }
 
-    fn grouped<K: Ord>(&self, key: fn(ClientName) -> K) -> BTreeMap<K, Values> {
+    fn grouped<K: Ord>(&self, key: fn(ClientName) -> K) -> BTreeMap<K, ClientMetricValues> {
         let mut groups = BTreeMap::<K, BTreeMap<String, Vec<f64>>>::new();
         let reports = self.instances().reports(self.now());
         for report in reports {
@@ -96,7 +96,7 @@ impl ClientMetrics {
         self.started.elapsed()
     }
 
-    pub fn instances(&self) -> MutexGuard<'_, Instances> {
+    pub fn instances(&self) -> MutexGuard<'_, ClientInstances> {
         self.instances.lock()
     }
 
@@ -134,7 +134,7 @@ impl ClientMetrics {
 
     /// The current subscriptions, or the last known subscriptions while the registry does not respond.
     #[boxed]
-    pub async fn subscriptions(&self) -> Arc<[Subscription]> {
+    pub async fn subscriptions(&self) -> Arc<[ClientMetricsSubscription]> {
         let is_stale = {
             let mut cache = self.cache.lock();
             let is_stale = cache.is_stale();

@@ -11,7 +11,7 @@ const METRICS_MAX: usize = 512;
 const NAME_BYTES_MAX: usize = 160;
 
 /// One value for each metric name that a client has pushed.
-pub type Values = BTreeMap<String, f64>;
+pub type ClientMetricValues = BTreeMap<String, f64>;
 
 #[derive(Message)]
 struct MetricsData {
@@ -56,7 +56,10 @@ struct Point {
 }
 
 /// Decodes an OTLP payload into one value for each metric that `is_subscribed` accepts.
-pub fn decode(payload: &[u8], is_subscribed: impl Fn(&str) -> bool) -> Result<Values, DecodeError> {
+pub fn decode(
+    payload: &[u8],
+    is_subscribed: impl Fn(&str) -> bool,
+) -> Result<ClientMetricValues, DecodeError> {
     let scopes = MetricsData::decode(payload)?.resources.into_iter().flat_map(|resource| resource.scopes);
     let mut values = BTreeMap::<String, Vec<f64>>::new();
     for Metric { name, gauge, sum } in scopes.flat_map(|scope| scope.metrics) {
@@ -72,7 +75,7 @@ pub fn decode(payload: &[u8], is_subscribed: impl Fn(&str) -> bool) -> Result<Va
 }
 
 /// Combines each metric's samples into one value. Metrics without samples are left out.
-pub(super) fn combine_all(samples: BTreeMap<String, Vec<f64>>) -> Values {
+pub(super) fn combine_all(samples: BTreeMap<String, Vec<f64>>) -> ClientMetricValues {
     let combined =
         samples.into_iter().filter_map(|(name, values)| combine(&name, &values).map(|value| (name, value)));
     combined.take(METRICS_MAX).collect()

@@ -11,14 +11,14 @@ const CONFLUENT_JAVA_MIN: [u32; 3] = [7, 8, 1];
 
 /// When a client is offered the telemetry APIs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Offer {
+pub enum TelemetryOffer {
     Always,
     /// Offered only once an operator has created a subscription.
     IfSubscribed,
     Never,
 }
 
-impl Offer {
+impl TelemetryOffer {
     /// The offer for a client that sends this software name and version in ApiVersions.
     pub fn to(name: &str, version: &str) -> Self {
         // Language bindings append librdkafka's version to their own version. Confluent's bindings use
@@ -56,21 +56,21 @@ mod tests {
     #[test]
     fn only_tested_software_pushes_by_default() {
         for (name, version, expected) in [
-            ("librdkafka", "2.5.0", Offer::Never),
-            ("librdkafka", "v2.10.0-RC3", Offer::Never),
-            ("librdkafka", "2.10.1", Offer::Always),
-            ("librdkafka", "", Offer::Never),
-            ("confluent-kafka-python", "2.16.1-rdkafka-2.8.0", Offer::Never),
-            ("confluent-kafka-javascript", "1.4.0-librdkafka-2.11.0", Offer::Always),
-            ("confluent-kafka-go", "2.6.1", Offer::Never),
-            ("apache-kafka-java", "4.3.1", Offer::Always),
-            ("apache-kafka-java", "3.8.1", Offer::Always),
-            ("apache-kafka-java", "3.8.0", Offer::IfSubscribed),
-            ("apache-kafka-java", "7.7.1-ccs", Offer::IfSubscribed),
-            ("apache-kafka-java", "7.9.0-ce", Offer::Always),
-            ("kgo", "1.19.0", Offer::IfSubscribed),
+            ("librdkafka", "2.5.0", TelemetryOffer::Never),
+            ("librdkafka", "v2.10.0-RC3", TelemetryOffer::Never),
+            ("librdkafka", "2.10.1", TelemetryOffer::Always),
+            ("librdkafka", "", TelemetryOffer::Never),
+            ("confluent-kafka-python", "2.16.1-rdkafka-2.8.0", TelemetryOffer::Never),
+            ("confluent-kafka-javascript", "1.4.0-librdkafka-2.11.0", TelemetryOffer::Always),
+            ("confluent-kafka-go", "2.6.1", TelemetryOffer::Never),
+            ("apache-kafka-java", "4.3.1", TelemetryOffer::Always),
+            ("apache-kafka-java", "3.8.1", TelemetryOffer::Always),
+            ("apache-kafka-java", "3.8.0", TelemetryOffer::IfSubscribed),
+            ("apache-kafka-java", "7.7.1-ccs", TelemetryOffer::IfSubscribed),
+            ("apache-kafka-java", "7.9.0-ce", TelemetryOffer::Always),
+            ("kgo", "1.19.0", TelemetryOffer::IfSubscribed),
         ] {
-            assert_eq!(Offer::to(name, version), expected, "{name} {version}");
+            assert_eq!(TelemetryOffer::to(name, version), expected, "{name} {version}");
         }
     }
 }

@@ -42,7 +42,7 @@ const DEFAULT_METRICS: [&str; 6] = [
 
 /// The attributes of a client that a subscription's `match` config can test.
 #[derive(Clone, Debug)]
-pub struct Client {
+pub struct TelemetryClient {
     pub instance_id: Uuid,
     pub client_id: String,
     pub software_name: String,
@@ -50,7 +50,7 @@ pub struct Client {
     pub address: SocketAddr,
 }
 
-type Attribute = fn(&Client) -> String;
+type Attribute = fn(&TelemetryClient) -> String;
 
 const ATTRIBUTES: [(&str, Attribute); 6] = [
     ("client_id", |client| client.client_id.clone()),
@@ -93,30 +93,30 @@ impl From<SubscriptionError> for AdminError {
 
 /// A parsed subscription: which clients it matches, and which metrics it requests from them.
 #[derive(Debug)]
-pub struct Subscription {
+pub struct ClientMetricsSubscription {
     conditions: Vec<(Attribute, Regex)>,
-    terms: Terms,
+    terms: RequestedMetrics,
 }
 
 /// The metrics and the interval that are requested from a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Terms {
+pub struct RequestedMetrics {
     /// Prefixes of metric names.
     pub metrics: BTreeSet<String>,
     pub interval: Duration,
 }
 
-impl Default for Terms {
+impl Default for RequestedMetrics {
     fn default() -> Self {
         Self { metrics: DEFAULT_METRICS.map(str::to_owned).into(), interval: DEFAULT_INTERVAL }
     }
 }
 
-impl Terms {
+impl RequestedMetrics {
     /// The union of the subscriptions that match `client`, at the shortest of their intervals.
-    pub fn of(client: &Client, subscriptions: &[Subscription]) -> Self {
+    pub fn of(client: &TelemetryClient, subscriptions: &[ClientMetricsSubscription]) -> Self {
         let matching = || {
-            let matches = |one: &&Subscription| {
+            let matches = |one: &&ClientMetricsSubscription| {
                 one.conditions.iter().all(|(read, pattern)| pattern.is_match(&read(client)))
             };
             subscriptions.iter().filter(matches).map(|one| &one.terms)
@@ -157,23 +157,26 @@ fn condition(text: &str) -> Option<(Attribute, Regex)> {
     Some((*read, Regex::new(&format!("^(?:{})$", pattern.trim())).ok()?))
 }
 
-fn parse(configs: &Configs) -> Result<Subscription, SubscriptionError> {
+fn parse(configs: &Configs) -> Result<ClientMetricsSubscription, SubscriptionError> {
     let value = |key: &Key| configs.get(key.name).map(String::as_str).or(key.default).unwrap_or_default();
     let interval = INTERVAL.validate(value(&INTERVAL))?;
     let conditions = items(value(&MATCH))
         .map(|text| condition(text).ok_or_else(|| SubscriptionError::Pattern(text.to_owned())));
-    let terms = Terms {
+    let terms = RequestedMetrics {
         metrics: items(value(&METRICS)).map(str::to_owned).collect(),
         interval: interval.parse().map_or(UNMATCHED_INTERVAL, Duration::from_millis),
     };
-    Ok(Subscription { conditions: conditions.collect::<Result<_, _>>()?, terms })
+    Ok(ClientMetricsSubscription { conditions: conditions.collect::<Result<_, _>>()?, terms })
 }
 
 /// Parses the stored subscriptions, skipping invalid ones. Returns the default subscription if none is
 /// stored.
-pub(super) fn parse_all(stored: &BTreeMap<String, Configs>) -> Vec<Subscription> {
+pub(super) fn parse_all(stored: &BTreeMap<String, Configs>) -> Vec<ClientMetricsSubscription> {
     if stored.is_empty() {
-        return vec![Subscription { conditions: Vec::new(), terms: Terms::default() }];
+        return vec![ClientMetricsSubscription {
+            conditions: Vec::new(),
+            terms: RequestedMetrics::default(),
+        }];
     }
     stored.values().filter_map(|configs| parse(configs).ok()).collect()
 }
@@ -207,8 +210,8 @@ pub fn alter(mut configs: Configs, changes: &[(&str, Change<'_>)]) -> Result<Con
 pub(super) mod tests {
     use super::*;
 
-    pub fn client(number: u128) -> Client {
-        Client {
+    pub fn client(number: u128) -> TelemetryClient {
+        TelemetryClient {
             instance_id: Uuid::from_u128(number),
             client_id: format!("shop-{number}"),
             software_name: "librdkafka".to_owned(),
@@ -217,7 +220,7 @@ pub(super) mod tests {
         }
     }
 
-    fn subscribe(pairs: &[(&str, &str)]) -> Result<Subscription, SubscriptionError> {
+    fn subscribe(pairs: &[(&str, &str)]) -> Result<ClientMetricsSubscription, SubscriptionError> {
         let changes: Vec<_> = pairs.iter().map(|(name, value)| (*name, Change::Set(value))).collect();
         parse(&alter(Configs::new(), &changes)?)
     }
@@ -235,7 +238,7 @@ pub(super) mod tests {
         ]
         .map(|one| one.expect("valid"));
         let requested = |number| {
-            let terms = Terms::of(&client(number), &subscriptions);
+            let terms = RequestedMetrics::of(&client(number), &subscriptions);
             (terms.metrics.into_iter().collect::<String>(), terms.interval.as_millis())
         };
         assert_eq!(requested(1), ("a.b.c.".to_owned(), 500));
@@ -245,8 +248,8 @@ pub(super) mod tests {
 
     #[test]
     fn only_the_default_has_the_id_zero() {
-        assert_eq!(Terms::of(&client(1), &parse_all(&BTreeMap::new())).id(), 0);
-        assert_ne!(Terms::of(&client(1), &[]).id(), 0);
+        assert_eq!(RequestedMetrics::of(&client(1), &parse_all(&BTreeMap::new())).id(), 0);
+        assert_ne!(RequestedMetrics::of(&client(1), &[]).id(), 0);
     }
 
     #[test]

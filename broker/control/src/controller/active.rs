@@ -13,12 +13,12 @@ use loggos_registry::{Assignment, Fate, Fence, NewState, Op, Registry, RegistryE
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::handovers::Handovers;
+use super::handovers::HandoverDeadlines;
 use super::log_ends::{LogDirsSource, LogEnds, REPORT_TIMEOUT};
-use super::states::{Due, due_completions, due_elections, new_state, overdue_handover, unsettled};
-use super::unclean::{self, Trigger};
+use super::states::{ElectionWrite, due_completions, due_elections, new_state, overdue_handover, unsettled};
+use super::unclean::{self, UncleanElectionTrigger};
 use super::{TopicPartition, balance};
-use crate::metadata::{Metadata, TopicView, View, complete_deletion};
+use crate::metadata::{ClusterView, Metadata, TopicView, complete_deletion};
 use loggos_config::{BrokerConfig, Configs};
 
 loggos_metrics::declare! {
@@ -99,7 +99,7 @@ impl Controller {
     }
 
     /// Acts as the controller until another broker is elected or the registry session ends.
-    async fn lead(&self, fence: &Fence, views: &mut watch::Receiver<Arc<View>>) {
+    async fn lead(&self, fence: &Fence, views: &mut watch::Receiver<Arc<ClusterView>>) {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
 
@@ -111,7 +111,7 @@ impl Controller {
 
         let mut balanced = Instant::now();
         let mut settled = None;
-        let mut handovers = Handovers::default();
+        let mut handovers = HandoverDeadlines::default();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             if view.controller != Some(self.me) {
@@ -129,11 +129,11 @@ impl Controller {
 
             match done {
                 Ok(()) => {}
-                Err(Interrupted::Deposed) => {
+                Err(ControllerError::Deposed) => {
                     tracing::info!(broker = %self.me, "a newer controller has been elected");
                     return;
                 }
-                Err(Interrupted::Registry(error)) => {
+                Err(ControllerError::Registry(error)) => {
                     tracing::warn!(%error, "a registry request of the controller failed; retrying")
                 }
             }
@@ -150,16 +150,16 @@ impl Controller {
     /// that have changed since then are examined.
     async fn process(
         &self,
-        view: &Arc<View>,
-        settled: &mut Option<Arc<View>>,
-        handovers: &mut Handovers,
+        view: &Arc<ClusterView>,
+        settled: &mut Option<Arc<ClusterView>>,
+        handovers: &mut HandoverDeadlines,
         configs: &BrokerConfig,
         fence: &Fence,
-    ) -> Result<(), Interrupted> {
+    ) -> Result<(), ControllerError> {
         let topics = unsettled(view, settled.as_deref());
 
         // Elections go first, because clients wait for them.
-        let mut due: Vec<Due> =
+        let mut due: Vec<ElectionWrite> =
             topics.iter().flat_map(|topic| due_elections(view, topic, fence.epoch)).collect();
 
         let overdue = handovers.overdue(&topics, configs.replica_lag_time_max, Instant::now().into_std());
@@ -171,7 +171,7 @@ impl Controller {
         }
         for (topic, id) in overdue {
             let state = overdue_handover(view, topic, id, fence.epoch);
-            due.extend(state.map(|state| Due { state, checks: Vec::new() }));
+            due.extend(state.map(|state| ElectionWrite { state, checks: Vec::new() }));
         }
 
         let contests = topics.iter().flat_map(|topic| unclean::due(view, topic, configs));
@@ -220,15 +220,21 @@ impl Controller {
         while announced.changed().await.is_ok() {
             let partitions = announced.borrow_and_update().clone();
             let deadline = Instant::now() + REPORT_TIMEOUT;
-            let (view, ends) =
-                LogEnds::request(&*self.peers, &self.metadata, &partitions, Trigger::Config, deadline).await;
+            let (view, ends) = LogEnds::request(
+                &*self.peers,
+                &self.metadata,
+                &partitions,
+                UncleanElectionTrigger::Config,
+                deadline,
+            )
+            .await;
 
             // The newest view decides again: a complete replica may have returned, or the config changed.
             let configs = view.broker_config(self.me, &self.start);
             let requested = BTreeSet::from_iter(partitions.iter().map(|(name, id)| (name, *id)));
             let names = BTreeSet::from_iter(partitions.iter().map(|(name, _)| name));
             let topics = names.into_iter().filter_map(|name| view.topics.get(name));
-            let due: Vec<Due> = topics
+            let due: Vec<ElectionWrite> = topics
                 .flat_map(|topic| unclean::due(&view, topic, &configs))
                 .filter(|contest| requested.contains(&(&contest.topic.name, contest.id)))
                 .filter(|contest| ends.recovering(&view, contest).is_none())
@@ -238,8 +244,8 @@ impl Controller {
             let count = due.len() as u64;
             match self.set_states(due, fence).await {
                 Ok(()) => ELECTIONS_TOTAL.with([("outcome", "unclean")]).increment(count),
-                Err(Interrupted::Deposed) => return,
-                Err(Interrupted::Registry(error)) => {
+                Err(ControllerError::Deposed) => return,
+                Err(ControllerError::Registry(error)) => {
                     tracing::warn!(%error, "an unclean election failed; retrying")
                 }
             }
@@ -276,18 +282,23 @@ impl Controller {
     }
 
     /// Moves leaderships back to the preferred replicas of brokers whose imbalance is too high.
-    async fn balance(&self, view: &View, configs: &BrokerConfig, fence: &Fence) -> Result<(), Interrupted> {
+    async fn balance(
+        &self,
+        view: &ClusterView,
+        configs: &BrokerConfig,
+        fence: &Fence,
+    ) -> Result<(), ControllerError> {
         if !configs.auto_leader_rebalance_enable {
             return Ok(());
         }
 
         let percentage = configs.leader_imbalance_per_broker_percentage;
-        let due: Vec<Due> = balance::due(view, percentage)
+        let due: Vec<ElectionWrite> = balance::due(view, percentage)
             .into_iter()
             .filter_map(|(topic, id, elected)| {
                 new_state(view, view.topics.get(&topic)?, id, elected, fence.epoch)
             })
-            .map(|state| Due { state, checks: Vec::new() })
+            .map(|state| ElectionWrite { state, checks: Vec::new() })
             .collect();
 
         if !due.is_empty() {
@@ -304,7 +315,7 @@ impl Controller {
     ///
     /// Each write is conditional on the controller's epoch, and on the version of the state that the election
     /// read. So a deposed controller elects nobody, and neither does a view with an outdated ISR.
-    async fn set_states(&self, mut due: Vec<Due>, fence: &Fence) -> Result<(), Interrupted> {
+    async fn set_states(&self, mut due: Vec<ElectionWrite>, fence: &Fence) -> Result<(), ControllerError> {
         let view_timeout = RECHECK_INTERVAL + VIEW_TIMEOUT_PER_STATE.mul_f64(due.len() as f64);
 
         let mut chunks = Vec::new();
@@ -320,7 +331,7 @@ impl Controller {
                 // states are written in one `multi`, so waiting for the last written state covers the whole
                 // chunk.
                 Ok(fates) => Ok(states.into_iter().zip(fates).rfind(|(_, fate)| *fate == Fate::Written)),
-                Err(RegistryError::Refused { .. }) => Err(Interrupted::Deposed),
+                Err(RegistryError::Refused { .. }) => Err(ControllerError::Deposed),
                 Err(error) => Err(error.into()),
             }
         });
@@ -335,10 +346,10 @@ impl Controller {
     /// Completes the topic's reassignments that are ready, and returns whether there were any.
     async fn complete_reassignments(
         &self,
-        view: &View,
+        view: &ClusterView,
         topic: &TopicView,
         fence: &Fence,
-    ) -> Result<bool, Interrupted> {
+    ) -> Result<bool, ControllerError> {
         let mut changed: BTreeMap<PartitionId, Assignment> = BTreeMap::new();
         let mut states: Vec<NewState> = Vec::new();
         for (id, step) in due_completions(view, topic) {
@@ -355,7 +366,7 @@ impl Controller {
                 Ok(true)
             }
             // Operation 0 of the `multi` checks the controller epoch, so this controller has been replaced.
-            Err(RegistryError::Refused { part: 0, .. }) => Err(Interrupted::Deposed),
+            Err(RegistryError::Refused { part: 0, .. }) => Err(ControllerError::Deposed),
             // The topic changed concurrently, and the next view has the result.
             Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => Ok(true),
             Err(error) => Err(error.into()),
@@ -364,27 +375,27 @@ impl Controller {
 }
 
 /// Why the controller could not finish its work on a view.
-enum Interrupted {
+enum ControllerError {
     /// Another broker is the controller.
     Deposed,
     Registry(RegistryError),
 }
 
-impl From<RegistryError> for Interrupted {
+impl From<RegistryError> for ControllerError {
     fn from(error: RegistryError) -> Self {
         Self::Registry(error)
     }
 }
 
 /// Whether `view` has this partition state or a later state, or no longer has the partition.
-pub(super) fn shows(view: &View, new: &NewState) -> bool {
+pub(super) fn shows(view: &ClusterView, new: &NewState) -> bool {
     let partition = view.topic_by_id(new.topic_id).and_then(|topic| topic.partitions.get(&new.partition));
     partition.and_then(|partition| partition.state_version).is_none_or(|version| version > new.version)
 }
 
 /// Whether the new state is a clean election: it keeps the leader, has no leader, or elects a replica that
 /// has every committed record.
-fn is_clean(view: &View, new: &NewState) -> bool {
+fn is_clean(view: &ClusterView, new: &NewState) -> bool {
     let leader = new.state.leader;
     let before = view.topics.get(&new.topic).and_then(|topic| topic.partitions.get(&new.partition));
     before.is_none_or(|before| {

@@ -5,16 +5,16 @@ use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 
-use super::election::{self, Elected};
-use crate::metadata::View;
+use super::election::{self, LeaderAndIsr};
+use crate::metadata::ClusterView;
 
 /// An election of a partition's preferred replica.
-type Due = (TopicName, PartitionId, Elected);
+type PreferredElection = (TopicName, PartitionId, LeaderAndIsr);
 
 /// The preferred leader elections that are due. A broker qualifies if other brokers lead more than
 /// `percentage` percent of the partitions for which it is the preferred replica.
-pub fn due(view: &View, percentage: i64) -> Vec<Due> {
-    let mut preferred: BTreeMap<BrokerId, (i64, Vec<Due>)> = BTreeMap::new();
+pub fn due(view: &ClusterView, percentage: i64) -> Vec<PreferredElection> {
+    let mut preferred: BTreeMap<BrokerId, (i64, Vec<PreferredElection>)> = BTreeMap::new();
     let topics = view.topics.values().filter(|topic| !view.deletions.contains(&topic.name));
     for (topic, id, partition) in
         topics.flat_map(|topic| topic.partitions.iter().map(move |(id, partition)| (topic, id, partition)))
@@ -50,7 +50,7 @@ mod tests {
 
     #[test]
     fn only_a_broker_with_too_much_of_its_work_elsewhere_gets_it_back() {
-        let mut view = View::default();
+        let mut view = ClusterView::default();
         for id in [1, 2] {
             let broker = BrokerView {
                 host: String::new(),

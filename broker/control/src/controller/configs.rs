@@ -12,21 +12,21 @@ use loggos_protocol::registry::path;
 use loggos_registry::RegistryError;
 
 use super::{ATTEMPTS, Admin, AdminError, schemas};
-use crate::metadata::{TopicDefaults, TopicView, View};
+use crate::metadata::{ClusterView, TopicDefaults, TopicView};
 
 static NO_CONFIGS: Configs = Configs::new();
 
 /// A topic, broker or group whose configs are stored in the registry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Entity {
+pub enum ConfigEntity {
     Topic(TopicName),
     /// One broker, or with `None` the cluster-wide default for all brokers.
     Broker(Option<BrokerId>),
     Group(GroupId),
 }
 
-impl Entity {
-    pub fn configs<'a>(&self, view: &'a View) -> Option<&'a Configs> {
+impl ConfigEntity {
+    pub fn configs<'a>(&self, view: &'a ClusterView) -> Option<&'a Configs> {
         match self {
             Self::Topic(name) => view.topics.get(name).map(|topic| &topic.configs),
             Self::Broker(id) => view.broker_configs.get(id),
@@ -119,13 +119,13 @@ impl Admin {
     /// The errors of `change` and of the registry.
     pub async fn change_configs(
         &self,
-        entity: &Entity,
+        entity: &ConfigEntity,
         change: impl Fn(Configs) -> Result<Configs, AdminError>,
         validate_only: bool,
     ) -> Result<Option<Configs>, AdminError> {
-        let topic = if let Entity::Topic(name) = entity { Some(name) } else { None };
+        let topic = if let ConfigEntity::Topic(name) = entity { Some(name) } else { None };
         let path = entity.path();
-        if validate_only || !matches!(entity, Entity::Broker(_)) {
+        if validate_only || !matches!(entity, ConfigEntity::Broker(_)) {
             return self.change_node(&path, topic, change, validate_only).await;
         }
 

@@ -10,9 +10,9 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 use loggos_protocol::registry::path;
 
 use super::durability::{ClusterSize, GROW, MIN_INSYNC_REPLICAS, fit_to_lowered, require_two_in_sync};
-use super::reassignment::Step;
-use super::{Admin, AdminError, Entity, Placement, TopicSpec, placement, schemas};
-use crate::metadata::{TopicView, View};
+use super::reassignment::ReassignmentStep;
+use super::{Admin, AdminError, ConfigEntity, TopicPlacement, TopicSpec, placement, schemas};
+use crate::metadata::{ClusterView, TopicView};
 use loggos_config::{Configs, keys, layers};
 
 /// For how long after its own start a broker delays topic creations, to wait for brokers that started with
@@ -22,9 +22,12 @@ const FORMING: Duration = Duration::from_secs(5);
 impl Admin {
     /// Fills in a new topic's partition count, replication factor and the configs that these imply. Also
     /// returns the view that the defaults are based on.
-    pub(super) async fn with_defaults(&self, spec: &TopicSpec) -> Result<(TopicSpec, Arc<View>), AdminError> {
+    pub(super) async fn with_defaults(
+        &self,
+        spec: &TopicSpec,
+    ) -> Result<(TopicSpec, Arc<ClusterView>), AdminError> {
         let mut view = self.metadata.view();
-        let Placement::Automatic { partitions, factor } = spec.placement else {
+        let TopicPlacement::Automatic { partitions, factor } = spec.placement else {
             return Ok((spec.clone(), view));
         };
 
@@ -58,7 +61,11 @@ impl Admin {
         }
 
         Ok((
-            TopicSpec { placement: Placement::Automatic { partitions, factor }, configs, ..spec.clone() },
+            TopicSpec {
+                placement: TopicPlacement::Automatic { partitions, factor },
+                configs,
+                ..spec.clone()
+            },
             view,
         ))
     }
@@ -83,10 +90,10 @@ impl Admin {
         self.broker_config(&self.metadata.view()).sources().sets_default(keys::topic::min_insync_replicas)
     }
 
-    async fn cluster_size(&self) -> Result<(ClusterSize, Arc<View>), AdminError> {
+    async fn cluster_size(&self) -> Result<(ClusterSize, Arc<ClusterView>), AdminError> {
         let listed_at_start =
             self.start.get("zookeeper.connect").map_or(1, |servers| servers.split(',').count());
-        let is_complete = |view: &View| placement::takers(view).len() >= REPLICAS;
+        let is_complete = |view: &ClusterView| placement::takers(view).len() >= REPLICAS;
         if listed_at_start >= REPLICAS {
             self.metadata.wait_for(FORMING.saturating_sub(self.started.elapsed()), is_complete).await;
         }
@@ -115,11 +122,12 @@ impl Admin {
     pub(super) async fn fit_to_steps(
         &self,
         topic: &TopicView,
-        steps: &BTreeMap<PartitionId, Step>,
+        steps: &BTreeMap<PartitionId, ReassignmentStep>,
         sets_factor: bool,
     ) -> Result<(), AdminError> {
-        let factor_after = |step: &Step| step.assignment.replicas.len() - step.assignment.removing.len();
-        let lowers = |(id, step): (&PartitionId, &Step)| {
+        let factor_after =
+            |step: &ReassignmentStep| step.assignment.replicas.len() - step.assignment.removing.len();
+        let lowers = |(id, step): (&PartitionId, &ReassignmentStep)| {
             let is_chosen = sets_factor || factor_after(step) < topic.partitions[id].replication_factor();
             is_chosen && factor_after(step) < REPLICAS
         };
@@ -137,7 +145,7 @@ impl Admin {
             Ok(configs)
         };
 
-        if self.change_configs(&Entity::Topic(topic.name.clone()), fit, false).await?.is_some() {
+        if self.change_configs(&ConfigEntity::Topic(topic.name.clone()), fit, false).await?.is_some() {
             tracing::info!(topic = %topic.name, "the topic's implied configs follow its lower replication factor");
         }
         Ok(())
@@ -153,7 +161,7 @@ impl Admin {
             Ok(configs)
         };
 
-        if self.change_configs(&Entity::Topic(topic.clone()), finish, false).await?.is_some() {
+        if self.change_configs(&ConfigEntity::Topic(topic.clone()), finish, false).await?.is_some() {
             tracing::info!(%topic, "the topic has got its missing replicas");
         }
         Ok(())

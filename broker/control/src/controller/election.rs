@@ -8,7 +8,7 @@ use crate::metadata::PartitionView;
 
 /// The result of a leader election: a partition's next leader, leader epoch, ISR and ELR.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Elected {
+pub struct LeaderAndIsr {
     pub leader: BrokerId,
     pub leader_epoch: LeaderEpoch,
     pub isr: Vec<BrokerId>,
@@ -17,7 +17,7 @@ pub struct Elected {
     pub elr: Elr,
 }
 
-impl Elected {
+impl LeaderAndIsr {
     /// The state of the next leader epoch, in which the replicas that leave the ISR join the ELR.
     fn next(partition: &PartitionView, leader: BrokerId, isr: Vec<BrokerId>) -> Self {
         let elr = partition.elr.joined_by(partition.isr.iter().copied(), |broker| !isr.contains(broker));
@@ -56,7 +56,7 @@ pub fn elect(
     partition: &PartitionView,
     is_alive: impl Fn(BrokerId) -> bool,
     has_restarted: bool,
-) -> Option<Elected> {
+) -> Option<LeaderAndIsr> {
     let alive_in_sync: Vec<BrokerId> =
         partition.isr.iter().copied().filter(|broker| is_alive(*broker)).collect();
     let leader_stays = partition.leader != BrokerId::NONE && is_alive(partition.leader) && !has_restarted;
@@ -71,11 +71,11 @@ pub fn elect(
     };
 
     if let Some(leader) = first_in_sync {
-        Some(Elected::next(partition, leader, alive_in_sync))
+        Some(LeaderAndIsr::next(partition, leader, alive_in_sync))
     } else if let Some(leader) = first_eligible() {
-        Some(Elected::next(partition, leader, vec![leader]))
+        Some(LeaderAndIsr::next(partition, leader, vec![leader]))
     } else if partition.leader != BrokerId::NONE {
-        Some(Elected::next(partition, BrokerId::NONE, partition.isr.clone()))
+        Some(LeaderAndIsr::next(partition, BrokerId::NONE, partition.isr.clone()))
     } else {
         // The partition is offline already.
         None
@@ -171,7 +171,7 @@ pub fn rejoined(partition: &PartitionView, returned: &[BrokerId]) -> PartitionVi
 
 /// Why a requested election can't be held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NotElected {
+pub enum ElectionError {
     /// The partition has the requested leader already.
     NotNeeded,
     /// The preferred replica is dead or not in sync.
@@ -186,32 +186,35 @@ pub enum NotElected {
 /// # Errors
 ///
 /// The preferred replica leads already, or is dead or out of sync.
-pub fn prefer(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Result<Elected, NotElected> {
+pub fn prefer(
+    partition: &PartitionView,
+    is_alive: impl Fn(BrokerId) -> bool,
+) -> Result<LeaderAndIsr, ElectionError> {
     let preferred = partition.replicas.first().copied().unwrap_or(BrokerId::NONE);
     if partition.leader == preferred {
-        return Err(NotElected::NotNeeded);
+        return Err(ElectionError::NotNeeded);
     }
     if !is_alive(preferred) || !partition.isr.contains(&preferred) {
-        return Err(NotElected::PreferredNotAvailable);
+        return Err(ElectionError::PreferredNotAvailable);
     }
-    Ok(Elected::next(partition, preferred, partition.isr.clone()))
+    Ok(LeaderAndIsr::next(partition, preferred, partition.isr.clone()))
 }
 
 /// Elects the first other replica in sync that `may_lead`, in place of a leader that stays in the ISR. Like
 /// every member of the ISR, the new leader has every committed record. `None` if there is no such replica.
-pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool) -> Option<Elected> {
+pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool) -> Option<LeaderAndIsr> {
     let is_successor = |replica: &BrokerId| {
         *replica != partition.leader && partition.isr.contains(replica) && may_lead(*replica)
     };
     let successor = partition.replicas.iter().copied().find(is_successor)?;
-    Some(Elected::next(partition, successor, partition.isr.clone()))
+    Some(LeaderAndIsr::next(partition, successor, partition.isr.clone()))
 }
 
 /// Ends a handover that the leader has not carried out. The successor leads if it is alive: it is in the ISR,
 /// and so has every committed record. Otherwise the leader stays.
-pub fn end_handover(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Elected {
+pub fn end_handover(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> LeaderAndIsr {
     let successor = partition.successor.filter(|successor| is_alive(*successor));
-    Elected::next(partition, successor.unwrap_or(partition.leader), partition.isr.clone())
+    LeaderAndIsr::next(partition, successor.unwrap_or(partition.leader), partition.isr.clone())
 }
 
 /// Removes `broker` from the ISR, for a shutdown or a failing disk. `None` if the broker is not in the ISR,
@@ -221,7 +224,7 @@ pub fn leave(
     partition: &PartitionView,
     broker: BrokerId,
     is_alive: impl Fn(BrokerId) -> bool,
-) -> Option<Elected> {
+) -> Option<LeaderAndIsr> {
     let isr: Vec<BrokerId> = partition.isr.iter().copied().filter(|other| *other != broker).collect();
     if isr.is_empty() || isr.len() == partition.isr.len() {
         return None;
@@ -236,7 +239,7 @@ pub fn leave(
 
     // Always bump the leader epoch, so that this state is not mistaken for the election of a leader that has
     // restarted meanwhile (decision 0005).
-    Some(Elected::next(partition, leader, isr))
+    Some(LeaderAndIsr::next(partition, leader, isr))
 }
 
 /// Restricts the ISR, the ELR and the leader to `kept`, for a reassignment. `None` if nothing changes.
@@ -248,10 +251,10 @@ pub fn keep_only(
     partition: &PartitionView,
     kept: &[BrokerId],
     is_alive: impl Fn(BrokerId) -> bool,
-) -> Result<Option<Elected>, NotElected> {
+) -> Result<Option<LeaderAndIsr>, ElectionError> {
     let isr: Vec<BrokerId> = partition.isr.iter().copied().filter(|broker| kept.contains(broker)).collect();
     if isr.is_empty() {
-        return Err(NotElected::NoneEligible);
+        return Err(ElectionError::NoneEligible);
     }
 
     let may_lead = |broker: &BrokerId| isr.contains(broker) && is_alive(*broker);
@@ -271,7 +274,7 @@ pub fn keep_only(
 
     // Always a new epoch, as in Kafka: a removed replica must no longer be counted.
     let elr = partition.elr.filtered(|broker| kept.contains(broker));
-    Ok(Some(Elected { elr, ..Elected::next(partition, leader, isr) }))
+    Ok(Some(LeaderAndIsr { elr, ..LeaderAndIsr::next(partition, leader, isr) }))
 }
 
 #[cfg(test)]
@@ -374,7 +377,7 @@ mod tests {
         assert_eq!((back("last"), back("older")), (vec![BrokerId::new(1)], vec![]));
     }
 
-    fn shown(elected: Elected) -> (i32, i32, Vec<i32>) {
+    fn shown(elected: LeaderAndIsr) -> (i32, i32, Vec<i32>) {
         let isr = elected.isr.iter().map(|broker| broker.raw()).collect();
         (elected.leader.raw(), elected.leader_epoch.raw(), isr)
     }
@@ -383,10 +386,10 @@ mod tests {
     fn the_preferred_replica_leads_again_only_when_in_sync() {
         let alive = |_| true;
         assert_eq!(prefer(&partition(2, &[1, 2]), alive).map(shown), Ok((1, 6, vec![1, 2])));
-        assert_eq!(prefer(&partition(1, &[1, 2]), alive), Err(NotElected::NotNeeded));
-        assert_eq!(prefer(&partition(2, &[2]), alive), Err(NotElected::PreferredNotAvailable));
+        assert_eq!(prefer(&partition(1, &[1, 2]), alive), Err(ElectionError::NotNeeded));
+        assert_eq!(prefer(&partition(2, &[2]), alive), Err(ElectionError::PreferredNotAvailable));
         let dead = |broker: BrokerId| broker.raw() != 1;
-        assert_eq!(prefer(&partition(2, &[1, 2]), dead), Err(NotElected::PreferredNotAvailable));
+        assert_eq!(prefer(&partition(2, &[1, 2]), dead), Err(ElectionError::PreferredNotAvailable));
     }
 
     #[test]

@@ -15,12 +15,12 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The progress of the elections that replace lost leaders.
 #[derive(Debug, Default)]
-pub struct Failover {
+pub struct FailoverProgress {
     unelected: usize,
     progressed_at: Option<Instant>,
 }
 
-impl Failover {
+impl FailoverProgress {
     /// How often waiting work looks at the progress again.
     pub const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
@@ -44,7 +44,7 @@ mod tests {
     #[test]
     fn work_waits_for_as_long_as_many_elections_make_progress() {
         let began = Instant::now();
-        let mut failover = Failover::default();
+        let mut failover = FailoverProgress::default();
         let mut waits = |unelected, seconds| {
             failover.observe(unelected, MANY_PARTITIONS, began + Duration::from_secs(seconds))
         };
@@ -58,6 +58,6 @@ mod tests {
 
     #[test]
     fn nothing_waits_among_few_partitions() {
-        assert!(!Failover::default().observe(1000, MANY_PARTITIONS - 1, Instant::now()));
+        assert!(!FailoverProgress::default().observe(1000, MANY_PARTITIONS - 1, Instant::now()));
     }
 }

@@ -13,9 +13,9 @@ const MARGIN: Duration = Duration::from_secs(10);
 
 /// When this controller first saw each announced handover. Each announcement has its own leader epoch.
 #[derive(Default)]
-pub(super) struct Handovers(BTreeMap<(TopicId, PartitionId, LeaderEpoch), Instant>);
+pub(super) struct HandoverDeadlines(BTreeMap<(TopicId, PartitionId, LeaderEpoch), Instant>);
 
-impl Handovers {
+impl HandoverDeadlines {
     /// Notes the handovers in `topics`, forgets all others, and returns the overdue partitions.
     ///
     /// A leader that acts is never overdue. Its successor catches up or leaves the ISR within `lag`, which is
@@ -59,7 +59,7 @@ mod tests {
     #[test]
     fn each_announcement_has_its_own_deadline() {
         let began = Instant::now();
-        let mut handovers = Handovers::default();
+        let mut handovers = HandoverDeadlines::default();
         let mut is_overdue = |successor: Option<i32>, epoch: i32, seconds: u64| {
             let partition = PartitionView {
                 successor: successor.map(BrokerId::new),

@@ -11,9 +11,9 @@ use loggos_protocol::kafka::log_end::{LOG_END_TAG, LogEnd};
 use loggos_protocol::kafka::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 use tokio::time::Instant;
 
-use super::states::Due;
-use super::unclean::{Contest, Trigger};
-use crate::metadata::{Metadata, View};
+use super::states::ElectionWrite;
+use super::unclean::{UncleanElection, UncleanElectionTrigger};
+use crate::metadata::{ClusterView, Metadata};
 
 /// How long an unclean election waits for a live replica's log end. A broker registers before it serves its
 /// logs.
@@ -61,9 +61,9 @@ impl LogEnds {
         peers: &dyn LogDirsSource,
         metadata: &Metadata,
         partitions: &[super::TopicPartition],
-        trigger: Trigger,
+        trigger: UncleanElectionTrigger,
         deadline: Instant,
-    ) -> (Arc<View>, Self) {
+    ) -> (Arc<ClusterView>, Self) {
         let mut ends = Self::default();
         // Always send the first round of requests, however short the time is.
         let mut retry_at = Instant::now().min(deadline);
@@ -99,18 +99,23 @@ impl LogEnds {
 
     /// A candidate that is still recovering its log, if any. The election must wait, since that log may be
     /// the longest.
-    pub fn recovering(&self, view: &View, contest: &Contest<'_>) -> Option<BrokerId> {
+    pub fn recovering(&self, view: &ClusterView, contest: &UncleanElection<'_>) -> Option<BrokerId> {
         let is_recovering =
             |broker: &BrokerId| self.report(view, contest, *broker) == Some(Report::Recovering);
         contest.candidates.iter().copied().find(is_recovering)
     }
 
-    fn report(&self, view: &View, contest: &Contest<'_>, broker: BrokerId) -> Option<Report> {
+    fn report(&self, view: &ClusterView, contest: &UncleanElection<'_>, broker: BrokerId) -> Option<Report> {
         self.0.get(&replica_of(view, contest, broker)?).copied()
     }
 
     /// Chooses the winner of an unclean election, logs a warning, and returns the state to write.
-    pub fn elect(&self, view: &View, contest: &Contest<'_>, controller_epoch: i32) -> Option<Due> {
+    pub fn elect(
+        &self,
+        view: &ClusterView,
+        contest: &UncleanElection<'_>,
+        controller_epoch: i32,
+    ) -> Option<ElectionWrite> {
         let end_of = |broker: BrokerId| match self.report(view, contest, broker)? {
             Report::End(end) => Some(end),
             Report::Recovering | Report::Unable => None,
@@ -136,13 +141,13 @@ impl LogEnds {
     /// since it wins anyway.
     fn missing(
         &self,
-        view: &View,
+        view: &ClusterView,
         partitions: &[super::TopicPartition],
-        trigger: Trigger,
+        trigger: UncleanElectionTrigger,
     ) -> BTreeMap<BrokerId, BTreeMap<TopicPartition, Replica>> {
         let contests = partitions
             .iter()
-            .filter_map(|(name, id)| Contest::of(view, view.topics.get(name)?, *id, trigger));
+            .filter_map(|(name, id)| UncleanElection::of(view, view.topics.get(name)?, *id, trigger));
 
         let mut missing: BTreeMap<_, BTreeMap<_, _>> = BTreeMap::new();
         for contest in contests.filter(|contest| contest.candidates.len() > 1) {
@@ -160,7 +165,7 @@ impl LogEnds {
     }
 }
 
-fn replica_of(view: &View, contest: &Contest<'_>, broker: BrokerId) -> Option<Replica> {
+fn replica_of(view: &ClusterView, contest: &UncleanElection<'_>, broker: BrokerId) -> Option<Replica> {
     let broker_epoch = view.brokers.get(&broker)?.epoch;
     Some((contest.topic.id, contest.id, contest.partition.leader_epoch, broker, broker_epoch))
 }

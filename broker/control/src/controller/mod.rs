@@ -55,18 +55,18 @@ use tokio::time::Instant;
 
 use crate::features::IGNORES_CASE;
 use crate::group::offsets_topic;
-use crate::metadata::{Fitness, Metadata, TopicView, View, complete_deletion};
+use crate::metadata::{ClusterView, Metadata, PlacementEligibility, TopicView, complete_deletion};
 use loggos_config::change::{Change, ConfigResourceType};
 use loggos_config::{BrokerConfig, ChangeError, Configs, layers};
-use placement::Placer;
+use placement::ReplicaPlacer;
 use tiering::check_tier_store;
 
 pub use active::Controller;
-pub use configs::Entity;
+pub use configs::ConfigEntity;
 pub use declared_topics::DeclaredTopics;
-pub use failover::{Failover, MANY_PARTITIONS};
+pub use failover::{FailoverProgress, MANY_PARTITIONS};
 pub use log_ends::LogDirsSource;
-pub use moves::{Target, Terms, TopicPartition};
+pub use moves::{ReassignmentOptions, ReassignmentTarget, TopicPartition};
 pub use upgrade::FeatureError;
 
 /// The size of a broker's block of producer ids.
@@ -122,7 +122,7 @@ impl From<schemas::SchemasError> for AdminError {
 
 /// The replica assignment of a new topic.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Placement {
+pub enum TopicPlacement {
     /// The broker assigns the replicas.
     Automatic {
         /// The number of partitions; -1 for the broker's default.
@@ -137,7 +137,7 @@ pub enum Placement {
 #[derive(Clone, Debug)]
 pub struct TopicSpec {
     pub name: TopicName,
-    pub placement: Placement,
+    pub placement: TopicPlacement,
     pub configs: Configs,
     /// Whether this is an internal topic of Loggos, which ignores `default.replication.factor` and gets as
     /// many replicas as the cluster allows, up to three.
@@ -148,7 +148,12 @@ impl TopicSpec {
     /// A topic with one partition and the default replication factor.
     pub fn single_partition(name: TopicName, configs: &[(&str, &str)], is_internal: bool) -> Self {
         let configs = configs.iter().map(|(key, value)| (key.to_string(), value.to_string())).collect();
-        Self { name, placement: Placement::Automatic { partitions: 1, factor: -1 }, configs, is_internal }
+        Self {
+            name,
+            placement: TopicPlacement::Automatic { partitions: 1, factor: -1 },
+            configs,
+            is_internal,
+        }
     }
 }
 
@@ -165,7 +170,7 @@ pub struct Admin {
     registry: Registry,
     metadata: Metadata,
     producer_ids: Arc<Mutex<std::ops::Range<i64>>>,
-    placer: Arc<parking_lot::Mutex<Placer>>,
+    placer: Arc<parking_lot::Mutex<ReplicaPlacer>>,
     /// The configs that the broker was started with, and the time of that start.
     start: Arc<Configs>,
     started: Instant,
@@ -192,7 +197,7 @@ impl Admin {
     }
 
     /// This broker's configs in `view`.
-    pub fn broker_config(&self, view: &View) -> BrokerConfig {
+    pub fn broker_config(&self, view: &ClusterView) -> BrokerConfig {
         view.broker_config(self.me, &self.start)
     }
 
@@ -231,8 +236,8 @@ impl Admin {
         self.tier_by_default(&spec.name, &spec.placement, &mut configs).await?;
 
         let partitions = match &spec.placement {
-            Placement::Automatic { partitions, .. } => usize::try_from(*partitions).unwrap_or(0),
-            Placement::Explicit(assigned) => assigned.len(),
+            TopicPlacement::Automatic { partitions, .. } => usize::try_from(*partitions).unwrap_or(0),
+            TopicPlacement::Explicit(assigned) => assigned.len(),
         };
         self.check_topic_configs(&spec.name, partitions, &Configs::new(), &mut configs).await?;
         layers::mark_overrides(&mut configs, |name| overrides.contains_key(name));
@@ -241,7 +246,7 @@ impl Admin {
         check_assignment_size(&replicas, ErrorCode::INVALID_PARTITIONS)?;
 
         let mut notes = PlacementNotes::default();
-        if matches!(spec.placement, Placement::Explicit(_)) {
+        if matches!(spec.placement, TopicPlacement::Explicit(_)) {
             for partition in replicas.keys() {
                 notes.pinned.set(*partition, true);
             }
@@ -253,7 +258,7 @@ impl Admin {
     /// Rejects a topic name that differs from an existing name only in case, if any broker's file system
     /// ignores case. Every broker counts, because a reassignment can bring the two topics together on that
     /// broker.
-    async fn check_case(&self, view: &View, name: &str) -> Result<(), AdminError> {
+    async fn check_case(&self, view: &ClusterView, name: &str) -> Result<(), AdminError> {
         let ignoring = view.brokers.iter().find(|(_, broker)| broker.features.contains(IGNORES_CASE));
         let Some((broker, _)) = ignoring else { return Ok(()) };
 
@@ -288,7 +293,7 @@ impl Admin {
         spec: &TopicSpec,
         timeout: Duration,
     ) -> Result<Option<Arc<TopicView>>, AdminError> {
-        let exists = |view: &View| view.topics.contains_key(&spec.name);
+        let exists = |view: &ClusterView| view.topics.contains_key(&spec.name);
         if !exists(&self.metadata.view()) {
             let checked = self.check_auto_created_topic(spec).await?;
             self.create_topic(&checked).await?;
@@ -509,7 +514,7 @@ fn check_assignment_size<'a>(
 
 /// Rejects new replicas on a retiring broker, whose machine may be shut down at any time once it is empty.
 fn check_not_retiring<'a>(
-    view: &View,
+    view: &ClusterView,
     brokers: impl IntoIterator<Item = &'a BrokerId>,
 ) -> Result<(), AdminError> {
     let Some(broker) = brokers.into_iter().find(|broker| view.is_retiring(**broker)) else { return Ok(()) };
@@ -517,7 +522,7 @@ fn check_not_retiring<'a>(
     Err(AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message))
 }
 
-fn too_few(view: &View, candidates: &BTreeSet<BrokerId>, factor: usize) -> AdminError {
+fn too_few(view: &ClusterView, candidates: &BTreeSet<BrokerId>, factor: usize) -> AdminError {
     let mut message = format!(
         "Unable to replicate the partition {factor} time(s): The target replication factor of {factor} cannot be \
          reached because only {} broker(s) are registered.",
@@ -534,13 +539,13 @@ fn unassignable(error: placement::AssignmentError) -> AdminError {
 }
 
 fn assign_replicas(
-    view: &View,
-    placer: &mut Placer,
-    assignment: &Placement,
+    view: &ClusterView,
+    placer: &mut ReplicaPlacer,
+    assignment: &TopicPlacement,
     configs: &Configs,
 ) -> Result<BTreeMap<PartitionId, Vec<BrokerId>>, AdminError> {
     match assignment {
-        Placement::Automatic { partitions, factor } => {
+        TopicPlacement::Automatic { partitions, factor } => {
             let factor = usize::try_from(*factor).ok().filter(|factor| *factor > 0).ok_or_else(|| {
                 let message = "Replication factor must be larger than 0, or -1 to use the default value.";
                 AdminError::new(ErrorCode::INVALID_REPLICATION_FACTOR, message)
@@ -562,7 +567,7 @@ fn assign_replicas(
                 .place(view, &candidates, &[], partitions, factor)
                 .ok_or_else(|| too_few(view, &candidates, factor))
         }
-        Placement::Explicit(assigned) => {
+        TopicPlacement::Explicit(assigned) => {
             let brokers = assigned.iter().flat_map(|(_, replicas)| replicas);
             check_not_retiring(view, brokers.clone())?;
             check_tier_store(view, configs, brokers)?;
@@ -573,8 +578,8 @@ fn assign_replicas(
 
 /// The replicas of the partitions that a topic gains.
 fn assign_added(
-    view: &View,
-    placer: &mut Placer,
+    view: &ClusterView,
+    placer: &mut ReplicaPlacer,
     topic: &TopicView,
     added: i32,
     factor: usize,
@@ -584,7 +589,7 @@ fn assign_added(
 
     // Brokers that already host the topic stay candidates, so that a broker without tiered storage doesn't
     // block adding partitions.
-    let unfit = &Fitness::new(view).unfit_for(topic) - &topic.holders();
+    let unfit = &PlacementEligibility::new(view).unfit_for(topic) - &topic.holders();
     let candidates: BTreeSet<BrokerId> = view.staying_brokers().filter(|id| !unfit.contains(id)).collect();
     let live = factor.min(candidates.len());
     let lists = placer.place(view, &candidates, &leaders, added, live);

@@ -5,29 +5,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_planner::{BrokerState, Load};
 use loggos_protocol::ids::{BrokerId, PartitionId};
 
-use crate::metadata::{Fitness, View};
+use crate::metadata::{ClusterView, PlacementEligibility};
 
 /// The live brokers that a new topic may be placed on. A new broker that lacks one of the cluster's usual
 /// listeners is excluded. A broker that already has replicas is included, because a rolling restart may be
 /// adding the listener.
-pub(super) fn takers(view: &View) -> BTreeSet<BrokerId> {
-    let unfit = Fitness::new(view).unfit_for_new_topics();
+pub(super) fn takers(view: &ClusterView) -> BTreeSet<BrokerId> {
+    let unfit = PlacementEligibility::new(view).unfit_for_new_topics();
     view.staying_brokers().filter(|id| !unfit.contains(id) || view.replica_counts.contains_key(id)).collect()
 }
 
 /// The brokers' loads in a view plus what was placed since, so that topics created in a row are spread too.
 #[derive(Debug, Default)]
-pub struct Placer {
+pub struct ReplicaPlacer {
     view_version: u64,
     loads: BTreeMap<BrokerId, Load>,
 }
 
-impl Placer {
+impl ReplicaPlacer {
     /// Places `count` more partitions of a topic whose existing partitions have the preferred leaders `had`.
     /// `None` if fewer than `factor` of the `candidates` take replicas.
     pub fn place(
         &mut self,
-        view: &View,
+        view: &ClusterView,
         candidates: &BTreeSet<BrokerId>,
         had: &[BrokerId],
         count: i32,
@@ -45,7 +45,7 @@ impl Placer {
         brokers.retain(|id, broker| candidates.contains(id) && broker.state != BrokerState::Retiring);
         // Treat a broker that can't lead like a drained broker: it gets replicas only as a last resort, and
         // no leaders.
-        for id in Fitness::new(view).unfit_to_lead_new_partitions() {
+        for id in PlacementEligibility::new(view).unfit_to_lead_new_partitions() {
             brokers.entry(id).and_modify(|broker| broker.state = BrokerState::Drained);
         }
 
@@ -159,11 +159,12 @@ mod tests {
     #[test]
     fn new_partitions_avoid_a_disk_that_the_controller_has_found_nearly_full() {
         let brokers = (1..=3).map(|id| (BrokerId::new(id), BrokerView::in_epoch(BrokerEpoch::new(1))));
-        let mut view = View { version: 1, brokers: brokers.collect(), ..View::default() };
+        let mut view = ClusterView { version: 1, brokers: brokers.collect(), ..ClusterView::default() };
         let disk = loggos_planner::Disk { total_bytes: 1_000, available_bytes: 100 };
         view.broker_states.nearly_full_disks.insert(BrokerId::new(2), disk);
 
-        let placed = Placer::default().place(&view, &takers(&view), &[], 6, 2).expect("enough brokers");
+        let placed =
+            ReplicaPlacer::default().place(&view, &takers(&view), &[], 6, 2).expect("enough brokers");
         assert!(placed.values().flatten().all(|broker| broker.raw() != 2), "{placed:?}");
     }
 
@@ -171,9 +172,9 @@ mod tests {
     fn topics_count_before_a_view_shows_them_and_once_when_it_does() {
         let broker = BrokerView::in_epoch(BrokerEpoch::new(1));
         let brokers = (1..=3).map(|id| (BrokerId::new(id), broker.clone())).collect();
-        let mut view = View { version: 1, brokers, ..View::default() };
-        let mut placer = Placer::default();
-        let mut next_leader = |view: &View| {
+        let mut view = ClusterView { version: 1, brokers, ..ClusterView::default() };
+        let mut placer = ReplicaPlacer::default();
+        let mut next_leader = |view: &ClusterView| {
             placer.place(view, &takers(view), &[], 1, 2).expect("enough brokers")[&PartitionId::new(0)][0]
                 .raw()
         };

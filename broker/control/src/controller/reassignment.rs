@@ -9,17 +9,17 @@ use loggos_protocol::ids::{BrokerId, PartitionId};
 use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_registry::Assignment;
 
-use super::election::{self, Elected, NotElected};
+use super::election::{self, ElectionError, LeaderAndIsr};
 use crate::metadata::{PartitionView, TopicView};
 
 /// One registry write of a reassignment: the partition's next replica lists, and its new state if needed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Step {
+pub struct ReassignmentStep {
     pub assignment: Assignment,
-    pub state: Option<Elected>,
+    pub state: Option<LeaderAndIsr>,
 }
 
-impl Step {
+impl ReassignmentStep {
     /// Whether `partition` has this step's assignment.
     pub fn is_applied_to(&self, partition: &PartitionView) -> bool {
         let Assignment { replicas, adding, removing } = &self.assignment;
@@ -40,7 +40,7 @@ impl Step {
 /// The reassignment steps of one topic's partitions, with the topic's placement notes after these steps.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicSteps {
-    pub steps: BTreeMap<PartitionId, Step>,
+    pub steps: BTreeMap<PartitionId, ReassignmentStep>,
     pub notes: PlacementNotes,
 }
 
@@ -69,9 +69,9 @@ fn step_to(
     assignment: Assignment,
     kept: &[BrokerId],
     is_alive: impl Fn(BrokerId) -> bool,
-) -> Result<Step, NotElected> {
+) -> Result<ReassignmentStep, ElectionError> {
     if !drops_leader(partition, kept, &is_alive) {
-        return Ok(Step { assignment, state: election::keep_only(partition, kept, is_alive)? });
+        return Ok(ReassignmentStep { assignment, state: election::keep_only(partition, kept, is_alive)? });
     }
 
     let may_lead = |broker: BrokerId| kept.contains(&broker) && is_alive(broker);
@@ -79,14 +79,14 @@ fn step_to(
         // The handover is under way.
         None
     } else {
-        Some(election::hand_over(partition, may_lead).ok_or(NotElected::NoneEligible)?)
+        Some(election::hand_over(partition, may_lead).ok_or(ElectionError::NoneEligible)?)
     };
 
     let PartitionView { replicas, adding, removing, .. } = partition.clone();
-    Ok(Step { assignment: Assignment { replicas, adding, removing }, state })
+    Ok(ReassignmentStep { assignment: Assignment { replicas, adding, removing }, state })
 }
 
-/// Starts a reassignment to `target`, or redirects the one in progress; see [`Step::fulfils`].
+/// Starts a reassignment to `target`, or redirects the one in progress; see [`ReassignmentStep::fulfils`].
 ///
 /// # Errors
 ///
@@ -95,7 +95,7 @@ pub fn begin(
     partition: &PartitionView,
     target: &[BrokerId],
     is_alive: impl Fn(BrokerId) -> bool,
-) -> Result<Step, NotElected> {
+) -> Result<ReassignmentStep, ElectionError> {
     let before = original(partition);
     let adding: Vec<BrokerId> = target.iter().copied().filter(|broker| !before.contains(broker)).collect();
     let removing: Vec<BrokerId> = before.iter().copied().filter(|broker| !target.contains(broker)).collect();
@@ -141,7 +141,7 @@ pub fn complete(
     partition: &PartitionView,
     min_in_sync: usize,
     is_alive: impl Fn(BrokerId) -> bool,
-) -> Option<Step> {
+) -> Option<ReassignmentStep> {
     let target = partition.target();
     if !is_ready(partition, min_in_sync, &is_alive) || drops_leader(partition, &target, &is_alive) {
         return None;
@@ -153,17 +153,20 @@ pub fn complete(
     );
 
     let state = election::keep_only(partition, &target, is_alive).ok()?;
-    Some(Step { assignment: Assignment { replicas: target, ..Assignment::default() }, state })
+    Some(ReassignmentStep { assignment: Assignment { replicas: target, ..Assignment::default() }, state })
 }
 
-/// Cancels a reassignment, and restores the original replicas; see [`Step::fulfils`].
+/// Cancels a reassignment, and restores the original replicas; see [`ReassignmentStep::fulfils`].
 ///
 /// # Errors
 ///
 /// None of them is in sync, or none can take over from a live leader.
-pub fn cancel(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> Result<Step, NotElected> {
+pub fn cancel(
+    partition: &PartitionView,
+    is_alive: impl Fn(BrokerId) -> bool,
+) -> Result<ReassignmentStep, ElectionError> {
     if !partition.is_reassigning() {
-        return Err(NotElected::NotNeeded);
+        return Err(ElectionError::NotNeeded);
     }
 
     let replicas = original(partition);
@@ -205,7 +208,7 @@ mod tests {
         }
     }
 
-    fn apply(partition: &mut PartitionView, step: Step) {
+    fn apply(partition: &mut PartitionView, step: ReassignmentStep) {
         partition.replicas = step.assignment.replicas;
         partition.adding = step.assignment.adding;
         partition.removing = step.assignment.removing;
@@ -244,7 +247,7 @@ mod tests {
         let step = cancel(&moving, |_| true).expect("in sync");
         apply(&mut moving, step);
         assert_eq!((moving.replicas.clone(), moving.isr.clone()), (ids(&[1, 2]), ids(&[1, 2])));
-        assert_eq!(cancel(&moving, |_| true), Err(NotElected::NotNeeded));
+        assert_eq!(cancel(&moving, |_| true), Err(ElectionError::NotNeeded));
     }
 
     #[test]
@@ -258,7 +261,7 @@ mod tests {
         assert_eq!(begin(&moving, &target, |_| true).as_ref(), Ok(&cancelled));
         assert!(cancelled.is_applied_to(&moving));
         assert!(!cancelled.fulfils(None) && !cancelled.fulfils(Some(&target)));
-        assert_eq!(cancel(&moving, |broker| broker.raw() != 1), Err(NotElected::NoneEligible));
+        assert_eq!(cancel(&moving, |broker| broker.raw() != 1), Err(ElectionError::NoneEligible));
 
         let announced = PartitionView { successor: Some(BrokerId::new(1)), ..moving.clone() };
         assert_eq!(cancel(&announced, |_| true).map(|step| step.state), Ok(None));

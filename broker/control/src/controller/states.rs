@@ -5,13 +5,13 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 use loggos_protocol::registry::record::{Elr, PartitionState};
 use loggos_registry::{NewState, Op, Registry};
 
-use super::election::{self, Elected};
-use super::reassignment::{self, Step};
-use crate::metadata::{Link, PartitionView, TopicView, View};
+use super::election::{self, LeaderAndIsr};
+use super::reassignment::{self, ReassignmentStep};
+use crate::metadata::{BrokerLink, ClusterView, PartitionView, TopicView};
 
 /// A partition state that an election has produced, ready to be written to the registry.
 #[derive(Clone, Debug)]
-pub struct Due {
+pub struct ElectionWrite {
     pub state: NewState,
     /// Further conditions that the registry write requires.
     pub checks: Vec<Op>,
@@ -24,10 +24,10 @@ pub struct Due {
 /// be the only replica with records that it acknowledged with `acks=1`, so the state only announces the
 /// successor. The leader elects the successor once the successor has those records (decision 0013).
 pub fn new_state(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
-    elected: Elected,
+    elected: LeaderAndIsr,
     controller_epoch: i32,
 ) -> Option<NewState> {
     let partition = topic.partitions.get(&id)?;
@@ -39,7 +39,7 @@ pub fn new_state(
     }
 
     let successor = elected.leader;
-    let leader_stays = Elected { leader: partition.leader, ..elected };
+    let leader_stays = LeaderAndIsr { leader: partition.leader, ..elected };
     let mut announcement = state_of(view, topic, id, leader_stays, controller_epoch)?;
     announcement.state.successor = Some(successor);
     debug_assert!(
@@ -52,7 +52,7 @@ pub fn new_state(
 /// The write that ends a handover without its leader, which is registered but does not act. Records that the
 /// leader alone has acknowledged may be lost, as in a failover.
 pub fn overdue_handover(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
     controller_epoch: i32,
@@ -69,14 +69,14 @@ pub fn overdue_handover(
 
 /// The write that makes `elected` the partition's state at once.
 fn state_of(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
-    elected: Elected,
+    elected: LeaderAndIsr,
     controller_epoch: i32,
 ) -> Option<NewState> {
     let partition = topic.partitions.get(&id)?;
-    let Elected { leader, leader_epoch, isr, elr } = elected;
+    let LeaderAndIsr { leader, leader_epoch, isr, elr } = elected;
     debug_assert!(leader_epoch > partition.leader_epoch, "an election doesn't fence the last leader epoch");
     debug_assert!(
         leader == BrokerId::NONE || leader == partition.leader || view.is_online(leader, topic.id, id),
@@ -97,7 +97,7 @@ fn state_of(
 
 /// The topics that may need the controller's attention, each reduced to the partitions that may. `settled` is
 /// an earlier view in which no partition needed attention.
-pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
+pub fn unsettled(view: &ClusterView, settled: Option<&ClusterView>) -> Vec<TopicView> {
     // A change of the brokers can affect any partition, so then all are examined.
     let settled = settled.filter(|settled| {
         settled.brokers == view.brokers
@@ -108,7 +108,7 @@ pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
             && settled.topic_defaults.has_effect_of(&view.topic_defaults)
     });
 
-    let empty = View::default();
+    let empty = ClusterView::default();
     let unsettled = view.unmarked_topic_changes(settled.unwrap_or(&empty)).filter_map(|change| {
         let topic = change.after?;
         match change.before {
@@ -129,12 +129,12 @@ pub fn unsettled(view: &View, settled: Option<&View>) -> Vec<TopicView> {
 }
 
 /// The clean elections that a topic's partitions need.
-pub fn due_elections(view: &View, topic: &TopicView, controller_epoch: i32) -> Vec<Due> {
+pub fn due_elections(view: &ClusterView, topic: &TopicView, controller_epoch: i32) -> Vec<ElectionWrite> {
     let due =
         topic.partitions.iter().filter(|(id, partition)| needs_election(view, topic.id, **id, partition));
     let elected = due.filter_map(|(id, partition)| {
         let (elected, checks) = elect(view, topic, *id, partition)?;
-        Some(Due { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })
+        Some(ElectionWrite { state: new_state(view, topic, *id, elected, controller_epoch)?, checks })
     });
     elected.collect()
 }
@@ -142,16 +142,21 @@ pub fn due_elections(view: &View, topic: &TopicView, controller_epoch: i32) -> V
 /// A clean election for a partition whose leader is not online, with the checks that its write requires.
 /// `None` if no live replica is known to have every committed record.
 pub(super) fn clean_successor(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
-) -> Option<(Elected, Vec<Op>)> {
+) -> Option<(LeaderAndIsr, Vec<Op>)> {
     elect(view, topic, id, partition).filter(|(elected, _)| elected.leader != BrokerId::NONE)
 }
 
 /// The election with which the broker `me` leaves a partition's ISR before it stops; `None` if it stays.
-pub fn departure(view: &View, topic: &TopicView, id: PartitionId, me: BrokerId) -> Option<Elected> {
+pub fn departure(
+    view: &ClusterView,
+    topic: &TopicView,
+    id: PartitionId,
+    me: BrokerId,
+) -> Option<LeaderAndIsr> {
     let is_alive = |broker: BrokerId| broker != me && view.is_online(broker, topic.id, id);
     let elected = election::leave(topic.partitions.get(&id)?, me, is_alive)?;
     // Stay in the ISR if leaving would take the partition offline.
@@ -159,7 +164,7 @@ pub fn departure(view: &View, topic: &TopicView, id: PartitionId, me: BrokerId) 
 }
 
 /// The final steps for the topic's reassignments that are ready to complete.
-pub fn due_completions(view: &View, topic: &TopicView) -> Vec<(PartitionId, Step)> {
+pub fn due_completions(view: &ClusterView, topic: &TopicView) -> Vec<(PartitionId, ReassignmentStep)> {
     let reassigning = topic.partitions.iter().filter(|(_, partition)| partition.is_reassigning());
     let steps = reassigning.filter_map(|(id, partition)| {
         let is_alive = |broker: BrokerId| view.is_online(broker, topic.id, *id);
@@ -170,15 +175,20 @@ pub fn due_completions(view: &View, topic: &TopicView) -> Vec<(PartitionId, Step
 
 /// Whether the leader is online, and was elected in its present broker epoch or in an earlier epoch whose
 /// leaderships it has kept.
-fn has_working_leader(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
+fn has_working_leader(
+    view: &ClusterView,
+    topic: TopicId,
+    id: PartitionId,
+    partition: &PartitionView,
+) -> bool {
     view.is_online(partition.leader, topic, id) && !has_restarted_leader(view, partition)
 }
 
-fn has_restarted_leader(view: &View, partition: &PartitionView) -> bool {
+fn has_restarted_leader(view: &ClusterView, partition: &PartitionView) -> bool {
     view.brokers.get(&partition.leader).is_some_and(|leader| partition.is_older_than(leader.leads_since()))
 }
 
-fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
+fn needs_election(view: &ClusterView, topic: TopicId, id: PartitionId, partition: &PartitionView) -> bool {
     !view.may_lead(partition.leader, topic, id)
         || has_restarted_leader(view, partition)
         || partition.removing.contains(&partition.leader)
@@ -192,11 +202,11 @@ fn needs_election(view: &View, topic: TopicId, id: PartitionId, partition: &Part
 /// The leader also stays while one of its links is only on probation: probes fail now and then on a link that
 /// is merely full, and followers can still copy over such a link.
 fn cut_off_election(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
-) -> Option<Elected> {
+) -> Option<LeaderAndIsr> {
     if !view.is_demoted(partition.leader) {
         return None;
     }
@@ -206,7 +216,7 @@ fn cut_off_election(
     let needed = view.min_in_sync(topic).min(partition.replication_factor()).max(2);
     let is_unreachable = |other: &BrokerId| {
         view.is_cut(partition.leader, *other)
-            && view.links.is_reported(Link::between(partition.leader, *other))
+            && view.links.is_reported(BrokerLink::between(partition.leader, *other))
     };
     if others.len() < needed || !others.iter().all(is_unreachable) {
         return None;
@@ -218,11 +228,11 @@ fn cut_off_election(
 /// Replaces a working leader that is in maintenance or is demoted, or that a reassignment is ready to
 /// remove.
 fn planned_election(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
-) -> Option<Elected> {
+) -> Option<LeaderAndIsr> {
     // A successor has to catch up, which it can't do over a bad link.
     let is_reached = |broker: BrokerId| !view.is_cut(partition.leader, broker);
     if partition.successor.is_some_and(is_reached) {
@@ -249,11 +259,11 @@ fn planned_election(
 }
 
 fn elect(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
-) -> Option<(Elected, Vec<Op>)> {
+) -> Option<(LeaderAndIsr, Vec<Op>)> {
     if has_working_leader(view, topic.id, id, partition) {
         let elected = cut_off_election(view, topic, id, partition)
             .or_else(|| planned_election(view, topic, id, partition));
@@ -302,7 +312,7 @@ mod tests {
     const ONLY: PartitionId = PartitionId::new(0);
 
     /// Two brokers, and a partition whose one replica is ready to move between them.
-    fn ready_move() -> (View, TopicView) {
+    fn ready_move() -> (ClusterView, TopicView) {
         let partition = PartitionView {
             replicas: vec![NEW, OLD],
             adding: vec![NEW],
@@ -323,11 +333,11 @@ mod tests {
             version: 0,
         };
         let brokers = [OLD, NEW].into_iter().map(|id| (id, broker_with(&[]))).collect();
-        (View { brokers, ..View::default() }, topic)
+        (ClusterView { brokers, ..ClusterView::default() }, topic)
     }
 
     /// The leader and the successor in the state that is due.
-    fn due(view: &View, topic: &TopicView) -> Option<(BrokerId, Option<BrokerId>)> {
+    fn due(view: &ClusterView, topic: &TopicView) -> Option<(BrokerId, Option<BrokerId>)> {
         let state = due_elections(view, topic, 1).pop()?.state.state;
         Some((state.leader, state.successor))
     }
@@ -441,13 +451,14 @@ mod tests {
             placement: Default::default(),
             version: 0,
         };
-        let settled = View { topics: vec![(name.clone(), Arc::new(topic))].into(), ..View::default() };
-        let examined = |change: &dyn Fn(&mut View)| {
+        let settled =
+            ClusterView { topics: vec![(name.clone(), Arc::new(topic))].into(), ..ClusterView::default() };
+        let examined = |change: &dyn Fn(&mut ClusterView)| {
             let mut view = settled.clone();
             change(&mut view);
             unsettled(&view, Some(&settled)).iter().map(|topic| topic.partitions.len()).sum::<usize>()
         };
-        let edit = |view: &mut View, change: fn(&mut TopicView)| {
+        let edit = |view: &mut ClusterView, change: fn(&mut TopicView)| {
             change(Arc::make_mut(view.topics.get_mut(&name).expect("the topic")));
         };
         assert_eq!(examined(&|_| {}), 0);

@@ -8,10 +8,10 @@ use loggos_config::{Configs, TopicConfig};
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 
-use super::{Admin, AdminError, FeatureError, Placement, placement};
+use super::{Admin, AdminError, FeatureError, TopicPlacement, placement};
 use crate::features::TIER_STORE;
 use crate::group::offsets_topic;
-use crate::metadata::{Fitness, View};
+use crate::metadata::{ClusterView, PlacementEligibility};
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum TieringError {
@@ -44,7 +44,7 @@ impl From<TieringError> for AdminError {
 
 /// Rejects new replicas of a tiered topic on brokers that couldn't read its history.
 pub(super) fn check_tier_store<'a>(
-    view: &View,
+    view: &ClusterView,
     configs: &Configs,
     brokers: impl IntoIterator<Item = &'a BrokerId>,
 ) -> Result<(), AdminError> {
@@ -62,16 +62,16 @@ pub(super) fn check_tier_store<'a>(
 
 /// A broker that lacks the shared tier store, but that a new topic's placement can't avoid; `None` if there
 /// is none.
-fn unavoidable_without_store(view: &View, assignment: &Placement) -> Option<BrokerId> {
-    let fitness = Fitness::new(view);
+fn unavoidable_without_store(view: &ClusterView, assignment: &TopicPlacement) -> Option<BrokerId> {
+    let fitness = PlacementEligibility::new(view);
     let without = fitness.without_tier();
     match assignment {
-        Placement::Automatic { factor, .. } => {
+        TopicPlacement::Automatic { factor, .. } => {
             let with_store = placement::takers(view).difference(without).count();
             let suffice = usize::try_from(*factor).is_ok_and(|factor| factor <= with_store);
             if suffice { None } else { without.first().copied() }
         }
-        Placement::Explicit(assigned) => {
+        TopicPlacement::Explicit(assigned) => {
             assigned.iter().flat_map(|(_, replicas)| replicas).copied().find(|id| without.contains(id))
         }
     }
@@ -83,7 +83,7 @@ impl Admin {
     pub(super) async fn tier_by_default(
         &self,
         topic: &TopicName,
-        assignment: &Placement,
+        assignment: &TopicPlacement,
         configs: &mut Configs,
     ) -> Result<(), AdminError> {
         let view = self.metadata.view();
@@ -137,12 +137,12 @@ impl Admin {
     /// store. A live broker without the store is ignored if it has no replica of the topic, since it will
     /// never get one.
     async fn check_brokers(&self, topic: &TopicName) -> Result<(), AdminError> {
-        let mut view = View::clone(&self.metadata.view());
+        let mut view = ClusterView::clone(&self.metadata.view());
         let has_others = view.brokers.keys().chain(view.replica_counts.keys()).any(|id| *id != self.me);
 
         let partitions = view.topics.get(topic).into_iter().flat_map(|known| known.partitions.values());
         let own: BTreeSet<BrokerId> = partitions.flat_map(|partition| &partition.replicas).copied().collect();
-        let without = Fitness::new(&view).without_tier().clone();
+        let without = PlacementEligibility::new(&view).without_tier().clone();
         if without.len() < view.brokers.len() {
             for avoided in without.difference(&own) {
                 view.brokers.remove(avoided);

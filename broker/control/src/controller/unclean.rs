@@ -8,13 +8,13 @@ use loggos_protocol::kafka::log_end::{LogEnd, furthest};
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::Registry;
 
-use super::election::Elected;
-use super::states::{self, Due};
-use crate::metadata::{PartitionView, TopicView, View};
+use super::election::LeaderAndIsr;
+use super::states::{self, ElectionWrite};
+use crate::metadata::{ClusterView, PartitionView, TopicView};
 
 /// What has triggered an unclean election, and so who has accepted the loss of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Trigger {
+pub enum UncleanElectionTrigger {
     /// The topic's `unclean.leader.election.enable`.
     Config,
     /// An operator's request for this partition.
@@ -24,7 +24,7 @@ pub enum Trigger {
 /// What the registry reveals about the log of a replica outside the ISR and the ELR. The variants are ordered
 /// from the most to the least likely to have the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Remains {
+enum ReplicaLogStatus {
     /// The log of a replica that has fallen out of sync.
     Outdated,
     /// The copy that a reassignment is making. The partition's state doesn't tell whether the copy was ever
@@ -34,7 +34,7 @@ enum Remains {
     Replaced,
 }
 
-impl Remains {
+impl ReplicaLogStatus {
     fn of(partition: &PartitionView, replica: BrokerId) -> Self {
         if partition.awaited.contains_key(&replica) {
             Self::Replaced
@@ -47,8 +47,8 @@ impl Remains {
 }
 
 /// An unclean election that can be held, with its candidates.
-pub struct Contest<'a> {
-    view: &'a View,
+pub struct UncleanElection<'a> {
+    view: &'a ClusterView,
     pub topic: &'a TopicView,
     pub id: PartitionId,
     pub partition: &'a PartitionView,
@@ -57,10 +57,15 @@ pub struct Contest<'a> {
 }
 
 /// The unclean elections that `unclean.leader.election.enable` allows for the offline partitions of `topic`.
-pub fn due<'a>(view: &'a View, topic: &'a TopicView, configs: &BrokerConfig) -> Vec<Contest<'a>> {
+pub fn due<'a>(
+    view: &'a ClusterView,
+    topic: &'a TopicView,
+    configs: &BrokerConfig,
+) -> Vec<UncleanElection<'a>> {
     let offline = topic.partitions.iter().filter(|(_, partition)| partition.leader == BrokerId::NONE);
-    let contests =
-        Vec::from_iter(offline.filter_map(|(id, _)| Contest::of(view, topic, *id, Trigger::Config)));
+    let contests = Vec::from_iter(
+        offline.filter_map(|(id, _)| UncleanElection::of(view, topic, *id, UncleanElectionTrigger::Config)),
+    );
 
     // Most topics have no offline partition, so resolve the configs only if needed.
     let is_enabled = || {
@@ -70,10 +75,15 @@ pub fn due<'a>(view: &'a View, topic: &'a TopicView, configs: &BrokerConfig) -> 
     if contests.is_empty() || is_enabled() { contests } else { Vec::new() }
 }
 
-impl<'a> Contest<'a> {
+impl<'a> UncleanElection<'a> {
     /// The unclean election for a partition. `None` if the partition has a live leader, can elect one
     /// cleanly, or has no replica that may win.
-    pub fn of(view: &'a View, topic: &'a TopicView, id: PartitionId, trigger: Trigger) -> Option<Self> {
+    pub fn of(
+        view: &'a ClusterView,
+        topic: &'a TopicView,
+        id: PartitionId,
+        trigger: UncleanElectionTrigger,
+    ) -> Option<Self> {
         let partition = topic.partitions.get(&id)?;
         let is_alive = |broker: &BrokerId| view.is_online(*broker, topic.id, id);
         if is_alive(&partition.leader) || states::clean_successor(view, topic, id, partition).is_some() {
@@ -81,21 +91,21 @@ impl<'a> Contest<'a> {
         }
 
         let mut candidates = Vec::from_iter(partition.replicas.iter().copied().filter(is_alive));
-        if trigger == Trigger::Config {
+        if trigger == UncleanElectionTrigger::Config {
             candidates.retain(|replica| may_win_unrequested(partition, *replica));
         }
         (!candidates.is_empty()).then_some(Self { view, topic, id, partition, candidates })
     }
 
     /// The candidate with the longest log. If any candidate has not reported its log end, the logs can't be
-    /// compared, and the order of `Remains` decides.
+    /// compared, and the order of `ReplicaLogStatus` decides.
     pub fn winner(&self, end_of: impl Fn(BrokerId) -> Option<LogEnd>) -> BrokerId {
         let candidates = self.candidates.iter().copied();
         let logs: Option<Vec<_>> =
             candidates.clone().map(|replica| Some((replica, end_of(replica)?))).collect();
         let winner = match logs {
             Some(logs) => furthest(&logs),
-            None => candidates.min_by_key(|replica| Remains::of(self.partition, *replica)),
+            None => candidates.min_by_key(|replica| ReplicaLogStatus::of(self.partition, *replica)),
         };
         winner.expect("a contest has a candidate")
     }
@@ -105,18 +115,18 @@ impl<'a> Contest<'a> {
     /// The write requires the state's version, so it fails once a complete replica has returned and been
     /// elected. The write also fails if the winner has restarted, perhaps on another directory than the one
     /// that was ranked.
-    pub fn elect(&self, winner: BrokerId, controller_epoch: i32) -> Option<Due> {
+    pub fn elect(&self, winner: BrokerId, controller_epoch: i32) -> Option<ElectionWrite> {
         assert!(self.candidates.contains(&winner), "the winner of an unclean election is no candidate");
 
         let leader_epoch = self.partition.leader_epoch.next();
-        let elected = Elected { leader: winner, leader_epoch, isr: vec![winner], elr: Elr::NONE };
+        let elected = LeaderAndIsr { leader: winner, leader_epoch, isr: vec![winner], elr: Elr::NONE };
         let mut state = states::new_state(self.view, self.topic, self.id, elected, controller_epoch)?;
         // The unclean epoch tells the other replicas that records which they truncate may have been
         // acknowledged.
         state.state.unclean_epoch = Some(leader_epoch);
 
         let check = Registry::check_life(winner, self.view.brokers.get(&winner)?.incarnation_count);
-        Some(Due { state, checks: vec![check] })
+        Some(ElectionWrite { state, checks: vec![check] })
     }
 }
 
@@ -126,10 +136,12 @@ impl<'a> Contest<'a> {
 /// A replica on a replaced data directory wins only if all replicas are on replaced directories, so that no
 /// stopped broker can bring records back. The topic's config is then how an operator accepts the loss.
 fn may_win_unrequested(partition: &PartitionView, replica: BrokerId) -> bool {
-    match Remains::of(partition, replica) {
-        Remains::Outdated => true,
-        Remains::Unfinished => false,
-        Remains::Replaced => partition.replicas.iter().all(|other| partition.awaited.contains_key(other)),
+    match ReplicaLogStatus::of(partition, replica) {
+        ReplicaLogStatus::Outdated => true,
+        ReplicaLogStatus::Unfinished => false,
+        ReplicaLogStatus::Replaced => {
+            partition.replicas.iter().all(|other| partition.awaited.contains_key(other))
+        }
     }
 }
 
@@ -168,23 +180,30 @@ mod tests {
     }
 
     /// The winner among three live brokers, which have reported these end offsets.
-    fn winner(topic: &TopicView, trigger: Trigger, ends: &[(BrokerId, i64)]) -> Option<BrokerId> {
+    fn winner(
+        topic: &TopicView,
+        trigger: UncleanElectionTrigger,
+        ends: &[(BrokerId, i64)],
+    ) -> Option<BrokerId> {
         let end_of = |broker: BrokerId| {
             let mut log = LogEnd::default();
             log.end_offset = Offset::new(ends.iter().find(|(other, _)| *other == broker)?.1);
             Some(log)
         };
-        Some(Contest::of(&cluster(3), topic, ONLY, trigger)?.winner(end_of))
+        Some(UncleanElection::of(&cluster(3), topic, ONLY, trigger)?.winner(end_of))
     }
 
     #[test]
     fn the_furthest_log_wins_among_those_that_may() {
         let ends = [(A, 300), (B, 500), (C, 600)];
         let copied = offline(&[A, B, C], replaced(&[C]));
-        assert_eq!(winner(&copied, Trigger::Request, &ends), Some(C));
-        assert_eq!(winner(&copied, Trigger::Config, &ends), Some(B));
-        assert_eq!(winner(&copied, Trigger::Config, &ends[..2]), Some(B), "C is no candidate");
-        assert_eq!(winner(&offline(&[A, B, C], replaced(&[A, B, C])), Trigger::Config, &ends), Some(C));
+        assert_eq!(winner(&copied, UncleanElectionTrigger::Request, &ends), Some(C));
+        assert_eq!(winner(&copied, UncleanElectionTrigger::Config, &ends), Some(B));
+        assert_eq!(winner(&copied, UncleanElectionTrigger::Config, &ends[..2]), Some(B), "C is no candidate");
+        assert_eq!(
+            winner(&offline(&[A, B, C], replaced(&[A, B, C])), UncleanElectionTrigger::Config, &ends),
+            Some(C)
+        );
     }
 
     #[test]
@@ -196,10 +215,14 @@ mod tests {
             })
         };
         let ends = [(A, 600), (C, 300)];
-        assert_eq!(winner(&mixed(&[A, B, C]), Trigger::Request, &ends), Some(C));
-        assert_eq!(winner(&mixed(&[A, B, DEAD]), Trigger::Request, &ends), Some(B));
-        assert_eq!(winner(&mixed(&[A, B, DEAD]), Trigger::Config, &ends), None, "the dead one may return");
-        assert_eq!(winner(&offline(&[A], replaced(&[A])), Trigger::Config, &[]), Some(A));
+        assert_eq!(winner(&mixed(&[A, B, C]), UncleanElectionTrigger::Request, &ends), Some(C));
+        assert_eq!(winner(&mixed(&[A, B, DEAD]), UncleanElectionTrigger::Request, &ends), Some(B));
+        assert_eq!(
+            winner(&mixed(&[A, B, DEAD]), UncleanElectionTrigger::Config, &ends),
+            None,
+            "the dead one may return"
+        );
+        assert_eq!(winner(&offline(&[A], replaced(&[A])), UncleanElectionTrigger::Config, &[]), Some(A));
     }
 
     #[test]
@@ -210,9 +233,9 @@ mod tests {
             |partition| partition.elr.replicas = vec![B],
         ];
         for change in changes {
-            assert_eq!(winner(&offline(&[A, B], change), Trigger::Request, &[]), None);
+            assert_eq!(winner(&offline(&[A, B], change), UncleanElectionTrigger::Request, &[]), None);
         }
-        assert_eq!(winner(&offline(&[DEAD], |_| {}), Trigger::Request, &[]), None);
+        assert_eq!(winner(&offline(&[DEAD], |_| {}), UncleanElectionTrigger::Request, &[]), None);
     }
 
     #[test]

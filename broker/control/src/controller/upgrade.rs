@@ -11,7 +11,7 @@ use loggos_protocol::registry::record::{LifeRecord, Record};
 use loggos_registry::RegistryError;
 
 use super::{Admin, AdminError};
-use crate::metadata::View;
+use crate::metadata::ClusterView;
 
 #[derive(Debug, thiserror::Error)]
 pub enum FeatureError {
@@ -28,7 +28,7 @@ impl Admin {
     /// Succeeds if the live brokers of `view` advertise `feature`, and the stopped brokers that hold replicas
     /// did so in their last run. A broker that has never run, as after an import, doesn't count.
     #[boxed]
-    pub async fn require(&self, view: &View, feature: &'static str) -> Result<(), FeatureError> {
+    pub async fn require(&self, view: &ClusterView, feature: &'static str) -> Result<(), FeatureError> {
         if let Some(broker) = view.brokers.keys().copied().find(|id| view.lacks(*id, feature)) {
             return Err(FeatureError::Unsupported { feature, broker });
         }
@@ -83,10 +83,10 @@ mod tests {
 
     /// Broker 1, in a cluster whose live brokers have these features and whose `stopped` ones hold replicas.
     fn admin(registry: &Registry, live: &[&[&str]], stopped: &[i32]) -> Admin {
-        let view = View {
+        let view = ClusterView {
             brokers: (1..).map(BrokerId::new).zip(live.iter().copied().map(broker_with)).collect(),
             replica_counts: stopped.iter().map(|id| (BrokerId::new(*id), ReplicaCounts::default())).collect(),
-            ..View::default()
+            ..ClusterView::default()
         };
         Admin::new(
             BrokerId::new(1),

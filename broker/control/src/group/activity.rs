@@ -8,9 +8,9 @@ use loggos_protocol::facts::{Awaited, ClientName, Departure, GroupFacts};
 use loggos_protocol::ids::{MemberId, Timestamp};
 use loggos_protocol::sentences::{REBALANCE_TIMEOUT_EXPIRED, SESSION_TIMEOUT_EXPIRED};
 
-use super::delays::Omission;
-use super::event::Event;
-use super::machine::Machine;
+use super::delays::MissedStep;
+use super::event::GroupEvent;
+use super::machine::GroupStateMachine;
 
 /// How many of a group's most recently departed members are remembered.
 const DEPARTURES_MAX: usize = 5;
@@ -19,30 +19,38 @@ const REASON_MAX: usize = 255;
 
 /// A group's rebalances and departed members since this broker claimed the group.
 #[derive(Debug, Default)]
-pub(crate) struct Activity {
+pub(crate) struct GroupActivity {
     rebalances: u64,
     rebalanced_at: Option<Timestamp>,
     departures: VecDeque<Departure>,
     waiting_since: Option<Instant>,
 }
 
-impl Activity {
+impl GroupActivity {
     /// Notes the members that `event` is about to remove.
-    pub(super) fn before(&mut self, machine: &Machine, event: &Event, now: Instant, at: Timestamp) {
+    pub(super) fn before(
+        &mut self,
+        machine: &GroupStateMachine,
+        event: &GroupEvent,
+        now: Instant,
+        at: Timestamp,
+    ) {
         match event {
-            Event::Leave(identities, _) => {
+            GroupEvent::Leave(identities, _) => {
                 for identity in identities {
                     self.depart(machine, &MemberId::new(identity.member.as_str()), "", at);
                 }
             }
-            Event::ConsumerHeartbeat(beat, _) if beat.epoch < 0 => self.depart(machine, &beat.member, "", at),
-            Event::StreamsHeartbeat(beat, _) if beat.request.member_epoch < 0 => {
+            GroupEvent::ConsumerHeartbeat(beat, _) if beat.epoch < 0 => {
+                self.depart(machine, &beat.member, "", at)
+            }
+            GroupEvent::StreamsHeartbeat(beat, _) if beat.request.member_epoch < 0 => {
                 self.depart(machine, &beat.member, "", at);
             }
-            Event::Tick => {
+            GroupEvent::Tick => {
                 for delay in machine.delays(now).iter().filter(|delay| delay.until <= now) {
                     let reason = match delay.omission {
-                        Omission::Heartbeat => SESSION_TIMEOUT_EXPIRED,
+                        MissedStep::Heartbeat => SESSION_TIMEOUT_EXPIRED,
                         _ => REBALANCE_TIMEOUT_EXPIRED,
                     };
                     self.depart(machine, delay.member, reason, at);
@@ -52,12 +60,18 @@ impl Activity {
         }
     }
 
-    pub(super) fn depart(&mut self, machine: &Machine, member: &MemberId, reason: &str, at: Timestamp) {
+    pub(super) fn depart(
+        &mut self,
+        machine: &GroupStateMachine,
+        member: &MemberId,
+        reason: &str,
+        at: Timestamp,
+    ) {
         let info = match machine {
-            Machine::Classic(state) => state.members.get(member).map(|one| &one.info),
-            Machine::Streams(state) => state.members.get(member).map(|one| &one.info),
-            Machine::Consumer(state) => state.members.get(member).map(|one| &one.profile.info),
-            Machine::Share(state) => state.members.get(member).map(|one| &one.profile.info),
+            GroupStateMachine::Classic(state) => state.members.get(member).map(|one| &one.info),
+            GroupStateMachine::Streams(state) => state.members.get(member).map(|one| &one.info),
+            GroupStateMachine::Consumer(state) => state.members.get(member).map(|one| &one.profile.info),
+            GroupStateMachine::Share(state) => state.members.get(member).map(|one| &one.profile.info),
         };
         let Some(info) = info else { return };
 
@@ -92,15 +106,15 @@ impl Activity {
 
     /// Reports the group's rebalances and departures to the console. `now` and `at` are the same moment on
     /// the monotonic clock and the wall clock.
-    pub(super) fn facts(&self, machine: &Machine, now: Instant, at: Timestamp) -> GroupFacts {
+    pub(super) fn facts(&self, machine: &GroupStateMachine, now: Instant, at: Timestamp) -> GroupFacts {
         let delay = machine.delays(now).into_iter().min_by_key(|delay| delay.until);
         let awaited = delay.zip(self.waiting_since).map(|(delay, since)| Awaited {
             member: delay.member.to_string(),
             client: ClientName::new(&delay.info.client_id, &delay.info.client_host),
             task: String::from(match delay.omission {
-                Omission::Heartbeat | Omission::Join => "rejoin",
-                Omission::Assignment => "send the assignments",
-                Omission::Revocation => "give up its revoked partitions",
+                MissedStep::Heartbeat | MissedStep::Join => "rejoin",
+                MissedStep::Assignment => "send the assignments",
+                MissedStep::Revocation => "give up its revoked partitions",
             }),
             since: Timestamp::new(at.raw() - now.duration_since(since).as_millis() as i64),
             until: Timestamp::new(at.raw() + delay.until.duration_since(now).as_millis() as i64),

@@ -11,7 +11,7 @@ use loggos_protocol::ids::{MemberId, PartitionId, TopicId, TopicName};
 pub type TopicIdPartition = (TopicId, PartitionId);
 
 /// The partitions that a member owns or is assigned.
-pub type PartitionSet = BTreeSet<TopicIdPartition>;
+pub type TopicIdPartitionSet = BTreeSet<TopicIdPartition>;
 
 /// The most balancing rounds when subscriptions differ. Each round takes partitions from an overloaded
 /// member.
@@ -19,12 +19,12 @@ const BALANCE_ROUNDS: usize = 64;
 
 /// The cluster's topics as the assignors see them: names, ids and partition counts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Topics {
+pub struct AssignableTopics {
     by_name: OrdMap<TopicName, (TopicId, i32)>,
     names: OrdMap<TopicId, TopicName>,
 }
 
-impl Topics {
+impl AssignableTopics {
     pub fn new(topics: impl Iterator<Item = (TopicName, TopicId, i32)>) -> Self {
         let mut found = Self::default();
         for (name, id, partitions) in topics {
@@ -105,7 +105,11 @@ impl Assignor {
         }
     }
 
-    pub fn assign(self, members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, PartitionSet> {
+    pub fn assign(
+        self,
+        members: &[Subscriber],
+        topics: &AssignableTopics,
+    ) -> BTreeMap<MemberId, TopicIdPartitionSet> {
         match self {
             Self::Uniform => uniform(members, topics),
             Self::Range => range(members, topics),
@@ -121,19 +125,19 @@ pub struct Subscriber {
     pub instance: Option<String>,
     pub topics: BTreeSet<TopicId>,
     /// The member's previous target assignment.
-    pub previous: PartitionSet,
+    pub previous: TopicIdPartitionSet,
 }
 
-fn all_of(topic: TopicId, topics: &Topics) -> impl Iterator<Item = TopicIdPartition> {
+fn all_of(topic: TopicId, topics: &AssignableTopics) -> impl Iterator<Item = TopicIdPartition> {
     (0..topics.partitions(topic)).map(move |partition| (topic, PartitionId::new(partition)))
 }
 
-fn range(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, PartitionSet> {
+fn range(members: &[Subscriber], topics: &AssignableTopics) -> BTreeMap<MemberId, TopicIdPartitionSet> {
     let mut order: Vec<&Subscriber> = members.iter().collect();
     order.sort_by_key(|member| (member.instance.is_none(), member.instance.clone(), member.id.clone()));
 
-    let mut assignment: BTreeMap<MemberId, PartitionSet> =
-        members.iter().map(|member| (member.id.clone(), PartitionSet::new())).collect();
+    let mut assignment: BTreeMap<MemberId, TopicIdPartitionSet> =
+        members.iter().map(|member| (member.id.clone(), TopicIdPartitionSet::new())).collect();
     let subscribed: BTreeSet<TopicId> =
         members.iter().flat_map(|member| member.topics.iter().copied()).collect();
 
@@ -152,18 +156,18 @@ fn range(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Partitio
     assignment
 }
 
-fn uniform(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, PartitionSet> {
+fn uniform(members: &[Subscriber], topics: &AssignableTopics) -> BTreeMap<MemberId, TopicIdPartitionSet> {
     let subscribed: BTreeSet<TopicId> =
         members.iter().flat_map(|member| member.topics.iter().copied()).collect();
-    let mut free: PartitionSet = subscribed.iter().flat_map(|topic| all_of(*topic, topics)).collect();
+    let mut free: TopicIdPartitionSet = subscribed.iter().flat_map(|topic| all_of(*topic, topics)).collect();
 
     // Each member keeps the partitions that it still subscribes to.
-    let mut assignment: BTreeMap<MemberId, PartitionSet> = BTreeMap::new();
+    let mut assignment: BTreeMap<MemberId, TopicIdPartitionSet> = BTreeMap::new();
     for member in members {
         let kept = member.previous.iter().filter(|topic_partition| {
             member.topics.contains(&topic_partition.0) && free.contains(topic_partition)
         });
-        let kept: PartitionSet = kept.copied().collect();
+        let kept: TopicIdPartitionSet = kept.copied().collect();
         for topic_partition in &kept {
             free.remove(topic_partition);
         }
@@ -179,7 +183,11 @@ fn uniform(members: &[Subscriber], topics: &Topics) -> BTreeMap<MemberId, Partit
 }
 
 /// The uniform assignment for equal subscriptions: the members' partition counts differ by at most one.
-fn homogeneous(count: usize, assignment: &mut BTreeMap<MemberId, PartitionSet>, mut free: PartitionSet) {
+fn homogeneous(
+    count: usize,
+    assignment: &mut BTreeMap<MemberId, TopicIdPartitionSet>,
+    mut free: TopicIdPartitionSet,
+) {
     if count == 0 {
         return;
     }
@@ -215,11 +223,11 @@ fn homogeneous(count: usize, assignment: &mut BTreeMap<MemberId, PartitionSet>, 
 /// and is then moved as long as moving improves the balance.
 fn heterogeneous(
     members: &[Subscriber],
-    assignment: &mut BTreeMap<MemberId, PartitionSet>,
-    free: PartitionSet,
+    assignment: &mut BTreeMap<MemberId, TopicIdPartitionSet>,
+    free: TopicIdPartitionSet,
 ) {
     let subscribers = |topic: TopicId| members.iter().filter(move |member| member.topics.contains(&topic));
-    let least_loaded = |topic: TopicId, assignment: &BTreeMap<MemberId, PartitionSet>| {
+    let least_loaded = |topic: TopicId, assignment: &BTreeMap<MemberId, TopicIdPartitionSet>| {
         subscribers(topic).map(|member| &member.id).min_by_key(|id| assignment[*id].len()).cloned()
     };
 
@@ -263,24 +271,24 @@ mod tests {
         TopicId::from_bytes([n; 16])
     }
 
-    fn topics(counts: &[i32]) -> Topics {
-        Topics::new(counts.iter().enumerate().map(|(n, count)| {
+    fn topics(counts: &[i32]) -> AssignableTopics {
+        AssignableTopics::new(counts.iter().enumerate().map(|(n, count)| {
             let n = u8::try_from(n).expect("few");
             (TopicName::new(format!("t{n}")), topic(n), *count)
         }))
     }
 
-    fn subscriber(n: usize, subscribed: &[u8], previous: PartitionSet) -> Subscriber {
+    fn subscriber(n: usize, subscribed: &[u8], previous: TopicIdPartitionSet) -> Subscriber {
         let topics = subscribed.iter().map(|n| topic(*n)).collect();
         Subscriber { id: MemberId::new(format!("m{n:03}")), instance: None, topics, previous }
     }
 
     fn assert_complete(
-        assignment: &BTreeMap<MemberId, PartitionSet>,
+        assignment: &BTreeMap<MemberId, TopicIdPartitionSet>,
         members: &[Subscriber],
-        topics: &Topics,
+        topics: &AssignableTopics,
     ) {
-        let mut seen = PartitionSet::new();
+        let mut seen = TopicIdPartitionSet::new();
         for member in members {
             for topic_partition in &assignment[&member.id] {
                 assert!(
@@ -292,14 +300,14 @@ mod tests {
             }
         }
         let subscribed: BTreeSet<TopicId> = members.iter().flat_map(|member| member.topics.clone()).collect();
-        let all: PartitionSet = subscribed.iter().flat_map(|id| all_of(*id, topics)).collect();
+        let all: TopicIdPartitionSet = subscribed.iter().flat_map(|id| all_of(*id, topics)).collect();
         assert_eq!(seen, all, "every partition is assigned");
     }
 
     #[test]
     fn range_assigns_ranges_and_the_first_members_one_more() {
         let topics = topics(&[7, 7]);
-        let members: Vec<_> = (0..3).map(|n| subscriber(n, &[0, 1], PartitionSet::new())).collect();
+        let members: Vec<_> = (0..3).map(|n| subscriber(n, &[0, 1], TopicIdPartitionSet::new())).collect();
         let assignment = Assignor::Range.assign(&members, &topics);
         assert_complete(&assignment, &members, &topics);
         let of = |n: usize| {
@@ -314,7 +322,7 @@ mod tests {
     #[test]
     fn a_hundred_partitions_over_seven_differ_by_one_at_most() {
         let topics = topics(&[100]);
-        let members: Vec<_> = (0..7).map(|n| subscriber(n, &[0], PartitionSet::new())).collect();
+        let members: Vec<_> = (0..7).map(|n| subscriber(n, &[0], TopicIdPartitionSet::new())).collect();
         let sizes: BTreeSet<usize> =
             Assignor::Uniform.assign(&members, &topics).values().map(BTreeSet::len).collect();
         assert_eq!(sizes, BTreeSet::from([14, 15]));
@@ -333,7 +341,7 @@ mod tests {
                 (0..u8::try_from(counts.len()).expect("few")).filter(|n| subscription[usize::from(*n)]).collect()
             };
             let members: Vec<_> =
-                subscriptions.iter().enumerate().map(|(n, subscription)| subscriber(n, &subscribed(subscription), PartitionSet::new())).collect();
+                subscriptions.iter().enumerate().map(|(n, subscription)| subscriber(n, &subscribed(subscription), TopicIdPartitionSet::new())).collect();
             let assignment = assignor.assign(&members, &topics);
             assert_complete(&assignment, &members, &topics);
             // A second run moves nothing.
@@ -347,7 +355,7 @@ mod tests {
         #[test]
         fn uniform_moves_no_more_than_balance_needs(count in 1..40i32, before in 1..9usize, after in 1..9usize) {
             let topics = topics(&[count]);
-            let old: Vec<_> = (0..before).map(|n| subscriber(n, &[0], PartitionSet::new())).collect();
+            let old: Vec<_> = (0..before).map(|n| subscriber(n, &[0], TopicIdPartitionSet::new())).collect();
             let assignment = Assignor::Uniform.assign(&old, &topics);
             let previous = |n: usize| assignment.get(&MemberId::new(format!("m{n:03}"))).cloned().unwrap_or_default();
             let new: Vec<_> = (0..after).map(|n| subscriber(n, &[0], previous(n))).collect();

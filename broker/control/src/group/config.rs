@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::assignor::Topics;
+use super::assignor::AssignableTopics;
 use loggos_config::{BrokerConfig, MigrationPolicy};
 
 /// The broker configs that apply to classic groups.
 #[derive(Clone, Debug)]
-pub struct Limits {
+pub struct ClassicLimits {
     /// `group.min.session.timeout.ms`.
     pub session_min: Duration,
     /// `group.max.session.timeout.ms`.
@@ -45,7 +45,7 @@ pub struct StreamsLimits {
 
 /// Which online conversions between group protocols are allowed: `group.consumer.migration.policy`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Migration {
+pub struct AllowedMigrations {
     /// Whether a classic group may become a consumer group (KIP-848).
     pub upgrade: bool,
     /// Whether a consumer group (KIP-848) may become a classic group.
@@ -55,15 +55,15 @@ pub struct Migration {
 /// The configs and topics that a group's state machine receives with each event.
 #[derive(Clone, Debug)]
 pub struct GroupConfig {
-    pub classic: Limits,
+    pub classic: ClassicLimits,
     pub consumer: ConsumerLimits,
     /// `consumer.assignment.interval.ms`.
     pub assignment_interval: Duration,
     pub streams: StreamsLimits,
-    pub migration: Migration,
+    pub migration: AllowedMigrations,
     /// The limits of share groups.
     pub share: ConsumerLimits,
-    pub topics: Arc<Topics>,
+    pub topics: Arc<AssignableTopics>,
     /// Whether `loggos.group.paused.until` lies in the future.
     pub is_paused: bool,
 }
@@ -72,12 +72,12 @@ pub struct GroupConfig {
 pub(super) fn config_of(
     configs: &BrokerConfig,
     own: &loggos_config::GroupConfig,
-    topics: Arc<Topics>,
+    topics: Arc<AssignableTopics>,
     is_paused: bool,
 ) -> GroupConfig {
     let policy = configs.group_consumer_migration_policy;
     GroupConfig {
-        classic: Limits {
+        classic: ClassicLimits {
             session_min: configs.group_min_session_timeout,
             session_max: configs.group_max_session_timeout,
             members: configs.group_max_size,
@@ -101,7 +101,7 @@ pub(super) fn config_of(
             interval: own.share_heartbeat_interval,
             members: configs.group_share_max_size,
         },
-        migration: Migration {
+        migration: AllowedMigrations {
             upgrade: matches!(policy, MigrationPolicy::Bidirectional | MigrationPolicy::Upgrade),
             downgrade: matches!(policy, MigrationPolicy::Bidirectional | MigrationPolicy::Downgrade),
         },

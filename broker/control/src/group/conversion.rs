@@ -11,14 +11,15 @@ use loggos_protocol::ids::{Generation, MemberId, PartitionId, TopicName};
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions, Subscription};
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::assignor::{PartitionSet, Topics};
-use super::classic::member::Member;
-use super::classic::state::{ClassicState, Phase};
-use super::config::{ConsumerLimits, GroupConfig, Limits, Migration};
-use super::consumer::member::{ClassicSide, ConsumerMember, Profile, Progress};
+use super::assignor::{AssignableTopics, TopicIdPartitionSet};
+use super::classic::member::ClassicMember;
+use super::classic::state::{ClassicPhase, ClassicState};
+use super::config::{AllowedMigrations, ClassicLimits, ConsumerLimits, GroupConfig};
+use super::consumer::member::{ClassicMemberMetadata, ConsumerMember, ConsumerMemberState, MemberProfile};
 use super::consumer::state::ConsumerState;
 use super::event::{
-    Action, Caller, Join, Joined, LEAVING_STATIC, MemberIdentity, MemberInfo, Reply, Sync, UpgradeError,
+    CallingMember, GroupAction, GroupReply, JoinGroupParams, JoinGroupResult, LEAVING_STATIC, MemberIdentity,
+    MemberInfo, SyncGroupParams, UpgradeError,
 };
 use super::record::{CONSUMER, PauseStage};
 use super::static_members::check_instance;
@@ -29,8 +30,13 @@ const COOPERATIVE_STICKY: &str = "cooperative-sticky";
 const ASSIGNMENT_VERSION_MAX: i16 = 3;
 
 impl ConsumerState {
-    pub(super) fn classic_join(&mut self, now: Instant, join: Join, config: &GroupConfig) -> Reply {
-        let rejected = |code: ErrorCode| Reply::NotJoined(code, Some(MemberId::from("")));
+    pub(super) fn classic_join(
+        &mut self,
+        now: Instant,
+        join: JoinGroupParams,
+        config: &GroupConfig,
+    ) -> GroupReply {
+        let rejected = |code: ErrorCode| GroupReply::NotJoined(code, Some(MemberId::from("")));
         let limits = &config.classic;
         let timeout = join.info.session_timeout;
         if timeout < limits.session_min || timeout > limits.session_max {
@@ -43,7 +49,7 @@ impl ConsumerState {
             return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         if join.member.is_none() && join.info.instance.is_none() && join.require_known_member_id {
-            return Reply::NotJoined(ErrorCode::MEMBER_ID_REQUIRED, Some(join.new_member_id));
+            return GroupReply::NotJoined(ErrorCode::MEMBER_ID_REQUIRED, Some(join.new_member_id));
         }
         let Some(subscription) = subscription_of(&join.info) else {
             return rejected(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
@@ -67,7 +73,7 @@ impl ConsumerState {
                 return rejected(ErrorCode::GROUP_MAX_SIZE_REACHED);
             }
             let member = ConsumerMember::new(id.clone(), profile(&join.info, &subscription), now);
-            self.insert_member(member, PartitionSet::new());
+            self.insert_member(member, TopicIdPartitionSet::new());
             self.bump_epoch();
         }
 
@@ -80,7 +86,8 @@ impl ConsumerState {
         let is_resubscribed = member.profile.names != profile.names;
         member.profile = profile;
         let sync_deadline = Some(now + member.profile.info.rebalance_timeout);
-        member.classic = Some(ClassicSide { protocols: join.info.protocols.clone(), sync_deadline });
+        member.classic =
+            Some(ClassicMemberMetadata { protocols: join.info.protocols.clone(), sync_deadline });
         member.touch(now);
         self.members.dirty.insert(id.clone());
 
@@ -90,7 +97,7 @@ impl ConsumerState {
         self.reconcile(now, &id, Some(&owned));
 
         let member = &self.members[&id];
-        Reply::Joined(Joined {
+        GroupReply::Joined(JoinGroupResult {
             generation: Generation::new(member.epoch),
             member: id,
             // The broker assigns, so there is no leader.
@@ -104,7 +111,12 @@ impl ConsumerState {
 
     /// Whether a classic member may join this consumer group. The classic members must share an assignment
     /// strategy, or the group could not be downgraded again.
-    fn admits_classic(&self, join: &Join, id: Option<&MemberId>, migration: Migration) -> bool {
+    fn admits_classic(
+        &self,
+        join: &JoinGroupParams,
+        id: Option<&MemberId>,
+        migration: AllowedMigrations,
+    ) -> bool {
         let is_rejoining =
             id.and_then(|id| self.members.get(id)).is_some_and(|member| member.classic.is_some());
         let is_shared = |name: &str| {
@@ -118,10 +130,10 @@ impl ConsumerState {
                 || (is_migrating && join.info.protocols.iter().any(|offered| is_shared(&offered.name))))
     }
 
-    pub(super) fn classic_sync(&mut self, now: Instant, sync: &Sync) -> Reply {
+    pub(super) fn classic_sync(&mut self, now: Instant, sync: &SyncGroupParams) -> GroupReply {
         let code = self.check_classic(&sync.caller);
         if code != ErrorCode::NONE {
-            return Reply::NotSynced(code);
+            return GroupReply::NotSynced(code);
         }
 
         self.assign_if_due(now);
@@ -129,24 +141,24 @@ impl ConsumerState {
         let member = self.members.get_mut(&sync.caller.member).expect("checked above");
         let is_same_protocol = sync.protocol.1.as_ref().is_none_or(|name| *name == protocol_of(member));
         if !is_same_protocol || sync.protocol.0.as_ref().is_some_and(|kind| kind != CONSUMER) {
-            return Reply::NotSynced(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
+            return GroupReply::NotSynced(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
         // A revoking member must get its reduced assignment despite its old epoch: it reaches the new epoch
         // only after releasing the revoked partitions.
-        if epoch > member.epoch && member.progress != Progress::Revoking {
-            return Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS);
+        if epoch > member.epoch && member.progress != ConsumerMemberState::Revoking {
+            return GroupReply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS);
         }
 
         if let Some(classic) = &mut member.classic {
             classic.sync_deadline = None;
         }
         member.touch(now);
-        Reply::Synced(CONSUMER.to_owned(), protocol_of(member), classic_assignment(member, &self.topics))
+        GroupReply::Synced(CONSUMER.to_owned(), protocol_of(member), classic_assignment(member, &self.topics))
     }
 
     /// Handles a classic member's Heartbeat. The response makes the member rejoin if it has partitions to
     /// revoke or to receive.
-    pub(super) fn classic_heartbeat(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
+    pub(super) fn classic_heartbeat(&mut self, now: Instant, caller: &CallingMember) -> ErrorCode {
         let code = self.check_classic(caller);
         if code != ErrorCode::NONE {
             return code;
@@ -161,14 +173,14 @@ impl ConsumerState {
         };
         let member = &self.members[&caller.member];
         let must_rejoin = member.epoch < self.assignment_epoch
-            || member.progress == Progress::Revoking
-            || (member.progress == Progress::Unreleased && !waits(member));
+            || member.progress == ConsumerMemberState::Revoking
+            || (member.progress == ConsumerMemberState::Unreleased && !waits(member));
 
         self.members.get_mut(&caller.member).expect("checked above").touch(now);
         if must_rejoin { ErrorCode::REBALANCE_IN_PROGRESS } else { ErrorCode::NONE }
     }
 
-    fn check_classic(&self, caller: &Caller) -> ErrorCode {
+    fn check_classic(&self, caller: &CallingMember) -> ErrorCode {
         if let Err((code, _)) =
             check_instance(&self.static_members, &caller.member, caller.instance.as_deref())
         {
@@ -183,7 +195,7 @@ impl ConsumerState {
     }
 
     /// Handles LeaveGroup, from members or from an administrator.
-    pub(super) fn classic_leave(&mut self, identities: Vec<MemberIdentity>) -> Reply {
+    pub(super) fn classic_leave(&mut self, identities: Vec<MemberIdentity>) -> GroupReply {
         let mut results = Vec::with_capacity(identities.len());
         let mut changed = false;
         for identity in identities {
@@ -201,11 +213,11 @@ impl ConsumerState {
         if changed {
             self.bump_epoch();
         }
-        Reply::Left(results)
+        GroupReply::Left(results)
     }
 
     /// Converts the group to a classic group once only classic members are left. The members must rejoin.
-    pub(super) fn downgraded(&self, now: Instant, limits: &Limits) -> Option<ClassicState> {
+    pub(super) fn downgraded(&self, now: Instant, limits: &ClassicLimits) -> Option<ClassicState> {
         if self.members.is_empty() || self.members.len() > limits.members {
             return None;
         }
@@ -222,7 +234,7 @@ impl ConsumerState {
         for current in self.members.values() {
             let classic = current.classic.as_ref()?;
             let info = current.profile.info_with(classic.protocols.clone());
-            let mut member = Member::new(current.id.clone(), info, now);
+            let mut member = ClassicMember::new(current.id.clone(), info, now);
             member.assignment = classic_assignment(current, &self.topics);
             if let Some(instance) = &member.info.instance {
                 state.static_members.insert(instance.clone(), member.id.clone());
@@ -232,7 +244,8 @@ impl ConsumerState {
         }
 
         let shared = |name: &str| {
-            let offers = |member: &Member| member.info.protocols.iter().any(|offer| offer.name == name);
+            let offers =
+                |member: &ClassicMember| member.info.protocols.iter().any(|offer| offer.name == name);
             state.members.values().all(offers)
         };
         let first = state.members.values().next()?;
@@ -252,9 +265,9 @@ impl ConsumerState {
     pub(super) fn upgraded(
         state: &mut ClassicState,
         limits: ConsumerLimits,
-        topics: Arc<Topics>,
+        topics: Arc<AssignableTopics>,
         now: Instant,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<GroupAction>,
     ) -> Option<Self> {
         let mut group = Self::new(limits, state.generation().raw(), topics);
         if state.pause != PauseStage::Running {
@@ -283,7 +296,7 @@ impl ConsumerState {
             current.epoch = group.epoch;
             current.previous_epoch = group.epoch;
             let protocols = member.info.protocols.clone();
-            current.classic = Some(ClassicSide { protocols, sync_deadline: None });
+            current.classic = Some(ClassicMemberMetadata { protocols, sync_deadline: None });
 
             let target = current.assigned.clone();
             group.members.dirty.insert(current.id.clone());
@@ -299,10 +312,10 @@ impl ConsumerState {
         let code = ErrorCode::REBALANCE_IN_PROGRESS;
         for member in state.members.values_mut() {
             if let Some(request) = member.joining.take() {
-                actions.push(Action::Reply(request, Reply::NotJoined(code, None)));
+                actions.push(GroupAction::Reply(request, GroupReply::NotJoined(code, None)));
             }
             if let Some(request) = member.syncing.take() {
-                actions.push(Action::Reply(request, Reply::NotSynced(code)));
+                actions.push(GroupAction::Reply(request, GroupReply::NotSynced(code)));
             }
         }
         Some(group)
@@ -310,15 +323,17 @@ impl ConsumerState {
 }
 
 /// Checks that a classic group can become a consumer group.
-pub(super) fn check_upgrade(state: &ClassicState, migration: Migration) -> Result<(), UpgradeError> {
-    let is_consumer = |member: &Member| subscription_of(&member.info).is_some();
-    if state.phase() == Phase::Empty {
+pub(super) fn check_upgrade(state: &ClassicState, migration: AllowedMigrations) -> Result<(), UpgradeError> {
+    let is_consumer = |member: &ClassicMember| subscription_of(&member.info).is_some();
+    if state.phase() == ClassicPhase::Empty {
         Ok(())
     } else if !migration.upgrade {
         Err(UpgradeError::Disabled)
     } else if state.protocol_type() != Some(CONSUMER) || !state.members().all(is_consumer) {
         Err(UpgradeError::NotConsumers)
-    } else if state.protocol() != Some(COOPERATIVE_STICKY) && state.members().any(Member::has_user_data) {
+    } else if state.protocol() != Some(COOPERATIVE_STICKY)
+        && state.members().any(ClassicMember::has_user_data)
+    {
         Err(UpgradeError::CustomAssignor)
     } else {
         Ok(())
@@ -326,7 +341,7 @@ pub(super) fn check_upgrade(state: &ClassicState, migration: Migration) -> Resul
 }
 
 /// Encodes a classic member's assignment, in the same consumer protocol version as its subscription.
-fn classic_assignment(member: &ConsumerMember, topics: &Topics) -> Bytes {
+fn classic_assignment(member: &ConsumerMember, topics: &AssignableTopics) -> Bytes {
     let offered = member.classic.as_ref().and_then(|classic| classic.protocols.first());
     let version =
         offered.and_then(|offered| offered.metadata.first_chunk().copied()).map_or(0, i16::from_be_bytes);
@@ -344,17 +359,17 @@ fn protocol_of(member: &ConsumerMember) -> String {
     classic.map(|offered| offered.name.clone()).unwrap_or_default()
 }
 
-fn profile(info: &MemberInfo, subscription: &Subscription) -> Profile {
-    Profile::new(info, subscription.rack.clone(), subscription.topics.iter().cloned().collect())
+fn profile(info: &MemberInfo, subscription: &Subscription) -> MemberProfile {
+    MemberProfile::new(info, subscription.rack.clone(), subscription.topics.iter().cloned().collect())
 }
 
-fn by_topic_id(partitions: &Partitions, topics: &Topics) -> PartitionSet {
+fn by_topic_id(partitions: &Partitions, topics: &AssignableTopics) -> TopicIdPartitionSet {
     let known = partitions.iter().filter_map(|(name, partitions)| Some((topics.id(name)?, partitions)));
     known.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
 }
 
 /// Groups partitions by topic name, and leaves out partitions of unknown topics.
-pub(super) fn by_topic_name(held: &PartitionSet, topics: &Topics) -> Partitions {
+pub(super) fn by_topic_name(held: &TopicIdPartitionSet, topics: &AssignableTopics) -> Partitions {
     let mut found: BTreeMap<TopicName, Vec<PartitionId>> = BTreeMap::new();
     for (id, partition) in held {
         if let Some(name) = topics.name(*id) {

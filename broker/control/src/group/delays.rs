@@ -5,23 +5,23 @@ use std::time::Instant;
 
 use loggos_protocol::ids::MemberId;
 
-use super::classic::member::Member;
-use super::classic::state::{ClassicState, Phase};
-use super::consumer::member::{ConsumerMember, Progress};
+use super::classic::member::ClassicMember;
+use super::classic::state::{ClassicPhase, ClassicState};
+use super::consumer::member::{ConsumerMember, ConsumerMemberState};
 use super::event::MemberInfo;
-use super::machine::Machine;
-use super::roster::Expiring;
+use super::machine::GroupStateMachine;
+use super::roster::ExpiringMember;
 
 /// The step of the group protocol that a late member has missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Omission {
+pub(super) enum MissedStep {
     Heartbeat,
     Join,
     Assignment,
     Revocation,
 }
 
-impl fmt::Display for Omission {
+impl fmt::Display for MissedStep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Heartbeat => {
@@ -42,17 +42,17 @@ impl fmt::Display for Omission {
 }
 
 /// A member that delays a rebalance, or whose session has expired.
-pub(super) struct Delay<'a> {
+pub(super) struct LateMember<'a> {
     pub member: &'a MemberId,
     pub info: &'a MemberInfo,
-    pub omission: Omission,
+    pub omission: MissedStep,
     /// When the group removes the member, unless the member responds first.
     pub until: Instant,
 }
 
-impl Machine {
+impl GroupStateMachine {
     /// The members that delay a rebalance, and those whose session has expired.
-    pub(super) fn delays(&self, now: Instant) -> Vec<Delay<'_>> {
+    pub(super) fn delays(&self, now: Instant) -> Vec<LateMember<'_>> {
         match self {
             Self::Classic(state) => {
                 state.members().filter_map(|member| classic(state, member, now)).collect()
@@ -60,10 +60,10 @@ impl Machine {
             Self::Consumer(state) => state.members().filter_map(|member| consumer(member, now)).collect(),
             Self::Share(state) => {
                 let expired = state.members.values().filter(|member| member.deadline <= now);
-                let delays = expired.map(|member| Delay {
+                let delays = expired.map(|member| LateMember {
                     member: &member.id,
                     info: &member.profile.info,
-                    omission: Omission::Heartbeat,
+                    omission: MissedStep::Heartbeat,
                     until: member.deadline,
                 });
                 delays.collect()
@@ -73,10 +73,14 @@ impl Machine {
                     .members
                     .iter()
                     .filter(|(_, one)| one.deadline <= now || one.revoke_deadline.is_some());
-                late.map(|(member, one)| Delay {
+                late.map(|(member, one)| LateMember {
                     member,
                     info: &one.info,
-                    omission: if one.deadline <= now { Omission::Heartbeat } else { Omission::Revocation },
+                    omission: if one.deadline <= now {
+                        MissedStep::Heartbeat
+                    } else {
+                        MissedStep::Revocation
+                    },
                     until: one.first_deadline(),
                 })
                 .collect()
@@ -85,23 +89,30 @@ impl Machine {
     }
 }
 
-fn classic<'a>(state: &ClassicState, member: &'a Member, now: Instant) -> Option<Delay<'a>> {
+fn classic<'a>(state: &ClassicState, member: &'a ClassicMember, now: Instant) -> Option<LateMember<'a>> {
     let omission = match state.phase {
-        _ if member.is_expired(now) => Omission::Heartbeat,
-        Phase::PreparingRebalance if member.joining.is_none() => Omission::Join,
-        Phase::CompletingRebalance if state.leader.as_ref() == Some(&member.id) => Omission::Assignment,
+        _ if member.is_expired(now) => MissedStep::Heartbeat,
+        ClassicPhase::PreparingRebalance if member.joining.is_none() => MissedStep::Join,
+        ClassicPhase::CompletingRebalance if state.leader.as_ref() == Some(&member.id) => {
+            MissedStep::Assignment
+        }
         _ => return None,
     };
     let until = state.phase_deadline.map_or(member.deadline, |deadline| deadline.min(member.deadline));
-    Some(Delay { member: &member.id, info: &member.info, omission, until })
+    Some(LateMember { member: &member.id, info: &member.info, omission, until })
 }
 
-fn consumer(member: &ConsumerMember, now: Instant) -> Option<Delay<'_>> {
+fn consumer(member: &ConsumerMember, now: Instant) -> Option<LateMember<'_>> {
     let omission = match member.progress {
-        _ if member.deadline <= now => Omission::Heartbeat,
-        Progress::Revoking => Omission::Revocation,
-        _ if member.is_expired(now) => Omission::Join,
+        _ if member.deadline <= now => MissedStep::Heartbeat,
+        ConsumerMemberState::Revoking => MissedStep::Revocation,
+        _ if member.is_expired(now) => MissedStep::Join,
         _ => return None,
     };
-    Some(Delay { member: &member.id, info: &member.profile.info, omission, until: member.first_deadline() })
+    Some(LateMember {
+        member: &member.id,
+        info: &member.profile.info,
+        omission,
+        until: member.first_deadline(),
+    })
 }

@@ -9,9 +9,9 @@ use loggos_protocol::ids::{Generation, MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::ConsumerRecord;
 
-use super::assignor::{PartitionSet, Topics};
-use super::record::{Change, MemberRecord, Text};
-pub use super::rejection::Rejection;
+use super::assignor::{AssignableTopics, TopicIdPartitionSet};
+use super::record::{Base64Bytes, GroupRecordChange, MemberRecord};
+pub use super::rejection::GroupRejection;
 use super::streams::event::{StreamsHeartbeat, StreamsReply};
 
 /// The epoch with which a member joins.
@@ -31,11 +31,11 @@ pub(super) fn next_epoch(epoch: i32) -> i32 {
 
 /// Identifies a request to a group, so that the state machine's reply can be matched with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct RequestId(pub u64);
+pub struct GroupRequestId(pub u64);
 
 /// An assignment strategy that a member supports, with its opaque metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Protocol {
+pub struct MemberProtocol {
     /// The strategy's name, such as `range` or `cooperative-sticky`.
     pub name: String,
     /// The member's subscription, opaque to the broker.
@@ -56,7 +56,7 @@ pub struct MemberInfo {
     /// How long a rebalance waits for the member to rejoin.
     pub rebalance_timeout: Duration,
     /// The member's assignment strategies, preferred first.
-    pub protocols: Vec<Protocol>,
+    pub protocols: Vec<MemberProtocol>,
 }
 
 impl MemberInfo {
@@ -87,7 +87,7 @@ impl MemberInfo {
             client_host: self.client_host,
             session_timeout_ms: self.session_timeout.as_millis() as u64,
             rebalance_timeout_ms: self.rebalance_timeout.as_millis() as u64,
-            protocols: self.protocols.into_iter().map(|one| (one.name, Text(one.metadata))).collect(),
+            protocols: self.protocols.into_iter().map(|one| (one.name, Base64Bytes(one.metadata))).collect(),
             assignment: Bytes::new(),
             reconciling: None,
             streams: None,
@@ -95,8 +95,10 @@ impl MemberInfo {
     }
 
     pub(super) fn from_record(record: MemberRecord) -> Self {
-        let protocols =
-            record.protocols.into_iter().map(|(name, Text(metadata))| Protocol { name, metadata });
+        let protocols = record
+            .protocols
+            .into_iter()
+            .map(|(name, Base64Bytes(metadata))| MemberProtocol { name, metadata });
         Self {
             since: Timestamp::new(record.consumer.timestamp.parse().unwrap_or(-1)),
             instance: record.instance,
@@ -111,7 +113,7 @@ impl MemberInfo {
 
 /// A JoinGroup request, as a group's state machine receives it.
 #[derive(Clone, Debug)]
-pub struct Join {
+pub struct JoinGroupParams {
     /// The member's id; `None` for a new member.
     pub member: Option<MemberId>,
     /// The id to assign to a new member. The caller generates the id, because the state machine must not use
@@ -129,8 +131,8 @@ pub struct Join {
 
 /// A SyncGroup request, as a group's state machine receives it.
 #[derive(Clone, Debug)]
-pub struct Sync {
-    pub caller: Caller,
+pub struct SyncGroupParams {
+    pub caller: CallingMember,
     /// The protocol type and name that the member expects, if its version sends them (KIP-559).
     pub protocol: (Option<String>, Option<String>),
     /// The leader's assignments; empty from other members.
@@ -139,7 +141,7 @@ pub struct Sync {
 
 /// How a member identifies itself in every request after the first.
 #[derive(Clone, Debug)]
-pub struct Caller {
+pub struct CallingMember {
     pub member: MemberId,
     /// The member's instance id, if it is static.
     pub instance: Option<String>,
@@ -168,53 +170,53 @@ impl MemberIdentity {
 
 /// An input of a group's state machine: a client's request, a change of topics, or a timer.
 #[derive(Clone, Debug)]
-pub enum Event {
-    Join(Join, RequestId),
-    Sync(Sync, RequestId),
-    Heartbeat(Caller, RequestId),
-    Leave(Vec<MemberIdentity>, RequestId),
-    ConsumerHeartbeat(ConsumerHeartbeat, RequestId),
-    StreamsHeartbeat(Box<StreamsHeartbeat>, RequestId),
+pub enum GroupEvent {
+    Join(JoinGroupParams, GroupRequestId),
+    Sync(SyncGroupParams, GroupRequestId),
+    Heartbeat(CallingMember, GroupRequestId),
+    Leave(Vec<MemberIdentity>, GroupRequestId),
+    ConsumerHeartbeat(ConsumerHeartbeat, GroupRequestId),
+    StreamsHeartbeat(Box<StreamsHeartbeat>, GroupRequestId),
     /// Topics were created, deleted or given more partitions.
-    Topics(Arc<Topics>),
+    Topics(Arc<AssignableTopics>),
     /// A timer event, which makes the group check its deadlines.
     Tick,
 }
 
-impl Event {
+impl GroupEvent {
     /// The response to a request that a group of the type `kind` doesn't serve.
-    pub(super) fn rejected(self, kind: &str) -> Option<Action> {
+    pub(super) fn rejected(self, kind: &str) -> Option<GroupAction> {
         let code = ErrorCode::UNKNOWN_MEMBER_ID;
         let other_kind = (ErrorCode::GROUP_ID_NOT_FOUND, format!("The group is a {kind} group."));
         let (request, reply) = match self {
             Self::Join(_, request) => {
-                (request, Reply::NotJoined(ErrorCode::INCONSISTENT_GROUP_PROTOCOL, None))
+                (request, GroupReply::NotJoined(ErrorCode::INCONSISTENT_GROUP_PROTOCOL, None))
             }
-            Self::Sync(_, request) => (request, Reply::NotSynced(code)),
-            Self::Heartbeat(_, request) => (request, Reply::Heartbeat(code)),
+            Self::Sync(_, request) => (request, GroupReply::NotSynced(code)),
+            Self::Heartbeat(_, request) => (request, GroupReply::Heartbeat(code)),
             Self::Leave(identities, request) => {
-                (request, Reply::Left(identities.into_iter().map(|identity| (identity, code)).collect()))
+                (request, GroupReply::Left(identities.into_iter().map(|identity| (identity, code)).collect()))
             }
-            Self::ConsumerHeartbeat(_, request) => (request, Reply::ConsumerHeartbeat(Err(other_kind))),
-            Self::StreamsHeartbeat(_, request) => (request, Reply::StreamsHeartbeat(Err(other_kind))),
+            Self::ConsumerHeartbeat(_, request) => (request, GroupReply::ConsumerHeartbeat(Err(other_kind))),
+            Self::StreamsHeartbeat(_, request) => (request, GroupReply::StreamsHeartbeat(Err(other_kind))),
             Self::Topics(_) | Self::Tick => return None,
         };
-        Some(Action::Reply(request, reply))
+        Some(GroupAction::Reply(request, reply))
     }
 }
 
 /// An effect of a group's state machine. The caller must perform the actions in order.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Action {
+pub enum GroupAction {
     /// Write this change to the registry before performing any later action.
-    Persist(Change),
-    Reply(RequestId, Reply),
+    Persist(GroupRecordChange),
+    Reply(GroupRequestId, GroupReply),
 }
 
 /// A group's response to a client's request.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Reply {
-    Joined(Joined),
+pub enum GroupReply {
+    Joined(JoinGroupResult),
     /// A JoinGroup error, with the id that the member should use.
     NotJoined(ErrorCode, Option<MemberId>),
     /// The classic group can't be upgraded, and so rejects a ConsumerGroupHeartbeat.
@@ -226,13 +228,13 @@ pub enum Reply {
     Heartbeat(ErrorCode),
     /// A LeaveGroup response: an error code for each member.
     Left(Vec<(MemberIdentity, ErrorCode)>),
-    ConsumerHeartbeat(Result<HeartbeatReply, Rejection>),
-    StreamsHeartbeat(Result<StreamsReply, Rejection>),
+    ConsumerHeartbeat(Result<HeartbeatReply, GroupRejection>),
+    StreamsHeartbeat(Result<StreamsReply, GroupRejection>),
 }
 
 /// A successful JoinGroup response.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Joined {
+pub struct JoinGroupResult {
     pub generation: Generation,
     /// The member that receives this response.
     pub member: MemberId,
@@ -276,7 +278,7 @@ pub struct ConsumerHeartbeat {
     /// The member's preferred assignor; `None` if unchanged.
     pub assignor: Option<String>,
     /// The partitions that the member owns, if the request lists them.
-    pub owned: Option<PartitionSet>,
+    pub owned: Option<TopicIdPartitionSet>,
     /// The member's `client.id`.
     pub client_id: String,
     pub client_host: String,
@@ -301,15 +303,15 @@ pub struct HeartbeatReply {
     pub epoch: i32,
     pub interval: Duration,
     /// The member's assignment, if it has changed or the heartbeat was a full request.
-    pub assignment: Option<PartitionSet>,
+    pub assignment: Option<TopicIdPartitionSet>,
 }
 
-pub(super) fn unknown(member: &MemberId) -> Rejection {
+pub(super) fn unknown(member: &MemberId) -> GroupRejection {
     (ErrorCode::UNKNOWN_MEMBER_ID, format!("Member {member} is not in the group."))
 }
 
 /// The `FENCED_MEMBER_EPOCH` error for a member whose epoch differs from the coordinator's `known` epoch.
-pub(super) fn fenced(group_type: &str, epoch: i32, known: i32) -> Rejection {
+pub(super) fn fenced(group_type: &str, epoch: i32, known: i32) -> GroupRejection {
     let relation = if epoch > known { "greater" } else { "smaller" };
     let message = format!(
         "The {group_type} group member has a {relation} member epoch ({epoch}) than the one known by the \

@@ -13,9 +13,9 @@ use serde::{Deserialize, Serialize};
 /// and for the unknown creators of older groups.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(from = "Option<String>", into = "Option<String>")]
-pub struct User(Option<Arc<str>>);
+pub struct GroupCreator(Option<Arc<str>>);
 
-impl User {
+impl GroupCreator {
     pub fn of(principal: &Principal) -> Self {
         match principal {
             Principal::User(name) if principal.name() != Principal::Guest.name() => {
@@ -30,19 +30,19 @@ impl User {
     }
 }
 
-impl From<Option<String>> for User {
+impl From<Option<String>> for GroupCreator {
     fn from(name: Option<String>) -> Self {
         Self(name.map(Arc::from))
     }
 }
 
-impl From<User> for Option<String> {
-    fn from(user: User) -> Self {
+impl From<GroupCreator> for Option<String> {
+    fn from(user: GroupCreator) -> Self {
         user.0.as_deref().map(str::to_owned)
     }
 }
 
-impl fmt::Display for User {
+impl fmt::Display for GroupCreator {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &self.0 {
             Some(name) => write!(formatter, "User:{name}"),
@@ -53,28 +53,28 @@ impl fmt::Display for User {
 
 /// The number of committed offsets, or of share partitions, for each user that has any. Pure.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Holdings {
+pub(crate) struct UsageByUser {
     total: usize,
-    by_user: BTreeMap<User, usize>,
+    by_user: BTreeMap<GroupCreator, usize>,
 }
 
-impl Holdings {
+impl UsageByUser {
     pub const fn total(&self) -> usize {
         self.total
     }
 
-    pub fn of(&self, user: &User) -> usize {
+    pub fn of(&self, user: &GroupCreator) -> usize {
         self.by_user.get(user).copied().unwrap_or(0)
     }
 
-    pub fn add(&mut self, user: &User, count: usize) {
+    pub fn add(&mut self, user: &GroupCreator, count: usize) {
         if count > 0 {
             self.total += count;
             *self.by_user.entry(user.clone()).or_default() += count;
         }
     }
 
-    pub fn subtract(&mut self, user: &User, count: usize) {
+    pub fn subtract(&mut self, user: &GroupCreator, count: usize) {
         if count == 0 {
             return;
         }
@@ -97,7 +97,7 @@ impl Holdings {
     }
 
     /// The user with the highest count. In a tie with `requester`, returns `requester`.
-    pub fn largest<'a>(&'a self, requester: &'a User) -> &'a User {
+    pub fn largest<'a>(&'a self, requester: &'a GroupCreator) -> &'a GroupCreator {
         match self.by_user.iter().max_by_key(|(_, count)| **count) {
             Some((user, count)) if *count > self.of(requester) => user,
             _ => requester,
@@ -105,16 +105,16 @@ impl Holdings {
     }
 }
 
-/// One loaded group's contribution to a [`Holdings`]. Dropping the value subtracts the contribution.
+/// One loaded group's contribution to a [`UsageByUser`]. Dropping the value subtracts the contribution.
 #[derive(Debug, Default)]
-pub(crate) struct Holding {
-    holdings: Arc<Mutex<Holdings>>,
-    user: User,
+pub(crate) struct GroupUsage {
+    holdings: Arc<Mutex<UsageByUser>>,
+    user: GroupCreator,
     count: usize,
 }
 
-impl Holding {
-    pub fn new(holdings: &Arc<Mutex<Holdings>>, user: User) -> Self {
+impl GroupUsage {
+    pub fn new(holdings: &Arc<Mutex<UsageByUser>>, user: GroupCreator) -> Self {
         Self { holdings: Arc::clone(holdings), user, count: 0 }
     }
 
@@ -128,7 +128,7 @@ impl Holding {
         self.count -= count;
     }
 
-    pub fn set_user(&mut self, user: &User) {
+    pub fn set_user(&mut self, user: &GroupCreator) {
         let mut holdings = self.holdings.lock();
         holdings.subtract(&self.user, self.count);
         holdings.add(user, self.count);
@@ -136,7 +136,7 @@ impl Holding {
     }
 }
 
-impl Drop for Holding {
+impl Drop for GroupUsage {
     fn drop(&mut self) {
         self.subtract(self.count);
     }
@@ -149,16 +149,16 @@ mod tests {
     #[test]
     fn clients_without_a_login_and_servers_are_one_user() {
         for principal in [Principal::Guest, Principal::anonymous(), Principal::Server] {
-            assert_eq!(User::of(&principal), User::default());
+            assert_eq!(GroupCreator::of(&principal), GroupCreator::default());
         }
-        assert!(!User::of(&Principal::user("Server")).is_unnamed());
+        assert!(!GroupCreator::of(&Principal::user("Server")).is_unnamed());
     }
 
     #[test]
     fn a_holding_counts_for_its_current_user_until_it_is_dropped() {
-        let [shop, payroll] = ["shop", "payroll"].map(|name| User::of(&Principal::user(name)));
+        let [shop, payroll] = ["shop", "payroll"].map(|name| GroupCreator::of(&Principal::user(name)));
         let holdings = Arc::default();
-        let mut holding = Holding::new(&holdings, shop.clone());
+        let mut holding = GroupUsage::new(&holdings, shop.clone());
         holding.add(5);
         holding.subtract(2);
         assert_eq!(holdings.lock().of(&shop), 3);
@@ -168,6 +168,6 @@ mod tests {
         assert_eq!(holdings.lock().largest(&shop), &payroll);
 
         drop(holding);
-        assert_eq!(format!("{:?}", holdings.lock()), format!("{:?}", Holdings::default()));
+        assert_eq!(format!("{:?}", holdings.lock()), format!("{:?}", UsageByUser::default()));
     }
 }

@@ -9,13 +9,13 @@ use loggos_protocol::ids::{Generation, MemberId, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::classic::state::{ClassicState, Phase};
+use super::classic::state::{ClassicPhase, ClassicState};
 use super::config::GroupConfig;
 use super::consumer;
 use super::consumer::member::ConsumerMember;
 use super::consumer::state::ConsumerState;
 use super::conversion::{by_topic_name, check_upgrade};
-use super::event::{Action, Caller, Event, INITIAL_EPOCH, JOINING, Reply};
+use super::event::{CallingMember, GroupAction, GroupEvent, GroupReply, INITIAL_EPOCH, JOINING};
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
 use super::share_membership::state::{SHARE, ShareState};
 use super::streams::{STREAMS, StreamsState};
@@ -23,7 +23,7 @@ use crate::group::TopicNamePartition;
 
 /// The state machine of a group of any type.
 #[derive(Clone, Debug)]
-pub enum Machine {
+pub enum GroupStateMachine {
     /// A classic group: the leader among the members assigns the partitions.
     Classic(ClassicState),
     /// A consumer group (KIP-848): the broker assigns the partitions.
@@ -34,7 +34,7 @@ pub enum Machine {
     Streams(StreamsState),
 }
 
-impl Machine {
+impl GroupStateMachine {
     pub fn new(config: &GroupConfig) -> Self {
         Self::Classic(ClassicState::new(config.classic.clone()))
     }
@@ -52,13 +52,19 @@ impl Machine {
     }
 
     /// Handles one event, and appends the resulting actions.
-    pub fn step(&mut self, now: Instant, config: &GroupConfig, event: Event, actions: &mut Vec<Action>) {
+    pub fn step(
+        &mut self,
+        now: Instant,
+        config: &GroupConfig,
+        event: GroupEvent,
+        actions: &mut Vec<GroupAction>,
+    ) {
         if let Self::Classic(state) = &*self
-            && let Event::ConsumerHeartbeat(beat, request) = &event
+            && let GroupEvent::ConsumerHeartbeat(beat, request) = &event
             && beat.epoch == JOINING
             && let Err(error) = check_upgrade(state, config.migration)
         {
-            actions.push(Action::Reply(*request, Reply::NotUpgraded(error)));
+            actions.push(GroupAction::Reply(*request, GroupReply::NotUpgraded(error)));
             return;
         }
 
@@ -78,10 +84,10 @@ impl Machine {
                     && let Some(mut classic) = state.downgraded(now, &config.classic)
                 {
                     state.reject_new_members(&mut replies);
-                    actions.push(Action::Persist(classic.change()));
+                    actions.push(GroupAction::Persist(classic.change()));
                     *self = Self::Classic(classic);
                 } else if state.members.has_changes() {
-                    actions.push(Action::Persist(consumer::record::change(state)));
+                    actions.push(GroupAction::Persist(consumer::record::change(state)));
                 }
 
                 // Queue the replies last, so that they are sent only after the write to the registry.
@@ -91,29 +97,37 @@ impl Machine {
     }
 
     /// Converts the group if a joining member uses the other protocol.
-    fn convert(&mut self, now: Instant, config: &GroupConfig, event: &Event, actions: &mut Vec<Action>) {
+    fn convert(
+        &mut self,
+        now: Instant,
+        config: &GroupConfig,
+        event: &GroupEvent,
+        actions: &mut Vec<GroupAction>,
+    ) {
         match (&mut *self, event) {
-            (Self::Classic(state), Event::ConsumerHeartbeat(beat, _)) if beat.epoch == JOINING => {
+            (Self::Classic(state), GroupEvent::ConsumerHeartbeat(beat, _)) if beat.epoch == JOINING => {
                 let limits = config.consumer.clone();
                 let topics = Arc::clone(&config.topics);
                 if let Some(group) = ConsumerState::upgraded(state, limits, topics, now, actions) {
                     *self = Self::Consumer(group);
                 }
             }
-            (Self::Consumer(group), Event::Join(..)) if group.members.is_empty() => {
+            (Self::Consumer(group), GroupEvent::Join(..)) if group.members.is_empty() => {
                 group.reject_new_members(actions);
                 let mut state = ClassicState::new(config.classic.clone());
                 state.generation = Generation::new(group.epoch);
                 state.dirty.extend(group.members.dirty.iter().cloned());
                 *self = Self::Classic(state);
             }
-            (Self::Classic(state), Event::StreamsHeartbeat(beat, _)) if state.phase() == Phase::Empty => {
+            (Self::Classic(state), GroupEvent::StreamsHeartbeat(beat, _))
+                if state.phase() == ClassicPhase::Empty =>
+            {
                 let Some(topology) = &beat.topology else { return };
                 let mut group = StreamsState::new(config, state.generation.raw(), Arc::clone(topology));
                 group.members.dirty.append(&mut state.dirty);
                 *self = Self::Streams(group);
             }
-            (Self::Streams(group), Event::Join(..)) if group.members.is_empty() => {
+            (Self::Streams(group), GroupEvent::Join(..)) if group.members.is_empty() => {
                 let mut state = ClassicState::new(config.classic.clone());
                 state.generation = group.head().generation;
                 *self = Self::Classic(state);
@@ -211,7 +225,7 @@ impl Machine {
         }
     }
 
-    /// Like [`Machine::owners`], for these members only.
+    /// Like [`GroupStateMachine::owners`], for these members only.
     pub fn owners_among<'a>(
         &self,
         ids: impl Iterator<Item = &'a MemberId>,
@@ -228,7 +242,7 @@ impl Machine {
         }
     }
 
-    /// Like [`Machine::owners`], for the members with this `client.id` only.
+    /// Like [`GroupStateMachine::owners`], for the members with this `client.id` only.
     pub(super) fn owners_with_client_id(&self, client_id: &str) -> BTreeMap<TopicNamePartition, MemberId> {
         match self {
             Self::Classic(state) => {
@@ -263,7 +277,7 @@ impl Machine {
     }
 
     /// Validates the member and the generation or epoch of an offset commit.
-    pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
+    pub fn may_commit(&mut self, now: Instant, caller: &CallingMember) -> ErrorCode {
         match self {
             Self::Classic(state) => state.may_commit(now, caller),
             Self::Consumer(state) => state.may_commit(now, caller),
@@ -274,7 +288,7 @@ impl Machine {
 
     /// Whether a caller with a stale epoch may still commit this partition. If the member has owned the
     /// partition ever since that epoch, the commit has merely raced with a heartbeat (KIP-1251).
-    pub fn has_held(&self, caller: &Caller, (topic, partition): &TopicNamePartition) -> bool {
+    pub fn has_held(&self, caller: &CallingMember, (topic, partition): &TopicNamePartition) -> bool {
         let state = match self {
             Self::Consumer(state) => state,
             Self::Streams(state) => return state.has_held(caller, &(topic.clone(), *partition)),
@@ -319,26 +333,26 @@ fn consumer_step(
     state: &mut ConsumerState,
     now: Instant,
     config: &GroupConfig,
-    event: Event,
-    replies: &mut Vec<Action>,
+    event: GroupEvent,
+    replies: &mut Vec<GroupAction>,
 ) {
     match event {
-        Event::ConsumerHeartbeat(beat, request) => state.heartbeat(now, beat, request, replies),
-        Event::Topics(topics) => state.set_topics(topics),
-        Event::Join(join, request) => {
-            replies.push(Action::Reply(request, state.classic_join(now, join, config)));
+        GroupEvent::ConsumerHeartbeat(beat, request) => state.heartbeat(now, beat, request, replies),
+        GroupEvent::Topics(topics) => state.set_topics(topics),
+        GroupEvent::Join(join, request) => {
+            replies.push(GroupAction::Reply(request, state.classic_join(now, join, config)));
         }
-        Event::Sync(sync, request) => {
-            replies.push(Action::Reply(request, state.classic_sync(now, &sync)));
+        GroupEvent::Sync(sync, request) => {
+            replies.push(GroupAction::Reply(request, state.classic_sync(now, &sync)));
         }
-        Event::Heartbeat(caller, request) => {
+        GroupEvent::Heartbeat(caller, request) => {
             let code = state.classic_heartbeat(now, &caller);
-            replies.push(Action::Reply(request, Reply::Heartbeat(code)));
+            replies.push(GroupAction::Reply(request, GroupReply::Heartbeat(code)));
         }
-        Event::Leave(identities, request) => {
-            replies.push(Action::Reply(request, state.classic_leave(identities)));
+        GroupEvent::Leave(identities, request) => {
+            replies.push(GroupAction::Reply(request, state.classic_leave(identities)));
         }
-        Event::Tick => {
+        GroupEvent::Tick => {
             state.tick(now);
             state.admit_new_members(now, replies);
         }

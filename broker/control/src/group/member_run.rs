@@ -13,17 +13,17 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::SeenGroup;
 
 use super::config::GroupConfig;
-use super::machine::Machine;
-use super::offsets::committed::Offsets;
+use super::machine::GroupStateMachine;
+use super::offsets::committed::OffsetsByPartition;
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
 
 /// The assignment strategy that tools are shown.
 const STRATEGY: &str = "registry";
 
 /// Presents a member-run group as a classic group.
-pub(super) fn as_classic(config: &GroupConfig, stored: &SeenGroup, now: Instant) -> Machine {
+pub(super) fn as_classic(config: &GroupConfig, stored: &SeenGroup, now: Instant) -> GroupStateMachine {
     let (head, members) = records(stored);
-    Machine::restore(config, head, members, now)
+    GroupStateMachine::restore(config, head, members, now)
 }
 
 /// The records that a classic group with the same members and assignments would have.
@@ -68,7 +68,7 @@ fn member(id: &MemberId, bytes: &[u8], owned: &Partitions) -> MemberRecord {
     }
 }
 
-pub(super) fn offsets(stored: &SeenGroup) -> Offsets {
+pub(super) fn offsets(stored: &SeenGroup) -> OffsetsByPartition {
     let read = stored.offsets.iter();
     read.filter_map(|(partition, bytes)| Some((partition.clone(), OffsetRecord::read(bytes)?))).collect()
 }

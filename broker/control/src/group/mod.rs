@@ -45,9 +45,9 @@ pub mod share_membership;
 mod static_members;
 pub mod streams;
 
-pub use holdings::User;
+pub use holdings::GroupCreator;
 pub use loggos_registry::Place as TopicNamePartition;
-pub use offsets::committed::Offsets;
-pub use offsets::connection::{Client, ClientConnection};
+pub use offsets::committed::OffsetsByPartition;
+pub use offsets::connection::{ClientConnection, CommittingClient};
 pub use offsets::guards::{CommitGuard, CommitGuards};
 pub(crate) use ownership::pending_offsets::PendingCommit;

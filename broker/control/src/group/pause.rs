@@ -9,11 +9,11 @@ use std::time::Instant;
 use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 
-use super::classic::member::Member;
-use super::classic::state::{ClassicState, Phase};
+use super::classic::member::ClassicMember;
+use super::classic::state::{ClassicPhase, ClassicState};
 use super::consumer::state::ConsumerState;
-use super::event::{Action, LEAVING_STATIC, MemberInfo};
-use super::machine::Machine;
+use super::event::{GroupAction, LEAVING_STATIC, MemberInfo};
+use super::machine::GroupStateMachine;
 use super::record::{CONSUMER, HeadRecord, Kind, PauseStage};
 
 /// The assignment strategy of Kafka Streams in the classic protocol.
@@ -26,7 +26,7 @@ const STICKY: &str = "sticky";
 
 /// Why a group can't be paused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum Obstacle {
+pub(super) enum PauseObstacle {
     #[error("it is a Kafka Streams application, whose tasks and state stores depend on their assignments")]
     Streams,
     #[error(
@@ -44,7 +44,7 @@ pub(super) enum Obstacle {
     Standalone,
 }
 
-impl Obstacle {
+impl PauseObstacle {
     pub(super) fn of(head: &HeadRecord) -> Option<Self> {
         match head.kind {
             Kind::Classic => {
@@ -73,8 +73,8 @@ impl Obstacle {
     }
 }
 
-impl Machine {
-    pub(super) fn follow_pause(&mut self, now: Instant, is_paused: bool, actions: &mut Vec<Action>) {
+impl GroupStateMachine {
+    pub(super) fn follow_pause(&mut self, now: Instant, is_paused: bool, actions: &mut Vec<GroupAction>) {
         match self {
             Self::Classic(state) => state.follow_pause(now, is_paused, actions),
             Self::Consumer(state) => state.follow_pause(is_paused),
@@ -120,7 +120,7 @@ impl Machine {
     /// Whether some members may have given up their partitions for a pause, and have no new assignment yet.
     pub(super) fn may_withhold(&self) -> bool {
         match self {
-            Self::Classic(state) => state.pause == PauseStage::Released && state.phase != Phase::Empty,
+            Self::Classic(state) => state.pause == PauseStage::Released && state.phase != ClassicPhase::Empty,
             Self::Consumer(state) => state.pause != PauseStage::Running,
             Self::Share(_) | Self::Streams(_) => false,
         }
@@ -145,13 +145,13 @@ impl Machine {
 impl ClassicState {
     fn can_pause(&self) -> bool {
         let protocol_type = self.protocol_type().unwrap_or_default();
-        Obstacle::of_classic(protocol_type, self.protocol(), self.has_user_data).is_none()
+        PauseObstacle::of_classic(protocol_type, self.protocol(), self.has_user_data).is_none()
     }
 
-    fn follow_pause(&mut self, now: Instant, is_paused: bool, actions: &mut Vec<Action>) {
+    fn follow_pause(&mut self, now: Instant, is_paused: bool, actions: &mut Vec<GroupAction>) {
         self.is_paused = is_paused && self.can_pause();
 
-        if self.phase == Phase::Empty {
+        if self.phase == ClassicPhase::Empty {
             self.pause = if self.is_paused { PauseStage::Released } else { PauseStage::Running };
             return;
         }
@@ -165,7 +165,7 @@ impl ClassicState {
             PauseStage::Released => !self.is_paused,
         };
         // A rebalance that is already under way applies the pause when it ends, in `withhold_if_paused`.
-        if needs_rebalance && self.phase == Phase::Stable {
+        if needs_rebalance && self.phase == ClassicPhase::Stable {
             self.begin_rebalance(now, actions);
         }
     }
@@ -193,17 +193,17 @@ impl ClassicState {
     }
 
     /// Whether a member kept partitions when it last joined, as cooperative members do.
-    fn claims_partitions(&self, member: &Member) -> bool {
+    fn claims_partitions(&self, member: &ClassicMember) -> bool {
         let metadata = member.metadata(self.protocol().unwrap_or_default());
         consumer_protocol::subscription(&metadata)
             .is_some_and(|subscription| subscription.owned.values().any(|owned| !owned.is_empty()))
     }
 
-    fn holds_up_pause(&self, member: &Member) -> bool {
+    fn holds_up_pause(&self, member: &ClassicMember) -> bool {
         match self.phase {
-            Phase::PreparingRebalance => member.joining.is_none(),
-            Phase::CompletingRebalance => self.leader.as_ref() == Some(&member.id),
-            Phase::Stable | Phase::Empty => {
+            ClassicPhase::PreparingRebalance => member.joining.is_none(),
+            ClassicPhase::CompletingRebalance => self.leader.as_ref() == Some(&member.id),
+            ClassicPhase::Stable | ClassicPhase::Empty => {
                 self.pause == PauseStage::Running || self.claims_partitions(member)
             }
         }

@@ -10,7 +10,7 @@ use loggos_protocol::registry::group::{ConsumerRecord, RunBy};
 use loggos_protocol::registry::record::Record;
 use serde::{Deserialize, Serialize};
 
-use super::holdings::User;
+use super::holdings::GroupCreator;
 
 pub use loggos_protocol::kafka::group_names::GroupKind as Kind;
 
@@ -73,8 +73,8 @@ pub struct HeadRecord {
     pub has_user_data: bool,
     /// The user who created the group, to whom its offsets and share partitions are attributed. A group
     /// coordinator of release 0.7.0 ignores this field, and drops it with its next write.
-    #[serde(default, skip_serializing_if = "User::is_unnamed")]
-    pub creator: User,
+    #[serde(default, skip_serializing_if = "GroupCreator::is_unnamed")]
+    pub creator: GroupCreator,
 }
 
 impl HeadRecord {
@@ -92,7 +92,7 @@ impl HeadRecord {
             pause: PauseStage::Running,
             pause_end: None,
             has_user_data: false,
-            creator: User::default(),
+            creator: GroupCreator::default(),
         }
     }
 }
@@ -116,7 +116,7 @@ pub struct MemberRecord {
     pub rebalance_timeout_ms: u64,
     /// Strategies and subscriptions of the classic protocol, as base64.
     #[serde(default)]
-    pub protocols: Vec<(String, Text)>,
+    pub protocols: Vec<(String, Base64Bytes)>,
     /// The member's assignment in the classic protocol, as base64.
     #[serde(default, with = "text_bytes")]
     pub assignment: Bytes,
@@ -161,11 +161,11 @@ pub struct ConsumerPart {
 /// Bytes that are base64 in JSON.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
-pub struct Text(#[serde(with = "text_bytes")] pub Bytes);
+pub struct Base64Bytes(#[serde(with = "text_bytes")] pub Bytes);
 
 /// A change of a group, which must be durable before any later action.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Change {
+pub struct GroupRecordChange {
     pub head: HeadRecord,
     /// Members that changed; `None` for those that were removed.
     pub members: BTreeMap<MemberId, Option<MemberRecord>>,
@@ -199,7 +199,7 @@ mod tests {
         let without = String::from_utf8(head.to_bytes()).unwrap();
         assert_eq!(HeadRecord::from_bytes(without.as_bytes()).unwrap(), head);
 
-        head.creator = User::from(Some("shop".to_owned()));
+        head.creator = GroupCreator::from(Some("shop".to_owned()));
         let with = String::from_utf8(head.to_bytes()).unwrap();
         assert_eq!(with.replace(r#","creator":"shop""#, ""), without);
         assert_eq!(HeadRecord::from_bytes(with.as_bytes()).unwrap(), head);

@@ -3,4 +3,4 @@
 use loggos_protocol::kafka::ErrorCode;
 
 /// The error code and the error message of a response.
-pub type Rejection = (ErrorCode, String);
+pub type GroupRejection = (ErrorCode, String);

@@ -6,10 +6,10 @@ use std::time::Instant;
 
 use loggos_protocol::ids::MemberId;
 
-use super::record::{Change, HeadRecord, MemberRecord};
+use super::record::{GroupRecordChange, HeadRecord, MemberRecord};
 
 /// A group member that is removed when one of its deadlines passes.
-pub trait Expiring {
+pub trait ExpiringMember {
     /// The earliest of a member's deadlines.
     fn first_deadline(&self) -> Instant;
 }
@@ -17,7 +17,7 @@ pub trait Expiring {
 /// A group's members, readable as a map. Members can be removed only through `remove`, so that every removal
 /// is written to the registry.
 #[derive(Clone, Debug)]
-pub struct Roster<M> {
+pub struct MemberTable<M> {
     members: BTreeMap<MemberId, M>,
     /// Members with changes that aren't in the registry yet.
     ///
@@ -28,13 +28,13 @@ pub struct Roster<M> {
     pub(crate) is_head_dirty: bool,
 }
 
-impl<M> Default for Roster<M> {
+impl<M> Default for MemberTable<M> {
     fn default() -> Self {
         Self { members: BTreeMap::new(), dirty: BTreeSet::new(), is_head_dirty: false }
     }
 }
 
-impl<M> std::ops::Deref for Roster<M> {
+impl<M> std::ops::Deref for MemberTable<M> {
     type Target = BTreeMap<MemberId, M>;
 
     fn deref(&self) -> &Self::Target {
@@ -42,7 +42,7 @@ impl<M> std::ops::Deref for Roster<M> {
     }
 }
 
-impl<M: Expiring> Roster<M> {
+impl<M: ExpiringMember> MemberTable<M> {
     pub(crate) fn insert(&mut self, id: MemberId, member: M) {
         self.members.insert(id, member);
     }
@@ -84,12 +84,12 @@ impl<M: Expiring> Roster<M> {
         &mut self,
         head: HeadRecord,
         record: impl Fn(&MemberId, &M) -> MemberRecord,
-    ) -> Change {
+    ) -> GroupRecordChange {
         self.is_head_dirty = false;
         let members = std::mem::take(&mut self.dirty).into_iter().map(|id| {
             let record = self.members.get(&id).map(|member| record(&id, member));
             (id, record)
         });
-        Change { head, members: members.collect() }
+        GroupRecordChange { head, members: members.collect() }
     }
 }

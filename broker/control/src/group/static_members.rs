@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::ErrorCode;
 
-use super::event::{Rejection, unknown};
+use super::event::{GroupRejection, unknown};
 
 /// Member ids by instance id.
 pub(super) type StaticMembers = BTreeMap<String, MemberId>;
@@ -18,7 +18,7 @@ pub(super) fn check_instance(
     static_members: &StaticMembers,
     id: &MemberId,
     instance: Option<&str>,
-) -> Result<(), Rejection> {
+) -> Result<(), GroupRejection> {
     let Some(instance) = instance else { return Ok(()) };
     if static_members.get(instance).ok_or_else(|| unknown(id))? == id {
         return Ok(());
@@ -33,7 +33,7 @@ pub(super) fn predecessor(
     joining: &MemberId,
     instance: Option<&str>,
     is_present: impl FnOnce(&MemberId) -> bool,
-) -> Result<Option<MemberId>, Rejection> {
+) -> Result<Option<MemberId>, GroupRejection> {
     let holder = instance.and_then(|instance| static_members.get(instance));
     let Some(old) = holder.filter(|holder| *holder != joining) else { return Ok(None) };
 

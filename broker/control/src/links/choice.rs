@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use loggos_protocol::ids::BrokerId;
 
-use crate::metadata::Link;
+use crate::metadata::BrokerLink;
 
 /// The brokers to demote: at least one end of each `bad` link. `None` if that would be half of the live
 /// `brokers` or more. The fault is then in the network and not in a broker, and the few remaining brokers
@@ -13,7 +13,7 @@ use crate::metadata::Link;
 /// The brokers that are `demoted` already stay so as long as they suffice, because each change moves clients.
 /// Otherwise the broker with the most bad links is demoted first, and among equals the highest in `rank`.
 pub(super) fn choose<Rank: Ord>(
-    bad: &BTreeSet<Link>,
+    bad: &BTreeSet<BrokerLink>,
     brokers: usize,
     demoted: &BTreeSet<BrokerId>,
     rank: impl Fn(BrokerId) -> Rank,
@@ -43,12 +43,12 @@ pub(super) fn choose<Rank: Ord>(
 }
 
 /// The links of which no end is demoted.
-fn remaining(bad: &BTreeSet<Link>, demoted: &BTreeSet<BrokerId>) -> Vec<Link> {
+fn remaining(bad: &BTreeSet<BrokerLink>, demoted: &BTreeSet<BrokerId>) -> Vec<BrokerLink> {
     bad.iter().copied().filter(|link| !link.ends().iter().any(|end| demoted.contains(end))).collect()
 }
 
 /// Removes from `demoted` each broker that has no bad link, or has bad links only to other demoted brokers.
-fn without_needless(bad: &BTreeSet<Link>, mut demoted: BTreeSet<BrokerId>) -> BTreeSet<BrokerId> {
+fn without_needless(bad: &BTreeSet<BrokerLink>, mut demoted: BTreeSet<BrokerId>) -> BTreeSet<BrokerId> {
     for broker in demoted.clone() {
         let mut peers = bad.iter().filter_map(|link| link.other_end(broker));
         if peers.all(|peer| demoted.contains(&peer)) {
@@ -65,9 +65,9 @@ mod tests {
 
     use super::*;
 
-    fn links(pairs: impl IntoIterator<Item = (i32, i32)>) -> BTreeSet<Link> {
+    fn links(pairs: impl IntoIterator<Item = (i32, i32)>) -> BTreeSet<BrokerLink> {
         let pairs = pairs.into_iter().filter(|(one, other)| one != other);
-        pairs.map(|(one, other)| Link::between(BrokerId::new(one), BrokerId::new(other))).collect()
+        pairs.map(|(one, other)| BrokerLink::between(BrokerId::new(one), BrokerId::new(other))).collect()
     }
 
     proptest! {

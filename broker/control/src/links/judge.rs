@@ -10,7 +10,7 @@ use loggos_planner::BrokerState;
 use loggos_protocol::ids::BrokerId;
 
 use super::choice::choose;
-use crate::metadata::{Link, LinkVerdict, View};
+use crate::metadata::{BrokerLink, ClusterView, LinkVerdict};
 
 /// The probation: how long a link must work before it is trusted again. The time doubles after each relapse.
 /// The first probation is longer than a probe, so that a restarted broker can repeat its report.
@@ -32,14 +32,14 @@ struct History {
 
 /// Decides from the brokers' reports which links are bad, and which brokers to demote.
 #[derive(Default)]
-pub(super) struct Judge {
-    histories: BTreeMap<Link, History>,
+pub(super) struct LinkFailureDetector {
+    histories: BTreeMap<BrokerLink, History>,
 }
 
-impl Judge {
+impl LinkFailureDetector {
     /// The verdict that should replace the verdict in `view`. Call this method for each view, and about once
     /// a second while a link is bad.
-    pub fn verdict(&mut self, view: &View, now: Instant) -> LinkVerdict {
+    pub fn verdict(&mut self, view: &ClusterView, now: Instant) -> LinkVerdict {
         let recorded = &view.links.verdict;
         let links = self.bad_links(view, now);
         let is_live = |broker: &BrokerId| view.brokers.contains_key(broker);
@@ -75,7 +75,7 @@ impl Judge {
     }
 
     /// The links that fail now, and the last verdict's links that are still on probation.
-    fn bad_links(&mut self, view: &View, now: Instant) -> BTreeSet<Link> {
+    fn bad_links(&mut self, view: &ClusterView, now: Instant) -> BTreeSet<BrokerLink> {
         let recorded = &view.links.verdict;
         let mut links = &view.failing_links() | &recorded.links;
         // Drop invalid links: a stored verdict may have any pair of broker ids.
@@ -131,8 +131,8 @@ mod tests {
 
     /// Three brokers whose controller writes a verdict each second.
     struct Cluster {
-        view: View,
-        judge: Judge,
+        view: ClusterView,
+        judge: LinkFailureDetector,
         now: Instant,
         /// How often the set of brokers that are demoted has changed.
         changes: usize,
@@ -140,7 +140,7 @@ mod tests {
 
     impl Cluster {
         fn new(now: Instant) -> Self {
-            Self { view: cluster(3), judge: Judge::default(), now, changes: 0 }
+            Self { view: cluster(3), judge: LinkFailureDetector::default(), now, changes: 0 }
         }
 
         /// The demoted brokers after these `failures` have been reported for some `seconds`.
@@ -210,7 +210,7 @@ mod tests {
                 report(&mut view, BrokerId::new(from), BrokerId::new(to), true);
             }
 
-            let verdict = Judge::default().verdict(&view, Instant::now());
+            let verdict = LinkFailureDetector::default().verdict(&view, Instant::now());
             prop_assert!(verdict.demoted.iter().filter(|broker| view.brokers.contains_key(broker)).count() < 2);
         }
 

@@ -27,11 +27,11 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, Timestamp};
 use loggos_registry::{Op, Registry, RegistryError};
 use tokio::sync::watch;
 
-use self::judge::Judge;
+use self::judge::LinkFailureDetector;
 pub use self::probe::{PADDING_BYTES, PADDING_TAG};
-use self::prober::Prober;
+use self::prober::LinkProber;
 use crate::dialer::Dialer;
-use crate::metadata::{LinkFailure, LinkReport, LinkVerdict, Metadata, View};
+use crate::metadata::{ClusterView, LinkFailure, LinkReport, LinkVerdict, Metadata};
 
 loggos_metrics::declare! {
     LINK_BAD: Gauge(Number) = "loggos_broker_link_bad",
@@ -70,7 +70,7 @@ impl LinkWatcher {
     pub async fn run(self) {
         let (set_unreachable, unreachable) = watch::channel(BTreeMap::new());
         let (set_contradicted, contradicted) = watch::channel(Reporters::new());
-        let prober = Prober::new(self.me, self.epochs.clone(), self.dialer.clone(), set_unreachable);
+        let prober = LinkProber::new(self.me, self.epochs.clone(), self.dialer.clone(), set_unreachable);
 
         tokio::join!(
             prober.run(self.metadata.clone()),
@@ -84,7 +84,7 @@ impl LinkWatcher {
     /// Publishes the reports that call this broker unreachable although it keeps running. Such a report
     /// points to a bad link, and not to a stalled broker.
     async fn contradict(&self, contradicted: watch::Sender<Reporters>) {
-        let reporters = |view: &View| -> Reporters {
+        let reporters = |view: &ClusterView| -> Reporters {
             let failures = view.links.reports.keys().map(|id| (*id, view.links.failure(*id, self.me)));
             failures.filter_map(|(id, failure)| Some((id, failure?.since))).collect()
         };
@@ -170,7 +170,7 @@ impl LinkWatcher {
     /// links have relapsed.
     async fn keep_verdict(&self) {
         let mut views = self.metadata.changes();
-        let mut judge = Judge::default();
+        let mut judge = LinkFailureDetector::default();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let verdict = judge.verdict(&view, Instant::now());
@@ -192,7 +192,7 @@ impl LinkWatcher {
     ///
     /// No verdict is unsafe. A verdict only says which brokers to prefer, and each move is fenced as after a
     /// broker's start.
-    async fn record(&self, view: &View, verdict: &LinkVerdict) {
+    async fn record(&self, view: &ClusterView, verdict: &LinkVerdict) {
         let Some(controller) = view.controller else { return };
         let deposes = verdict.demoted.contains(&controller);
         let is_due = deposes || (controller == self.me && *verdict != view.links.verdict);

@@ -37,14 +37,14 @@ const VERSION: i16 = 3;
 /// The connections to one peer that stay open between probes. A peer that is flooded with new clients still
 /// responds on these connections, however long a new connection would wait.
 #[derive(Default)]
-pub(super) struct Connections {
+pub(super) struct ProbeConnections {
     for_probes: Option<Connection>,
     /// A connection that carries only small requests, and so still works when large packets are lost.
     spare: Option<Connection>,
 }
 
 /// Whether a probe of a link has passed, and if not, whether small requests still get through.
-pub(super) enum Outcome {
+pub(super) enum LinkProbeResult {
     Passed,
     Failed { passes_small_requests: bool },
 }
@@ -53,9 +53,9 @@ pub(super) enum Outcome {
 pub(super) async fn probe(
     dialer: &Dialer,
     peer: BrokerId,
-    connections: &mut Connections,
+    connections: &mut ProbeConnections,
     must_connect: bool,
-) -> Outcome {
+) -> LinkProbeResult {
     // The peer closes the idle spare connection after some minutes. The probe's connection then becomes the
     // spare, and the probe connects anew.
     let mut open = connections.for_probes.take().filter(|connection| !connection.is_broken());
@@ -94,9 +94,9 @@ pub(super) async fn probe(
     match result {
         Ok(connection) => {
             connections.for_probes = Some(connection);
-            Outcome::Passed
+            LinkProbeResult::Passed
         }
-        Err(passes_small_requests) => Outcome::Failed { passes_small_requests },
+        Err(passes_small_requests) => LinkProbeResult::Failed { passes_small_requests },
     }
 }
 

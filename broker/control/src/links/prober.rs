@@ -15,10 +15,10 @@ use loggos_registry::clock;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::probe::{Connections, Outcome, probe};
-use super::suspicions::{PAUSE, Suspicion, Suspicions};
-use crate::dialer::{Dialer, Symptom};
-use crate::metadata::{LinkFailure, Metadata, View};
+use super::probe::{LinkProbeResult, ProbeConnections, probe};
+use super::suspicions::{LinkSuspicion, LinkSuspicions, PAUSE};
+use crate::dialer::{Dialer, LinkSymptom};
+use crate::metadata::{ClusterView, LinkFailure, Metadata};
 
 /// The pause between two turns of routine probes. Each turn probes the next few peers, round-robin.
 const TURN_PAUSE: Duration = Duration::from_secs(4);
@@ -29,22 +29,22 @@ const PEERS_PER_TURN: usize = 2;
 struct Peer {
     epoch: BrokerEpoch,
     /// The connections to the peer; `None` while a probe is using them.
-    connections: Option<Connections>,
+    connections: Option<ProbeConnections>,
     probed_at: Instant,
 }
 
 /// The result of a probe, with the connections that the probe has used.
-struct Probed {
+struct FinishedProbe {
     peer: BrokerId,
     /// The peer's broker epoch when the probe began.
     epoch: BrokerEpoch,
     began: Instant,
-    connections: Connections,
-    outcome: Outcome,
+    connections: ProbeConnections,
+    outcome: LinkProbeResult,
 }
 
 /// Schedules the probes of this broker's links, and publishes the peers that are unreachable.
-pub(super) struct Prober {
+pub(super) struct LinkProber {
     me: BrokerId,
     /// This broker's own broker epoch, which changes with each new registration.
     epochs: watch::Receiver<BrokerEpoch>,
@@ -53,20 +53,20 @@ pub(super) struct Prober {
     dialer: Dialer,
     /// The other live brokers.
     peers: BTreeMap<BrokerId, Peer>,
-    probes: FuturesUnordered<BoxFuture<'static, Probed>>,
+    probes: FuturesUnordered<BoxFuture<'static, FinishedProbe>>,
     /// The peer that was probed last in the round-robin of routine probes.
     turn: BrokerId,
     /// When the last turn began.
     turned_at: Instant,
     /// When the next routine turn begins.
     next_turn: Instant,
-    suspicions: Suspicions,
+    suspicions: LinkSuspicions,
     /// The peers that are demoted, or that report this broker as unreachable, in the last view.
     suspected: BTreeSet<BrokerId>,
     unreachable: watch::Sender<BTreeMap<BrokerId, LinkFailure>>,
 }
 
-impl Prober {
+impl LinkProber {
     pub fn new(
         me: BrokerId,
         epochs: watch::Receiver<BrokerEpoch>,
@@ -83,7 +83,7 @@ impl Prober {
             turn: me,
             turned_at: Instant::now(),
             next_turn: Instant::now() + TURN_PAUSE,
-            suspicions: Suspicions::default(),
+            suspicions: LinkSuspicions::default(),
             suspected: BTreeSet::new(),
             unreachable,
         }
@@ -132,7 +132,7 @@ impl Prober {
     }
 
     /// Probes the peers that are new in `view`, or newly suspected, and forgets peers that have left.
-    fn follow(&mut self, view: &View) {
+    fn follow(&mut self, view: &ClusterView) {
         let me = self.me;
         let is_peer = |id: &BrokerId| *id != me && view.brokers.contains_key(id);
         self.peers.retain(|id, _| is_peer(id));
@@ -149,7 +149,7 @@ impl Prober {
                 continue;
             }
 
-            let connections = Some(Connections::default());
+            let connections = Some(ProbeConnections::default());
             self.peers.insert(*id, Peer { epoch: broker.epoch, connections, probed_at: Instant::now() });
             self.begin_probe(*id, false);
         }
@@ -158,7 +158,7 @@ impl Prober {
         suspected.extend(view.links.reports.keys().filter(|id| view.links.failure(**id, me).is_some()));
         // Some broker's probe has already failed for these peers, so probe them without backoff.
         for peer in &suspected - &self.suspected {
-            if self.probe_suspect((peer, Symptom::Silence)) {
+            if self.probe_suspect((peer, LinkSymptom::Silence)) {
                 self.take_turn();
             }
         }
@@ -200,13 +200,13 @@ impl Prober {
     }
 
     /// Begins a probe of a suspected peer and returns true, unless a probe is under way or has just begun.
-    fn probe_suspect(&mut self, (id, symptom): Suspicion) -> bool {
+    fn probe_suspect(&mut self, (id, symptom): LinkSuspicion) -> bool {
         let is_due = |peer: &Peer| peer.connections.is_some() && peer.probed_at.elapsed() >= PAUSE.first;
         if !self.peers.get(&id).is_some_and(is_due) {
             return false;
         }
 
-        self.begin_probe(id, symptom == Symptom::NoConnection);
+        self.begin_probe(id, symptom == LinkSymptom::NoConnection);
         true
     }
 
@@ -231,12 +231,12 @@ impl Prober {
         let dialer = self.dialer.clone();
         let probing = async move {
             let outcome = probe(&dialer, id, &mut connections, must_connect).await;
-            Probed { peer: id, epoch, began, connections, outcome }
+            FinishedProbe { peer: id, epoch, began, connections, outcome }
         };
         self.probes.push(probing.boxed());
     }
 
-    fn note(&mut self, Probed { peer: id, epoch, began, connections, outcome }: Probed) {
+    fn note(&mut self, FinishedProbe { peer: id, epoch, began, connections, outcome }: FinishedProbe) {
         // A peer that has left and returned meanwhile has a later probe, whose outcome counts instead.
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if peer.probed_at != began {
@@ -244,7 +244,7 @@ impl Prober {
         }
         peer.connections = Some(connections);
 
-        let Outcome::Failed { passes_small_requests } = outcome else {
+        let LinkProbeResult::Failed { passes_small_requests } = outcome else {
             self.unreachable.send_if_modified(|unreachable| unreachable.remove(&id).is_some());
             return;
         };

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use loggos_limits::Backoff;
 use loggos_protocol::ids::BrokerId;
 
-use crate::dialer::Symptom;
+use crate::dialer::LinkSymptom;
 
 /// The pause between two probes on suspicion. A link goes bad after its last passed probe, and a symptom
 /// takes about a second to show. So the longest pause costs one more second, and a bad link is still avoided
@@ -21,7 +21,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 
 /// A peer with a symptom. A probe on an open connection says nothing about new connections, so each symptom
 /// has its own backoff.
-pub(super) type Suspicion = (BrokerId, Symptom);
+pub(super) type LinkSuspicion = (BrokerId, LinkSymptom);
 
 /// The last probe for a suspicion.
 struct LastProbe {
@@ -31,14 +31,14 @@ struct LastProbe {
 
 /// The suspected links that wait for a probe, with each suspicion's backoff.
 #[derive(Default)]
-pub(super) struct Suspicions {
+pub(super) struct LinkSuspicions {
     /// The suspicions that wait for a probe, each with the time when its probe is due.
-    waiting: BTreeMap<Suspicion, Instant>,
-    probed: BTreeMap<Suspicion, LastProbe>,
+    waiting: BTreeMap<LinkSuspicion, Instant>,
+    probed: BTreeMap<LinkSuspicion, LastProbe>,
 }
 
-impl Suspicions {
-    pub fn raise(&mut self, suspicion: Suspicion, now: Instant) {
+impl LinkSuspicions {
+    pub fn raise(&mut self, suspicion: LinkSuspicion, now: Instant) {
         if self.probed.get(&suspicion).is_some_and(|last| now >= last.began + FORGET_AFTER) {
             self.probed.remove(&suspicion);
         }
@@ -52,19 +52,19 @@ impl Suspicions {
     }
 
     /// Takes the suspicions that are due. If a peer has several, the worse symptom comes first.
-    pub fn take_due(&mut self, now: Instant) -> Vec<Suspicion> {
+    pub fn take_due(&mut self, now: Instant) -> Vec<LinkSuspicion> {
         let due = self.waiting.iter().rev().filter(|(_, due)| **due <= now);
         let due = Vec::from_iter(due.map(|(suspicion, _)| *suspicion));
         self.waiting.retain(|_, due| *due > now);
         due
     }
 
-    pub fn is_repeated(&self, suspicion: Suspicion) -> bool {
+    pub fn is_repeated(&self, suspicion: LinkSuspicion) -> bool {
         self.probed.contains_key(&suspicion)
     }
 
     /// Notes that a probe has begun for `suspicion`, which doubles the pause before the next.
-    pub fn note_probe(&mut self, suspicion: Suspicion, now: Instant) {
+    pub fn note_probe(&mut self, suspicion: LinkSuspicion, now: Instant) {
         let previous = self.probed.get(&suspicion).map_or(Duration::ZERO, |last| last.pause);
         self.probed.insert(suspicion, LastProbe { began: now, pause: PAUSE.after(previous) });
     }
@@ -83,13 +83,13 @@ mod tests {
     use super::*;
 
     const PEER: BrokerId = BrokerId::new(2);
-    const SILENT: Suspicion = (PEER, Symptom::Silence);
+    const SILENT: LinkSuspicion = (PEER, LinkSymptom::Silence);
     const TICK_MS: u64 = 100;
 
     /// Raises suspicions at these times in milliseconds, and returns the times of the resulting probes.
     fn probes_for(raised: &[u64]) -> Vec<u64> {
         let start = Instant::now();
-        let mut suspicions = Suspicions::default();
+        let mut suspicions = LinkSuspicions::default();
         let mut probes = Vec::new();
         let end = raised.iter().max().map_or(0, |last| last + 60_000);
         for millis in (0..end).step_by(TICK_MS as usize) {
@@ -118,10 +118,10 @@ mod tests {
     #[test]
     fn another_peer_another_symptom_and_a_link_that_has_failed_are_probed_at_once() {
         let now = Instant::now();
-        let mut suspicions = Suspicions::default();
+        let mut suspicions = LinkSuspicions::default();
         suspicions.note_probe(SILENT, now);
 
-        let others = [(BrokerId::new(3), Symptom::Silence), (PEER, Symptom::NoConnection)];
+        let others = [(BrokerId::new(3), LinkSymptom::Silence), (PEER, LinkSymptom::NoConnection)];
         for suspicion in [SILENT, others[0], others[1]] {
             suspicions.raise(suspicion, now);
         }

@@ -14,7 +14,7 @@ const INTER_BROKER: [&str; 2] = ["inter.broker.listener.name", "security.inter.b
 
 /// Kafka's security protocols.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub enum SecurityProtocol {
     /// Neither TLS nor a login.
     Plaintext,
     /// TLS; a client certificate names the user.
@@ -25,7 +25,7 @@ pub enum Protocol {
     SaslSsl,
 }
 
-impl Protocol {
+impl SecurityProtocol {
     /// The protocol's name in configs.
     pub const fn name(self) -> &'static str {
         match self {
@@ -57,7 +57,7 @@ pub struct ListenerSpec {
     /// The listener's name, in capitals.
     pub name: String,
     /// What clients must speak; `None` for the default listener, which follows the cluster's security mode.
-    pub protocol: Option<Protocol>,
+    pub protocol: Option<SecurityProtocol>,
     pub listen: SocketAddr,
     pub advertise: Option<(String, u16)>,
     /// Whether other brokers connect here.
@@ -72,7 +72,7 @@ impl ListenerSpec {
 
     /// The listener's protocol, as it is registered and reported.
     pub fn protocol_name(&self) -> &'static str {
-        self.protocol.unwrap_or(Protocol::Plaintext).name()
+        self.protocol.unwrap_or(SecurityProtocol::Plaintext).name()
     }
 }
 
@@ -80,7 +80,7 @@ impl ListenerSpec {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ListenerError {
     #[error("--set {key}={value}: {problem}")]
-    Config { key: String, value: String, problem: Problem },
+    Config { key: String, value: String, problem: ListenerProblem },
     #[error(transparent)]
     Advertised(#[from] address::InvalidAddress),
     #[error("--set {}: give one of them", INTER_BROKER.join(" and "))]
@@ -91,7 +91,7 @@ pub enum ListenerError {
 
 /// What is wrong with the value of a listener config.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Problem {
+pub enum ListenerProblem {
     #[error("it applies only to the names in --set listeners")]
     MapWithoutListeners,
     #[error("give advertised.listeners instead of --advertise")]
@@ -128,12 +128,14 @@ pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpe
 
     match &mut all[..] {
         [] if protocols.get(LISTENER).is_some_and(|protocol| !protocol.eq_ignore_ascii_case(LISTENER)) => {
-            return Err(invalid(configs, PROTOCOLS, Problem::MapWithoutListeners));
+            return Err(invalid(configs, PROTOCOLS, ListenerProblem::MapWithoutListeners));
         }
         [] => all.push(default.clone()),
-        [only] if only.name == LISTENER && only.protocol == Some(Protocol::Plaintext) => only.protocol = None,
+        [only] if only.name == LISTENER && only.protocol == Some(SecurityProtocol::Plaintext) => {
+            only.protocol = None
+        }
         _ if default.advertise.is_some() => {
-            return Err(invalid(configs, LISTENERS, Problem::AdvertiseFlag));
+            return Err(invalid(configs, LISTENERS, ListenerProblem::AdvertiseFlag));
         }
         _ => {}
     }
@@ -152,21 +154,26 @@ pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpe
     let addresses: Vec<_> = all.iter().map(|listener| listener.listen).filter(|at| at.port() != 0).collect();
     let has_shared_port = (1..addresses.len()).any(|index| addresses[..index].contains(&addresses[index]));
     if has_shared_port {
-        return Err(invalid(configs, LISTENERS, Problem::SharedPort));
+        return Err(invalid(configs, LISTENERS, ListenerProblem::SharedPort));
     }
     Ok(all)
 }
 
-fn named(name: String, given: &str, protocols: &BTreeMap<String, &str>) -> Result<ListenerSpec, Problem> {
+fn named(
+    name: String,
+    given: &str,
+    protocols: &BTreeMap<String, &str>,
+) -> Result<ListenerSpec, ListenerProblem> {
     if name == "CONTROLLER" {
-        return Err(Problem::Controller);
+        return Err(ListenerProblem::Controller);
     }
-    let protocol = Protocol::from_name(protocols.get(&name).copied().unwrap_or(&name))
-        .ok_or_else(|| Problem::NoProtocol(name.clone()))?;
+    let protocol = SecurityProtocol::from_name(protocols.get(&name).copied().unwrap_or(&name))
+        .ok_or_else(|| ListenerProblem::NoProtocol(name.clone()))?;
 
     let resolve = || given.to_socket_addrs().ok()?.min_by_key(SocketAddr::is_ipv6);
     let listen = loggos_trust::listen_address::parse(given).ok().or_else(resolve);
-    let listen = listen.ok_or_else(|| Problem::Address { name: name.clone(), address: given.to_owned() })?;
+    let listen =
+        listen.ok_or_else(|| ListenerProblem::Address { name: name.clone(), address: given.to_owned() })?;
 
     // As in Kafka, a host name to listen on is also advertised.
     let advertise =
@@ -190,9 +197,9 @@ fn inter_broker<'a>(
     }
 }
 
-fn find<'a>(all: &'a mut [ListenerSpec], name: &str) -> Result<&'a mut ListenerSpec, Problem> {
+fn find<'a>(all: &'a mut [ListenerSpec], name: &str) -> Result<&'a mut ListenerSpec, ListenerProblem> {
     let found = all.iter_mut().find(|listener| listener.name.eq_ignore_ascii_case(name));
-    found.ok_or_else(|| Problem::UnknownListener(name.to_owned()))
+    found.ok_or_else(|| ListenerProblem::UnknownListener(name.to_owned()))
 }
 
 /// The `NAME<separator>VALUE` entries of a list, with the names in capitals.
@@ -207,18 +214,22 @@ fn entries<'a>(
 
     for entry in configs.get(key).into_iter().flat_map(|list| list.split(',')).map(str::trim) {
         let Some((name, value)) = entry.split_once(separator).filter(|(name, _)| is_name(name.trim())) else {
-            return Err(invalid(configs, key, Problem::NoName { entry: entry.to_owned(), separator }));
+            return Err(invalid(
+                configs,
+                key,
+                ListenerProblem::NoName { entry: entry.to_owned(), separator },
+            ));
         };
         let name = name.trim().to_ascii_uppercase();
         if entries.iter().any(|(known, _)| *known == name) {
-            return Err(invalid(configs, key, Problem::Duplicate(name)));
+            return Err(invalid(configs, key, ListenerProblem::Duplicate(name)));
         }
         entries.push((name, value.trim()));
     }
     Ok(entries)
 }
 
-fn invalid(configs: &Configs, key: &str, problem: Problem) -> ListenerError {
+fn invalid(configs: &Configs, key: &str, problem: ListenerProblem) -> ListenerError {
     ListenerError::Config {
         key: key.to_owned(),
         value: configs.get(key).cloned().unwrap_or_default(),

@@ -7,8 +7,8 @@ use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::path;
 use loggos_registry::{Registry, RegistryError, StoredBroker};
 
-use super::changes::{Changes, Part};
-use super::{BrokerStates, BrokerView, View, links, offline};
+use super::changes::{ViewChanges, ViewPart};
+use super::{BrokerStates, BrokerView, ClusterView, links, offline};
 
 /// The ids of the live brokers.
 pub(super) async fn list(registry: &Registry) -> Result<BTreeSet<BrokerId>, RegistryError> {
@@ -19,8 +19,8 @@ pub(super) async fn list(registry: &Registry) -> Result<BTreeSet<BrokerId>, Regi
 /// Reads the changed brokers and link reports into `view`, and keeps the other brokers as they are.
 pub(super) async fn read(
     registry: &Registry,
-    view: &mut View,
-    changes: &Changes,
+    view: &mut ClusterView,
+    changes: &ViewChanges,
 ) -> Result<(), RegistryError> {
     let changed = &changes.brokers;
     if !changed.is_empty() {
@@ -36,7 +36,7 @@ pub(super) async fn read(
     let epochs: BTreeMap<_, _> =
         reporters.iter().filter_map(|id| Some((*id, view.brokers.get(id)?.epoch))).collect();
     let live = changed.iter().copied().filter(|id| view.brokers.contains_key(id)).collect();
-    let are_states_due = !changed.is_empty() || changes.parts.contains(&Part::BrokerStates);
+    let are_states_due = !changed.is_empty() || changes.parts.contains(&ViewPart::BrokerStates);
     let states =
         async { if are_states_due { BrokerStates::read(registry).await.map(Some) } else { Ok(None) } };
     let (offline, reports, states) =

@@ -10,7 +10,7 @@ use super::{broker_states, links, offline, topic_defaults};
 
 /// A part of the metadata view that is always read as a whole.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Part {
+pub(super) enum ViewPart {
     BrokerStates,
     LinkVerdict,
     /// The names of all topics.
@@ -37,7 +37,7 @@ pub(super) struct TopicChanges {
 
 /// The parts of the metadata view that must be read again from the registry.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Changes {
+pub(super) struct ViewChanges {
     /// The brokers whose registration, last incarnation or offline replicas have changed.
     pub brokers: BTreeSet<BrokerId>,
     /// The brokers whose report of their links has changed.
@@ -45,10 +45,10 @@ pub(super) struct Changes {
     pub topics: TopicChanges,
     /// The groups whose configs have changed.
     pub groups: BTreeSet<GroupId>,
-    pub parts: BTreeSet<Part>,
+    pub parts: BTreeSet<ViewPart>,
 }
 
-impl Changes {
+impl ViewChanges {
     /// Notes that the node at `path` was created, changed or deleted.
     pub fn add(&mut self, path: &str) {
         let broker_parents = [path::BROKER_IDS, path::BROKER_LIVES, offline::ROOT];
@@ -74,14 +74,14 @@ impl Changes {
                 return;
             }
             Subject::Topic(name) => return self.topics.add(name, path),
-            Subject::Topics => Part::TopicList,
-            Subject::BrokerConfigs => Part::BrokerConfigs,
-            Subject::Controller => Part::Controller,
-            Subject::Deletions => Part::Deletions,
+            Subject::Topics => ViewPart::TopicList,
+            Subject::BrokerConfigs => ViewPart::BrokerConfigs,
+            Subject::Controller => ViewPart::Controller,
+            Subject::Deletions => ViewPart::Deletions,
             Subject::Brokers | Subject::Other => match path {
-                broker_states::NODE => Part::BrokerStates,
-                links::ROOT => Part::LinkVerdict,
-                topic_defaults::NODE => Part::TopicDefaults,
+                broker_states::NODE => ViewPart::BrokerStates,
+                links::ROOT => ViewPart::LinkVerdict,
+                topic_defaults::NODE => ViewPart::TopicDefaults,
                 _ => return,
             },
         };

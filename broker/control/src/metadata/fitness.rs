@@ -10,19 +10,19 @@ use loggos_config::keys::topic::remote_storage_enable;
 use loggos_planner::messages::Lack;
 use loggos_protocol::ids::BrokerId;
 
-use super::{BrokerView, TopicView, View};
+use super::{BrokerView, ClusterView, TopicView};
 use crate::features::TIER_STORE;
 
 /// Which live brokers of a view may get replicas of a topic.
-pub struct Fitness<'a> {
-    view: &'a View,
+pub struct PlacementEligibility<'a> {
+    view: &'a ClusterView,
     /// The listeners that not all live brokers serve, each with the brokers that lack it.
     missing_listeners: BTreeMap<&'a str, BTreeSet<BrokerId>>,
     without_tier: BTreeSet<BrokerId>,
 }
 
-impl<'a> Fitness<'a> {
-    pub fn new(view: &'a View) -> Self {
+impl<'a> PlacementEligibility<'a> {
+    pub fn new(view: &'a ClusterView) -> Self {
         let mut missing_listeners = BTreeMap::<_, BTreeSet<_>>::new();
         for owner in view.brokers.values() {
             for listener in owner.endpoints.for_clients() {
@@ -127,7 +127,7 @@ mod tests {
 
     /// A view with brokers numbered from 1. Each word names a listener, except that `tier` means the shared
     /// store.
-    fn view_of(brokers: &[&str]) -> View {
+    fn view_of(brokers: &[&str]) -> ClusterView {
         let broker = |words: &&str| {
             let mut broker = BrokerView::in_epoch(BrokerEpoch::new(1));
             for word in words.split(' ') {
@@ -141,9 +141,9 @@ mod tests {
             }
             broker
         };
-        View {
+        ClusterView {
             brokers: (1..).map(BrokerId::new).zip(brokers.iter().map(broker)).collect(),
-            ..View::default()
+            ..ClusterView::default()
         }
     }
 
@@ -168,7 +168,9 @@ mod tests {
     fn a_topic_needs_the_listeners_of_all_its_brokers_and_the_tier_if_it_is_tiered() {
         let view =
             view_of(&["IN APPS tier", "IN APPS tier", "IN tier", "IN APPS", "IN APPS REPLICATION tier"]);
-        let unfit = |replicas, is_tiered| raw(Fitness::new(&view).unfit_for(&topic_on(replicas, is_tiered)));
+        let unfit = |replicas, is_tiered| {
+            raw(PlacementEligibility::new(&view).unfit_for(&topic_on(replicas, is_tiered)))
+        };
 
         assert_eq!(unfit(&[1, 2], false), [3]);
         assert_eq!(unfit(&[5], true), [3, 4]);
@@ -179,15 +181,15 @@ mod tests {
     #[test]
     fn the_default_listener_needs_only_its_protocol() {
         let view = view_of(&["PLAINTEXT", "IN"]);
-        assert!(Fitness::new(&view).unfit_for(&topic_on(&[1], false)).is_empty());
+        assert!(PlacementEligibility::new(&view).unfit_for(&topic_on(&[1], false)).is_empty());
     }
 
     #[test]
     fn newcomers_do_not_outvote_the_listeners_of_established_brokers() {
         let mut view = view_of(&["IN APPS", "IN", "IN"]);
-        assert!(Fitness::new(&view).unfit_for_new_topics().is_empty());
+        assert!(PlacementEligibility::new(&view).unfit_for_new_topics().is_empty());
 
         view.set_topic(&TopicName::new("t"), Some(topic_on(&[1], false)));
-        assert_eq!(raw(Fitness::new(&view).unfit_for_new_topics()), [2, 3]);
+        assert_eq!(raw(PlacementEligibility::new(&view).unfit_for_new_topics()), [2, 3]);
     }
 }

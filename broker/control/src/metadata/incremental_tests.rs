@@ -43,7 +43,7 @@ async fn report_link(registry: &Registry, id: BrokerId, broker_epoch: BrokerEpoc
 }
 
 /// All that a view has from the registry.
-fn contents(view: &View) -> String {
+fn contents(view: &ClusterView) -> String {
     let brokers = (&view.brokers, &view.offline, &view.broker_states, &view.links, view.controller);
     let topics = (&view.topics, &view.names, &view.replica_counts, &view.deletions);
     let configs = (&view.broker_configs, &view.group_configs, &view.topic_defaults);
@@ -142,7 +142,7 @@ impl Writer {
                 registry.elect(id, 0).await.expect("a response");
             }
             _ => {
-                let view = read_all(&registry, &View::default()).await.expect("a view");
+                let view = read_all(&registry, &ClusterView::default()).await.expect("a view");
                 view.topic_defaults.record(&registry).await.expect("recorded");
             }
         }
@@ -234,7 +234,7 @@ fn first_epoch(id: TopicId) -> LeaderEpoch {
 }
 
 /// Asserts that each state belongs to its topic and to its replicas, however far the events lag.
-fn assert_states_fit(view: &View) {
+fn assert_states_fit(view: &ClusterView) {
     for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
         for partition in topic.partitions.values() {
             assert!(partition.isr.iter().all(|id| partition.replicas.contains(id)), "{topic:?}");
@@ -253,7 +253,7 @@ async fn follow_random_changes(seed: u64) {
     let (coordinator, reader, writer) = two_sessions(&dir).await;
     writer.session().create_path(MARKER).await.expect("a node");
     let mut watch = reader.session().watch_tree("/").await.expect("a watch");
-    let mut view = read_all(&reader, &View::default()).await.expect("a view");
+    let mut view = read_all(&reader, &ClusterView::default()).await.expect("a view");
     let mut writer = Writer::new(writer, seed);
 
     let mut events = VecDeque::new();
@@ -273,7 +273,7 @@ async fn follow_random_changes(seed: u64) {
         let late = if writer.rng.random_bool(0.5) { writer.rng.random_range(0..=events.len()) } else { 0 };
         while events.len() > late {
             let count = writer.rng.random_range(1..=events.len() - late);
-            let mut changes = Changes::default();
+            let mut changes = ViewChanges::default();
             events.drain(..count).for_each(|path| changes.add(&path));
             read(&reader, &mut view, &changes).await.expect("a view");
             assert_states_fit(&view);
@@ -361,7 +361,7 @@ impl Relay {
     }
 }
 
-async fn wait_until(metadata: &Metadata, condition: impl Fn(&View) -> bool) {
+async fn wait_until(metadata: &Metadata, condition: impl Fn(&ClusterView) -> bool) {
     metadata.wait_for(TIMEOUT, condition).await.expect("such a view");
 }
 
@@ -469,7 +469,7 @@ async fn moving_one_partition_of_3000_costs_four_brokers_under_a_megabyte() {
         let state = PartitionState::new(one, LeaderEpoch::new(epoch), 1, isr.to_vec());
         [NewState { topic: topic.name.clone(), topic_id: topic.id, partition, state, version }]
     };
-    let seen = |view: &View| view.topics[&topic.name].partitions[&partition].clone();
+    let seen = |view: &ClusterView| view.topics[&topic.name].partitions[&partition].clone();
 
     let all = vec![one, two, four, three];
     let begun =

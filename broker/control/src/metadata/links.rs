@@ -10,7 +10,7 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::{Op, Registry, RegistryError};
 use serde::{Deserialize, Serialize};
 
-use super::{TopicView, View};
+use super::{ClusterView, TopicView};
 
 /// The node of the verdict. Its children are the reports.
 pub(super) const ROOT: &str = "/brokers/links";
@@ -20,9 +20,9 @@ const COORDINATORS_DIVISOR: usize = 3;
 
 /// The link between two brokers, in both directions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Link(BrokerId, BrokerId);
+pub struct BrokerLink(BrokerId, BrokerId);
 
-impl Link {
+impl BrokerLink {
     pub fn between(one: BrokerId, other: BrokerId) -> Self {
         Self(one.min(other), one.max(other))
     }
@@ -114,7 +114,7 @@ pub(super) async fn read_reports(
 #[serde(default)]
 pub struct LinkVerdict {
     /// The links that fail, or that have not yet worked for their probation period.
-    pub links: BTreeSet<Link>,
+    pub links: BTreeSet<BrokerLink>,
     /// The demoted brokers. A demotion outlasts a broker epoch, because a bad link may also cost the broker
     /// its session.
     #[serde(rename = "aside")]
@@ -127,7 +127,7 @@ impl Record for LinkVerdict {
 
 /// The brokers' link reports and the verdict on them, as a view has read them from the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Links {
+pub struct BrokerLinks {
     pub verdict: LinkVerdict,
     /// The reports of live brokers, in their present broker epochs.
     pub reports: BTreeMap<BrokerId, LinkReport>,
@@ -135,7 +135,7 @@ pub struct Links {
     pub(crate) version: Option<i32>,
 }
 
-impl Links {
+impl BrokerLinks {
     /// Reads the verdict again. A node that is empty or corrupt counts as none, until the next write.
     pub(super) async fn read_verdict(&mut self, registry: &Registry) -> Result<(), RegistryError> {
         let node = registry.session().get(ROOT).await?;
@@ -156,17 +156,17 @@ impl Links {
     }
 
     /// Whether either end of the link reports the other end as unreachable, for whatever reason.
-    pub fn is_reported(&self, Link(one, other): Link) -> bool {
+    pub fn is_reported(&self, BrokerLink(one, other): BrokerLink) -> bool {
         self.failure(one, other).is_some() || self.failure(other, one).is_some()
     }
 }
 
-impl View {
+impl ClusterView {
     /// The links that are shown to be bad: one end can't reach the other, and that other end is running.
     ///
     /// A peer that is dead, paused, starting or overloaded is unreachable too. But such a peer doesn't
     /// respond to small requests, and neither writes nor contradicts reports.
-    pub fn failing_links(&self) -> BTreeSet<Link> {
+    pub fn failing_links(&self) -> BTreeSet<BrokerLink> {
         let current_failure = |from: BrokerId, to: BrokerId| {
             let epoch = self.brokers.get(&to)?.epoch;
             self.links.failure(from, to).filter(|failure| failure.peer_epoch == epoch)
@@ -182,7 +182,7 @@ impl View {
                     || contradicted == Some(&failure.since)
                     || current_failure(*to, *from).is_some();
                 if is_running {
-                    failing.insert(Link::between(*from, *to));
+                    failing.insert(BrokerLink::between(*from, *to));
                 }
             }
         }
@@ -197,7 +197,7 @@ impl View {
     /// Whether two brokers have a bad link, for which one of them is demoted.
     pub fn is_cut(&self, one: BrokerId, other: BrokerId) -> bool {
         (self.is_demoted(one) || self.is_demoted(other))
-            && self.links.verdict.links.contains(&Link::between(one, other))
+            && self.links.verdict.links.contains(&BrokerLink::between(one, other))
     }
 
     /// Whether a partition's leader keeps `follower` out of the ISR. The leader does so if the follower is
@@ -253,8 +253,8 @@ impl View {
         links.into_iter().filter_map(|link| self.bad_link(link)).collect()
     }
 
-    fn bad_link(&self, link: Link) -> Option<BadLink> {
-        let Link(one, other) = link;
+    fn bad_link(&self, link: BrokerLink) -> Option<BadLink> {
+        let BrokerLink(one, other) = link;
         let (from, to) = if self.links.failure(one, other).is_some() { (one, other) } else { (other, one) };
         let mut failures = [(from, to), (to, from)].into_iter().filter_map(|(a, b)| self.links.failure(a, b));
 
@@ -282,12 +282,12 @@ pub(crate) mod tests {
     const EPOCH: BrokerEpoch = BrokerEpoch::new(1);
 
     /// A view with this many brokers, numbered from 1.
-    pub(crate) fn cluster(brokers: i32) -> View {
+    pub(crate) fn cluster(brokers: i32) -> ClusterView {
         let brokers = (1..=brokers).map(|id| (BrokerId::new(id), broker_with(&[])));
-        View { brokers: brokers.collect(), ..View::default() }
+        ClusterView { brokers: brokers.collect(), ..ClusterView::default() }
     }
 
-    fn report_of(view: &mut View, broker: BrokerId) -> &mut LinkReport {
+    fn report_of(view: &mut ClusterView, broker: BrokerId) -> &mut LinkReport {
         let empty = LinkReport {
             broker_epoch: EPOCH,
             unreachable: BTreeMap::new(),
@@ -296,14 +296,14 @@ pub(crate) mod tests {
         view.links.reports.entry(broker).or_insert(empty)
     }
 
-    pub(crate) fn report(view: &mut View, from: BrokerId, to: BrokerId, passes_small_requests: bool) {
+    pub(crate) fn report(view: &mut ClusterView, from: BrokerId, to: BrokerId, passes_small_requests: bool) {
         let failure = LinkFailure { peer_epoch: EPOCH, since: Timestamp::new(7), passes_small_requests };
         report_of(view, from).unreachable.insert(to, failure);
     }
 
     /// Demotes B for its links to `peers`.
-    pub(crate) fn demote(view: &mut View, peers: &[BrokerId]) {
-        let links = peers.iter().map(|peer| Link::between(B, *peer)).collect();
+    pub(crate) fn demote(view: &mut ClusterView, peers: &[BrokerId]) {
+        let links = peers.iter().map(|peer| BrokerLink::between(B, *peer)).collect();
         view.links.verdict = LinkVerdict { links, demoted: [B].into() };
     }
 
@@ -312,12 +312,12 @@ pub(crate) mod tests {
         let mut silent = cluster(3);
         report(&mut silent, A, B, false);
         report(&mut silent, C, B, false);
-        let fails_after = |change: &dyn Fn(&mut View)| {
+        let fails_after = |change: &dyn Fn(&mut ClusterView)| {
             let mut view = silent.clone();
             change(&mut view);
-            view.failing_links().contains(&Link::between(A, B))
+            view.failing_links().contains(&BrokerLink::between(A, B))
         };
-        let contradict = |view: &mut View, since: i64| {
+        let contradict = |view: &mut ClusterView, since: i64| {
             report_of(view, B).running_despite.insert(A, Timestamp::new(since));
         };
 
@@ -327,7 +327,7 @@ pub(crate) mod tests {
         assert!(fails_after(&|view| contradict(view, 7)));
         assert!(!fails_after(&|view| contradict(view, 6)), "that was about an earlier report");
 
-        let restart = |view: &mut View| {
+        let restart = |view: &mut ClusterView| {
             report(view, A, B, true);
             view.brokers.entry(B).and_modify(|broker| broker.epoch = BrokerEpoch::new(2));
         };
@@ -338,7 +338,7 @@ pub(crate) mod tests {
     fn coordinators_avoid_a_bad_link() {
         let mut view = cluster(3);
         let coordinators =
-            |view: &View| (Vec::from_iter(view.group_coordinators()), view.transaction_coordinators());
+            |view: &ClusterView| (Vec::from_iter(view.group_coordinators()), view.transaction_coordinators());
 
         demote(&mut view, &[C]);
         assert_eq!(coordinators(&view), (vec![A, C], vec![A]));

@@ -34,16 +34,16 @@ use loggos_registry::{Registry, RegistryError};
 use tokio::sync::watch;
 
 pub use broker_states::BrokerStates;
-use changes::{Changes, Part};
+use changes::{ViewChanges, ViewPart};
 pub use deleted_topics::DeletedTopics;
 pub(crate) use deleted_topics::complete_deletion;
-pub use fitness::Fitness;
-pub use links::{Link, LinkFailure, LinkReport, LinkVerdict, Links};
+pub use fitness::PlacementEligibility;
+pub use links::{BrokerLink, BrokerLinks, LinkFailure, LinkReport, LinkVerdict};
 pub use offline::OfflineReplicas;
 pub use partition::PartitionView;
 pub use topic_defaults::TopicDefaults;
-pub use view::{BrokerView, Partitions, ReplicaCounts, TopicChange, TopicView, View};
-use watcher::{Watcher, Watches};
+pub use view::{BrokerView, ClusterView, Partitions, ReplicaCounts, TopicChange, TopicView};
+use watcher::{MetadataWatcher, MetadataWatches};
 
 /// How many groups' configs are read concurrently.
 const GROUP_READS: usize = 64;
@@ -59,13 +59,13 @@ const KEEPING_ALL: [(&str, &str); 4] = [
 
 #[derive(Clone)]
 pub struct Metadata {
-    views: watch::Receiver<Arc<View>>,
+    views: watch::Receiver<Arc<ClusterView>>,
     has_gone_back: Arc<AtomicBool>,
 }
 
-impl From<watch::Receiver<Arc<View>>> for Metadata {
+impl From<watch::Receiver<Arc<ClusterView>>> for Metadata {
     /// Follows views that are published elsewhere, as in a simulation.
-    fn from(views: watch::Receiver<Arc<View>>) -> Self {
+    fn from(views: watch::Receiver<Arc<ClusterView>>) -> Self {
         Self { views, has_gone_back: Arc::default() }
     }
 }
@@ -75,13 +75,13 @@ impl Metadata {
     #[boxed]
     pub async fn start(registry: Registry, cluster_id: String) -> Result<Self, RegistryError> {
         // The watches come before the reads, so that no change falls between them.
-        let watches = Watches::set(&registry).await?;
-        let given = View { cluster_id, ..View::default() };
+        let watches = MetadataWatches::set(&registry).await?;
+        let given = ClusterView { cluster_id, ..ClusterView::default() };
         let view = read_all(&registry, &given).await?;
 
         let (publish, views) = watch::channel(Arc::new(view));
         let metadata = Self::from(views);
-        let watcher = Watcher::new(registry, watches, publish, Arc::clone(&metadata.has_gone_back));
+        let watcher = MetadataWatcher::new(registry, watches, publish, Arc::clone(&metadata.has_gone_back));
         tokio::spawn(watcher.run());
         Ok(metadata)
     }
@@ -96,16 +96,20 @@ impl Metadata {
         self.has_gone_back.store(true, Ordering::Release);
     }
 
-    pub fn view(&self) -> Arc<View> {
+    pub fn view(&self) -> Arc<ClusterView> {
         Arc::clone(&self.views.borrow())
     }
 
-    pub fn changes(&self) -> watch::Receiver<Arc<View>> {
+    pub fn changes(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.views.clone()
     }
 
     /// Waits for a view that meets `condition`; `None` on timeout.
-    pub async fn wait_for(&self, deadline: Duration, condition: impl Fn(&View) -> bool) -> Option<Arc<View>> {
+    pub async fn wait_for(
+        &self,
+        deadline: Duration,
+        condition: impl Fn(&ClusterView) -> bool,
+    ) -> Option<Arc<ClusterView>> {
         let mut views = self.views.clone();
         let found = tokio::time::timeout(deadline, views.wait_for(|view| condition(view))).await;
         found.ok()?.ok().map(|view| Arc::clone(&view))
@@ -113,9 +117,9 @@ impl Metadata {
 
     /// Waits for a view with a topic that meets `condition`; `None` if there will be no more views.
     #[boxed]
-    pub async fn wait_for_topic(&self, condition: fn(&TopicView) -> bool) -> Option<Arc<View>> {
+    pub async fn wait_for_topic(&self, condition: fn(&TopicView) -> bool) -> Option<Arc<ClusterView>> {
         let mut views = self.changes();
-        let mut before = Arc::new(View::default());
+        let mut before = Arc::new(ClusterView::default());
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             if view.topic_changes(&before).any(|change| change.after.is_some_and(|topic| condition(topic))) {
@@ -128,27 +132,39 @@ impl Metadata {
 }
 
 /// Reads a complete new view. From `before`, keeps only what the registry may lack.
-async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryError> {
+async fn read_all(registry: &Registry, before: &ClusterView) -> Result<ClusterView, RegistryError> {
     let session = Some(registry.session().id());
-    let mut view = View {
+    let mut view = ClusterView {
         version: before.version + 1,
         session,
         read_whole_at: before.version + 1,
         cluster_id: before.cluster_id.clone(),
         topic_defaults: Arc::clone(&before.topic_defaults),
         deleted: before.deleted.clone(),
-        ..View::default()
+        ..ClusterView::default()
     };
 
-    let parts =
-        [Part::BrokerStates, Part::LinkVerdict, Part::TopicList, Part::BrokerConfigs, Part::TopicDefaults];
-    let changes =
-        Changes { brokers: brokers::list(registry).await?, parts: parts.into(), ..Changes::default() };
+    let parts = [
+        ViewPart::BrokerStates,
+        ViewPart::LinkVerdict,
+        ViewPart::TopicList,
+        ViewPart::BrokerConfigs,
+        ViewPart::TopicDefaults,
+    ];
+    let changes = ViewChanges {
+        brokers: brokers::list(registry).await?,
+        parts: parts.into(),
+        ..ViewChanges::default()
+    };
     read(registry, &mut view, &changes).await?;
 
     let groups = registry.session().children(path::GROUP_CONFIGS).await?;
     let groups = groups.iter().filter_map(|name| path::group_of(name)).collect();
-    let changes = Changes { groups, parts: [Part::Controller, Part::Deletions].into(), ..Changes::default() };
+    let changes = ViewChanges {
+        groups,
+        parts: [ViewPart::Controller, ViewPart::Deletions].into(),
+        ..ViewChanges::default()
+    };
     read(registry, &mut view, &changes).await?;
 
     keep_vanished_configs(registry, before, &mut view).await?;
@@ -157,7 +173,7 @@ async fn read_all(registry: &Registry, before: &View) -> Result<View, RegistryEr
 
 async fn read_group_configs(
     registry: &Registry,
-    view: &mut View,
+    view: &mut ClusterView,
     groups: BTreeSet<GroupId>,
 ) -> Result<(), RegistryError> {
     let reads = groups.into_iter().map(|group| async move {
@@ -184,38 +200,42 @@ async fn read_group_configs(
 }
 
 /// Reads what has changed into `view`.
-async fn read(registry: &Registry, view: &mut View, changes: &Changes) -> Result<(), RegistryError> {
+async fn read(
+    registry: &Registry,
+    view: &mut ClusterView,
+    changes: &ViewChanges,
+) -> Result<(), RegistryError> {
     read_group_configs(registry, view, changes.groups.clone()).await?;
     brokers::read(registry, view, changes).await?;
 
     let mut topics = changes.topics.clone();
     for part in &changes.parts {
         match part {
-            Part::LinkVerdict => view.links.read_verdict(registry).await?,
-            Part::TopicList => {
+            ViewPart::LinkVerdict => view.links.read_verdict(registry).await?,
+            ViewPart::TopicList => {
                 let names: BTreeSet<TopicName> = registry.topic_names().await?.into_iter().collect();
                 topics.whole.extend(view.topics.keys().filter(|known| !names.contains(*known)).cloned());
                 topics.whole.extend(names.into_iter().filter(|name| !view.topics.contains_key(name)));
             }
-            Part::BrokerConfigs => view.broker_configs = registry.broker_configs().await?,
-            Part::Controller => view.controller = registry.controller().await?,
-            Part::Deletions => {
+            ViewPart::BrokerConfigs => view.broker_configs = registry.broker_configs().await?,
+            ViewPart::Controller => view.controller = registry.controller().await?,
+            ViewPart::Deletions => {
                 let marked = registry.marked_deleted().await?.into_iter().collect();
                 topics.whole.extend(view.deletions.difference(&marked).cloned());
                 view.deletions = marked;
             }
             // The brokers' states were read with the brokers above, and the topic defaults are read after the
             // topics.
-            Part::BrokerStates | Part::TopicDefaults => {}
+            ViewPart::BrokerStates | ViewPart::TopicDefaults => {}
         }
     }
     topics::read(registry, view, topics).await?;
 
     // The defaults are read after the topics, which show the stopped brokers that must agree.
-    if changes.parts.contains(&Part::TopicDefaults) {
+    if changes.parts.contains(&ViewPart::TopicDefaults) {
         topic_defaults::read_all(registry, view).await?;
     } else if !changes.brokers.is_empty()
-        || changes.parts.contains(&Part::BrokerConfigs)
+        || changes.parts.contains(&ViewPart::BrokerConfigs)
         || topic_defaults::has_other_participants(view)
     {
         topic_defaults::read_changed(registry, view, &changes.brokers).await?;
@@ -232,8 +252,8 @@ async fn read(registry: &Registry, view: &mut View, changes: &Changes) -> Result
 /// delete records that the topic's own configs would keep.
 async fn keep_vanished_configs(
     registry: &Registry,
-    before: &View,
-    view: &mut View,
+    before: &ClusterView,
+    view: &mut ClusterView,
 ) -> Result<(), RegistryError> {
     let mut suspects = Vec::new();
     for change in view.topic_changes(before) {

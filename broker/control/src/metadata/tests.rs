@@ -58,8 +58,8 @@ fn count_reassigned(created: &NewTopic, seen: &TopicView) -> usize {
 }
 
 /// Reads the change of the first partition's state, as if the other events were still on their way.
-async fn read_state_event(registry: &Registry, view: &mut View, name: &TopicName) {
-    let mut changes = Changes::default();
+async fn read_state_event(registry: &Registry, view: &mut ClusterView, name: &TopicName) {
+    let mut changes = ViewChanges::default();
     changes.add(&path::state(name, PartitionId::new(0)));
     read(registry, view, &changes).await.expect("a view");
 }
@@ -69,7 +69,7 @@ async fn the_state_of_a_recreated_topic_is_not_taken_for_one_of_its_predecessor(
     let dir = tempfile::tempdir().expect("a directory");
     let (coordinator, reader, writer) = two_sessions(&dir).await;
     let first = create(&writer, "orders", 1, 0).await;
-    let mut view = read_all(&reader, &View::default()).await.expect("a view");
+    let mut view = read_all(&reader, &ClusterView::default()).await.expect("a view");
 
     // The recreated topic's node has the same version as the old topic's, and its partition state a higher
     // version.
@@ -90,7 +90,7 @@ async fn the_event_of_a_state_brings_the_replicas_of_its_reassignment() {
     let dir = tempfile::tempdir().expect("a directory");
     let (coordinator, reader, writer) = two_sessions(&dir).await;
     let topic = create(&writer, "orders", 1, 1).await;
-    let mut view = read_all(&reader, &View::default()).await.expect("a view");
+    let mut view = read_all(&reader, &ClusterView::default()).await.expect("a view");
 
     remove_replica(&writer, &topic).await.expect("no other writer");
     read_state_event(&reader, &mut view, &topic.name).await;
@@ -151,7 +151,7 @@ async fn a_topic_whose_node_nearly_fills_a_request_is_reassigned() {
     coordinator.shutdown().await;
 }
 
-async fn view_where(metadata: &Metadata, condition: impl Fn(&View) -> bool) -> Arc<View> {
+async fn view_where(metadata: &Metadata, condition: impl Fn(&ClusterView) -> bool) -> Arc<ClusterView> {
     metadata.wait_for(Duration::from_secs(60), condition).await.expect("such a view")
 }
 
@@ -211,7 +211,7 @@ async fn a_topic_keeps_its_configs_if_their_node_vanishes() {
     let view = view_where(&metadata, |view| view.names.contains_key(&later.id)).await;
     assert_eq!(view.topics[&topic.name].configs, configs);
 
-    let restarted = read_all(&writer, &View::default()).await.expect("a view");
+    let restarted = read_all(&writer, &ClusterView::default()).await.expect("a view");
     assert_eq!(restarted.topics[&topic.name].configs["retention.ms"], "-1");
     assert!(restarted.topics[&later.name].configs.is_empty());
 

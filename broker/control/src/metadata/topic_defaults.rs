@@ -22,7 +22,7 @@ use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::{ConfigRecord, LifeRecord, Record};
 use loggos_registry::{Op, Registry, RegistryError, Znode};
 
-use super::{Metadata, TopicView, View};
+use super::{ClusterView, Metadata, TopicView};
 
 pub(super) const NODE: &str = "/brokers/topic_defaults";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -32,13 +32,13 @@ const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The brokers' last agreement on the topic defaults, as stored in the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Recorded {
+struct RecordedAgreement {
     values: Configs,
     /// The version of the node; `None` if the node doesn't exist yet.
     version: Option<i32>,
 }
 
-impl Recorded {
+impl RecordedAgreement {
     fn of(node: Option<Znode>) -> Self {
         let Some(node) = node else { return Self::default() };
 
@@ -91,7 +91,7 @@ pub struct TopicDefaults {
     pub hosts: BTreeMap<BrokerId, String>,
     /// The defaults of each broker that is live or holds replicas.
     proposals: BTreeMap<BrokerId, Proposal>,
-    recorded: Recorded,
+    recorded: RecordedAgreement,
 }
 
 impl TopicDefaults {
@@ -210,7 +210,7 @@ impl TopicDefaults {
             // Sync first: if two brokers change their defaults at once, the later broker must see both
             // changes.
             registry.session().sync().await?;
-            let mut view = View::clone(&metadata.view());
+            let mut view = ClusterView::clone(&metadata.view());
             view.broker_configs = registry.broker_configs().await?;
             read_all(registry, &mut view).await?;
 
@@ -222,7 +222,7 @@ impl TopicDefaults {
 
             if recorded.replace(registry, &new).await? {
                 tracing::info!(defaults = ?changed, "all brokers have the changed defaults, which now apply");
-                let is_shown = |view: &View| view.topic_defaults.recorded.version > recorded.version;
+                let is_shown = |view: &ClusterView| view.topic_defaults.recorded.version > recorded.version;
                 metadata.wait_for(VIEW_TIMEOUT, is_shown).await;
                 return Ok(());
             }
@@ -263,7 +263,7 @@ impl TopicDefaults {
         cluster_id: &str,
         published: &Configs,
     ) -> Result<(), RegistryError> {
-        let recorded = Recorded::of(registry.session().get_latest(NODE).await?);
+        let recorded = RecordedAgreement::of(registry.session().get_latest(NODE).await?);
         if recorded.version.is_none() {
             let is_alone = registry.session().children(path::BROKER_IDS).await?.is_empty();
             if is_alone && registry.topic_names().await?.is_empty() {
@@ -308,17 +308,17 @@ fn life_in(node: Option<Znode>) -> Option<LifeRecord> {
 }
 
 /// The brokers that must agree on the defaults: the live brokers, and stopped brokers that hold replicas.
-fn participants(view: &View) -> BTreeSet<BrokerId> {
+fn participants(view: &ClusterView) -> BTreeSet<BrokerId> {
     view.brokers.keys().chain(view.replica_counts.keys()).copied().collect()
 }
 
 /// Whether the set of brokers that must agree has changed since the view's defaults were read.
-pub(super) fn has_other_participants(view: &View) -> bool {
+pub(super) fn has_other_participants(view: &ClusterView) -> bool {
     participants(view).iter().ne(view.topic_defaults.proposals.keys())
 }
 
 /// Reads the agreement and all brokers' published defaults, and derives the topic defaults of `view`.
-pub(super) async fn read_all(registry: &Registry, view: &mut View) -> Result<(), RegistryError> {
+pub(super) async fn read_all(registry: &Registry, view: &mut ClusterView) -> Result<(), RegistryError> {
     let (recorded, lives) = read_nodes(registry, participants(view)).await?;
     if recorded != view.topic_defaults.recorded {
         view.broker_configs = registry.broker_configs().await?;
@@ -331,7 +331,7 @@ pub(super) async fn read_all(registry: &Registry, view: &mut View) -> Result<(),
 /// As [`read_all`], but rereads only the brokers that are new or have `changed`.
 pub(super) async fn read_changed(
     registry: &Registry,
-    view: &mut View,
+    view: &mut ClusterView,
     changed: &BTreeSet<BrokerId>,
 ) -> Result<(), RegistryError> {
     let mut unread = participants(view);
@@ -349,25 +349,25 @@ pub(super) async fn read_changed(
 }
 
 /// The node of each broker's last incarnation; `None` if the node has vanished.
-type Lives = BTreeMap<BrokerId, Option<Znode>>;
+type IncarnationNodes = BTreeMap<BrokerId, Option<Znode>>;
 
 /// Reads the agreement, and then the brokers' nodes. The order matters: combined with older proposals, a
 /// default that an operator has just lowered would be raised again for good.
 async fn read_nodes(
     registry: &Registry,
     brokers: BTreeSet<BrokerId>,
-) -> Result<(Recorded, Lives), RegistryError> {
+) -> Result<(RecordedAgreement, IncarnationNodes), RegistryError> {
     let mut paths = vec![NODE.to_owned()];
     paths.extend(brokers.iter().map(|id| path::lives(*id)));
     let mut nodes = registry.session().get_many(&paths).await?.into_iter();
 
-    let recorded = Recorded::of(nodes.next().flatten());
+    let recorded = RecordedAgreement::of(nodes.next().flatten());
     Ok((recorded, brokers.into_iter().zip(nodes).collect()))
 }
 
 /// Replaces the topic defaults of `view`. A broker that is not in `lives` keeps its proposal from the last
 /// view. So does a broker whose node has vanished, so that no broker falls back to a default of its own.
-fn derive(view: &mut View, recorded: Recorded, mut lives: Lives) {
+fn derive(view: &mut ClusterView, recorded: RecordedAgreement, mut lives: IncarnationNodes) {
     let earlier = Arc::clone(&view.topic_defaults);
     let mut proposals = BTreeMap::new();
     let mut hosts = BTreeMap::new();

@@ -13,7 +13,7 @@ use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_registry::{Registry, RegistryError, StoredPartition};
 
 use super::changes::TopicChanges;
-use super::{PartitionView, TopicView, View};
+use super::{ClusterView, PartitionView, TopicView};
 
 /// How many topics are read concurrently.
 const TOPIC_READS: usize = 4;
@@ -43,12 +43,13 @@ impl KnownTopic {
 /// Reads `changes` into `view`, which must have the current marks for deletion.
 pub(super) async fn read(
     registry: &Registry,
-    view: &mut View,
+    view: &mut ClusterView,
     TopicChanges { nodes, whole, states }: TopicChanges,
 ) -> Result<(), RegistryError> {
     // A wide topic is deleted in many writes, so it is read only after the last, which removes the mark.
-    let is_due =
-        |view: &View, name: &TopicName| !view.deletions.contains(name) || !view.topics.contains_key(name);
+    let is_due = |view: &ClusterView, name: &TopicName| {
+        !view.deletions.contains(name) || !view.topics.contains_key(name)
+    };
     let names = nodes.union(&whole).filter(|name| is_due(view, name));
     let mut topics: BTreeMap<TopicName, BTreeSet<PartitionId>> =
         names.map(|name| (name.clone(), BTreeSet::new())).collect();
@@ -82,7 +83,7 @@ pub(super) async fn read(
 /// changed too, and must be read together with their states.
 async fn read_states(
     registry: &Registry,
-    view: &mut View,
+    view: &mut ClusterView,
     partitions: Vec<(TopicName, PartitionId)>,
 ) -> Result<Vec<(TopicName, PartitionId)>, RegistryError> {
     let states = registry.states_with_creation(&partitions).await?;

@@ -15,7 +15,7 @@ use loggos_protocol::registry::endpoints::Endpoints;
 use loggos_protocol::registry::placement::PlacementNotes;
 use loggos_registry::StoredState;
 
-use super::{BrokerStates, DeletedTopics, Links, OfflineReplicas, PartitionView, TopicDefaults};
+use super::{BrokerLinks, BrokerStates, DeletedTopics, OfflineReplicas, PartitionView, TopicDefaults};
 
 const MIN_IN_SYNC: &str = keys::topic::min_insync_replicas.name;
 
@@ -76,7 +76,7 @@ pub struct TopicChange<'a> {
 
 /// An immutable snapshot of the cluster's metadata: brokers, topics, partition states and configs.
 #[derive(Clone, Debug, Default)]
-pub struct View {
+pub struct ClusterView {
     /// The view's sequence number, which increases with each new view.
     pub version: u64,
     /// The registry session in which the whole view was read; `None` if the view spans several sessions.
@@ -88,11 +88,11 @@ pub struct View {
     pub controller: Option<BrokerId>,
     /// The live brokers.
     pub brokers: BTreeMap<BrokerId, BrokerView>,
-    /// The replicas that live brokers can't serve; see [`View::is_online`].
+    /// The replicas that live brokers can't serve; see [`ClusterView::is_online`].
     pub offline: BTreeMap<BrokerId, Arc<OfflineReplicas>>,
     pub broker_states: BrokerStates,
-    /// The bad links between brokers; see [`View::is_demoted`].
-    pub links: Links,
+    /// The bad links between brokers; see [`ClusterView::is_demoted`].
+    pub links: BrokerLinks,
     pub topics: imbl::OrdMap<TopicName, Arc<TopicView>>,
     pub names: imbl::OrdMap<TopicId, TopicName>,
     /// The brokers that hold replicas, live or not.
@@ -161,7 +161,7 @@ impl TopicView {
     }
 }
 
-impl View {
+impl ClusterView {
     pub fn topic_by_id(&self, id: TopicId) -> Option<&Arc<TopicView>> {
         self.names.get(&id).and_then(|name| self.topics.get(name))
     }
@@ -231,7 +231,7 @@ impl View {
         BrokerConfig::new(self.config_sources(broker, startup))
     }
 
-    /// The sources of [`View::broker_config`].
+    /// The sources of [`ClusterView::broker_config`].
     pub fn config_sources(&self, broker: BrokerId, startup: &Configs) -> ConfigSources {
         let own = ConfigSources {
             startup: startup.clone(),
@@ -328,7 +328,7 @@ impl View {
         undone.map(|topic| topic.id).collect()
     }
 
-    /// Like [`View::topic_changes`], but a topic counts as deleted once it is marked for deletion.
+    /// Like [`ClusterView::topic_changes`], but a topic counts as deleted once it is marked for deletion.
     pub fn unmarked_topic_changes<'a>(&'a self, before: &'a Self) -> impl Iterator<Item = TopicChange<'a>> {
         let mut names: BTreeSet<_> = self.topic_changes(before).map(|change| change.name).collect();
         names.extend(self.deletions.symmetric_difference(&before.deletions));
@@ -416,7 +416,7 @@ mod tests {
         fn changes_counts_and_collisions_match_a_scan_of_all_topics(
             edits in proptest::collection::vec(("[ab._]{1,5}", proptest::option::weighted(0.8, 0..4)), 0..300),
         ) {
-            let mut view = View::default();
+            let mut view = ClusterView::default();
             for (version, (name, leader)) in (0..).zip(edits) {
                 let is_alike = |other: &&TopicName| other.as_str().replace('.', "_") == name.replace('.', "_");
                 prop_assert_eq!(view.colliding_topic(&name), view.topics.keys().find(is_alike).cloned());

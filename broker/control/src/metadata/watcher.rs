@@ -12,8 +12,8 @@ use loggos_registry::{Registry, RegistryError, TreeWatch};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
-use super::changes::Changes;
-use super::{TopicView, View, keep_vanished_configs, read, read_all};
+use super::changes::ViewChanges;
+use super::{ClusterView, TopicView, keep_vanished_configs, read, read_all};
 
 /// The capacity of the queue of changes; a watcher waits when it is full.
 const CHANGES_MAX: usize = 8192;
@@ -26,13 +26,13 @@ const BURST_PARTITIONS_PER_MS: usize = 5000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The ZooKeeper watches on everything that a view holds. Each change arrives as a node's path.
-pub(super) struct Watches {
+pub(super) struct MetadataWatches {
     paths: mpsc::Receiver<String>,
     /// The tasks that forward watch events. They end when their registry connection ends.
     tasks: JoinSet<()>,
 }
 
-impl Watches {
+impl MetadataWatches {
     pub(super) async fn set(registry: &Registry) -> Result<Self, RegistryError> {
         let (sender, paths) = mpsc::channel(CHANGES_MAX);
         let mut tasks = JoinSet::new();
@@ -72,23 +72,23 @@ impl Failures {
 }
 
 /// The task that reads the registry's changes, and publishes new metadata views.
-pub(super) struct Watcher {
+pub(super) struct MetadataWatcher {
     registry: Registry,
-    publish: watch::Sender<Arc<View>>,
+    publish: watch::Sender<Arc<ClusterView>>,
     has_gone_back: Arc<AtomicBool>,
-    watches: Watches,
+    watches: MetadataWatches,
     /// The changes that have been reported, but not read yet.
-    unread: Changes,
+    unread: ViewChanges,
     /// The deletion marks seen in events that no view reflects yet, and the marks of topics that are still
     /// being deleted.
     marks: SeenMarks,
 }
 
-impl Watcher {
+impl MetadataWatcher {
     pub(super) fn new(
         registry: Registry,
-        watches: Watches,
-        publish: watch::Sender<Arc<View>>,
+        watches: MetadataWatches,
+        publish: watch::Sender<Arc<ClusterView>>,
         has_gone_back: Arc<AtomicBool>,
     ) -> Self {
         Self {
@@ -96,7 +96,7 @@ impl Watcher {
             publish,
             has_gone_back,
             watches,
-            unread: Changes::default(),
+            unread: ViewChanges::default(),
             marks: SeenMarks::default(),
         }
     }
@@ -151,7 +151,7 @@ impl Watcher {
         }
     }
 
-    fn last_view(&self) -> Arc<View> {
+    fn last_view(&self) -> Arc<ClusterView> {
         Arc::clone(&self.publish.borrow())
     }
 
@@ -163,7 +163,7 @@ impl Watcher {
     }
 
     /// Reads the changes of `batch`, retrying until the read succeeds, and publishes the new view.
-    async fn refresh(&mut self, batch: &Changes) {
+    async fn refresh(&mut self, batch: &ViewChanges) {
         let began = Instant::now();
         let before = self.last_view();
         let mut failures = Failures::default();
@@ -187,7 +187,11 @@ impl Watcher {
         self.publish_view(&before, view);
     }
 
-    async fn read_changes(&mut self, before: &View, batch: &Changes) -> Result<View, RegistryError> {
+    async fn read_changes(
+        &mut self,
+        before: &ClusterView,
+        batch: &ViewChanges,
+    ) -> Result<ClusterView, RegistryError> {
         let mut view = before.clone();
         view.version += 1;
         read(&self.registry, &mut view, batch).await?;
@@ -215,11 +219,11 @@ impl Watcher {
         }
     }
 
-    async fn read_anew(&mut self, before: &View) -> Result<View, RegistryError> {
+    async fn read_anew(&mut self, before: &ClusterView) -> Result<ClusterView, RegistryError> {
         // Sync first: the new coordination server may lag behind the previous server, and nodes that it lacks
         // would look deleted.
         self.registry.session().sync().await?;
-        self.watches = Watches::set(&self.registry).await?;
+        self.watches = MetadataWatches::set(&self.registry).await?;
         let mut view = read_all(&self.registry, before).await?;
         self.find_deletions(before, &mut view).await?;
 
@@ -233,7 +237,11 @@ impl Watcher {
     }
 
     /// Finds the topics of `before` that are gone, and adds those with a proven deletion to `view.deleted`.
-    async fn find_deletions(&mut self, before: &View, view: &mut View) -> Result<(), RegistryError> {
+    async fn find_deletions(
+        &mut self,
+        before: &ClusterView,
+        view: &mut ClusterView,
+    ) -> Result<(), RegistryError> {
         let gone = view.topics_gone_since(before);
         if gone.is_empty() {
             return Ok(());
@@ -265,7 +273,7 @@ impl Watcher {
         Ok(())
     }
 
-    fn publish_view(&mut self, before: &View, view: View) {
+    fn publish_view(&mut self, before: &ClusterView, view: ClusterView) {
         // Forget a deletion mark with its topic, or the mark would count against the next topic of that name.
         if self.unread.is_empty() {
             self.marks.retain(|name| view.deletions.contains(name));

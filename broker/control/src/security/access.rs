@@ -10,11 +10,11 @@ use loggos_protocol::registry::access::Refusal;
 use loggos_trust::Mode;
 
 use super::Security;
-use super::audit::{self, Event, EventKind};
-use super::authorizer::{Action, Authorizer, Decision, allow_command};
-use super::identity::{Identity, Principal};
+use super::audit::{self, AuditEvent, EventKind};
+use super::authorizer::{AclAction, AclDecision, Authorizer, allow_command};
+use super::identity::{ClientIdentity, Principal};
 use crate::client_text::printable;
-use crate::rejection_log::{self, Kind, Reason};
+use crate::rejection_log::{self, ClientRejection, RejectionKind};
 
 loggos_metrics::declare! {
     AUTHORIZATION_DENIALS_TOTAL: Counter(Count) = "loggos_authorization_denials_total",
@@ -35,7 +35,7 @@ enum Basis<'a> {
     Unchecked,
     NoLogin,
     AuditTopic,
-    Acls(Decision<'a>),
+    Acls(AclDecision<'a>),
 }
 
 impl Basis<'_> {
@@ -60,7 +60,7 @@ impl fmt::Display for Basis<'_> {
 }
 
 /// An authorization decision in words, for the log and the audit log.
-pub struct Ruling {
+pub struct AccessRuling {
     pub is_allowed: bool,
     /// The error code to return if the request is denied.
     pub code: ErrorCode,
@@ -70,7 +70,7 @@ pub struct Ruling {
     remedy: String,
 }
 
-impl Ruling {
+impl AccessRuling {
     /// Kafka's error for a denied resource.
     pub const fn code_for(resource: Resource<'_>) -> ErrorCode {
         match resource.resource_type {
@@ -84,17 +84,17 @@ impl Ruling {
 
 /// The sender of a request, and its rights.
 #[derive(Clone)]
-pub struct Access {
+pub struct ClientAccess {
     security: Arc<Security>,
-    identity: Arc<Identity>,
+    identity: Arc<ClientIdentity>,
     peer: SocketAddr,
     client_id: Option<StrBytes>,
 }
 
-impl Access {
+impl ClientAccess {
     pub fn new(
         security: &Arc<Security>,
-        identity: Arc<Identity>,
+        identity: Arc<ClientIdentity>,
         peer: SocketAddr,
         client_id: Option<StrBytes>,
     ) -> Self {
@@ -155,8 +155,8 @@ impl Access {
         }
     }
 
-    fn action(&self, operation: Operation) -> Action<'_> {
-        Action { user: self.principal().name(), host: self.peer.ip(), operation }
+    fn action(&self, operation: Operation) -> AclAction<'_> {
+        AclAction { user: self.principal().name(), host: self.peer.ip(), operation }
     }
 
     fn basis<'a>(
@@ -177,7 +177,7 @@ impl Access {
     }
 
     /// Decides whether the operation is allowed, with the reason and a remedy.
-    pub fn ruling(&self, operation: Operation, resource: Resource<'_>) -> Ruling {
+    pub fn ruling(&self, operation: Operation, resource: Resource<'_>) -> AccessRuling {
         let state = self.security.store.state();
         let basis = self.basis(&state.authorizer, operation, resource);
 
@@ -186,7 +186,7 @@ impl Access {
         let remedy = match (basis, command) {
             (Basis::NoLogin, _) => LOGIN_REMEDY.to_owned(),
             (Basis::AuditTopic, _) => "use another topic".to_owned(),
-            (Basis::Acls(Decision::Acl(..)), _) => {
+            (Basis::Acls(AclDecision::Acl(..)), _) => {
                 "to allow it, remove that ACL with `loggos acl delete`".to_owned()
             }
             _ if operation == Operation::IdempotentWrite => "allow it to write a topic".to_owned(),
@@ -198,15 +198,21 @@ impl Access {
             (_, Some(command)) => command,
         };
 
-        let code = Ruling::code_for(resource);
+        let code = AccessRuling::code_for(resource);
         let action = format!("{} {resource}", operation.word());
-        Ruling { is_allowed: basis.is_allowed(), code, action, reason: printable(&basis.to_string()), remedy }
+        AccessRuling {
+            is_allowed: basis.is_allowed(),
+            code,
+            action,
+            reason: printable(&basis.to_string()),
+            remedy,
+        }
     }
 
     /// Logs, counts and audits a decision, as far as each applies.
-    pub fn report(&self, api: &str, ruling: &Ruling) {
-        let Ruling { is_allowed, code, action, reason, remedy } = ruling;
-        let event = |kind| Event {
+    pub fn report(&self, api: &str, ruling: &AccessRuling) {
+        let AccessRuling { is_allowed, code, action, reason, remedy } = ruling;
+        let event = |kind| AuditEvent {
             actions: vec![action.clone()],
             reasons: vec![reason.clone()],
             ..self.event(kind, api)
@@ -227,7 +233,7 @@ impl Access {
                 rejection_log::report(
                     self.peer,
                     self.client_id.as_deref(),
-                    &Reason::new(Kind::ErrorCode(code.raw()), what, remedy),
+                    &ClientRejection::new(RejectionKind::ErrorCode(code.raw()), what, remedy),
                 );
                 self.security.audit.record(event(EventKind::Denied));
             }
@@ -263,16 +269,16 @@ impl Access {
         });
     }
 
-    pub fn audit(&self, event: Event) {
+    pub fn audit(&self, event: AuditEvent) {
         self.security.audit.record(event);
     }
 
     /// An audit event about this client.
-    pub fn event(&self, kind: EventKind, api: &str) -> Event {
-        Event {
+    pub fn event(&self, kind: EventKind, api: &str) -> AuditEvent {
+        AuditEvent {
             client_id: printable(self.client_id()),
             api: api.to_owned(),
-            ..Event::new(kind, &self.identity, self.peer)
+            ..AuditEvent::new(kind, &self.identity, self.peer)
         }
     }
 }

@@ -13,7 +13,7 @@ use loggos_trust::{Authority, Fingerprint, Subject};
 use rustls::pki_types::CertificateDer;
 
 use super::Security;
-use super::audit::Transition;
+use super::audit::AuditedChange;
 
 /// A registry user's certificate was issued within this many seconds of the time in the user's record.
 const ISSUANCE_SECONDS: i64 = 60;
@@ -93,7 +93,7 @@ impl Security {
             let is_first_use = registry.record_certificate(&certificate).await?;
             if is_first_use && let Some(subject) = authority.identify(&[certificate.into()]) {
                 let after = Some(format!("SHA-256 {fingerprint}"));
-                let change = Transition::new(&format!("certificate of {subject}"), None, after);
+                let change = AuditedChange::new(&format!("certificate of {subject}"), None, after);
                 self.audit.observed(format!("first use of a certificate of {subject}"), change);
             }
             recorded.insert(fingerprint);

@@ -4,18 +4,18 @@ use std::time::Duration;
 
 use loggos_trust::{Mode, Trust};
 
-use super::audit::Level;
-use super::authorizer::{Policy, SuperUsersError};
+use super::audit::AuditScope;
+use super::authorizer::{AuthorizerConfig, SuperUsersError};
 use super::identity::Principal;
 use crate::listeners::ListenerSpec;
 use loggos_config::BrokerConfig;
 
 #[derive(Clone)]
 pub struct SecurityConfig {
-    pub(super) policy: Policy,
+    pub(super) policy: AuthorizerConfig,
     pub(super) has_authorizer: bool,
     pub(super) quota_window: Duration,
-    pub(super) audit_level: Level,
+    pub(super) audit_level: AuditScope,
     /// Whether clients use the default listener, which follows the security mode, and so will need TLS once
     /// security is required.
     pub(super) has_default_listener: bool,
@@ -27,7 +27,7 @@ impl SecurityConfig {
         listeners: &[ListenerSpec],
         trust: &Trust,
     ) -> Result<Self, SuperUsersError> {
-        let policy = Policy::new(&configs.super_users, configs.allow_everyone_if_no_acl_found)?;
+        let policy = AuthorizerConfig::new(&configs.super_users, configs.allow_everyone_if_no_acl_found)?;
         if trust.mode() != Mode::Local && policy.is_super_user(Principal::Guest.name()) {
             return Err(SuperUsersError::Anonymous);
         }
@@ -38,7 +38,7 @@ impl SecurityConfig {
             policy,
             has_authorizer,
             quota_window: Duration::from_secs(seconds),
-            audit_level: Level::new(configs.loggos_audit, has_authorizer),
+            audit_level: AuditScope::new(configs.loggos_audit, has_authorizer),
             has_default_listener: listeners.iter().any(|listener| listener.protocol.is_none()),
         })
     }

@@ -6,7 +6,7 @@ pub use loggos_trust::principal::Principal;
 
 /// A principal, and how it connected.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Identity {
+pub struct ClientIdentity {
     pub principal: Principal,
     pub listener: Arc<str>,
     /// A SASL mechanism, `certificate` or `none`.
@@ -14,7 +14,7 @@ pub struct Identity {
     pub is_encrypted: bool,
 }
 
-impl Default for Identity {
+impl Default for ClientIdentity {
     fn default() -> Self {
         Self {
             principal: Principal::Guest,

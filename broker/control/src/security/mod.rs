@@ -34,20 +34,20 @@ use loggos_protocol::ids::BrokerId;
 use loggos_registry::{Registry, RegistryError};
 use loggos_trust::{Mode, Trust};
 
-pub use access::{Access, Enforcement, Ruling};
-use audit::Audit;
+pub use access::{AccessRuling, ClientAccess, Enforcement};
+use audit::AuditLog;
 pub use config::SecurityConfig;
-pub use identity::{Identity, Principal};
-use quotas::Quotas;
-pub use quotas::Throttle;
+pub use identity::{ClientIdentity, Principal};
+use quotas::ClientQuotaManager;
+pub use quotas::ConnectionThrottle;
 use report::UnenforcedDenials;
-pub use store::{AclChange, ConfigChange, SecurityState, Store};
+pub use store::{AclChange, ConfigChange, SecurityState, SecurityStore};
 
 /// A broker's authorizer, quotas and audit log.
 pub struct Security {
-    pub store: Store,
-    pub audit: Audit,
-    pub quotas: Quotas,
+    pub store: SecurityStore,
+    pub audit: AuditLog,
+    pub quotas: ClientQuotaManager,
     unenforced: UnenforcedDenials,
     trust: Trust,
     has_authorizer: bool,
@@ -63,11 +63,11 @@ impl Security {
         SecurityConfig { policy, has_authorizer, quota_window, audit_level, has_default_listener }: SecurityConfig,
         trust: Trust,
     ) -> Result<(Arc<Self>, BoxFuture<'static, ()>), RegistryError> {
-        let (store, watching) = Store::load(registry.clone(), policy).await?;
+        let (store, watching) = SecurityStore::load(registry.clone(), policy).await?;
 
         let security = Arc::new(Self {
-            audit: Audit::new(me, audit_level, trust.clone()),
-            quotas: Quotas::new(store.clone(), quota_window),
+            audit: AuditLog::new(me, audit_level, trust.clone()),
+            quotas: ClientQuotaManager::new(store.clone(), quota_window),
             unenforced: UnenforcedDenials::default(),
             store,
             trust,
@@ -103,20 +103,20 @@ impl Security {
         operation: Operation,
         resource: Resource<'_>,
     ) -> bool {
-        let identity = Arc::new(Identity { principal: principal.clone(), ..Identity::default() });
-        Access::new(self, identity, SocketAddr::new(host, 0), None).allows(operation, resource)
+        let identity = Arc::new(ClientIdentity { principal: principal.clone(), ..ClientIdentity::default() });
+        ClientAccess::new(self, identity, SocketAddr::new(host, 0), None).allows(operation, resource)
     }
 
     /// Authorizes an HTTP request. A denial is checked again with current ACLs, and then reported.
     #[boxed]
     pub async fn authorize(
         self: &Arc<Self>,
-        identity: &Identity,
+        identity: &ClientIdentity,
         peer: SocketAddr,
         operation: Operation,
         resource: Resource<'_>,
     ) -> bool {
-        let access = Access::new(self, Arc::new(identity.clone()), peer, None);
+        let access = ClientAccess::new(self, Arc::new(identity.clone()), peer, None);
         if !access.allows(operation, resource) {
             self.store.refresh().await;
         }

@@ -15,7 +15,7 @@ use loggos_registry::clock;
 use parking_lot::Mutex;
 
 use super::identity::Principal;
-use super::store::Store;
+use super::store::SecurityStore;
 use crate::client_text::printable;
 
 loggos_metrics::declare! {
@@ -70,22 +70,27 @@ struct Meter {
 type Meters = BTreeMap<(QuotaType, ClientEntity), Arc<Mutex<Meter>>>;
 
 /// The token buckets of all client quotas on this broker.
-pub struct Quotas {
-    store: Store,
+pub struct ClientQuotaManager {
+    store: SecurityStore,
     window: Duration,
     meters: Mutex<Meters>,
 }
 
-impl Quotas {
-    pub(super) fn new(store: Store, window: Duration) -> Self {
+impl ClientQuotaManager {
+    pub(super) fn new(store: SecurityStore, window: Duration) -> Self {
         Self { store, window, meters: Mutex::default() }
     }
 
     /// The throttle for a request. `cached` is the connection's last throttle, and is replaced when it is out
     /// of date.
-    pub fn throttle(&self, cached: &Mutex<Throttle>, principal: &Principal, client_id: &str) -> Throttle {
+    pub fn throttle(
+        &self,
+        cached: &Mutex<ConnectionThrottle>,
+        principal: &Principal,
+        client_id: &str,
+    ) -> ConnectionThrottle {
         if !self.store.has_quotas() || matches!(principal, Principal::Server | Principal::Unauthenticated) {
-            return Throttle::default();
+            return ConnectionThrottle::default();
         }
 
         // Read the version before the quotas, so that a change in between leaves the cache outdated, and not
@@ -98,7 +103,7 @@ impl Quotas {
         });
         if !is_current {
             let limits = self.limits(user, client_id);
-            cached.0 = Some(Arc::new(Resolved {
+            cached.0 = Some(Arc::new(ResolvedQuotas {
                 version,
                 user: user.to_owned(),
                 client_id: client_id.to_owned(),
@@ -213,7 +218,7 @@ struct Limit {
 }
 
 /// The quotas of a user and client id, at a version of the store.
-struct Resolved {
+struct ResolvedQuotas {
     version: u64,
     user: String,
     client_id: String,
@@ -222,9 +227,9 @@ struct Resolved {
 
 /// A connection's quotas and throttle times. The `Default` value has no quotas.
 #[derive(Clone, Default)]
-pub struct Throttle(Option<Arc<Resolved>>);
+pub struct ConnectionThrottle(Option<Arc<ResolvedQuotas>>);
 
-impl Throttle {
+impl ConnectionThrottle {
     fn of(&self, quota: QuotaType) -> Option<&Limit> {
         self.0.as_ref()?.limits.get(&quota)
     }

@@ -7,7 +7,7 @@ use loggos_protocol::registry::policy_path;
 use loggos_trust::RegistryUser;
 
 use super::Security;
-use super::audit::Transition;
+use super::audit::AuditedChange;
 
 impl Security {
     /// Decrypts the node of a registry user.
@@ -32,7 +32,7 @@ impl Security {
                     (Some(_), None) => "delete",
                 };
                 let subject = format!("registry user {name}");
-                self.audit.observed(format!("{verb} {subject}"), Transition::new(&subject, before, after));
+                self.audit.observed(format!("{verb} {subject}"), AuditedChange::new(&subject, before, after));
             }
         }
     }

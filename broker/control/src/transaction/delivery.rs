@@ -20,9 +20,9 @@ use loggos_protocol::registry::group::TransactionKey;
 use loggos_protocol::registry::transaction::{Outcome, Participant};
 use loggos_registry::RegistryError;
 
-use super::machine::{Delivery, Destination};
+use super::machine::{MarkerDelivery, MarkerDestination};
 use super::peers::wire_topics;
-use super::service::{Transactions, is_valid_name};
+use super::service::{TransactionCoordinator, is_valid_name};
 
 const VERSION: i16 = 2;
 /// The transaction version in markers. Partitions recognize a repeated marker by its transaction number, so
@@ -45,16 +45,16 @@ pub fn is_for_groups(request: &WriteTxnMarkersRequest) -> bool {
     first.is_some_and(|topic| matches!(Participant::from_wire(&topic.name, 0), Participant::Group(_)))
 }
 
-impl Transactions {
+impl TransactionCoordinator {
     /// Sends markers, and returns for each whether it needs no retry.
     /// The flags are in the order of `deliveries`, and a marker without a flag is retried.
     pub(super) async fn deliver(
         &self,
-        to: Destination,
-        deliveries: &[Delivery],
+        to: MarkerDestination,
+        deliveries: &[MarkerDelivery],
         local: &LocalMarkers,
     ) -> Vec<bool> {
-        let (Destination::Leader(broker) | Destination::GroupCoordinator(broker)) = to else {
+        let (MarkerDestination::Leader(broker) | MarkerDestination::GroupCoordinator(broker)) = to else {
             return self.confirm_deleted(deliveries).await.unwrap_or_default();
         };
 
@@ -81,7 +81,7 @@ impl Transactions {
 
     /// Returns for each marker whether its partition is deleted. The view may be older than a new partition,
     /// so only the registry can confirm a deletion.
-    async fn confirm_deleted(&self, deliveries: &[Delivery]) -> Result<Vec<bool>, RegistryError> {
+    async fn confirm_deleted(&self, deliveries: &[MarkerDelivery]) -> Result<Vec<bool>, RegistryError> {
         let connection = self.registry.session().connection();
         self.registry.session().sync().await?;
 
@@ -145,7 +145,7 @@ impl Transactions {
     }
 }
 
-fn request(deliveries: &[Delivery]) -> WriteTxnMarkersRequest {
+fn request(deliveries: &[MarkerDelivery]) -> WriteTxnMarkersRequest {
     let markers = deliveries.chunk_by(|a, b| a.marker == b.marker).map(|run| {
         let marker = run[0].marker;
         let topics = wire_topics(run.iter().map(|one| &one.participant)).into_iter();

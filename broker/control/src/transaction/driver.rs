@@ -1,5 +1,5 @@
-//! The task that owns the [`Coordinator`] state machine: feeds it requests and results, and performs its
-//! actions.
+//! The task that owns the [`TransactionStateMachine`] state machine: feeds it requests and results, and
+//! performs its actions.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,9 +18,12 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::{JoinError, JoinSet};
 
 use super::delivery::LocalMarkers;
-use super::machine::{Action, Coordinator, Event, Now, Reply, Report, Ticket, WriteResult};
+use super::machine::{
+    TransactionAction, TransactionEvent, TransactionNotice, TransactionReply, TransactionStateMachine,
+    TransactionTicket, TransactionTime, WriteResult,
+};
 use super::routing;
-use super::service::{Command, QUEUE, Transactions, unavailable};
+use super::service::{QUEUE, TransactionCommand, TransactionCoordinator, unavailable};
 
 loggos_metrics::declare! {
     TRANSACTIONS_COMMITTED_TOTAL: Counter(Count) = "loggos_transactions_committed_total",
@@ -45,23 +48,23 @@ loggos_metrics::declare! {
 const GAUGES_EVERY: Duration = Duration::from_secs(5);
 
 struct Driver {
-    shared: Arc<Transactions>,
+    shared: Arc<TransactionCoordinator>,
     local: LocalMarkers,
-    machine: Coordinator,
-    replies: HashMap<Ticket, oneshot::Sender<Reply>>,
+    machine: TransactionStateMachine,
+    replies: HashMap<TransactionTicket, oneshot::Sender<TransactionReply>>,
     next_ticket: u64,
-    in_flight: JoinSet<Event>,
+    in_flight: JoinSet<TransactionEvent>,
     lines: LineBudget,
 }
 
-impl Transactions {
+impl TransactionCoordinator {
     /// Coordinates transactions until the task is cancelled.
     #[boxed]
-    pub async fn run(self: Arc<Self>, queue: mpsc::Receiver<Command>, local: LocalMarkers) {
+    pub async fn run(self: Arc<Self>, queue: mpsc::Receiver<TransactionCommand>, local: LocalMarkers) {
         let driver = Driver {
             shared: Arc::clone(&self),
             local,
-            machine: Coordinator::new(Arc::clone(&self.groups.quarantine)),
+            machine: TransactionStateMachine::new(Arc::clone(&self.groups.quarantine)),
             replies: HashMap::new(),
             next_ticket: 0,
             in_flight: JoinSet::new(),
@@ -71,12 +74,12 @@ impl Transactions {
     }
 }
 
-fn now() -> Now {
-    Now { instant: Instant::now(), wall: clock::now() }
+fn now() -> TransactionTime {
+    TransactionTime { instant: Instant::now(), wall: clock::now() }
 }
 
 impl Driver {
-    async fn run(mut self, mut queue: mpsc::Receiver<Command>) {
+    async fn run(mut self, mut queue: mpsc::Receiver<TransactionCommand>) {
         let mut gauges_at = Instant::now();
         let mut actions = Vec::new();
         loop {
@@ -113,19 +116,19 @@ impl Driver {
         }
     }
 
-    fn on_command(&mut self, command: Command) {
+    fn on_command(&mut self, command: TransactionCommand) {
         let event = match command {
-            Command::Request(request, reply) => {
+            TransactionCommand::Request(request, reply) => {
                 self.next_ticket += 1;
-                self.replies.insert(Ticket(self.next_ticket), reply);
-                Event::Request(Ticket(self.next_ticket), request)
+                self.replies.insert(TransactionTicket(self.next_ticket), reply);
+                TransactionEvent::Request(TransactionTicket(self.next_ticket), request)
             }
-            Command::Adopt(id) => Event::Found(id),
+            TransactionCommand::Adopt(id) => TransactionEvent::Found(id),
         };
         self.machine.handle(now(), event);
     }
 
-    fn on_result(&mut self, result: Result<Event, JoinError>) {
+    fn on_result(&mut self, result: Result<TransactionEvent, JoinError>) {
         match result.map_err(JoinError::try_into_panic) {
             Ok(event) => self.machine.handle(now(), event),
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
@@ -134,52 +137,54 @@ impl Driver {
         }
     }
 
-    fn perform(&mut self, action: Action) {
+    fn perform(&mut self, action: TransactionAction) {
         let shared = Arc::clone(&self.shared);
-        let work: BoxFuture<'static, Event> = match action {
-            Action::Reply(ticket, reply) => {
+        let work: BoxFuture<'static, TransactionEvent> = match action {
+            TransactionAction::Reply(ticket, reply) => {
                 if let Some(caller) = self.replies.remove(&ticket) {
                     // The caller may have given up.
                     let _ = caller.send(reply);
                 }
                 return;
             }
-            Action::Report(id, report) => {
+            TransactionAction::Report(id, report) => {
                 self.report(&id, report);
                 return;
             }
-            Action::Read(ids) => read(shared, ids).boxed(),
-            Action::Write(writes) => write(shared, writes).boxed(),
-            Action::AllocateProducerId(id) => {
-                async move { Event::Allocated(id, shared.admin.next_producer_id().await.ok()) }.boxed()
+            TransactionAction::Read(ids) => read(shared, ids).boxed(),
+            TransactionAction::Write(writes) => write(shared, writes).boxed(),
+            TransactionAction::AllocateProducerId(id) => {
+                async move { TransactionEvent::Allocated(id, shared.admin.next_producer_id().await.ok()) }
+                    .boxed()
             }
-            Action::SendMarkers(to, deliveries) => {
+            TransactionAction::SendMarkers(to, deliveries) => {
                 let local = Arc::clone(&self.local);
-                async move { Event::Delivered(to, shared.deliver(to, &deliveries, &local).await) }.boxed()
+                async move { TransactionEvent::Delivered(to, shared.deliver(to, &deliveries, &local).await) }
+                    .boxed()
             }
         };
         self.in_flight.spawn(work);
     }
 
-    fn report(&mut self, id: &TransactionalId, report: Report) {
+    fn report(&mut self, id: &TransactionalId, report: TransactionNotice) {
         match &report {
-            Report::Created => {
+            TransactionNotice::Created => {
                 self.shared.ids.fetch_add(1, Ordering::Relaxed);
             }
-            Report::Decided(Outcome::Commit) => TRANSACTIONS_COMMITTED_TOTAL.increment(1),
-            Report::Decided(Outcome::Abort) => TRANSACTIONS_ABORTED_TOTAL.increment(1),
-            Report::TimedOut(_) => TRANSACTIONS_TIMED_OUT_TOTAL.increment(1),
-            Report::Stuck(_) => {}
+            TransactionNotice::Decided(Outcome::Commit) => TRANSACTIONS_COMMITTED_TOTAL.increment(1),
+            TransactionNotice::Decided(Outcome::Abort) => TRANSACTIONS_ABORTED_TOTAL.increment(1),
+            TransactionNotice::TimedOut(_) => TRANSACTIONS_TIMED_OUT_TOTAL.increment(1),
+            TransactionNotice::Stuck(_) => {}
         }
 
         let transactional_id = id.as_str();
         match report {
-            Report::TimedOut(timeout_ms) if self.lines.take(Instant::now()) => tracing::warn!(
+            TransactionNotice::TimedOut(timeout_ms) if self.lines.take(Instant::now()) => tracing::warn!(
                 transactional_id,
                 timeout_ms,
                 "aborted a transaction that timed out; if its producer is alive, raise its transaction.timeout.ms"
             ),
-            Report::Stuck(participant) if self.lines.take(Instant::now()) => {
+            TransactionNotice::Stuck(participant) if self.lines.take(Instant::now()) => {
                 let (topic, partition) = participant.to_wire();
                 tracing::warn!(
                     transactional_id,
@@ -192,7 +197,7 @@ impl Driver {
         }
     }
 
-    fn set_gauges(&self, now: Now) {
+    fn set_gauges(&self, now: TransactionTime) {
         let unfinished = || self.machine.records().filter(|record| record.state.is_unfinished());
         let oldest =
             unfinished().map(|record| now.wall.raw().saturating_sub(record.started.raw())).fold(0, i64::max);
@@ -202,10 +207,10 @@ impl Driver {
     }
 }
 
-async fn read(shared: Arc<Transactions>, ids: Vec<TransactionalId>) -> Event {
+async fn read(shared: Arc<TransactionCoordinator>, ids: Vec<TransactionalId>) -> TransactionEvent {
     let found = match shared.registry.transactions(&ids).await.map_err(|error| unavailable(&error)) {
         Ok(found) => found,
-        Err(code) => return Event::Read(ids.into_iter().map(|id| (id, Err(code))).collect()),
+        Err(code) => return TransactionEvent::Read(ids.into_iter().map(|id| (id, Err(code))).collect()),
     };
 
     let results = ids.into_iter().zip(found).map(|(id, read)| {
@@ -216,10 +221,10 @@ async fn read(shared: Arc<Transactions>, ids: Vec<TransactionalId>) -> Event {
         });
         (id, read)
     });
-    Event::Read(results.collect())
+    TransactionEvent::Read(results.collect())
 }
 
-async fn write(shared: Arc<Transactions>, writes: Vec<TransactionWrite>) -> Event {
+async fn write(shared: Arc<TransactionCoordinator>, writes: Vec<TransactionWrite>) -> TransactionEvent {
     TRANSACTION_WRITE_ROUNDS_TOTAL.increment(1);
     TRANSACTION_WRITES_TOTAL.increment(writes.len() as u64);
 
@@ -235,5 +240,5 @@ async fn write(shared: Arc<Transactions>, writes: Vec<TransactionWrite>) -> Even
     };
 
     shared.needs_scan.store(true, Ordering::Relaxed);
-    Event::Written(writes.into_iter().map(|write| write.id).collect(), result)
+    TransactionEvent::Written(writes.into_iter().map(|write| write.id).collect(), result)
 }

@@ -14,7 +14,7 @@ use loggos_protocol::registry::transaction::{Participant, Producer};
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::peers::{Peers, wire_topics};
+use super::peers::{BrokerConnectionPool, wire_topics};
 
 /// The most participants in a request, and in the queue.
 const BATCH: usize = 4096;
@@ -23,7 +23,7 @@ const VERSION: i16 = 5;
 /// What a partition's leader or a group's coordinator asks of the transaction coordinator before a
 /// transaction's first write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Enlist {
+pub enum EnlistMode {
     /// Add the participant to the transaction (protocol version 2).
     Add,
     /// Check that the producer has already added the participant (protocol version 1).
@@ -35,18 +35,18 @@ pub(super) struct Enlistment {
     pub id: TransactionalId,
     pub producer: Producer,
     pub participant: Participant,
-    pub mode: Enlist,
+    pub mode: EnlistMode,
 }
 
 type Queued = (Enlistment, oneshot::Sender<ErrorCode>);
 
 pub(super) struct Forwarder {
-    peers: Arc<Peers>,
+    peers: Arc<BrokerConnectionPool>,
     queues: Mutex<HashMap<BrokerId, mpsc::Sender<Queued>>>,
 }
 
 impl Forwarder {
-    pub(super) fn new(peers: Arc<Peers>) -> Self {
+    pub(super) fn new(peers: Arc<BrokerConnectionPool>) -> Self {
         Self { peers, queues: Mutex::default() }
     }
 
@@ -71,7 +71,7 @@ impl Forwarder {
 }
 
 /// Serves one broker's queue until the forwarder is dropped.
-async fn forward(peers: Arc<Peers>, broker: BrokerId, mut queue: mpsc::Receiver<Queued>) {
+async fn forward(peers: Arc<BrokerConnectionPool>, broker: BrokerId, mut queue: mpsc::Receiver<Queued>) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, BATCH).await > 0 {
         // Yield, because the other partitions of the same Produce request are about to follow, and can share
@@ -104,7 +104,7 @@ fn request(batch: &[Queued]) -> AddPartitionsToTxnRequest {
             .with_transactional_id(messages::TransactionalId(StrBytes::from_string(first.id.to_string())))
             .with_producer_id(messages::ProducerId(first.producer.id.raw()))
             .with_producer_epoch(first.producer.epoch.raw())
-            .with_verify_only(first.mode == Enlist::Verify)
+            .with_verify_only(first.mode == EnlistMode::Verify)
             .with_topics(topics.collect())
     });
     AddPartitionsToTxnRequest::default().with_transactions(transactions.collect())

@@ -21,8 +21,8 @@ use loggos_protocol::registry::transaction::{
 use loggos_registry::{RegistryError, StoredTransaction, clock};
 
 use super::routing;
-use super::service::{Command, Transactions, unavailable};
-use crate::metadata::View;
+use super::service::{TransactionCommand, TransactionCoordinator, unavailable};
+use crate::metadata::ClusterView;
 
 loggos_metrics::declare! {
     TRANSACTIONAL_IDS_EVICTED_TOTAL: Counter(Count) = "loggos_transactional_ids_evicted_total",
@@ -50,7 +50,7 @@ enum Buckets {
 }
 
 /// A transaction that is open in a partition, and for which no coordinator may ever send a marker.
-pub struct OpenTransaction {
+pub struct SuspectedHangingTransaction {
     pub producer: Producer,
     pub participant: Participant,
     /// The transaction number in this producer's last marker in the partition.
@@ -59,7 +59,7 @@ pub struct OpenTransaction {
     pub written: Timestamp,
 }
 
-impl OpenTransaction {
+impl SuspectedHangingTransaction {
     /// How the partition should end this transaction, given its producer's readable `records`; `None` if it
     /// must stay open.
     fn verdict(&self, records: &[TransactionRecord], is_any_unreadable: bool) -> Option<Outcome> {
@@ -96,12 +96,12 @@ impl OpenTransaction {
 }
 
 /// The epochs of the brokers that coordinate transactions. Buckets move only when these epochs change.
-fn broker_epochs(view: &View) -> Vec<BrokerEpoch> {
+fn broker_epochs(view: &ClusterView) -> Vec<BrokerEpoch> {
     let coordinators = view.transaction_coordinators();
     coordinators.iter().filter_map(|id| view.brokers.get(id)).map(|broker| broker.epoch).collect()
 }
 
-impl Transactions {
+impl TransactionCoordinator {
     /// Scans this broker's buckets of transactional ids whenever a scan is due, until the task is cancelled.
     pub(super) async fn keep_inventory(&self) {
         let mut scanned_for = Vec::new();
@@ -176,7 +176,10 @@ impl Transactions {
 
         self.needs_scan.fetch_or(!unfinished.is_empty(), Ordering::Relaxed);
         for id in unfinished {
-            self.commands.send(Command::Adopt(id)).await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
+            self.commands
+                .send(TransactionCommand::Adopt(id))
+                .await
+                .map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?;
         }
 
         idle.sort_unstable();
@@ -233,7 +236,10 @@ impl Transactions {
     /// # Errors
     /// `COORDINATOR_NOT_AVAILABLE`.
     #[boxed]
-    pub async fn find_orphans(&self, open: &[OpenTransaction]) -> Result<Vec<Option<Outcome>>, ErrorCode> {
+    pub async fn find_orphans(
+        &self,
+        open: &[SuspectedHangingTransaction],
+    ) -> Result<Vec<Option<Outcome>>, ErrorCode> {
         let mut owners: BTreeMap<ProducerId, Vec<TransactionRecord>> =
             open.iter().map(|open| (open.producer.id, Vec::new())).collect();
         let mut visit = |_, StoredTransaction { record, .. }| {
@@ -305,8 +311,12 @@ mod tests {
         record.state = TransactionState::Complete(Outcome::Commit);
         let is_committed = |record: &TransactionRecord, last_marker, written| {
             let participant = Participant::Group("g".into());
-            let open =
-                OpenTransaction { producer, participant, last_marker, written: Timestamp::new(written) };
+            let open = SuspectedHangingTransaction {
+                producer,
+                participant,
+                last_marker,
+                written: Timestamp::new(written),
+            };
             open.lost_outcome(record) == Some(Outcome::Commit)
         };
         let by_last_marker = |record: &TransactionRecord| {
@@ -322,7 +332,12 @@ mod tests {
     fn a_transaction_whose_record_may_be_unreadable_is_not_aborted() {
         let producer = Producer::new(7, 0);
         let participant = Participant::Group("g".into());
-        let open = OpenTransaction { producer, participant, last_marker: None, written: Timestamp::new(60) };
+        let open = SuspectedHangingTransaction {
+            producer,
+            participant,
+            last_marker: None,
+            written: Timestamp::new(60),
+        };
         assert_eq!(open.verdict(&[], true), None);
         assert_eq!(open.verdict(&[], false), Some(Outcome::Abort));
 

@@ -4,7 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | [`machine`] | all decisions, pure |
-//! | `service` | [`Transactions`]: the entry point for handlers |
+//! | `service` | [`TransactionCoordinator`]: the entry point for handlers |
 //! | `driver` | the task that runs the machine and performs its actions |
 //! | `routing` | which broker coordinates an id, and which takes a marker |
 //! | `delivery` | WriteTxnMarkers requests |
@@ -24,10 +24,10 @@ mod routing;
 mod service;
 
 pub use delivery::{LocalMarkers, is_for_groups};
-pub use forwarder::Enlist;
-pub use inventory::OpenTransaction;
+pub use forwarder::EnlistMode;
+pub use inventory::SuspectedHangingTransaction;
 pub use loggos_protocol::registry::transaction::{Outcome, Participant, Producer};
 pub use offsets::{FetchedOffsets, TransactionalCommit};
-pub use peers::{PeerError, Peers};
-pub use service::Transactions;
+pub use peers::{BrokerConnectionPool, PeerError};
+pub use service::TransactionCoordinator;
 pub use service::{CLIENT_WAIT, is_valid_name};

@@ -12,12 +12,12 @@ use loggos_protocol::registry::group::{OffsetRecord, TransactionKey};
 use loggos_protocol::registry::transaction::{Participant, Producer};
 use loggos_registry::clock;
 
-use super::forwarder::Enlist;
+use super::forwarder::EnlistMode;
 use super::machine::verify;
-use super::service::{Transactions, is_valid_name, unavailable};
+use super::service::{TransactionCoordinator, is_valid_name, unavailable};
 use crate::group::TopicNamePartition;
-use crate::group::event::Caller;
-use crate::group::{Client, Offsets, PendingCommit};
+use crate::group::event::CallingMember;
+use crate::group::{CommittingClient, OffsetsByPartition, PendingCommit};
 
 /// A `require_stable` fetch waits for pending offsets up to this age. Older pending offsets belong to long
 /// transactions, and the wait would delay the heartbeats that follow on the connection.
@@ -26,7 +26,7 @@ const STABLE_WAIT_MS: i64 = 500;
 /// A group's offsets, as one OffsetFetch request sees them.
 #[derive(Default)]
 pub struct FetchedOffsets {
-    pub offsets: Offsets,
+    pub offsets: OffsetsByPartition,
     /// The partitions for which the request requires stable offsets, but which still have pending offsets.
     pub unstable: BTreeSet<TopicNamePartition>,
 }
@@ -54,14 +54,14 @@ impl FetchedOffsets {
 pub struct TransactionalCommit {
     pub id: TransactionalId,
     pub producer: Producer,
-    pub mode: Enlist,
+    pub mode: EnlistMode,
     pub group: GroupId,
-    pub caller: Caller,
-    pub offsets: Offsets,
-    pub client: Client,
+    pub caller: CallingMember,
+    pub offsets: OffsetsByPartition,
+    pub client: CommittingClient,
 }
 
-impl Transactions {
+impl TransactionCoordinator {
     /// Stores offsets as pending, and returns when they are durable.
     #[boxed]
     pub async fn commit_offsets(&self, commit: TransactionalCommit) -> Result<(), ErrorCode> {
@@ -74,7 +74,7 @@ impl Transactions {
         }
 
         let participant = Participant::Group(group.clone());
-        if mode == Enlist::Add {
+        if mode == EnlistMode::Add {
             self.enlist(&id, producer, participant.clone(), mode).await?;
         }
 
@@ -91,7 +91,7 @@ impl Transactions {
         verify(&stored.record, producer, &participant)?;
 
         let key = TransactionKey { producer: producer.id, number: stored.record.number };
-        let epoch_per_transaction = mode == Enlist::Add;
+        let epoch_per_transaction = mode == EnlistMode::Add;
         self.groups
             .commit_pending(
                 &group,
@@ -156,7 +156,7 @@ impl Transactions {
 
     /// Commits or discards the pending offsets of decided transactions whose markers have not arrived yet.
     /// Returns whether there were any.
-    async fn end_decided(&self, group: &GroupId, offsets: &Offsets) -> Result<bool, ErrorCode> {
+    async fn end_decided(&self, group: &GroupId, offsets: &OffsetsByPartition) -> Result<bool, ErrorCode> {
         let pending: BTreeMap<TransactionKey, TransactionalId> = offsets
             .values()
             .flat_map(|record| record.pending())

@@ -17,8 +17,8 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::controller::LogDirsSource;
-use crate::dialer::{Dialer, Symptom};
-use crate::metadata::{Metadata, TopicView, View};
+use crate::dialer::{Dialer, LinkSymptom};
+use crate::metadata::{ClusterView, Metadata, TopicView};
 
 /// How long connecting may take, and for how long the connection may then be silent.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,13 +40,13 @@ pub enum PeerError {
 }
 
 /// A pool of connections. There are at most three per broker, one for each kind of request.
-pub struct Peers {
+pub struct BrokerConnectionPool {
     dialer: Dialer,
     metadata: Metadata,
     idle: Mutex<HashMap<BrokerId, Vec<Connection>>>,
 }
 
-impl Peers {
+impl BrokerConnectionPool {
     pub fn new(dialer: Dialer, metadata: Metadata) -> Self {
         Self { dialer, metadata, idle: Mutex::default() }
     }
@@ -90,13 +90,13 @@ impl Peers {
         version: i16,
         timeout: Duration,
     ) -> Result<T::Response, PeerError> {
-        let epoch_in = |view: &View| view.brokers.get(&broker).map(|known| known.epoch);
+        let epoch_in = |view: &ClusterView| view.brokers.get(&broker).map(|known| known.epoch);
         let epoch = epoch_in(&self.metadata.view()).ok_or(PeerError::NoResponse)?;
         // Give up only if the link turns bad during the call. A link that was bad before may still carry the
         // call, since small requests pass despite a wrong MTU.
-        let is_cut = |view: &View| view.is_cut(self.dialer.me(), broker);
+        let is_cut = |view: &ClusterView| view.is_cut(self.dialer.me(), broker);
         let was_cut = is_cut(&self.metadata.view());
-        let is_lost = |view: &View| epoch_in(view) != Some(epoch) || (is_cut(view) && !was_cut);
+        let is_lost = |view: &ClusterView| epoch_in(view) != Some(epoch) || (is_cut(view) && !was_cut);
 
         let call = async {
             let idle = self.idle.lock().get_mut(&broker).and_then(Vec::pop);
@@ -104,7 +104,7 @@ impl Peers {
                 Some(connection) => connection,
                 None => {
                     let opened = self.dialer.connect(broker, Instant::now() + timeout).await;
-                    opened.inspect_err(|_| self.dialer.suspect(broker, Symptom::NoConnection))?
+                    opened.inspect_err(|_| self.dialer.suspect(broker, LinkSymptom::NoConnection))?
                 }
             };
             let response = connection.call_at(request, version, timeout).await?;
@@ -113,7 +113,7 @@ impl Peers {
         };
         let giving_up = async {
             if self.metadata.wait_for(SUSPECT_AFTER, is_lost).await.is_none() {
-                self.dialer.suspect(broker, Symptom::Silence);
+                self.dialer.suspect(broker, LinkSymptom::Silence);
                 self.metadata.wait_for(Duration::MAX, is_lost).await;
             }
         };
@@ -129,7 +129,7 @@ impl Peers {
     }
 }
 
-impl LogDirsSource for Peers {
+impl LogDirsSource for BrokerConnectionPool {
     fn describe_log_dirs<'a>(
         &'a self,
         broker: BrokerId,

@@ -4,12 +4,12 @@
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::registry::transaction::Participant;
 
-use super::machine::Destination;
+use super::machine::MarkerDestination;
 use crate::group::ownership::routing::coordinator_of;
-use crate::metadata::View;
+use crate::metadata::ClusterView;
 
 /// The coordinator of all ids in a bucket, by rendezvous hashing.
-pub(super) fn coordinator_of_bucket(view: &View, bucket: &str) -> Option<BrokerId> {
+pub(super) fn coordinator_of_bucket(view: &ClusterView, bucket: &str) -> Option<BrokerId> {
     coordinator_of(view.transaction_coordinators().into_iter(), bucket)
 }
 
@@ -17,18 +17,18 @@ pub(super) fn coordinator_of_bucket(view: &View, bucket: &str) -> Option<BrokerI
 ///
 /// The view may lag behind a new partition, so `Deleted` is only a suspicion. The marker is dropped only once
 /// `confirm_deleted` has found the partition missing in the registry too.
-pub(super) fn destination(view: &View, participant: &Participant) -> Option<Destination> {
+pub(super) fn destination(view: &ClusterView, participant: &Participant) -> Option<MarkerDestination> {
     match participant {
         Participant::Group(group) => {
-            coordinator_of(view.group_coordinators(), group.as_str()).map(Destination::GroupCoordinator)
+            coordinator_of(view.group_coordinators(), group.as_str()).map(MarkerDestination::GroupCoordinator)
         }
         Participant::Partition(topic, id) => {
             match view.topics.get(topic).and_then(|topic| topic.partitions.get(id)) {
                 Some(partition) => view
                     .brokers
                     .contains_key(&partition.leader)
-                    .then_some(Destination::Leader(partition.leader)),
-                None => Some(Destination::Deleted),
+                    .then_some(MarkerDestination::Leader(partition.leader)),
+                None => Some(MarkerDestination::Deleted),
             }
         }
     }

@@ -14,19 +14,19 @@ use loggos_protocol::registry::transaction::{Participant, Producer, TransactionR
 use loggos_registry::{Registry, RegistryError};
 use tokio::sync::{mpsc, oneshot};
 
-use super::forwarder::{Enlist, Enlistment, Forwarder};
-use super::machine::{Operation, Reply, Request};
-use super::peers::Peers;
+use super::forwarder::{EnlistMode, Enlistment, Forwarder};
+use super::machine::{TransactionOperation, TransactionReply, TransactionRequest};
+use super::peers::BrokerConnectionPool;
 use super::routing;
 use crate::controller::Admin;
-use crate::group::ownership::table::Groups;
-use crate::metadata::{Metadata, View};
+use crate::group::ownership::table::GroupCoordinator;
+use crate::metadata::{ClusterView, Metadata};
 
 /// How long a producer's request waits for the markers of its last transaction.
 pub const CLIENT_WAIT: Duration = Duration::from_secs(1);
 /// How long a request may take in all.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
-/// How long [`Transactions::enlist`] retries: longer than a failover.
+/// How long [`TransactionCoordinator::enlist`] retries: longer than a failover.
 const ENLIST_DEADLINE: Duration = Duration::from_millis(1500);
 const ENLIST_BACKOFF: Backoff = Backoff::from_millis(1, 64);
 /// The most commands that may wait for the driver.
@@ -35,22 +35,22 @@ pub(super) const QUEUE: usize = 4096;
 const NAME_BYTES_MAX: usize = 4096;
 
 /// A message to the transaction coordinator's driver task.
-pub enum Command {
-    Request(Request, oneshot::Sender<Reply>),
+pub enum TransactionCommand {
+    Request(TransactionRequest, oneshot::Sender<TransactionReply>),
     /// Take over this id's unfinished transaction, which a scan has found.
     Adopt(TransactionalId),
 }
 
 /// This broker's transaction coordinator, which also forwards requests to other brokers' transaction
 /// coordinators.
-pub struct Transactions {
+pub struct TransactionCoordinator {
     pub(super) me: BrokerId,
     pub(super) registry: Registry,
     pub(super) metadata: Metadata,
     pub(super) admin: Admin,
-    pub(super) groups: Arc<Groups>,
-    pub(super) peers: Arc<Peers>,
-    pub(super) commands: mpsc::Sender<Command>,
+    pub(super) groups: Arc<GroupCoordinator>,
+    pub(super) peers: Arc<BrokerConnectionPool>,
+    pub(super) commands: mpsc::Sender<TransactionCommand>,
     /// The number of transactional ids in this broker's buckets: the count of the last scan, plus the ids
     /// created since.
     pub(super) ids: AtomicUsize,
@@ -75,15 +75,15 @@ pub(super) fn unavailable(error: &RegistryError) -> ErrorCode {
     ErrorCode::COORDINATOR_NOT_AVAILABLE
 }
 
-impl Transactions {
+impl TransactionCoordinator {
     /// A coordinator on the same view and configs as `groups`, and the queue that `run` takes.
     pub fn new(
         me: BrokerId,
         registry: Registry,
         admin: Admin,
-        groups: Arc<Groups>,
-        peers: Peers,
-    ) -> (Arc<Self>, mpsc::Receiver<Command>) {
+        groups: Arc<GroupCoordinator>,
+        peers: BrokerConnectionPool,
+    ) -> (Arc<Self>, mpsc::Receiver<TransactionCommand>) {
         let (commands, queue) = mpsc::channel(QUEUE);
         let peers = Arc::new(peers);
         let transactions = Self {
@@ -101,13 +101,13 @@ impl Transactions {
         (Arc::new(transactions), queue)
     }
 
-    pub fn coordinator(&self, view: &View, id: &TransactionalId) -> Option<BrokerId> {
+    pub fn coordinator(&self, view: &ClusterView, id: &TransactionalId) -> Option<BrokerId> {
         routing::coordinator_of_bucket(view, &path::transaction_bucket(id))
     }
 
     /// Serves a request for an id that this broker coordinates.
     #[boxed]
-    pub async fn request(&self, request: Request) -> Reply {
+    pub async fn request(&self, request: TransactionRequest) -> TransactionReply {
         if !is_valid_name(request.id.as_str()) {
             return Err(ErrorCode::INVALID_REQUEST);
         }
@@ -123,7 +123,7 @@ impl Transactions {
 
         let response = tokio::time::timeout(REQUEST_DEADLINE, async {
             let (reply, receiver) = oneshot::channel();
-            self.commands.send(Command::Request(request, reply)).await.ok()?;
+            self.commands.send(TransactionCommand::Request(request, reply)).await.ok()?;
             receiver.await.ok()
         });
         response.await.ok().flatten().unwrap_or(Err(ErrorCode::COORDINATOR_NOT_AVAILABLE))
@@ -132,7 +132,12 @@ impl Transactions {
     /// The current record of an id that this broker coordinates.
     #[boxed]
     pub async fn describe(&self, id: TransactionalId) -> Result<TransactionRecord, ErrorCode> {
-        let request = Request { id, operation: Operation::Describe, connection: None, max_wait: CLIENT_WAIT };
+        let request = TransactionRequest {
+            id,
+            operation: TransactionOperation::Describe,
+            connection: None,
+            max_wait: CLIENT_WAIT,
+        };
         self.request(request).await?.record.map(|record| *record).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)
     }
 
@@ -149,7 +154,7 @@ impl Transactions {
         id: &TransactionalId,
         producer: Producer,
         participant: Participant,
-        mode: Enlist,
+        mode: EnlistMode,
     ) -> Result<(), ErrorCode> {
         let enlistment = Enlistment { id: id.clone(), producer, participant, mode };
         let attempts = tokio::time::timeout(ENLIST_DEADLINE, async {
@@ -175,9 +180,11 @@ impl Transactions {
 
         let Enlistment { id, producer, participant, mode } = enlistment;
         let operation = match mode {
-            Enlist::Add => Operation::Add(producer, vec![participant]),
-            Enlist::Verify => Operation::Verify(producer, participant),
+            EnlistMode::Add => TransactionOperation::Add(producer, vec![participant]),
+            EnlistMode::Verify => TransactionOperation::Verify(producer, participant),
         };
-        self.request(Request { id, operation, connection: None, max_wait: CLIENT_WAIT }).await.map(drop)
+        self.request(TransactionRequest { id, operation, connection: None, max_wait: CLIENT_WAIT })
+            .await
+            .map(drop)
     }
 }

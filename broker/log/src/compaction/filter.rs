@@ -21,13 +21,13 @@ use super::offset_map::LatestOffsets;
 const PINNED_KEYS_MAX: usize = 100_000;
 
 /// The batches that no `read_committed` consumer sees.
-pub(super) struct Invisible {
+pub(super) struct InvisibleBatches {
     pub log_start: Offset,
     /// The offset of each aborted transaction's marker, by producer id and the transaction's first offset.
     pub aborted: BTreeMap<(ProducerId, Offset), Offset>,
 }
 
-impl Invisible {
+impl InvisibleBatches {
     pub(super) fn contains(&self, header: &BatchHeader) -> bool {
         let producer = header.producer_id;
         let offset = header.base_offset;
@@ -41,7 +41,7 @@ impl Invisible {
 
 /// The bounds that decide when tombstones and transaction markers are removed.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Expiry {
+pub(super) struct TombstoneExpiry {
     pub now: Timestamp,
     pub delete_retention_ms: i64,
     /// Delete horizons from this offset on were set by another replica or by an unfinished pass, and so are
@@ -55,19 +55,19 @@ pub(super) struct Expiry {
 }
 
 /// What a compaction pass does with one batch.
-pub(super) enum Verdict {
+pub(super) enum BatchRetention {
     Keep,
     Replace(Batch),
     Remove,
 }
 
 /// Decides the retention of each batch in one pass. The batches must come in order, from the log start.
-pub(super) struct Filter {
+pub(super) struct CompactionFilter {
     latest: LatestOffsets,
-    invisible: Invisible,
+    invisible: InvisibleBatches,
     /// The last offsets of each known producer's last batch and last marker.
     last_batches: BTreeSet<Offset>,
-    expiry: Expiry,
+    expiry: TombstoneExpiry,
     /// The producers whose current transaction has records left.
     with_records: BTreeSet<ProducerId>,
     /// The keys in batches that can't be rewritten. Tombstones for these keys must stay. `None` stands for
@@ -77,12 +77,12 @@ pub(super) struct Filter {
     pub next_horizon: Option<Timestamp>,
 }
 
-impl Filter {
+impl CompactionFilter {
     pub(super) const fn new(
         latest: LatestOffsets,
-        invisible: Invisible,
+        invisible: InvisibleBatches,
         last_batches: BTreeSet<Offset>,
-        expiry: Expiry,
+        expiry: TombstoneExpiry,
     ) -> Self {
         Self {
             latest,
@@ -95,20 +95,22 @@ impl Filter {
         }
     }
 
-    pub(super) fn judge(&mut self, batch: &Batch) -> Verdict {
+    pub(super) fn judge(&mut self, batch: &Batch) -> BatchRetention {
         let header = &batch.header;
         let is_producers_last = header.has_producer() && self.last_batches.contains(&header.last_offset());
         if header.is_control() {
             let has_records_left = self.with_records.remove(&header.producer_id);
             let is_needed = has_records_left || is_producers_last;
-            return if is_needed { Verdict::Keep } else { self.filter_records(batch) };
+            return if is_needed { BatchRetention::Keep } else { self.filter_records(batch) };
         }
 
         let is_obsolete = self.invisible.contains(header) || self.latest.is_batch_superseded(header);
-        let verdict = if is_obsolete { Verdict::Remove } else { self.filter_records(batch) };
+        let verdict = if is_obsolete { BatchRetention::Remove } else { self.filter_records(batch) };
         match verdict {
-            Verdict::Remove if is_producers_last => Verdict::Replace(Batch::without_records(*header)),
-            Verdict::Remove => Verdict::Remove,
+            BatchRetention::Remove if is_producers_last => {
+                BatchRetention::Replace(Batch::without_records(*header))
+            }
+            BatchRetention::Remove => BatchRetention::Remove,
             retained => {
                 if header.is_transactional() {
                     self.with_records.insert(header.producer_id);
@@ -120,7 +122,7 @@ impl Filter {
 
     /// Keeps a batch that can't be rewritten, and pins its keys, because consumers may still read its
     /// records.
-    fn pin(&mut self, batch: &Batch) -> Verdict {
+    fn pin(&mut self, batch: &Batch) -> BatchRetention {
         let records = batch::records(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>);
         // If the keys are unknown or too many, `pinned` stays `None`, which pins every key.
         let pinned = self.pinned.take();
@@ -132,16 +134,16 @@ impl Filter {
                 self.pinned = Some(pinned);
             }
         }
-        Verdict::Keep
+        BatchRetention::Keep
     }
 
     /// Filters the records of a committed batch. Also handles a marker that is no longer needed, which
     /// expires like a tombstone.
-    fn filter_records(&mut self, batch: &Batch) -> Verdict {
+    fn filter_records(&mut self, batch: &Batch) -> BatchRetention {
         self.try_filter_records(batch).unwrap_or_else(|_| self.pin(batch))
     }
 
-    fn try_filter_records(&mut self, batch: &Batch) -> Result<Verdict, BatchError> {
+    fn try_filter_records(&mut self, batch: &Batch) -> Result<BatchRetention, BatchError> {
         let header = &batch.header;
         let expiry = self.expiry;
         let horizon = if header.base_offset < expiry.first_dirty { header.delete_horizon() } else { None };
@@ -173,9 +175,9 @@ impl Filter {
         );
 
         Ok(if retained.is_empty() {
-            Verdict::Remove
+            BatchRetention::Remove
         } else if retained.len() == header.record_count as usize && horizon == header.delete_horizon() {
-            Verdict::Keep
+            BatchRetention::Keep
         } else {
             let kept = batch.retain(&retained, horizon)?;
             debug_assert_eq!(kept.header.base_offset, header.base_offset, "cleaning moves no offset");
@@ -185,7 +187,7 @@ impl Filter {
                 kept.header.producer_id, header.producer_id,
                 "followers learn producers from it"
             );
-            Verdict::Replace(kept)
+            BatchRetention::Replace(kept)
         })
     }
 }
@@ -209,26 +211,26 @@ mod tests {
     fn a_tombstone_outlives_an_undecodable_batch_with_its_key() {
         let now = Timestamp::new(9);
         let end = Offset::new(9);
-        let expiry = Expiry {
+        let expiry = TombstoneExpiry {
             now,
             delete_retention_ms: 0,
             first_dirty: end,
             removable_before: end,
             last_visible: end,
         };
-        let invisible = Invisible { log_start: Offset::ZERO, aborted: BTreeMap::new() };
+        let invisible = InvisibleBatches { log_start: Offset::ZERO, aborted: BTreeMap::new() };
         let mut filter =
-            Filter::new(OffsetMap::new(1000, [0; 16]).finish(), invisible, BTreeSet::new(), expiry);
+            CompactionFilter::new(OffsetMap::new(1000, [0; 16]).finish(), invisible, BTreeSet::new(), expiry);
         // Two records with the same offset delta.
         let mut twice = batch(0, b"pinned", Some(b"value"));
         twice.payload = twice.payload.repeat(2).into();
         twice.header.record_count = 2;
         twice.header.last_offset_delta = 1;
-        assert!(matches!(filter.judge(&twice), Verdict::Keep));
-        assert!(matches!(filter.judge(&batch(2, b"pinned", None)), Verdict::Keep));
-        let Verdict::Replace(expiring) = filter.judge(&batch(3, b"other", None)) else {
+        assert!(matches!(filter.judge(&twice), BatchRetention::Keep));
+        assert!(matches!(filter.judge(&batch(2, b"pinned", None)), BatchRetention::Keep));
+        let BatchRetention::Replace(expiring) = filter.judge(&batch(3, b"other", None)) else {
             panic!("no horizon is set")
         };
-        assert!(matches!(filter.judge(&expiring), Verdict::Remove));
+        assert!(matches!(filter.judge(&expiring), BatchRetention::Remove));
     }
 }

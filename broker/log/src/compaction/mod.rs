@@ -8,7 +8,7 @@
 //! | `filter` | what remains of a batch (pure) |
 //! | `pass`, `output` | reading the old segments, writing the new ones |
 //!
-//! A cleaning is [`Cleaner::prepare_cleaning`], a checkpoint and [`Cleaner::clean`]. Appends and reads
+//! A cleaning is [`LogCleaner::prepare_cleaning`], a checkpoint and [`LogCleaner::clean`]. Appends and reads
 //! continue throughout. One cleaning runs at a time.
 //!
 //! A swap replaces segments by their cleaned file. `lock_files` first completes a swap that has failed
@@ -29,13 +29,13 @@ use loggos_protocol::kafka::compaction::CompactionStatus;
 use loggos_storage::journal::Lsn;
 use loggos_sync::Mutex;
 
-use crate::segment_list::{Segments, Swap};
-use crate::{Core, Log, LogError, Recorded, TopicConfig, Writer, replay_fence};
-pub(super) use output::Output;
-use pass::Pass;
+use crate::segment_list::{LogSegments, SegmentSwap};
+use crate::{CapturedLogState, Log, LogCore, LogError, LogWriter, TopicConfig, replay_fence};
+pub(super) use output::CleanedSegmentWriter;
+use pass::CompactionPass;
 pub use plan::CleaningBounds;
-use plan::Planner;
-pub(super) use plan::Progress;
+use plan::CompactionPlanner;
+pub(super) use plan::CompactionProgress;
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
 
@@ -50,15 +50,15 @@ pub struct CleanerResources<'a> {
 
 /// The result of one compaction pass.
 #[derive(Clone, Copy, Debug)]
-pub struct Cleaned {
+pub struct CleanerStats {
     /// The total size of the segments that the pass replaced.
     pub bytes_before: u64,
     /// The total size of the segments that the pass wrote.
     pub bytes_after: u64,
-    progress: Progress,
+    progress: CompactionProgress,
 }
 
-impl Cleaned {
+impl CleanerStats {
     /// Whether the offset map was full, so that another pass is due at once.
     pub const fn has_backlog(&self) -> bool {
         self.progress.has_backlog
@@ -66,9 +66,9 @@ impl Cleaned {
 }
 
 /// A log's compaction state. Lock order: `rewriting`, the log's writer, the log's segments, `state`.
-pub struct Compaction {
-    core: Arc<Core>,
-    segments: Arc<Segments>,
+pub struct LogCompaction {
+    core: Arc<LogCore>,
+    segments: Arc<LogSegments>,
     /// Held by a compaction pass or a repair, because both write the same temporary files.
     pub(super) rewriting: Mutex<()>,
     state: Mutex<CleaningState>,
@@ -76,8 +76,8 @@ pub struct Compaction {
 
 #[derive(Clone, Copy, Default)]
 struct CleaningState {
-    progress: Progress,
-    checkpointed: Checkpointed,
+    progress: CompactionProgress,
+    checkpointed: CheckpointedCompaction,
     /// The writer's change count at the last truncation. A truncation invalidates earlier passes and
     /// checkpoints.
     truncated_at: u64,
@@ -91,16 +91,16 @@ struct CleaningState {
 
 /// The log's state in the last durable checkpoint, as far as compaction needs it.
 #[derive(Clone, Copy, Default)]
-struct Checkpointed {
+struct CheckpointedCompaction {
     changes: u64,
     /// Recovery uses no file position in the segments before this offset, so those segments can be rewritten.
     sealed_before: Offset,
     journal: Lsn,
-    progress: Progress,
+    progress: CompactionProgress,
 }
 
-impl Compaction {
-    pub(super) fn new(core: &Arc<Core>, segments: &Arc<Segments>) -> Self {
+impl LogCompaction {
+    pub(super) fn new(core: &Arc<LogCore>, segments: &Arc<LogSegments>) -> Self {
         Self {
             core: Arc::clone(core),
             segments: Arc::clone(segments),
@@ -109,7 +109,7 @@ impl Compaction {
         }
     }
 
-    pub(super) fn progress(&self) -> Progress {
+    pub(super) fn progress(&self) -> CompactionProgress {
         self.state.lock().progress
     }
 
@@ -118,7 +118,7 @@ impl Compaction {
         self.state.lock().truncated_at
     }
 
-    pub(super) fn restore(&self, progress: Progress) {
+    pub(super) fn restore(&self, progress: CompactionProgress) {
         self.state.lock().progress = progress;
     }
 
@@ -135,7 +135,7 @@ impl Compaction {
     }
 
     /// Notes that a checkpoint has become durable.
-    pub(super) fn checkpointed(&self, recorded: &Recorded) {
+    pub(super) fn checkpointed(&self, recorded: &CapturedLogState) {
         let mut state = self.state.lock();
         let record = &recorded.record;
         // Ignore a state that was captured before the last truncation: it may list a segment as sealed that
@@ -143,7 +143,7 @@ impl Compaction {
         if recorded.changes >= state.truncated_at {
             debug_assert!(recorded.changes >= state.checkpointed.changes, "checkpoints complete in order");
             debug_assert!(record.since >= state.checkpointed.journal, "the replay fence never moves back");
-            state.checkpointed = Checkpointed {
+            state.checkpointed = CheckpointedCompaction {
                 changes: recorded.changes,
                 sealed_before: record.active,
                 journal: record.since,
@@ -152,13 +152,13 @@ impl Compaction {
         }
     }
 
-    fn planner(&self) -> Option<Planner> {
+    fn planner(&self) -> Option<CompactionPlanner> {
         let config = self.core.config();
         if !config.cleanup_policy.compact {
             return None;
         }
         let segments = self.segments.facts();
-        Some(Planner { segments, progress: self.progress(), config: TopicConfig::clone(&config) })
+        Some(CompactionPlanner { segments, progress: self.progress(), config: TopicConfig::clone(&config) })
     }
 
     /// How far the log is compacted. `None` if `cleanup.policy` doesn't include `compact`.
@@ -220,7 +220,7 @@ impl Compaction {
         state.progress.cleaned_before = state.progress.cleaned_before.max(copied);
     }
 
-    /// Whether the checkpoint that [`Cleaner::prepare_cleaning`] requested is still to come.
+    /// Whether the checkpoint that [`LogCleaner::prepare_cleaning`] requested is still to come.
     pub fn awaits_checkpoint(&self) -> bool {
         let state = self.state.lock();
         state.checkpointed.changes < state.requested_at && !self.core.is_closed()
@@ -254,7 +254,7 @@ impl Compaction {
 
     /// Cancels the running compaction pass before a truncation. No segment is then replaced until after the
     /// next checkpoint.
-    pub(super) fn cancel_cleaning(&self, writer: &mut Writer) -> Result<(), LogError> {
+    pub(super) fn cancel_cleaning(&self, writer: &mut LogWriter) -> Result<(), LogError> {
         let _files = self.segments.lock_files()?;
         writer.changes += 1;
 
@@ -262,12 +262,17 @@ impl Compaction {
         assert!(writer.changes > state.truncated_at, "each truncation has its own number");
         assert!(writer.changes > state.checkpointed.changes, "no earlier checkpoint allows a swap");
         state.truncated_at = writer.changes;
-        state.checkpointed = Checkpointed::default();
+        state.checkpointed = CheckpointedCompaction::default();
         Ok(())
     }
 
     /// Replaces segments by the durable file `cleaned`, unless they have changed since the pass began.
-    pub(super) fn commit_swap(&self, cleaned: &Path, swap: Swap, truncated_at: u64) -> Result<(), LogError> {
+    pub(super) fn commit_swap(
+        &self,
+        cleaned: &Path,
+        swap: SegmentSwap,
+        truncated_at: u64,
+    ) -> Result<(), LogError> {
         let mut pending = self.segments.lock_files()?;
         self.check_not_truncated(truncated_at)?;
         self.segments.replace(&mut pending, cleaned, swap)
@@ -275,11 +280,11 @@ impl Compaction {
 }
 
 /// Rewrites a log's closed segments without their obsolete or deleted records.
-pub struct Cleaner<'a> {
+pub struct LogCleaner<'a> {
     pub(super) log: &'a Log,
 }
 
-impl Cleaner<'_> {
+impl LogCleaner<'_> {
     /// Rolls the active segment if compaction needs that. If a pass is due, requests the checkpoint that must
     /// precede the pass, and returns the pass's urgency, where higher is more urgent. Waits for the disk.
     pub fn prepare_cleaning(&self, bounds: CleaningBounds) -> Result<Option<f64>, LogError> {
@@ -324,7 +329,7 @@ impl Cleaner<'_> {
         &self,
         bounds: CleaningBounds,
         resources: CleanerResources<'_>,
-    ) -> Result<Option<Cleaned>, LogError> {
+    ) -> Result<Option<CleanerStats>, LogError> {
         let log = self.log;
         let Some(_rewriting) = log.compaction.rewriting.try_lock() else { return Ok(None) };
         if let Some(hole) = log.integrity.holes().first() {
@@ -335,7 +340,7 @@ impl Cleaner<'_> {
         let state = *log.compaction.state.lock();
         let start = log.log_start();
         let Some(planner) = log.compaction.planner() else { return Ok(None) };
-        let Checkpointed { sealed_before, progress, .. } = state.checkpointed;
+        let CheckpointedCompaction { sealed_before, progress, .. } = state.checkpointed;
         let Some(plan) = planner.plan(bounds, sealed_before.min(progress.cleaned_before)) else {
             return Ok(None);
         };
@@ -343,7 +348,7 @@ impl Cleaner<'_> {
         assert!(plan.upto <= sealed_before, "no replay touches a cleaned segment");
         assert!(plan.upto <= progress.cleaned_before, "a pass's reach is durable before it begins");
 
-        let mut pass = Pass { log, state, config: planner.config, bounds, resources };
+        let mut pass = CompactionPass { log, state, config: planner.config, bounds, resources };
         match pass.run(plan.upto) {
             Err(LogError::Closed) => Ok(None),
             // The files were truncated or removed during the pass.
@@ -362,14 +367,14 @@ impl Cleaner<'_> {
 
     /// Records a pass's progress, and removes the aborted transactions that the pass has cleaned from the
     /// aborted index.
-    fn record_pass(&self, progress: Progress, truncated_at: u64) {
+    fn record_pass(&self, progress: CompactionProgress, truncated_at: u64) {
         let mut writer = self.log.writer.lock();
         if self.log.compaction.check_cleanable(truncated_at).is_ok() {
             self.log.producers.lock().remove_aborted_before(progress.first_dirty);
             // Keep the current values of these two offsets: the pass copied them when it began, and a
             // follower's fetches may have raised them since.
-            let Progress { cleaned_before, removed_before, .. } = self.log.compaction.progress();
-            self.log.compaction.restore(Progress { cleaned_before, removed_before, ..progress });
+            let CompactionProgress { cleaned_before, removed_before, .. } = self.log.compaction.progress();
+            self.log.compaction.restore(CompactionProgress { cleaned_before, removed_before, ..progress });
             writer.changes += 1;
         }
     }

@@ -25,9 +25,9 @@ impl Hash for Digest {
 
 /// Uses a digest's first bytes as its hash.
 #[derive(Default)]
-struct Prefix(u64);
+struct DigestPrefixHasher(u64);
 
-impl Hasher for Prefix {
+impl Hasher for DigestPrefixHasher {
     fn write(&mut self, bytes: &[u8]) {
         self.0 = u64::from_ne_bytes(bytes.first_chunk().copied().unwrap_or_default());
     }
@@ -44,7 +44,7 @@ pub(super) struct OffsetMap {
     /// The offsets of the batches that were added.
     range: Option<Range<Offset>>,
     /// Each key's latest offset, relative to the start of `range`.
-    latest: HashMap<Digest, u32, BuildHasherDefault<Prefix>>,
+    latest: HashMap<Digest, u32, BuildHasherDefault<DigestPrefixHasher>>,
     /// Whether `range` has records that lack a key or can't be decoded.
     has_unmapped: bool,
 }
@@ -119,7 +119,7 @@ impl LatestOffsets {
     /// Whether a later record has the key of the committed record at `offset`.
     ///
     /// Within the range, the record's batch must have been added and decoded, or all its records would seem
-    /// superseded. `Filter` keeps an undecodable batch whatever this returns.
+    /// superseded. `CompactionFilter` keeps an undecodable batch whatever this returns.
     pub(super) fn is_superseded(&self, key: &[u8], offset: Offset) -> bool {
         if self.range.contains(&offset) {
             return !self.has_latest_in(offset, offset);

@@ -11,17 +11,17 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{DiskFile, OpenMode};
 
 use crate::Log;
-use crate::policy::SegmentFacts;
-use crate::removal::{self, Evidence};
+use crate::policy::SegmentSummary;
+use crate::removal::{self, DeletionReason};
 use crate::segment::{BatchPosition, Hole, Segment, file_name};
-use crate::segment_list::Swap;
+use crate::segment_list::SegmentSwap;
 use crate::swap::CLEANED_SUFFIX;
 
 /// How many bytes are written at once, which bounds the delay for the journal's writes.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// Writes a replacement segment to a temporary `.cleaned` file. Dropping the writer removes that file.
-pub(crate) struct Output {
+pub(crate) struct CleanedSegmentWriter {
     pub path: PathBuf,
     /// The segment as it will be after the swap. The segment's files must not be used before the swap.
     pub segment: Arc<Segment>,
@@ -33,7 +33,7 @@ pub(crate) struct Output {
     removed: Option<BatchHeader>,
 }
 
-impl Output {
+impl CleanedSegmentWriter {
     pub(crate) fn create(log: &Log, base: Offset) -> io::Result<Self> {
         let path = log.core.dir.join(file_name(base, CLEANED_SUFFIX));
         let index_interval = log.core.index_interval();
@@ -49,8 +49,8 @@ impl Output {
     }
 
     /// The swap in which this output replaces only the segment `old`, up to the offset `end`.
-    pub(crate) fn swap_for(&self, old: &Arc<Segment>, end: Offset) -> Swap {
-        Swap { old: vec![Arc::clone(old)], new: Arc::clone(&self.segment), offsets: old.base..end }
+    pub(crate) fn swap_for(&self, old: &Arc<Segment>, end: Offset) -> SegmentSwap {
+        SegmentSwap { old: vec![Arc::clone(old)], new: Arc::clone(&self.segment), offsets: old.base..end }
     }
 
     /// Writes batches that fill the start of `missing`, and advances `missing` past them.
@@ -70,8 +70,8 @@ impl Output {
         self.segment.holes.lock().push(Hole { offsets, bytes: self.len()..self.len() });
     }
 
-    pub(super) fn facts(&self) -> SegmentFacts {
-        SegmentFacts { len: self.len(), ..self.segment.facts() }
+    pub(super) fn facts(&self) -> SegmentSummary {
+        SegmentSummary { len: self.len(), ..self.segment.facts() }
     }
 
     pub(crate) fn keep(&mut self, batch: &Batch) -> io::Result<()> {
@@ -131,10 +131,10 @@ impl Output {
     }
 }
 
-impl Drop for Output {
+impl Drop for CleanedSegmentWriter {
     fn drop(&mut self) {
         // After a swap the file no longer exists. A file that can't be removed now is removed at the next
         // start.
-        let _ = removal::remove_records(self.segment.disk(), &self.path, Evidence::UnfinishedCopy);
+        let _ = removal::remove_records(self.segment.disk(), &self.path, DeletionReason::UnfinishedCopy);
     }
 }

@@ -11,14 +11,14 @@ use bytes::BytesMut;
 use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN};
 use loggos_protocol::ids::{Offset, Timestamp};
 
-use super::filter::{Expiry, Filter, Invisible, Verdict};
+use super::filter::{BatchRetention, CompactionFilter, InvisibleBatches, TombstoneExpiry};
 use super::offset_map::OffsetMap;
-use super::output::Output;
-use super::plan::{self, CleaningBounds, Progress};
-use super::{Cleaned, CleanerResources, CleaningState};
+use super::output::CleanedSegmentWriter;
+use super::plan::{self, CleaningBounds, CompactionProgress};
+use super::{CleanerResources, CleanerStats, CleaningState};
 use crate::TopicConfig;
 use crate::segment::Segment;
-use crate::segment_list::{Swap, scan_error};
+use crate::segment_list::{SegmentSwap, scan_error};
 use crate::{Log, LogError};
 
 /// How many bytes are read at once.
@@ -27,7 +27,7 @@ const READ_BYTES: usize = 256 << 10;
 const MERGED_MAX: usize = 64;
 
 /// A sealed segment to clean, and the base offset of the next segment.
-struct Source {
+struct SourceSegment {
     segment: Arc<Segment>,
     end: Offset,
 }
@@ -35,7 +35,7 @@ struct Source {
 type Visitor<'a> = dyn FnMut(&Batch) -> Result<ControlFlow<()>, LogError> + 'a;
 
 /// One running compaction pass over a log.
-pub(super) struct Pass<'a, 'r> {
+pub(super) struct CompactionPass<'a, 'r> {
     pub log: &'a Log,
     /// The log's state when the pass began.
     pub state: CleaningState,
@@ -44,14 +44,15 @@ pub(super) struct Pass<'a, 'r> {
     pub resources: CleanerResources<'r>,
 }
 
-impl Pass<'_, '_> {
+impl CompactionPass<'_, '_> {
     /// Cleans the log before `planned`, or as far as the offset map reaches.
-    pub(super) fn run(&mut self, planned: Offset) -> Result<Cleaned, LogError> {
+    pub(super) fn run(&mut self, planned: Offset) -> Result<CleanerStats, LogError> {
         let log = self.log;
         let before = self.state.progress;
         let invisible = self.invisible(planned)?;
         let (map, upto) = self.map_keys(before.first_dirty..planned, &invisible)?;
-        let mut filter = Filter::new(map.finish(), invisible, log.producers.last_batches(), self.expiry());
+        let mut filter =
+            CompactionFilter::new(map.finish(), invisible, log.producers.last_batches(), self.expiry());
 
         // Journal entries refer to positions in the old files, so the replay fence must be written before the
         // first swap.
@@ -63,7 +64,7 @@ impl Pass<'_, '_> {
             bytes_after += self.replace_some(&mut rest, &mut filter, upto)?;
         }
 
-        let progress = Progress {
+        let progress = CompactionProgress {
             first_dirty: upto,
             next_horizon: filter.next_horizon,
             has_backlog: upto < planned,
@@ -71,19 +72,19 @@ impl Pass<'_, '_> {
             ..before
         };
         let bytes_before = sources.iter().map(|source| source.segment.len()).sum();
-        Ok(Cleaned { bytes_before, bytes_after, progress })
+        Ok(CleanerStats { bytes_before, bytes_after, progress })
     }
 
-    fn invisible(&self, upto: Offset) -> Result<Invisible, LogError> {
+    fn invisible(&self, upto: Offset) -> Result<InvisibleBatches, LogError> {
         let log_start = self.log.log_start();
         let aborted = self.log.producers.aborted_transactions(log_start..upto)?.into_iter();
         let aborted = aborted.map(|one| ((one.producer_id, one.first_offset), one.last_offset)).collect();
         // Aborted index entries are removed when the log start passes them, so the log start is read after
         // the entries.
-        Ok(Invisible { log_start: self.log.log_start(), aborted })
+        Ok(InvisibleBatches { log_start: self.log.log_start(), aborted })
     }
 
-    fn expiry(&self) -> Expiry {
+    fn expiry(&self) -> TombstoneExpiry {
         // An abort marker must outlive its entry in the aborted index, and the entry is permanently gone only
         // after a checkpoint.
         let checkpointed = self
@@ -91,7 +92,7 @@ impl Pass<'_, '_> {
             .producers
             .abort_markers_removable_before()
             .min(self.state.checkpointed.progress.removed_before);
-        Expiry {
+        TombstoneExpiry {
             now: self.bounds.now,
             delete_retention_ms: self.config.delete_retention_ms,
             first_dirty: self.state.progress.first_dirty,
@@ -101,11 +102,11 @@ impl Pass<'_, '_> {
     }
 
     /// The sealed segments that overlap `offsets`.
-    fn sources(&self, offsets: &Range<Offset>) -> Vec<Source> {
+    fn sources(&self, offsets: &Range<Offset>) -> Vec<SourceSegment> {
         let segments = self.log.segments.read();
         let pairs =
             segments.windows(2).filter(|pair| pair[0].base < offsets.end && pair[1].base > offsets.start);
-        pairs.map(|pair| Source { segment: Arc::clone(&pair[0]), end: pair[1].base }).collect()
+        pairs.map(|pair| SourceSegment { segment: Arc::clone(&pair[0]), end: pair[1].base }).collect()
     }
 
     /// Builds the offset map from the `dirty` offsets until the map is full. Returns the map and the offset
@@ -113,7 +114,7 @@ impl Pass<'_, '_> {
     fn map_keys(
         &mut self,
         dirty: Range<Offset>,
-        invisible: &Invisible,
+        invisible: &InvisibleBatches,
     ) -> Result<(OffsetMap, Offset), LogError> {
         let mut map = OffsetMap::new(self.resources.offset_map_bytes, self.resources.hash_secret);
         let mut upto = dirty.end;
@@ -142,16 +143,16 @@ impl Pass<'_, '_> {
     /// the new segment's size.
     fn replace_some(
         &mut self,
-        sources: &mut &[Source],
-        filter: &mut Filter,
+        sources: &mut &[SourceSegment],
+        filter: &mut CompactionFilter,
         upto: Offset,
     ) -> Result<u64, LogError> {
         let log = self.log;
         let config = self.log.config();
         let base = sources[0].segment.base;
         let failed = |error| LogError::io("write a cleaned segment in", &log.core.dir, error);
-        let mut output = Output::create(log, base).map_err(failed)?;
-        let mut swap = Swap { old: Vec::new(), new: Arc::clone(&output.segment), offsets: base..base };
+        let mut output = CleanedSegmentWriter::create(log, base).map_err(failed)?;
+        let mut swap = SegmentSwap { old: Vec::new(), new: Arc::clone(&output.segment), offsets: base..base };
         let mut changed = Timestamp::NONE;
 
         for source in sources.iter().take(MERGED_MAX) {
@@ -162,11 +163,11 @@ impl Pass<'_, '_> {
 
             self.scan(source, &mut |batch| {
                 let verdict =
-                    if batch.header.base_offset < upto { filter.judge(batch) } else { Verdict::Keep };
+                    if batch.header.base_offset < upto { filter.judge(batch) } else { BatchRetention::Keep };
                 match verdict {
-                    Verdict::Keep => output.keep(batch).map_err(failed)?,
-                    Verdict::Replace(rewritten) => output.keep(&rewritten).map_err(failed)?,
-                    Verdict::Remove => output.remove(&batch.header),
+                    BatchRetention::Keep => output.keep(batch).map_err(failed)?,
+                    BatchRetention::Replace(rewritten) => output.keep(&rewritten).map_err(failed)?,
+                    BatchRetention::Remove => output.remove(&batch.header),
                 }
                 Ok(ControlFlow::Continue(()))
             })?;
@@ -188,7 +189,7 @@ impl Pass<'_, '_> {
 
     /// Visits a segment's batches. Checksums and offsets are verified, so that corruption never gets a new
     /// checksum.
-    fn scan(&mut self, source: &Source, visit: &mut Visitor<'_>) -> Result<(), LogError> {
+    fn scan(&mut self, source: &SourceSegment, visit: &mut Visitor<'_>) -> Result<(), LogError> {
         let segment = source.segment.as_ref();
         let corrupt = |position| LogError::Corrupt { path: segment.path().to_owned(), position };
         let mut buffer = BytesMut::new();

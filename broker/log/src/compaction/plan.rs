@@ -5,7 +5,7 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::TopicConfig;
-use crate::policy::SegmentFacts;
+use crate::policy::SegmentSummary;
 
 /// The dirty ratio alone rolls an active segment only from this size and age on, so that small logs cause no
 /// syncs.
@@ -14,7 +14,7 @@ const ROLL_AGE_MIN_MS: i64 = 60_000;
 
 /// How far a log has been compacted. The checkpoint stores this state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Progress {
+pub(crate) struct CompactionProgress {
     /// The first dirty offset. Before this offset there are no aborted records, and no key occurs twice.
     pub first_dirty: Offset,
     /// The earliest time at which a tombstone or marker before `first_dirty` can be removed.
@@ -32,7 +32,7 @@ pub(crate) struct Progress {
     pub removed_before: Offset,
 }
 
-impl Progress {
+impl CompactionProgress {
     pub(crate) fn is_initial(&self) -> bool {
         *self == Self::default()
     }
@@ -71,7 +71,7 @@ pub struct CleaningBounds {
 
 /// A compaction pass that is due.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) struct Plan {
+pub(super) struct CompactionPlan {
     /// The pass cleans the log before this offset.
     pub upto: Offset,
     /// The dirty ratio, plus 1 if `max.compaction.lag.ms` is exceeded.
@@ -80,16 +80,16 @@ pub(super) struct Plan {
 
 /// A snapshot of a compacted log's segments and progress, from which a pass is planned.
 #[derive(Clone, Debug)]
-pub(super) struct Planner {
+pub(super) struct CompactionPlanner {
     /// All of the log's segments. The last is the active segment.
-    pub segments: Vec<SegmentFacts>,
-    pub progress: Progress,
+    pub segments: Vec<SegmentSummary>,
+    pub progress: CompactionProgress,
     pub config: TopicConfig,
 }
 
-impl Planner {
+impl CompactionPlanner {
     /// Splits the segments into those that are entirely clean, and the dirty rest.
-    fn split(&self) -> (&[SegmentFacts], &[SegmentFacts]) {
+    fn split(&self) -> (&[SegmentSummary], &[SegmentSummary]) {
         let begun = self.segments.partition_point(|segment| segment.base <= self.progress.first_dirty);
         self.segments.split_at(begun.saturating_sub(1))
     }
@@ -103,11 +103,11 @@ impl Planner {
     }
 
     /// The pass that is due among the sealed segments before `limit`, if any.
-    pub(super) fn plan(&self, bounds: CleaningBounds, limit: Offset) -> Option<Plan> {
+    pub(super) fn plan(&self, bounds: CleaningBounds, limit: Offset) -> Option<CompactionPlan> {
         let CleaningBounds { stable, fully_replicated, now } = bounds;
         let limit = limit.min(stable);
         let (clean, dirty) = self.split();
-        let is_cleanable = |pair: &&[SegmentFacts]| {
+        let is_cleanable = |pair: &&[SegmentSummary]| {
             pair[1].base <= limit && age(newest(&pair[0]), now) >= self.config.min_compaction_lag_ms
         };
         let (cleanable, rest) = dirty.split_at(dirty.windows(2).take_while(is_cleanable).count());
@@ -119,14 +119,14 @@ impl Planner {
         let is_due =
             is_overdue || self.progress.has_backlog || ratio >= self.config.min_cleanable_dirty_ratio;
         if is_due && !cleanable.is_empty() {
-            return Some(Plan { upto, urgency: ratio + f64::from(u8::from(is_overdue)) });
+            return Some(CompactionPlan { upto, urgency: ratio + f64::from(u8::from(is_overdue)) });
         }
 
         // A pass that only removes expired tombstones leaves the dirty part alone: cleaning that part would
         // set new delete horizons, which would cause ever more passes.
         let has_expired = self.progress.next_horizon.is_some_and(|horizon| horizon <= now);
         let upto = dirty.first()?.base;
-        (has_expired && fully_replicated && upto <= limit).then_some(Plan { upto, urgency: 0.0 })
+        (has_expired && fully_replicated && upto <= limit).then_some(CompactionPlan { upto, urgency: 0.0 })
     }
 
     /// Whether to roll the active segment so that its records can be compacted, even if nothing more is
@@ -141,15 +141,15 @@ impl Planner {
         is_worthwhile || open_for >= segment_ms || self.is_overdue(active, now)
     }
 
-    fn is_overdue(&self, segment: &SegmentFacts, now: Timestamp) -> bool {
+    fn is_overdue(&self, segment: &SegmentSummary, now: Timestamp) -> bool {
         age(oldest(segment), now) >= self.config.max_compaction_lag_ms
     }
 }
 
 /// Whether `next`, which ends at `end`, may be cleaned into the segment that so far holds `merged`.
 pub(super) fn may_merge(
-    merged: &SegmentFacts,
-    next: &SegmentFacts,
+    merged: &SegmentSummary,
+    next: &SegmentSummary,
     end: Offset,
     config: &TopicConfig,
 ) -> bool {
@@ -164,11 +164,11 @@ pub(super) fn may_merge(
         && !delays_retention
 }
 
-fn bytes(segments: &[SegmentFacts]) -> u64 {
+fn bytes(segments: &[SegmentSummary]) -> u64 {
     segments.iter().map(|segment| segment.len).sum()
 }
 
-fn dirty_ratio(clean: &[SegmentFacts], dirty: &[SegmentFacts]) -> f64 {
+fn dirty_ratio(clean: &[SegmentSummary], dirty: &[SegmentSummary]) -> f64 {
     bytes(dirty) as f64 / (bytes(clean) + bytes(dirty)).max(1) as f64
 }
 
@@ -178,11 +178,11 @@ fn age(time: Timestamp, now: Timestamp) -> i64 {
 
 /// The timestamp of a segment's oldest record. Here and in [`newest`], a timestamp is capped at the time of
 /// the append, so that timestamps in the future don't block the cleaner.
-fn oldest(segment: &SegmentFacts) -> Timestamp {
+fn oldest(segment: &SegmentSummary) -> Timestamp {
     segment.first_timestamp.map_or(segment.begun, |first| first.min(segment.begun))
 }
 
-fn newest(segment: &SegmentFacts) -> Timestamp {
+fn newest(segment: &SegmentSummary) -> Timestamp {
     segment.newest().map_or(segment.changed, |newest| newest.min(segment.changed))
 }
 
@@ -193,10 +193,10 @@ mod tests {
     const ALL: Offset = Offset::new(i64::MAX);
 
     /// Segments of 1 MiB and 10 offsets at the times 0, 100, 200 and 300.
-    fn planner(first_dirty: i64) -> Planner {
+    fn planner(first_dirty: i64) -> CompactionPlanner {
         let segment = |n: i64| {
             let time = Timestamp::new(n * 100);
-            SegmentFacts {
+            SegmentSummary {
                 base: Offset::new(n * 10),
                 len: ROLL_BYTES_MIN,
                 first_timestamp: Some(time),
@@ -205,11 +205,16 @@ mod tests {
                 changed: time,
             }
         };
-        let progress = Progress { first_dirty: Offset::new(first_dirty), ..Progress::default() };
-        Planner { segments: (0..4).map(segment).collect(), progress, config: TopicConfig::default() }
+        let progress =
+            CompactionProgress { first_dirty: Offset::new(first_dirty), ..CompactionProgress::default() };
+        CompactionPlanner {
+            segments: (0..4).map(segment).collect(),
+            progress,
+            config: TopicConfig::default(),
+        }
     }
 
-    fn upto(planner: &Planner, stable: i64, now: i64) -> Option<i64> {
+    fn upto(planner: &CompactionPlanner, stable: i64, now: i64) -> Option<i64> {
         let bounds =
             CleaningBounds { stable: Offset::new(stable), fully_replicated: true, now: Timestamp::new(now) };
         planner.plan(bounds, ALL).map(|plan| plan.upto.raw())
@@ -238,8 +243,9 @@ mod tests {
 
     #[test]
     fn an_idle_active_segment_is_closed() {
-        let rolls =
-            |log: &Planner, segment_ms, age: i64| log.must_roll(segment_ms, Timestamp::new(300 + age));
+        let rolls = |log: &CompactionPlanner, segment_ms, age: i64| {
+            log.must_roll(segment_ms, Timestamp::new(300 + age))
+        };
         assert!(!rolls(&planner(0), i64::MAX, 59_999) && rolls(&planner(0), i64::MAX, 60_000));
         let mut clean = planner(30);
         assert!(!rolls(&clean, i64::MAX, 60_000) && rolls(&clean, 50, 50));

@@ -7,14 +7,14 @@ use std::sync::Arc;
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
-use super::{Inner, LogDir};
-use crate::checkpoint::LogRecord;
+use super::{LogDir, LogDirState};
+use crate::checkpoint::LogCheckpoint;
 use crate::file_names::STRAY_FILE;
-use crate::removal::{self, Evidence};
+use crate::removal::{self, DeletionReason};
 use crate::replica_dir;
-use crate::restore::{Recovering, segments_among};
-use crate::segment::Scanner;
-use crate::stray::{Note, Stray};
+use crate::restore::{LogLoader, segments_among};
+use crate::segment::SegmentScanner;
+use crate::stray::{Stray, StrayMetadata};
 use crate::{Log, LogError, LogId, recovery, replay_fence};
 
 impl LogDir {
@@ -94,12 +94,12 @@ impl LogDir {
         log.flush();
         self.checkpoint()?;
         tracing::warn!(log = %id, end = %log.log_end(), "truncated records are put back");
-        self.drop_stray(truncation, Evidence::HeldLocally)?;
+        self.drop_stray(truncation, DeletionReason::HeldLocally)?;
         Ok(true)
     }
 }
 
-impl Inner {
+impl LogDirState {
     /// Moves a stray to its replica's path, and opens it as recovery would. After a crash or an error, the
     /// directory stays at that path as a stray.
     fn open_stray(
@@ -142,7 +142,7 @@ impl Inner {
         path: &Path,
         is_renumbered: bool,
         is_current: bool,
-    ) -> Result<Box<Recovering>, LogError> {
+    ) -> Result<Box<LogLoader>, LogError> {
         let disk = self.disk.as_ref();
         let failed = |error| LogError::io("adopt", path, error);
         // The stray's replay fence may name a position in another log directory's journal.
@@ -153,14 +153,14 @@ impl Inner {
 
         let now = (self.clock)();
         let since = self.commit.journal().durable_end();
-        let is_own = |record: &LogRecord| {
+        let is_own = |record: &LogCheckpoint| {
             record.id().is_some_and(|own| own == LogId { incarnation: own.incarnation, ..id.clone() })
         };
-        let Some(record) = Note::read(disk, path).and_then(|note| note.record).filter(is_own) else {
+        let Some(record) = StrayMetadata::read(disk, path).and_then(|note| note.record).filter(is_own) else {
             return recovery::scan(&self.files, path, id.clone(), now);
         };
 
-        let mut record = LogRecord { incarnation: id.incarnation, since, ..record };
+        let mut record = LogCheckpoint { incarnation: id.incarnation, since, ..record };
         if !is_current {
             record.integrity.suspect_from(record.end);
         }
@@ -183,7 +183,7 @@ impl Inner {
         let segments = segments_among(&self.files, &stray.path, &entries);
         let segment = segments.iter().rfind(|segment| segment.len() > 0)?;
 
-        let mut scanner = Scanner::new(segment, segment.len());
+        let mut scanner = SegmentScanner::new(segment, segment.len());
         let mut position = 0;
         let mut last = None;
         while let Some(header) = scanner.header_at(position).ok()? {

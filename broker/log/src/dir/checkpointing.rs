@@ -8,12 +8,12 @@ use std::sync::atomic::Ordering;
 use loggos_storage::journal::Lsn;
 use loggos_sync::Instant;
 
-use super::Inner;
+use super::LogDirState;
 use crate::checkpoint::Checkpoint;
-use crate::entry::Replica;
+use crate::entry::ReplicaIncarnation;
 use crate::file_system_sync::FileSystemSync;
 use crate::segment::Segment;
-use crate::{Log, LogError, Recorded, replay_fence, replica_dir};
+use crate::{CapturedLogState, Log, LogError, replay_fence, replica_dir};
 
 /// A checkpoint is due when this share of the journal is in use.
 pub(super) const JOURNAL_USED_MAX: f64 = 0.5;
@@ -25,14 +25,14 @@ const BYPASSED_BYTES_MAX: usize = 1 << 30;
 const MANY_LOGS: usize = 2000;
 
 /// A log that has changed since the last checkpoint.
-pub(super) struct Changed {
+pub(super) struct ChangedLog {
     log: Arc<Log>,
-    now: Recorded,
+    now: CapturedLogState,
     /// Whether the log is new, so that its directory has yet to be synced.
     is_new: bool,
 }
 
-impl Inner {
+impl LogDirState {
     pub(super) fn checkpoint(&self) -> Result<(), LogError> {
         // Checkpoints are serialized, so that an older checkpoint can't replace a newer one for which the
         // journal was already released.
@@ -70,15 +70,15 @@ impl Inner {
     }
 
     /// The current state of the logs that have changed.
-    pub(super) fn capture(&self) -> Vec<Changed> {
+    pub(super) fn capture(&self) -> Vec<ChangedLog> {
         let recorded = self.recorded.lock();
         let changed = |log: &Arc<Log>| {
             let now = log.writer.lock().record(log);
             let replica = log.id().replica();
-            let known = recorded.get(&replica).map(Recorded::version);
+            let known = recorded.get(&replica).map(CapturedLogState::version);
             debug_assert!(known.is_none_or(|(changes, _)| changes <= now.changes), "no version is reused");
             let is_new = known.is_none() && !self.untouched.contains(&replica);
-            (known != Some(now.version())).then(|| Changed { log: Arc::clone(log), now, is_new })
+            (known != Some(now.version())).then(|| ChangedLog { log: Arc::clone(log), now, is_new })
         };
         self.logs.read().values().filter_map(changed).collect()
     }
@@ -94,7 +94,7 @@ impl Inner {
     /// to its segment before it is journalled, and `changed` was captured after `lsn`: these syncs and those
     /// of earlier checkpoints cover every batch before `lsn`. Nothing is released after an error, or once the
     /// directory has failed.
-    pub(super) fn write_checkpoint(&self, lsn: Lsn, changed: Vec<Changed>) -> Result<(), LogError> {
+    pub(super) fn write_checkpoint(&self, lsn: Lsn, changed: Vec<ChangedLog>) -> Result<(), LogError> {
         debug_assert!(changed.is_sorted_by_key(|one| one.log.id().replica()), "the merge below skips no log");
         debug_assert!(changed.iter().all(|one| one.now.record.since >= lsn), "logs are captured after `lsn`");
         let is_checkpoint_outdated = self.is_checkpoint_outdated.swap(false, Ordering::AcqRel);
@@ -109,7 +109,7 @@ impl Inner {
         written
     }
 
-    fn sync_and_record(&self, lsn: Lsn, changed: Vec<Changed>) -> Result<(), LogError> {
+    fn sync_and_record(&self, lsn: Lsn, changed: Vec<ChangedLog>) -> Result<(), LogError> {
         let began = Instant::now();
         self.sync_all(&changed)?;
         if let Some(error) = self.commit.failure() {
@@ -134,7 +134,7 @@ impl Inner {
                 // stops being deferred.
                 let mut replicas = self.deferred.replicas.read().clone();
                 replicas.extend(self.logs.read().keys());
-                let record = |replica: &Replica| {
+                let record = |replica: &ReplicaIncarnation| {
                     while rest.next_if(|one| one.log.id().replica() < *replica).is_some() {}
                     let now = rest.next_if(|one| one.log.id().replica() == *replica).map(|one| &one.now);
                     now.or_else(|| recorded.get(replica)).map(|known| &known.record)
@@ -145,7 +145,7 @@ impl Inner {
         }
 
         self.commit.journal().release_before(lsn);
-        for Changed { log, now, .. } in changed {
+        for ChangedLog { log, now, .. } in changed {
             log.checkpointed(&now);
             log.producers.release_files();
             log.compaction.checkpointed(&now);
@@ -167,8 +167,8 @@ impl Inner {
         Ok(())
     }
 
-    fn sync_all(&self, changed: &[Changed]) -> Result<(), LogError> {
-        let is_due = |Changed { log, is_new, .. }: &&Changed| {
+    fn sync_all(&self, changed: &[ChangedLog]) -> Result<(), LogError> {
+        let is_due = |ChangedLog { log, is_new, .. }: &&ChangedLog| {
             *is_new
                 || !log.segments.dirty().is_empty()
                 || log.segments.has_lost()
@@ -196,7 +196,7 @@ impl Inner {
     }
 
     /// Syncs each log's files individually.
-    fn sync_each(&self, due: &[&Changed]) -> Result<(), LogError> {
+    fn sync_each(&self, due: &[&ChangedLog]) -> Result<(), LogError> {
         // All logs are written back before the first sync. That sync then commits the lengths and names of
         // all files, so the later syncs are short. Writing and syncing a thousand logs one by one delayed all
         // journals on the disk ten times as long (write-path.md).
@@ -274,7 +274,7 @@ impl Inner {
 
 /// Syncs logs with one sync of their file system. Returns the logs that this didn't cover, whose own syncs
 /// will report any error.
-fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a Changed>) -> Vec<&'a Changed> {
+fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a ChangedLog>) -> Vec<&'a ChangedLog> {
     let begin = |log: &Log| {
         let segments = log.segments.dirty();
         if segments.is_empty() && !file_system.covers(&log.core.dir) {

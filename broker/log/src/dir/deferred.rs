@@ -9,23 +9,23 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_protocol::ids::{PartitionId, TopicId};
 use loggos_sync::{Mutex, RwLock};
 
-use super::{Inner, LogDir};
-use crate::checkpoint::LogRecord;
-use crate::entry::Replica;
-use crate::{LogError, LogId, Recorded, parallel, recovery};
+use super::{LogDir, LogDirState};
+use crate::checkpoint::LogCheckpoint;
+use crate::entry::ReplicaIncarnation;
+use crate::{CapturedLogState, LogError, LogId, parallel, recovery};
 
 /// The logs of a log directory whose recovery is deferred until after startup.
-pub(super) struct Deferred {
+pub(super) struct DeferredLogs {
     /// The replicas that are not served yet. A replica that is recovered and only waits for its checkpoint is
     /// in the directory's `logs` too.
-    pub replicas: RwLock<BTreeSet<Replica>>,
+    pub replicas: RwLock<BTreeSet<ReplicaIncarnation>>,
     pub recovering: Mutex<()>,
     /// The ids of the topics that had a deferred log at startup, by topic name.
     topics: BTreeMap<String, BTreeSet<TopicId>>,
 }
 
-impl Deferred {
-    pub(super) fn new(records: &BTreeMap<Replica, LogRecord>) -> Self {
+impl DeferredLogs {
+    pub(super) fn new(records: &BTreeMap<ReplicaIncarnation, LogCheckpoint>) -> Self {
         let mut topics = BTreeMap::<_, BTreeSet<_>>::new();
         for (replica, record) in records {
             topics.entry(record.topic.clone()).or_default().insert(replica.topic_id);
@@ -33,24 +33,26 @@ impl Deferred {
         Self { replicas: RwLock::new(records.keys().copied().collect()), recovering: Mutex::new(()), topics }
     }
 
-    pub(super) fn contains(&self, replica: &Replica) -> bool {
+    pub(super) fn contains(&self, replica: &ReplicaIncarnation) -> bool {
         self.replicas.read().contains(replica)
     }
 }
 
 /// The checkpoint states of the deferred logs. Their change count is 0, while a recovered log's is 1, so the
 /// next checkpoint records a recovered log anew.
-pub(super) fn recorded(records: BTreeMap<Replica, LogRecord>) -> BTreeMap<Replica, Recorded> {
-    records.into_iter().map(|(replica, record)| (replica, Recorded { record, changes: 0 })).collect()
+pub(super) fn recorded(
+    records: BTreeMap<ReplicaIncarnation, LogCheckpoint>,
+) -> BTreeMap<ReplicaIncarnation, CapturedLogState> {
+    records.into_iter().map(|(replica, record)| (replica, CapturedLogState { record, changes: 0 })).collect()
 }
 
-impl Inner {
+impl LogDirState {
     /// Whether a log that was deferred still owns the path of `id`. The log owns the path whatever lies
     /// there. Otherwise the log's recovery would take over the directory of a new topic with the same name,
     /// and the log's deletion would remove that directory.
     pub(super) fn is_reserved(&self, id: &LogId) -> bool {
         self.deferred.topics.get(id.topic.as_str()).into_iter().flatten().any(|topic_id| {
-            let replicas = || Replica::all_of(*topic_id, id.partition);
+            let replicas = || ReplicaIncarnation::all_of(*topic_id, id.partition);
             // Check the deferred replicas first, because a recovered log is added to `logs` before it stops
             // being deferred.
             let is_deferred = self.deferred.replicas.read().range(replicas()).next().is_some();
@@ -70,7 +72,13 @@ impl LogDir {
     }
 
     pub fn is_deferred(&self, topic_id: TopicId, partition: PartitionId) -> bool {
-        self.inner.deferred.replicas.read().range(Replica::all_of(topic_id, partition)).next().is_some()
+        self.inner
+            .deferred
+            .replicas
+            .read()
+            .range(ReplicaIncarnation::all_of(topic_id, partition))
+            .next()
+            .is_some()
     }
 
     /// Recovers the logs of these partitions, as far as they are still deferred. Waits for the disk.
@@ -79,7 +87,7 @@ impl LogDir {
     /// The first disk error. The logs that had an error stay deferred, and the other logs are recovered.
     pub fn recover(&self, partitions: &[(TopicId, PartitionId)]) -> Result<(), LogError> {
         let inner = &self.inner;
-        let Deferred { replicas, recovering, .. } = &inner.deferred;
+        let DeferredLogs { replicas, recovering, .. } = &inner.deferred;
         let _recovering = recovering.lock();
         if *inner.stop.lock() {
             return Err(LogError::Closed);
@@ -87,7 +95,7 @@ impl LogDir {
 
         let mut due = BTreeSet::new();
         for &(topic_id, partition) in partitions {
-            due.extend(replicas.read().range(Replica::all_of(topic_id, partition)).copied());
+            due.extend(replicas.read().range(ReplicaIncarnation::all_of(topic_id, partition)).copied());
         }
         let (mut unrecorded, due): (Vec<_>, Vec<_>) =
             due.into_iter().partition(|replica| inner.logs.read().contains_key(replica));
@@ -129,7 +137,7 @@ impl LogDir {
         {
             // On a full disk a log can be served before its checkpoint, unless the checkpoint has to record
             // that the log is suspect.
-            let is_servable = |replica: &Replica| {
+            let is_servable = |replica: &ReplicaIncarnation| {
                 let Some(log) = inner.logs.read().get(replica).cloned() else { return false };
                 !log.integrity.is_suspect() && inner.postpone_checkpoint(&[log]).is_ok()
             };

@@ -23,11 +23,11 @@ use std::sync::Arc;
 
 use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
 
-use super::{Inner, LogDir};
-use crate::checkpoint::LogRecord;
-use crate::removal::{self, Evidence};
+use super::{LogDir, LogDirState};
+use crate::checkpoint::LogCheckpoint;
+use crate::removal::{self, DeletionReason};
 use crate::replica_dir::{self, ReplicaFile};
-use crate::segment::{Piece, Scanner, Segment, WriteMode};
+use crate::segment::{BatchToAppend, Segment, SegmentScanner, WriteMode};
 use crate::segment_list::corrupt;
 use crate::{Log, LogError, LogId, recovery};
 
@@ -38,7 +38,7 @@ const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 /// A partial copy of a log from another log directory. Every method waits for the disks. After an error, the
 /// copy can only be discarded.
 pub struct FutureLog {
-    target: Arc<Inner>,
+    target: Arc<LogDirState>,
     source: Arc<Log>,
     id: LogId,
     dir: PathBuf,
@@ -57,7 +57,7 @@ pub struct FutureLog {
 pub struct CompleteCopy {
     pub log: Arc<Log>,
     /// The reason with which the caller may delete the source.
-    pub evidence: Evidence,
+    pub evidence: DeletionReason,
 }
 
 struct SegmentCopy {
@@ -130,7 +130,7 @@ impl LogDir {
     }
 }
 
-impl Inner {
+impl LogDirState {
     fn marker_of(&self, id: &LogId) -> PathBuf {
         replica_dir::path_of(&self.path.join(FUTURE), id.topic.as_str(), id.partition)
     }
@@ -150,7 +150,7 @@ impl Inner {
         let replica = ReplicaFile::read(disk, &renamed)?.and_then(|file| file.replica());
         if replica.is_some_and(|one| !self.is_in_use(&one)) {
             if is_source_intact {
-                replica_dir::remove(disk, &renamed, Evidence::UnfinishedCopy)?;
+                replica_dir::remove(disk, &renamed, DeletionReason::UnfinishedCopy)?;
                 disk.sync_dir(&self.path)?;
                 self.note_cleared(&renamed, None);
             } else {
@@ -165,8 +165,8 @@ impl Inner {
         }
         drop(structure);
 
-        removal::remove_replica(disk, &partial, Evidence::UnfinishedCopy)?;
-        removal::remove_replica(disk, marker, Evidence::Empty)
+        removal::remove_replica(disk, &partial, DeletionReason::UnfinishedCopy)?;
+        removal::remove_replica(disk, marker, DeletionReason::Empty)
     }
 
     fn keep_copy(&self, copy: &Path) -> io::Result<()> {
@@ -237,7 +237,7 @@ impl FutureLog {
             is_truncated || !at.is_ok_and(|at| Arc::ptr_eq(&originals[at], &known.original))
         };
         for (_, SegmentCopy { copy, .. }) in self.segments.extract_if(.., is_outdated) {
-            copy.remove(Evidence::UnfinishedCopy)
+            copy.remove(DeletionReason::UnfinishedCopy)
                 .map_err(|error| LogError::io("remove", copy.path(), error))?;
         }
         Ok(originals)
@@ -264,14 +264,14 @@ impl FutureLog {
         let config = self.source.config();
         let now = (self.target.clock)();
         let len = original.len();
-        let mut scanner = Scanner::new(original, len);
+        let mut scanner = SegmentScanner::new(original, len);
         let mut copied = 0;
         while copy.len() < len && copied < max_bytes {
             let read =
                 scanner.batch_at(copy.len()).map_err(|error| LogError::io("read", original.path(), error));
             let batch = read?.ok_or_else(|| corrupt(original, copy.len()))?;
             let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
-            let piece = Piece {
+            let piece = BatchToAppend {
                 batch: &batch,
                 mode: WriteMode::Immediate,
                 time,
@@ -320,13 +320,13 @@ impl FutureLog {
         let log = self.adopt(record)?;
         self.target.checkpoint()?;
         // If this removal fails, the next start removes the marker, and keeps the log.
-        let _ = removal::remove_replica(disk, &self.target.marker_of(&self.id), Evidence::Empty);
-        Ok(CompleteCopy { log, evidence: Evidence::HeldLocally })
+        let _ = removal::remove_replica(disk, &self.target.marker_of(&self.id), DeletionReason::Empty);
+        Ok(CompleteCopy { log, evidence: DeletionReason::HeldLocally })
     }
 
     /// Copies the producer state, and returns the copy's checkpoint record. Returns `None` if a change that
     /// began before the freeze has yet to be copied.
-    fn record_if_equal(&self) -> Result<Option<LogRecord>, LogError> {
+    fn record_if_equal(&self) -> Result<Option<LogCheckpoint>, LogError> {
         let source = &self.source;
         let writer = source.writer.lock();
         let files = source.segments.lock_files()?;
@@ -344,7 +344,7 @@ impl FutureLog {
         drop((files, writer));
 
         let snapshot = source.producers.copy_to(self.target.disk.as_ref(), &self.dir)?;
-        Ok(Some(LogRecord {
+        Ok(Some(LogCheckpoint {
             incarnation: self.id.incarnation,
             since: self.target.commit.journal().durable_end(),
             producer_snapshot: Some(snapshot),
@@ -353,7 +353,7 @@ impl FutureLog {
     }
 
     /// Renames the copy to its final path, and opens it as recovery would.
-    fn adopt(&self, record: LogRecord) -> Result<Arc<Log>, LogError> {
+    fn adopt(&self, record: LogCheckpoint) -> Result<Arc<Log>, LogError> {
         let target = &self.target;
         let path = replica_dir::path_of(&target.path, self.id.topic.as_str(), self.id.partition);
         let _structure = target.structure.lock();
@@ -386,7 +386,7 @@ impl FutureLog {
     /// recovery would prefer the copy. The call can be repeated.
     pub fn discard(&mut self) -> Result<(), LogError> {
         let adopted = self.target.logs.read().get(&self.id.replica()).cloned();
-        self.target.delete(adopted.as_slice(), Evidence::UnfinishedCopy)?;
+        self.target.delete(adopted.as_slice(), DeletionReason::UnfinishedCopy)?;
         if self.has_frozen_source {
             self.source.core.set_frozen(false);
             self.has_frozen_source = false;

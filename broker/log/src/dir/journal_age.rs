@@ -16,14 +16,14 @@ const CLOSED: &str = ".closed";
 
 /// The count of starts and clean stops that a log directory, or its separate journal, has seen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Age {
+pub(super) struct JournalAge {
     number: u64,
     is_closed: bool,
 }
 
 /// How a journal's age relates to the age of its log directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Relation {
+pub(super) enum JournalAgeRelation {
     /// The journal and the log directory belong together, or one of them has no age.
     Same,
     /// The journal is from a later moment, but the directory was closed cleanly and needs no journal.
@@ -37,12 +37,12 @@ pub(super) enum Relation {
 /// A journal that doesn't match its log directory: it is older, or is newer while the directory needs its
 /// journal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct OddJournal {
+pub struct MismatchedJournal {
     pub path: PathBuf,
     pub is_younger: bool,
 }
 
-impl Age {
+impl JournalAge {
     pub(super) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Self>> {
         let entries = disk.list_measuring(dir, |_| false)?;
         let ages = entries.iter().filter(|entry| !entry.is_dir).filter_map(|entry| Self::parse(&entry.name));
@@ -79,36 +79,40 @@ impl Age {
 
 /// Compares the two ages. `is_fence_ahead` says that the journal has seen a later checkpoint than the
 /// directory's.
-pub(super) const fn relation(dir: Option<Age>, journal: Option<Age>, is_fence_ahead: bool) -> Relation {
-    let (Some(dir), Some(journal)) = (dir, journal) else { return Relation::Same };
+pub(super) const fn relation(
+    dir: Option<JournalAge>,
+    journal: Option<JournalAge>,
+    is_fence_ahead: bool,
+) -> JournalAgeRelation {
+    let (Some(dir), Some(journal)) = (dir, journal) else { return JournalAgeRelation::Same };
     if dir.is_closed && dir.number < journal.number {
-        Relation::Needless
+        JournalAgeRelation::Needless
     } else if journal.number < dir.number {
-        Relation::Older
+        JournalAgeRelation::Older
     } else if journal.number - dir.number > 1 || is_fence_ahead {
-        Relation::Younger
+        JournalAgeRelation::Younger
     } else {
-        Relation::Same
+        JournalAgeRelation::Same
     }
 }
 
 /// Gives the log directory and its journal their next age. A starting broker does so before it writes
 /// anything else.
 pub(super) fn advance(disk: &dyn Disk, log_dir: &Path, journal: &Path, is_closed: bool) -> io::Result<()> {
-    let own = Age::read(disk, log_dir)?;
-    let ages = [own, Age::read(disk, journal)?];
+    let own = JournalAge::read(disk, log_dir)?;
+    let ages = [own, JournalAge::read(disk, journal)?];
     let highest = ages.into_iter().flatten().map(|age| age.number).max().unwrap_or(0);
 
     // Bring the directory's age level with the journal's first. Otherwise a crash could leave a directory
     // that is marked closed, or is two ages behind, beside the journal's next age.
-    let caught_up = Age { number: highest, is_closed: false };
+    let caught_up = JournalAge { number: highest, is_closed: false };
     if own.is_some_and(|own| own != caught_up) {
         caught_up.write(disk, log_dir)?;
     }
 
     let number = highest.saturating_add(1);
-    Age { number, is_closed: false }.write(disk, journal)?;
-    Age { number, is_closed }.write(disk, log_dir)
+    JournalAge { number, is_closed: false }.write(disk, journal)?;
+    JournalAge { number, is_closed }.write(disk, log_dir)
 }
 
 #[cfg(test)]
@@ -120,8 +124,8 @@ mod tests {
     const DIR: &str = "/logs";
     const JOURNAL: &str = "/journal";
 
-    fn ages(disk: &SimDisk) -> [Option<Age>; 2] {
-        [DIR, JOURNAL].map(|dir| Age::read(disk, Path::new(dir)).expect("a directory"))
+    fn ages(disk: &SimDisk) -> [Option<JournalAge>; 2] {
+        [DIR, JOURNAL].map(|dir| JournalAge::read(disk, Path::new(dir)).expect("a directory"))
     }
 
     fn step(disk: &SimDisk, is_closed: bool) -> io::Result<()> {
@@ -151,7 +155,11 @@ mod tests {
 
                 disk = disk.after_crash(round, Faults::default());
                 let [dir, journal] = ages(&disk);
-                assert_eq!(relation(dir, journal, false), Relation::Same, "{dir:?} and {journal:?}");
+                assert_eq!(
+                    relation(dir, journal, false),
+                    JournalAgeRelation::Same,
+                    "{dir:?} and {journal:?}"
+                );
             }
         }
     }
@@ -166,10 +174,10 @@ mod tests {
         }
 
         let of = |dir: usize, journal: usize| relation(moments[dir][0], moments[journal][1], false);
-        assert_eq!([of(1, 2), of(1, 3)], [Relation::Needless; 2]);
-        assert_eq!([of(1, 0), of(2, 0), of(2, 1), of(3, 1)], [Relation::Older; 4]);
-        assert_eq!([of(0, 2), of(0, 3)], [Relation::Younger; 2]);
-        assert_eq!(relation(moments[0][0], moments[0][1], true), Relation::Younger);
-        assert_eq!(relation(None, moments[3][1], true), Relation::Same);
+        assert_eq!([of(1, 2), of(1, 3)], [JournalAgeRelation::Needless; 2]);
+        assert_eq!([of(1, 0), of(2, 0), of(2, 1), of(3, 1)], [JournalAgeRelation::Older; 4]);
+        assert_eq!([of(0, 2), of(0, 3)], [JournalAgeRelation::Younger; 2]);
+        assert_eq!(relation(moments[0][0], moments[0][1], true), JournalAgeRelation::Younger);
+        assert_eq!(relation(None, moments[3][1], true), JournalAgeRelation::Same);
     }
 }

@@ -1,10 +1,10 @@
 //! Finds a log directory's journal, and moves the journal to the place that `--journal-dir` configures
 //! (decision 0079).
 //!
-//! `<dir>/journal` is either the journal's directory, or a [`Link`] to a directory on another volume. A move
-//! builds `journal.moving-in`, renames `journal` to `journal.moving-out`, renames the copy to `journal`, and
-//! discards the original. So `journal.moving-in` is complete if `journal` is absent, and was never used
-//! otherwise.
+//! `<dir>/journal` is either the journal's directory, or a [`JournalLink`] to a directory on another volume.
+//! A move builds `journal.moving-in`, renames `journal` to `journal.moving-out`, renames the copy to
+//! `journal`, and discards the original. So `journal.moving-in` is complete if `journal` is absent, and was
+//! never used otherwise.
 //!
 //! Startup deletes files with these names, so the names must differ from those that an operator would give a
 //! backup.
@@ -19,10 +19,10 @@ use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode, is_full, read_los
 use loggos_storage::reserve::{self, Reserve};
 use serde::{Deserialize, Serialize};
 
-use super::journal_age::{self, Age, OddJournal, Relation};
+use super::journal_age::{self, JournalAge, JournalAgeRelation, MismatchedJournal};
 use crate::checkpoint::Checkpoint;
 use crate::recovery::SUSPECT_FILE;
-use crate::removal::{self, Evidence};
+use crate::removal::{self, DeletionReason};
 use crate::{LogError, replay_fence, replica_dir};
 
 pub(super) const JOURNAL: &str = "journal";
@@ -45,7 +45,7 @@ pub(super) struct JournalLocation {
     pub has_own_volume: bool,
     /// How the age of the journal that was found relates to the log directory's. If that journal was newer,
     /// `path` is a new, empty journal.
-    pub relation: Relation,
+    pub relation: JournalAgeRelation,
     /// The journal's own lock, which only a journal outside its log directory needs.
     lock: Option<Lock>,
 }
@@ -58,13 +58,13 @@ impl JournalLocation {
         log_dir: &Path,
         journal_dir: Option<&Path>,
     ) -> Result<Self, LogError> {
-        let locator = Locator::new(disk.as_ref(), log_dir, journal_dir)?;
+        let locator = JournalLocator::new(disk.as_ref(), log_dir, journal_dir)?;
         let mut found = locator.find()?;
 
-        let mut relation = Relation::Same;
+        let mut relation = JournalAgeRelation::Same;
         if let Some((link, _)) = &found {
             relation = locator.relation_of(link)?;
-            if matches!(relation, Relation::Needless | Relation::Younger) {
+            if matches!(relation, JournalAgeRelation::Needless | JournalAgeRelation::Younger) {
                 locator.begin_new_journal(link, relation)?;
                 found = locator.find()?;
             }
@@ -107,17 +107,22 @@ impl JournalLocation {
         disk: &dyn Disk,
         log_dir: &Path,
         journal_dir: Option<&Path>,
-    ) -> Result<Option<OddJournal>, LogError> {
-        let locator = Locator::new(disk, log_dir, journal_dir)?;
+    ) -> Result<Option<MismatchedJournal>, LogError> {
+        let locator = JournalLocator::new(disk, log_dir, journal_dir)?;
         let path = locator.log_dir.join(JOURNAL);
-        let Entry::Link(stored) = Entry::read(disk, &path).map_err(failed("read", &path))? else {
+        let JournalPathKind::Link(stored) =
+            JournalPathKind::read(disk, &path).map_err(failed("read", &path))?
+        else {
             return Ok(None);
         };
 
         let link = locator.resolve(&stored)?;
         Ok(match locator.relation_of(&link)? {
-            Relation::Same | Relation::Needless => None,
-            odd => Some(OddJournal { path: link.target(), is_younger: odd == Relation::Younger }),
+            JournalAgeRelation::Same | JournalAgeRelation::Needless => None,
+            odd => Some(MismatchedJournal {
+                path: link.target(),
+                is_younger: odd == JournalAgeRelation::Younger,
+            }),
         })
     }
 
@@ -162,7 +167,7 @@ impl JournalLocation {
 /// The content of a file that points to a journal outside the log directory. Earlier versions fail to list
 /// that file as a directory, and so refuse to start instead of using an empty journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Link {
+struct JournalLink {
     journal_dir: PathBuf,
     /// A random id that changes at each move, so that no other journal on any volume is mistaken for this
     /// journal.
@@ -172,21 +177,21 @@ struct Link {
     log_dir: PathBuf,
 }
 
-impl Link {
+impl JournalLink {
     fn target(&self) -> PathBuf {
         self.journal_dir.join(format!("journal-{}", self.id))
     }
 }
 
 /// What is found at one of the journal's paths in a log directory.
-enum Entry {
+enum JournalPathKind {
     Absent,
     Directory,
-    Link(Link),
+    Link(JournalLink),
     CorruptLink,
 }
 
-impl Entry {
+impl JournalPathKind {
     fn read(disk: &dyn Disk, path: &Path) -> io::Result<Self> {
         if !disk.exists(path)? {
             return Ok(Self::Absent);
@@ -205,36 +210,36 @@ impl Entry {
 }
 
 /// Finds and moves the journal during one startup. All paths are absolute.
-struct Locator<'a> {
+struct JournalLocator<'a> {
     disk: &'a dyn Disk,
     log_dir: PathBuf,
     journal_dir: Option<PathBuf>,
 }
 
-impl<'a> Locator<'a> {
+impl<'a> JournalLocator<'a> {
     fn new(disk: &'a dyn Disk, log_dir: &Path, journal_dir: Option<&Path>) -> Result<Self, LogError> {
         let absolute = |path| std::path::absolute(path).map_err(failed("resolve", path));
         Ok(Self { disk, log_dir: absolute(log_dir)?, journal_dir: journal_dir.map(absolute).transpose()? })
     }
 
-    fn is_in_place(&self, link: Option<&Link>) -> bool {
+    fn is_in_place(&self, link: Option<&JournalLink>) -> bool {
         link.map(|link| &link.journal_dir) == self.journal_dir.as_ref()
             && link.is_none_or(|link| link.log_dir == self.log_dir)
     }
 
     /// Completes or undoes an interrupted move, and locks a linked journal. `None` if the journal is inside
     /// the log directory.
-    fn find(&self) -> Result<Option<(Link, Lock)>, LogError> {
+    fn find(&self) -> Result<Option<(JournalLink, Lock)>, LogError> {
         let path = self.log_dir.join(JOURNAL);
         let exists = |name| self.disk.exists(&self.log_dir.join(name)).map_err(failed("look for", &path));
         if !exists(JOURNAL)? && exists(NEW_JOURNAL)? {
             self.rename(NEW_JOURNAL, JOURNAL)?;
         }
 
-        let found = match Entry::read(self.disk, &path).map_err(failed("read", &path))? {
-            Entry::Absent | Entry::Directory => None,
-            Entry::Link(link) => Some(self.follow(&link)?),
-            Entry::CorruptLink => return Err(LogError::Corrupt { path, position: 0 }),
+        let found = match JournalPathKind::read(self.disk, &path).map_err(failed("read", &path))? {
+            JournalPathKind::Absent | JournalPathKind::Directory => None,
+            JournalPathKind::Link(link) => Some(self.follow(&link)?),
+            JournalPathKind::CorruptLink => return Err(LogError::Corrupt { path, position: 0 }),
         };
 
         // Discard the leftovers only after the journal is found, so that a start that fails removes nothing.
@@ -244,7 +249,7 @@ impl<'a> Locator<'a> {
     }
 
     /// Locks a link's journal, and updates the link if either volume is mounted at a new path.
-    fn follow(&self, stored: &Link) -> Result<(Link, Lock), LogError> {
+    fn follow(&self, stored: &JournalLink) -> Result<(JournalLink, Lock), LogError> {
         let mut link = self.resolve(stored)?;
         let target = link.target();
         let lock = self.disk.lock(&target.join(LOCK_FILE)).map_err(failed("lock", &target))?;
@@ -261,23 +266,23 @@ impl<'a> Locator<'a> {
 
     /// Returns a link that leads to the existing journal. The stored link is adjusted if the journal's volume
     /// is now mounted at `--journal-dir`.
-    fn resolve(&self, stored: &Link) -> Result<Link, LogError> {
+    fn resolve(&self, stored: &JournalLink) -> Result<JournalLink, LogError> {
         if self.has_files(&stored.target())? {
             return Ok(stored.clone());
         }
 
         let journal_dir = self.journal_dir.clone().unwrap_or_else(|| stored.journal_dir.clone());
-        let moved = Link { journal_dir, ..stored.clone() };
+        let moved = JournalLink { journal_dir, ..stored.clone() };
         if self.has_files(&moved.target())? {
             return Ok(moved);
         }
         Err(LogError::JournalMissing { log_dir: self.log_dir.clone(), path: stored.target() })
     }
 
-    fn relation_of(&self, link: &Link) -> Result<Relation, LogError> {
+    fn relation_of(&self, link: &JournalLink) -> Result<JournalAgeRelation, LogError> {
         let target = link.target();
-        let own = Age::read(self.disk, &self.log_dir).map_err(failed("list", &self.log_dir))?;
-        let journals = Age::read(self.disk, &target).map_err(failed("list", &target))?;
+        let own = JournalAge::read(self.disk, &self.log_dir).map_err(failed("list", &self.log_dir))?;
+        let journals = JournalAge::read(self.disk, &target).map_err(failed("list", &target))?;
 
         let fence = replay_fence::read(self.disk, &target).map_err(failed("list", &target))?;
         let is_fence_ahead =
@@ -287,11 +292,11 @@ impl<'a> Locator<'a> {
 
     /// Links the log directory to a new, empty journal. The journal of `old` is left unchanged, for the newer
     /// copy of the log directory to which it belongs.
-    fn begin_new_journal(&self, old: &Link, relation: Relation) -> Result<(), LogError> {
+    fn begin_new_journal(&self, old: &JournalLink, relation: JournalAgeRelation) -> Result<(), LogError> {
         let link = self.new_link(old.journal_dir.clone());
         let target = link.target();
         let create = || {
-            if relation == Relation::Younger {
+            if relation == JournalAgeRelation::Younger {
                 // Write the suspect marker first: after a crash, nothing else would show that the directory
                 // has lost its journal.
                 self.create(&self.log_dir.join(SUSPECT_FILE))?;
@@ -311,8 +316,12 @@ impl<'a> Locator<'a> {
         Ok(())
     }
 
-    fn new_link(&self, journal_dir: PathBuf) -> Link {
-        Link { journal_dir, id: RandomState::new().hash_one(&self.log_dir), log_dir: self.log_dir.clone() }
+    fn new_link(&self, journal_dir: PathBuf) -> JournalLink {
+        JournalLink {
+            journal_dir,
+            id: RandomState::new().hash_one(&self.log_dir),
+            log_dir: self.log_dir.clone(),
+        }
     }
 
     fn create_journal_directory(&self, path: &Path, is_linked: bool) -> io::Result<()> {
@@ -334,20 +343,21 @@ impl<'a> Locator<'a> {
     }
 
     /// Whether this log directory may be a copy, whose original still needs the link's journal.
-    fn has_other_owner(&self, link: &Link) -> bool {
+    fn has_other_owner(&self, link: &JournalLink) -> bool {
         let resolved = |path| self.disk.real_path(path)?.canonicalize().ok();
         if resolved(&link.log_dir).is_some_and(|owner| Some(owner) == resolved(&self.log_dir)) {
             return false;
         }
 
-        match Entry::read(self.disk, &link.log_dir.join(JOURNAL)) {
-            Ok(Entry::Link(other)) => other.id == link.id,
-            Ok(Entry::Absent | Entry::Directory) => false,
-            Ok(Entry::CorruptLink) | Err(_) => true,
+        match JournalPathKind::read(self.disk, &link.log_dir.join(JOURNAL)) {
+            Ok(JournalPathKind::Link(other)) => other.id == link.id,
+            Ok(JournalPathKind::Absent | JournalPathKind::Directory) => false,
+            Ok(JournalPathKind::CorruptLink) | Err(_) => true,
         }
     }
 
-    /// Copies the journal, and commits to using the copy. The next [`Locator::find`] completes the move.
+    /// Copies the journal, and commits to using the copy. The next [`JournalLocator::find`] completes the
+    /// move.
     fn move_from(&self, from: &Path) -> Result<(), LogError> {
         // A new log directory gets an empty journal to move. Without a `journal` entry, a partial copy would
         // count as complete after a crash.
@@ -413,16 +423,16 @@ impl<'a> Locator<'a> {
     fn discard(&self, name: &str) -> Result<(), LogError> {
         let path = self.log_dir.join(name);
         let remove = || {
-            let entry = Entry::read(self.disk, &path)?;
-            if matches!(entry, Entry::Absent) {
+            let entry = JournalPathKind::read(self.disk, &path)?;
+            if matches!(entry, JournalPathKind::Absent) {
                 return Ok(());
             }
 
             // Sync first, because a killed process may have left its renames only in the page cache.
             self.disk.sync_dir(&self.log_dir)?;
             match entry {
-                Entry::Directory => self.remove_journal(&path)?,
-                Entry::Link(link) if link.log_dir == self.log_dir => {
+                JournalPathKind::Directory => self.remove_journal(&path)?,
+                JournalPathKind::Link(link) if link.log_dir == self.log_dir => {
                     self.remove_target(&link);
                     removal::remove_metadata(self.disk, &path)?;
                 }
@@ -435,7 +445,7 @@ impl<'a> Locator<'a> {
 
     /// Removes the journal files that a move has copied, together with their directory.
     fn remove_journal(&self, dir: &Path) -> io::Result<()> {
-        removal::remove_own_directory(self.disk, dir, |_| true, Evidence::HeldLocally)?;
+        removal::remove_own_directory(self.disk, dir, |_| true, DeletionReason::HeldLocally)?;
         if self.disk.exists(dir)? && dir.starts_with(&self.log_dir) {
             // The directory still has subdirectories that don't belong to Loggos. Rename it, because the next
             // move needs its name.
@@ -446,7 +456,7 @@ impl<'a> Locator<'a> {
 
     /// Removes the journal that `link` points to. An error is only logged, because a volume that is no longer
     /// used must not prevent a start.
-    fn remove_target(&self, link: &Link) {
+    fn remove_target(&self, link: &JournalLink) {
         let target = link.target();
         let removed = self.remove_journal(&target).and_then(|()| self.disk.sync_dir(&link.journal_dir));
         if let Err(error) = removed
@@ -456,7 +466,7 @@ impl<'a> Locator<'a> {
         }
     }
 
-    fn write_link(&self, name: &str, link: &Link) -> Result<(), LogError> {
+    fn write_link(&self, name: &str, link: &JournalLink) -> Result<(), LogError> {
         let path = self.log_dir.join(name);
         let write = || {
             let text = serde_json::to_vec(link)?;

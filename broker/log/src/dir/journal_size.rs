@@ -11,7 +11,7 @@ use loggos_storage::disk::Disk;
 use loggos_sync::Instant;
 
 use super::journal_location::JOURNAL;
-use super::{Inner, LogDir};
+use super::{LogDir, LogDirState};
 
 /// All journals together take at most the free space divided by this number.
 const FREE_SPACE_PARTS: u64 = 10;
@@ -34,7 +34,7 @@ pub struct JournalGrowth {
 
 /// The sizes of the journal's ring of files at one moment, in bytes.
 #[derive(Clone, Copy, Debug)]
-struct Ring {
+struct JournalRingSizes {
     file_bytes: u64,
     least_bytes: u64,
     capacity_bytes: u64,
@@ -54,7 +54,7 @@ impl JournalGrowth {
     }
 
     /// The size of a `ring` whose logs ask for `wanted_bytes`, on a disk with `available_bytes`.
-    fn target(self, ring: Ring, wanted_bytes: u64, available_bytes: u64) -> u64 {
+    fn target(self, ring: JournalRingSizes, wanted_bytes: u64, available_bytes: u64) -> u64 {
         let share = available_bytes / FREE_SPACE_PARTS / self.journals.max(1) as u64;
         // Removing a journal file raises the free space, and so the share. Without a margin for growth, that
         // file would be created and removed over and over.
@@ -65,7 +65,7 @@ impl JournalGrowth {
     }
 }
 
-impl Ring {
+impl JournalRingSizes {
     fn whole_files(self, bytes: u64) -> u64 {
         (bytes - bytes % self.file_bytes).max(self.least_bytes)
     }
@@ -87,7 +87,7 @@ pub(super) fn bytes_on_disk(disk: &dyn Disk, path: &Path) -> u64 {
     disk.list(&path.join(JOURNAL)).iter().flatten().map(|entry| entry.len).sum()
 }
 
-impl Inner {
+impl LogDirState {
     /// How the journal may grow, or `None` if its size is fixed. A separate journal is fixed, because its
     /// volume was provisioned for the configured size.
     fn journal_growth(&self) -> Option<JournalGrowth> {
@@ -134,9 +134,9 @@ impl Inner {
         }
     }
 
-    fn ring(&self) -> Ring {
+    fn ring(&self) -> JournalRingSizes {
         let journal = self.commit.journal();
-        Ring {
+        JournalRingSizes {
             file_bytes: journal.file_bytes(),
             least_bytes: journal.least_bytes(),
             capacity_bytes: journal.capacity_bytes(),
@@ -154,7 +154,7 @@ impl Inner {
         lacked_space_at.is_some_and(|at| at.elapsed() < self.options.checkpoint_interval)
     }
 
-    fn target_bytes(&self, growth: JournalGrowth, ring: Ring) -> u64 {
+    fn target_bytes(&self, growth: JournalGrowth, ring: JournalRingSizes) -> u64 {
         let wanted_bytes = self.wanted_bytes(growth);
         if wanted_bytes <= ring.least_bytes {
             return ring.least_bytes;
@@ -192,8 +192,12 @@ mod tests {
     use super::*;
 
     const MIB: u64 = 1 << 20;
-    const NEW: Ring =
-        Ring { file_bytes: 16 * MIB, least_bytes: 256 * MIB, capacity_bytes: 256 * MIB, unreleased_bytes: 0 };
+    const NEW: JournalRingSizes = JournalRingSizes {
+        file_bytes: 16 * MIB,
+        least_bytes: 256 * MIB,
+        capacity_bytes: 256 * MIB,
+        unreleased_bytes: 0,
+    };
 
     #[test]
     fn the_size_follows_replicas_and_producer_states_up_to_its_bound() {
@@ -213,11 +217,11 @@ mod tests {
             available_bytes in 0..60_000 * MIB,
         ) {
             let growth = JournalGrowth::among(journals);
-            let ring = Ring { capacity_bytes: files * NEW.file_bytes, ..NEW };
+            let ring = JournalRingSizes { capacity_bytes: files * NEW.file_bytes, ..NEW };
             let bytes = growth.target(ring, u64::MAX, available_bytes);
             prop_assert!(bytes == NEW.least_bytes || bytes * journals as u64 <= available_bytes / 10);
 
-            let resized = Ring { capacity_bytes: bytes, ..NEW };
+            let resized = JournalRingSizes { capacity_bytes: bytes, ..NEW };
             if bytes < ring.capacity_bytes {
                 prop_assert_eq!(growth.target(resized, u64::MAX, available_bytes + NEW.file_bytes), bytes);
             }
@@ -226,7 +230,7 @@ mod tests {
         #[test]
         fn shrinking_never_grows_a_ring_or_makes_it_full(files in 16..=64u64, percent_used in 0..50u64) {
             let capacity_bytes = files * NEW.file_bytes;
-            let ring = Ring { capacity_bytes, unreleased_bytes: capacity_bytes * percent_used / 100, ..NEW };
+            let ring = JournalRingSizes { capacity_bytes, unreleased_bytes: capacity_bytes * percent_used / 100, ..NEW };
 
             prop_assert!(ring.floor(false) <= capacity_bytes);
             prop_assert!(ring.unreleased_bytes < ring.floor(false) * 55 / 100);

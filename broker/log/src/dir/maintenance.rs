@@ -7,7 +7,7 @@ use std::time::Duration;
 use loggos_sync::Instant;
 use loggos_sync::thread::{self, JoinHandle};
 
-use super::Inner;
+use super::LogDirState;
 use crate::LogError;
 use crate::flush::BUFFER_LIFETIME;
 
@@ -25,7 +25,7 @@ const REST_FACTOR: u32 = 10;
 const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// When the next checkpoint is due.
-struct Schedule {
+struct CheckpointSchedule {
     last: Instant,
     /// How long after the last checkpoint a requested checkpoint may begin.
     rest: Duration,
@@ -33,7 +33,7 @@ struct Schedule {
     has_failed: bool,
 }
 
-impl Inner {
+impl LogDirState {
     pub(super) fn start_maintenance(inner: &Arc<Self>) -> Result<JoinHandle<()>, LogError> {
         let mine = Arc::clone(inner);
         thread::Builder::new()
@@ -45,8 +45,12 @@ impl Inner {
     /// The maintenance thread's loop. The thread must never wait for journal space, because its own
     /// checkpoints free that space.
     fn maintain(&self) {
-        let mut schedule =
-            Schedule { last: Instant::now(), rest: Duration::ZERO, is_requested: false, has_failed: false };
+        let mut schedule = CheckpointSchedule {
+            last: Instant::now(),
+            rest: Duration::ZERO,
+            is_requested: false,
+            has_failed: false,
+        };
         let mut pause = TICK_ACTIVE;
         let mut erased_at = Instant::now();
         let mut resized_at = Instant::now();
@@ -117,7 +121,7 @@ impl Inner {
         }
     }
 
-    fn checkpoint_if_due(&self, schedule: &mut Schedule) {
+    fn checkpoint_if_due(&self, schedule: &mut CheckpointSchedule) {
         schedule.is_requested |= self.commit.take_checkpoint_request();
         if self.commit.take_urgent_checkpoint_request() {
             schedule.is_requested = true;
@@ -143,7 +147,8 @@ impl Inner {
         }
 
         let rest = began.elapsed() * REST_FACTOR;
-        *schedule = Schedule { last: Instant::now(), rest, is_requested: false, has_failed: done.is_err() };
+        *schedule =
+            CheckpointSchedule { last: Instant::now(), rest, is_requested: false, has_failed: done.is_err() };
         self.remove_leftovers();
     }
 }
@@ -188,8 +193,12 @@ mod tests {
             log.append_as_leader(builder.build(), LeaderEpoch::new(0), NOW).unwrap();
         }
 
-        let mut schedule =
-            Schedule { last: Instant::now(), rest: Duration::MAX, is_requested: true, has_failed: false };
+        let mut schedule = CheckpointSchedule {
+            last: Instant::now(),
+            rest: Duration::MAX,
+            is_requested: true,
+            has_failed: false,
+        };
         dir.inner.checkpoint_if_due(&mut schedule);
         assert_eq!(log.flushed_end(), Offset::ZERO, "an ordinary request waits for the rest");
 

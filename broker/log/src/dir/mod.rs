@@ -54,17 +54,17 @@ use loggos_storage::disk::Disk;
 use loggos_sync::thread::JoinHandle;
 use loggos_sync::{Condvar, Instant, Mutex, RwLock};
 
-use crate::commit::{Backpressure, Commit, JournalMode};
-use crate::entry::Replica;
+use crate::commit::{AppendBackpressure, GroupCommitter, JournalMode};
+use crate::entry::ReplicaIncarnation;
 use crate::open_files::{OpenFiles, RunBlocking};
 use crate::room::CheckpointLock;
-use crate::{Log, LogError, Recorded};
+use crate::{CapturedLogState, Log, LogError};
 pub use future::{CompleteCopy, FutureLog};
-pub use journal_age::OddJournal;
+pub use journal_age::MismatchedJournal;
 use journal_location::JournalLocation;
 pub use journal_size::JournalGrowth;
 pub use probing::DiskStatus;
-pub use stray_comparison::{Comparison, LeaderRead};
+pub use stray_comparison::{LeaderRead, StrayComparison};
 pub use suspicion::ScrubPosition;
 
 #[derive(Clone, Copy, Debug)]
@@ -111,38 +111,38 @@ impl Default for LogDirOptions {
 }
 
 pub struct LogDir {
-    inner: Arc<Inner>,
+    inner: Arc<LogDirState>,
     maintenance: Mutex<Option<JoinHandle<()>>>,
 }
 
 /// The state of an open log directory, which its maintenance thread and future logs share.
-struct Inner {
+struct LogDirState {
     disk: Arc<dyn Disk>,
     files: Arc<OpenFiles>,
     path: PathBuf,
     journal_location: JournalLocation,
     options: LogDirOptions,
-    commit: Arc<Commit>,
-    logs: RwLock<BTreeMap<Replica, Arc<Log>>>,
+    commit: Arc<GroupCommitter>,
+    logs: RwLock<BTreeMap<ReplicaIncarnation, Arc<Log>>>,
     /// Held while replicas are created or deleted, and while a checkpoint captures the logs. The value is the
     /// newest incarnation of any replica.
     structure: CheckpointLock<u64>,
     /// Each log's state at the last checkpoint.
-    recorded: Mutex<BTreeMap<Replica, Recorded>>,
-    deferred: deferred::Deferred,
+    recorded: Mutex<BTreeMap<ReplicaIncarnation, CapturedLogState>>,
+    deferred: deferred::DeferredLogs,
     /// The logs whose directories recovery has not changed since the last checkpoint synced them.
-    untouched: BTreeSet<Replica>,
+    untouched: BTreeSet<ReplicaIncarnation>,
     /// Held while a checkpoint is written.
     checkpointing: CheckpointLock<()>,
     /// Whether the checkpoint must be rewritten even if no log has changed: it lists logs that were removed
     /// without a journal entry, or has an outdated version.
     is_checkpoint_outdated: AtomicBool,
-    strays: strays::Strays,
-    remover: Arc<remover::Remover>,
+    strays: strays::KnownStrays,
+    remover: Arc<remover::DirectoryRemover>,
     /// When the journal last found no space for a new file.
     journal_lacked_space_at: Mutex<Option<Instant>>,
-    probing: probing::Probing,
-    progress: writeback::Progress,
+    probing: probing::DiskProbes,
+    progress: writeback::WritebackProgress,
     stop: Mutex<bool>,
     wake: Condvar,
     clock: fn() -> Timestamp,
@@ -171,7 +171,7 @@ impl LogDir {
     }
 
     #[inline]
-    pub fn isolation(&self) -> &crate::Isolation {
+    pub fn isolation(&self) -> &crate::DiskBulkhead {
         &self.inner.files.isolation
     }
 
@@ -190,8 +190,8 @@ impl LogDir {
     }
 
     /// The journal's backpressure, for the connections of producers.
-    pub fn backpressure(&self) -> Backpressure {
-        Backpressure(Arc::clone(&self.inner.commit))
+    pub fn backpressure(&self) -> AppendBackpressure {
+        AppendBackpressure(Arc::clone(&self.inner.commit))
     }
 
     /// The error that has taken the log directory offline, if any.
@@ -259,7 +259,7 @@ impl LogDir {
         }
 
         self.inner.commit.close();
-        let Inner { disk, path, journal_location, .. } = &*self.inner;
+        let LogDirState { disk, path, journal_location, .. } = &*self.inner;
         let closed = self.inner.checkpoint().and_then(|()| self.failure().map_or(Ok(()), Err));
         match closed.and_then(|()| journal_location.advance_age(disk.as_ref(), path, true)) {
             Ok(()) => self.inner.shrink_closed_journal(),

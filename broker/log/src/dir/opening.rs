@@ -13,13 +13,15 @@ use loggos_storage::reserve::Reserve;
 use loggos_storage::sizing::WINDOW_BYTES_MIN;
 use loggos_sync::{Condvar, Mutex, RwLock};
 
-use super::journal_age::{OddJournal, Relation};
+use super::journal_age::{JournalAgeRelation, MismatchedJournal};
 use super::journal_location::{JOURNAL, JournalLocation, LOCK_FILE, NEW_JOURNAL};
-use super::{Inner, LogDir, LogDirOptions, deferred, probing, remover, strays, without_space, writeback};
+use super::{
+    LogDir, LogDirOptions, LogDirState, deferred, probing, remover, strays, without_space, writeback,
+};
 use crate::checkpoint::{self, Checkpoint};
-use crate::commit::Commit;
+use crate::commit::GroupCommitter;
 use crate::open_files::OpenFiles;
-use crate::recovery::{Found, Recovered, Recovery};
+use crate::recovery::{CheckpointStatus, LogDirRecovery, RecoveredLogs};
 use crate::room::CheckpointLock;
 use crate::segment::is_corruption;
 use crate::{LogError, replay_fence};
@@ -89,20 +91,21 @@ impl LogDir {
         };
         let checkpoint = read_checkpoint(disk.as_ref(), path, fence)?;
         let from = match &checkpoint {
-            Found::Intact(checkpoint) => Some(checkpoint.lsn),
-            Found::Nothing => Some(Lsn::default()),
-            Found::Corrupt => None,
+            CheckpointStatus::Intact(checkpoint) => Some(checkpoint.lsn),
+            CheckpointStatus::Nothing => Some(Lsn::default()),
+            CheckpointStatus::Corrupt => None,
         };
         let fence = fence.unwrap_or_default();
 
         let files = OpenFiles::new(Arc::clone(&disk), path, options.open_files);
-        let is_checkpoint_intact = matches!(checkpoint, Found::Intact(_));
-        let mut recovery = Recovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
+        let is_checkpoint_intact = matches!(checkpoint, CheckpointStatus::Intact(_));
+        let mut recovery =
+            LogDirRecovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
         match journal_location.relation {
-            Relation::Needless if is_checkpoint_intact => recovery.begin_new_journal(),
+            JournalAgeRelation::Needless if is_checkpoint_intact => recovery.begin_new_journal(),
             // A separate journal is trusted only with a checkpoint. Without a checkpoint, the log directory
             // may be an old snapshot that lacks earlier entries.
-            Relation::Same if from.is_some() || !journal_location.is_separate() => {}
+            JournalAgeRelation::Same if from.is_some() || !journal_location.is_separate() => {}
             _ => recovery.lose_entries()?,
         }
         journal_location.advance_age(disk.as_ref(), path, false)?;
@@ -111,24 +114,39 @@ impl LogDir {
         // The replay fence names a position that was durable, so a journal that ends before the fence has
         // lost entries.
         let is_short = journal.durable_end() < fence;
-        let is_found = journal_location.is_separate() && journal_location.relation == Relation::Same;
+        let is_found =
+            journal_location.is_separate() && journal_location.relation == JournalAgeRelation::Same;
         if is_short || (is_found && may_be_stale(&journal, from, fence)) {
             recovery.lose_entries()?;
         }
 
         let is_journal_shared = !journal_location.has_own_volume;
-        let commit =
-            Arc::new(Commit::new(path, journal, is_journal_shared, reserve.clone(), fence, &options)?);
+        let commit = Arc::new(GroupCommitter::new(
+            path,
+            journal,
+            is_journal_shared,
+            reserve.clone(),
+            fence,
+            &options,
+        )?);
         if commit.journal().durable_end() > Lsn::default() {
             // The last process may have ended before it erased deleted records from the journal.
             commit.erasure.request();
         }
 
-        let Recovered { logs, deferred, untouched, unowned, changed, needs_checkpoint, unrecorded, tails } =
-            recovery.finish(&commit)?;
+        let RecoveredLogs {
+            logs,
+            deferred,
+            untouched,
+            unowned,
+            changed,
+            needs_checkpoint,
+            unrecorded,
+            tails,
+        } = recovery.finish(&commit)?;
         let incarnations = logs.keys().chain(deferred.keys()).map(|replica| replica.incarnation);
-        let inner = Arc::new(Inner {
-            remover: remover::Remover::new(Arc::clone(&disk)),
+        let inner = Arc::new(LogDirState {
+            remover: remover::DirectoryRemover::new(Arc::clone(&disk)),
             structure: CheckpointLock::new(incarnations.max().unwrap_or(0)),
             disk,
             files,
@@ -137,15 +155,15 @@ impl LogDir {
             options,
             commit,
             logs: RwLock::new(logs),
-            deferred: deferred::Deferred::new(&deferred),
+            deferred: deferred::DeferredLogs::new(&deferred),
             recorded: Mutex::new(deferred::recorded(deferred)),
             untouched,
             checkpointing: CheckpointLock::new(()),
             is_checkpoint_outdated: AtomicBool::new(false),
-            strays: strays::Strays::default(),
+            strays: strays::KnownStrays::default(),
             journal_lacked_space_at: Mutex::new(None),
-            probing: probing::Probing::default(),
-            progress: writeback::Progress::default(),
+            probing: probing::DiskProbes::default(),
+            progress: writeback::WritebackProgress::default(),
             stop: Mutex::new(false),
             wake: Condvar::new(),
             clock,
@@ -176,7 +194,7 @@ impl LogDir {
             }
         }
 
-        let maintenance = if options.inline { None } else { Some(Inner::start_maintenance(&inner)?) };
+        let maintenance = if options.inline { None } else { Some(LogDirState::start_maintenance(&inner)?) };
         Ok(Self { inner, maintenance: Mutex::new(maintenance) })
     }
 
@@ -198,26 +216,26 @@ impl LogDir {
         disk: &dyn Disk,
         path: &Path,
         journal_dir: Option<&Path>,
-    ) -> Result<Option<OddJournal>, LogError> {
+    ) -> Result<Option<MismatchedJournal>, LogError> {
         JournalLocation::survey(disk, path, journal_dir)
     }
 }
 
 /// Reads the checkpoint. A checkpoint that is older than the replay `fence` counts as corrupt.
-fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<Found, LogError> {
+fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<CheckpointStatus, LogError> {
     Ok(match Checkpoint::read(disk, path) {
-        Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => Found::Intact(checkpoint),
-        Ok(None) if fence.is_none() => Found::Nothing,
+        Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => CheckpointStatus::Intact(checkpoint),
+        Ok(None) if fence.is_none() => CheckpointStatus::Nothing,
         Ok(_) => {
             tracing::error!(path = %path.display(), "the checkpoint is missing or outdated; scanning all logs");
-            Found::Corrupt
+            CheckpointStatus::Corrupt
         }
         Err(error) if error.get_ref().is_some_and(|inner| inner.is::<checkpoint::NewerVersion>()) => {
             return Err(LogError::NewerFormat { path: path.join(checkpoint::FILE) });
         }
         Err(error) if is_corruption(&error) => {
             tracing::error!(path = %path.display(), "the checkpoint is corrupt; scanning all logs");
-            Found::Corrupt
+            CheckpointStatus::Corrupt
         }
         Err(error) => return Err(LogError::io("read the checkpoint of", path, error)),
     })
@@ -236,10 +254,10 @@ fn replay_journal(
     location: &JournalLocation,
     options: LogDirOptions,
     from: Option<Lsn>,
-    recovery: &mut Recovery,
+    recovery: &mut LogDirRecovery,
 ) -> Result<Journal, LogError> {
     let dir = &location.path;
-    let replay = |recovery: &mut Recovery| {
+    let replay = |recovery: &mut LogDirRecovery| {
         Journal::replay(Arc::clone(disk), dir, journal_options(options), from, &mut |replayed| {
             recovery.replay(replayed)
         })

@@ -10,7 +10,7 @@ use loggos_storage::probe::{self, WriteProbe};
 use loggos_storage::reserve;
 use loggos_sync::Mutex;
 
-use super::{Inner, LogDir};
+use super::{LogDir, LogDirState};
 use crate::file_system_sync::FileSystemSync;
 use crate::{LogError, checkpoint};
 
@@ -37,7 +37,7 @@ pub struct DiskStatus {
 
 /// The files with which a log directory tests whether its disks take writes.
 #[derive(Default)]
-pub(super) struct Probing {
+pub(super) struct DiskProbes {
     /// The probe file. It is kept open, so that a probe needs neither a new descriptor nor a new inode.
     file: Mutex<Option<WriteProbe>>,
     /// The probe file on the volume of a separate journal.
@@ -47,7 +47,7 @@ pub(super) struct Probing {
     steps: AtomicU64,
 }
 
-impl Inner {
+impl LogDirState {
     /// Refills the reserve, and adapts its size to the logs. The disk counts as full if it has no space for
     /// the reserve.
     pub(super) fn keep_reserve(&self) {

@@ -7,11 +7,11 @@ use std::sync::Arc;
 use loggos_storage::disk::Disk;
 use loggos_sync::{Mutex, thread};
 
-use crate::entry::Replica;
-use crate::removal::{self, Evidence};
+use crate::entry::ReplicaIncarnation;
+use crate::removal::{self, DeletionReason};
 
 /// Removes the directories of deleted replicas in the background.
-pub(super) struct Remover {
+pub(super) struct DirectoryRemover {
     disk: Arc<dyn Disk>,
     /// The directories that wait for removal. `None` while no thread runs.
     queue: Mutex<Option<Vec<PathBuf>>>,
@@ -19,10 +19,10 @@ pub(super) struct Remover {
     pub(super) failed: Mutex<Vec<PathBuf>>,
     /// The directories of deleted replicas that are still at the replica's path, because renaming them
     /// failed.
-    pub(super) unrenamed: Mutex<Vec<(PathBuf, Replica)>>,
+    pub(super) unrenamed: Mutex<Vec<(PathBuf, ReplicaIncarnation)>>,
 }
 
-impl Remover {
+impl DirectoryRemover {
     pub(super) fn new(disk: Arc<dyn Disk>) -> Arc<Self> {
         Arc::new(Self {
             disk,
@@ -55,7 +55,7 @@ impl Remover {
 
     fn run(&self) {
         while let Some(path) = self.next() {
-            if removal::remove_replica(self.disk.as_ref(), &path, Evidence::Decided).is_err() {
+            if removal::remove_replica(self.disk.as_ref(), &path, DeletionReason::Decided).is_err() {
                 self.failed.lock().push(path);
             }
         }

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_storage::journal::{Claim, Order};
 
-use super::{Inner, LogDir};
-use crate::entry::{self, Change, Replica};
-use crate::removal::{self, Evidence};
+use super::{LogDir, LogDirState};
+use crate::entry::{self, LogChange, ReplicaIncarnation};
+use crate::removal::{self, DeletionReason};
 use crate::replica_dir::ReplicaFile;
-use crate::room::Room;
+use crate::room::JournalReservation;
 use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 
 /// The most logs that one journal write deletes, so that their entries fit into the reserved space of the
@@ -44,7 +44,7 @@ impl LogDir {
     /// not yet deleted.
     pub fn holds(&self, topic_id: TopicId, partition: PartitionId) -> bool {
         self.is_deferred(topic_id, partition)
-            || self.inner.logs.read().range(Replica::all_of(topic_id, partition)).next().is_some()
+            || self.inner.logs.read().range(ReplicaIncarnation::all_of(topic_id, partition)).next().is_some()
     }
 
     /// Whether `log` belongs, or belonged, to this directory.
@@ -59,7 +59,7 @@ impl LogDir {
             return None;
         }
         let logs = self.inner.logs.read();
-        logs.range(Replica::all_of(topic_id, partition))
+        logs.range(ReplicaIncarnation::all_of(topic_id, partition))
             .map(|(_, log)| log)
             .rfind(|log| !log.is_closed())
             .cloned()
@@ -80,7 +80,7 @@ impl LogDir {
 
     fn try_create(
         &self,
-        room: &Room<'_>,
+        room: &JournalReservation<'_>,
         requested: &[(TopicId, TopicName, PartitionId)],
         config: &TopicConfig,
     ) -> Result<Vec<Arc<Log>>, LogError> {
@@ -110,7 +110,7 @@ impl LogDir {
                 failure.get_or_insert(error);
                 continue;
             }
-            entries.push(entry::change(&id, &Change::Create(topic.as_str().to_owned())));
+            entries.push(entry::change(&id, &LogChange::Create(topic.as_str().to_owned())));
             made.push(id);
         }
 
@@ -151,13 +151,13 @@ impl LogDir {
     /// # Errors
     /// `Full`, after which the call can be repeated, and errors that take the directory offline. The logs are
     /// closed even after an error.
-    pub fn delete(&self, logs: &[Arc<Log>], evidence: Evidence) -> Result<(), LogError> {
+    pub fn delete(&self, logs: &[Arc<Log>], evidence: DeletionReason) -> Result<(), LogError> {
         self.inner.delete(logs, evidence)
     }
 }
 
-impl Inner {
-    pub(super) fn delete(&self, logs: &[Arc<Log>], evidence: Evidence) -> Result<(), LogError> {
+impl LogDirState {
+    pub(super) fn delete(&self, logs: &[Arc<Log>], evidence: DeletionReason) -> Result<(), LogError> {
         for log in logs {
             let LogId { topic, topic_id, partition, .. } = log.id();
             tracing::debug!(%topic, %topic_id, %partition, ?evidence, "deleting a log");
@@ -174,7 +174,7 @@ impl Inner {
         self.logs.read().values().filter(|log| log.is_closed()).map(|log| log.core.dir.clone()).collect()
     }
 
-    fn try_delete(&self, room: &Room<'_>, logs: &[Arc<Log>]) -> Result<(), LogError> {
+    fn try_delete(&self, room: &JournalReservation<'_>, logs: &[Arc<Log>]) -> Result<(), LogError> {
         let _structure = self.structure.lock();
         // Skip logs that an earlier call has deleted, because their paths may belong to a new topic by now.
         let logs: Vec<_> = logs.iter().filter(|log| self.has_log(log)).collect();
@@ -189,7 +189,7 @@ impl Inner {
         }
 
         // The deletion may overtake the logs' appends, because a replay skips the entries of unknown logs.
-        let entries = logs.iter().map(|log| entry::change(log.id(), &Change::Delete)).collect();
+        let entries = logs.iter().map(|log| entry::change(log.id(), &LogChange::Delete)).collect();
         room.write(entries, Order::First)?;
         self.commit.erasure.request();
 
@@ -223,7 +223,7 @@ impl Inner {
         self.logs.read().contains_key(&log.id().replica())
     }
 
-    pub(super) fn is_in_use(&self, replica: &Replica) -> bool {
+    pub(super) fn is_in_use(&self, replica: &ReplicaIncarnation) -> bool {
         self.deferred.contains(replica) || self.logs.read().contains_key(replica)
     }
 
@@ -236,7 +236,7 @@ impl Inner {
             return Err(self.creation_failed(id, io::Error::new(io::ErrorKind::AlreadyExists, why)));
         }
 
-        let in_use = |replica: &Replica| self.is_in_use(replica);
+        let in_use = |replica: &ReplicaIncarnation| self.is_in_use(replica);
         let cleared = replica_dir::clear(self.disk.as_ref(), &path, (self.clock)(), in_use);
         let moved_to = cleared.map_err(|error| self.creation_failed(id, error))?;
         self.note_cleared(&path, moved_to);
@@ -264,11 +264,11 @@ impl Inner {
         self.remover
             .failed
             .lock()
-            .retain(|path| removal::remove_replica(disk, path, Evidence::Decided).is_err());
+            .retain(|path| removal::remove_replica(disk, path, DeletionReason::Decided).is_err());
 
         self.remover.unrenamed.lock().retain(|(path, deleted)| match ReplicaFile::read(disk, path) {
             Ok(Some(identity)) if identity.replica() == Some(*deleted) => {
-                removal::remove_replica(disk, path, Evidence::Decided).is_err()
+                removal::remove_replica(disk, path, DeletionReason::Decided).is_err()
             }
             // Give up, because a new topic with the same name may have the path by now.
             Ok(_) => false,

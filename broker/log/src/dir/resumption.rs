@@ -8,9 +8,9 @@ use std::sync::Arc;
 use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::OpenMode;
 
-use super::Inner;
-use crate::entry::Written;
-use crate::recovery::Tail;
+use super::LogDirState;
+use crate::entry::UnjournalledBatch;
+use crate::recovery::UnjournalledTail;
 use crate::removal::remove_metadata;
 use crate::segment::Segment;
 use crate::{LogError, checkpoint};
@@ -18,11 +18,11 @@ use crate::{LogError, checkpoint};
 /// The most bytes of unjournalled batches that are copied into the journal.
 const TAIL_BYTES_MAX: u64 = 16 << 20;
 
-impl Inner {
+impl LogDirState {
     /// Makes the unjournalled batches in `tails` durable in the journal. Returns false if startup has to
     /// write a checkpoint instead.
-    pub(super) fn resume(&self, tails: &[Tail]) -> Result<bool, LogError> {
-        let bytes: u64 = tails.iter().map(Tail::bytes).sum();
+    pub(super) fn resume(&self, tails: &[UnjournalledTail]) -> Result<bool, LogError> {
+        let bytes: u64 = tails.iter().map(UnjournalledTail::bytes).sum();
         let replayed = self.logs.read().len().saturating_sub(self.untouched.len());
         // The batches must fit easily, because no checkpoint runs yet that would free journal space for a
         // waiting append.
@@ -35,10 +35,10 @@ impl Inner {
             return Ok(false);
         }
 
-        let Ok(batches) = tails.iter().map(Tail::read).collect::<io::Result<Vec<_>>>() else {
+        let Ok(batches) = tails.iter().map(UnjournalledTail::read).collect::<io::Result<Vec<_>>>() else {
             return Ok(false);
         };
-        for (Tail { log, .. }, batches) in tails.iter().zip(batches) {
+        for (UnjournalledTail { log, .. }, batches) in tails.iter().zip(batches) {
             debug_assert!(!log.integrity.is_suspect(), "only a checkpoint stores a suspicion");
             self.commit.journal_batches(&log.core, batches.into());
         }
@@ -72,7 +72,7 @@ impl Inner {
     }
 }
 
-impl Tail {
+impl UnjournalledTail {
     /// Each segment with unjournalled batches, and the position at which those batches begin in the segment.
     fn parts(&self) -> Vec<(Arc<Segment>, u64)> {
         let (base, position) = self.from;
@@ -85,7 +85,7 @@ impl Tail {
         self.parts().iter().map(|(segment, from)| segment.len().saturating_sub(*from)).sum()
     }
 
-    fn read(&self) -> io::Result<Vec<Written>> {
+    fn read(&self) -> io::Result<Vec<UnjournalledBatch>> {
         let mut batches = Vec::new();
         for (segment, from) in self.parts() {
             let mut found = Vec::new();
@@ -100,7 +100,12 @@ impl Tail {
             for located in found {
                 let batch = segment.batch_at(&located)?;
                 let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
-                batches.push(Written { segment: segment.base, position: located.position, batch, time });
+                batches.push(UnjournalledBatch {
+                    segment: segment.base,
+                    position: located.position,
+                    batch,
+                    time,
+                });
             }
         }
         Ok(batches)

@@ -8,19 +8,19 @@ use std::sync::Arc;
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Replayed;
 
-use super::Inner;
-use crate::entry::{self, Change, Replica};
-use crate::segment::{Segment, Unchecked};
+use super::LogDirState;
+use crate::entry::{self, LogChange, ReplicaIncarnation};
+use crate::segment::{Segment, UncheckedRanges};
 use crate::{Log, LogError};
 
 /// A segment that has lost bytes, and the byte ranges that were restored from the journal.
-struct Lost {
+struct SegmentToRewrite {
     log: Arc<Log>,
     segment: Arc<Segment>,
-    restored: Unchecked,
+    restored: UncheckedRanges,
 }
 
-impl Inner {
+impl LogDirState {
     /// Rewrites the bytes that the segments of `logs` have lost. Waits for the disk.
     ///
     /// # Errors
@@ -43,18 +43,18 @@ impl Inner {
         }
         self.commit.drain_journal()?;
 
-        let mut lost: BTreeMap<(Replica, Offset), Lost> = BTreeMap::new();
+        let mut lost: BTreeMap<(ReplicaIncarnation, Offset), SegmentToRewrite> = BTreeMap::new();
         for log in logs {
             let segments = log.segments.read();
             for segment in segments.iter().filter(|segment| segment.lost_from().is_some()) {
-                let restored = Unchecked { end: u64::MAX, ..Unchecked::default() };
-                let one = Lost { log: Arc::clone(log), segment: Arc::clone(segment), restored };
+                let restored = UncheckedRanges { end: u64::MAX, ..UncheckedRanges::default() };
+                let one = SegmentToRewrite { log: Arc::clone(log), segment: Arc::clone(segment), restored };
                 lost.insert((log.id().replica(), segment.base), one);
             }
         }
 
         self.restore_from_journal(&mut lost)?;
-        for Lost { log, segment, restored } in lost.into_values() {
+        for SegmentToRewrite { log, segment, restored } in lost.into_values() {
             match segment.refill(&restored) {
                 Ok(None) => {}
                 // Neither the journal nor the page cache has the batch at this position.
@@ -70,10 +70,13 @@ impl Inner {
 
     /// Rewrites the journal's appends that were not truncated later. A truncated append would overwrite the
     /// batches that replaced it, which the journal lacks if they have bypassed it or are never flushed.
-    fn restore_from_journal(&self, lost: &mut BTreeMap<(Replica, Offset), Lost>) -> Result<(), LogError> {
-        let mut truncations = BTreeMap::<Replica, VecDeque<_>>::new();
+    fn restore_from_journal(
+        &self,
+        lost: &mut BTreeMap<(ReplicaIncarnation, Offset), SegmentToRewrite>,
+    ) -> Result<(), LogError> {
+        let mut truncations = BTreeMap::<ReplicaIncarnation, VecDeque<_>>::new();
         self.for_each_change(|replica, change| {
-            if let Change::Truncate { segment, position, .. } = change {
+            if let LogChange::Truncate { segment, position, .. } = change {
                 truncations.entry(replica).or_default().push_back((segment, position));
             }
         })?;
@@ -81,9 +84,9 @@ impl Inner {
         // In the second pass, `truncations` keeps only the truncations that come after the current entry.
         let mut failed = Ok(());
         self.for_each_change(|replica, change| match change {
-            Change::Truncate { .. } => drop(truncations.entry(replica).or_default().pop_front()),
-            Change::Append { segment, position, batch }
-            | Change::Fragment { segment, position, bytes: batch } => {
+            LogChange::Truncate { .. } => drop(truncations.entry(replica).or_default().pop_front()),
+            LogChange::Append { segment, position, batch }
+            | LogChange::Fragment { segment, position, bytes: batch } => {
                 if failed.is_err() {
                     return;
                 }
@@ -108,7 +111,7 @@ impl Inner {
         failed
     }
 
-    fn for_each_change(&self, mut visit: impl FnMut(Replica, Change)) -> Result<(), LogError> {
+    fn for_each_change(&self, mut visit: impl FnMut(ReplicaIncarnation, LogChange)) -> Result<(), LogError> {
         let mut visit_group = |replayed| {
             if let Replayed::Group { entries, .. } = replayed {
                 for (replica, change) in entries.iter().filter_map(entry::decode) {

@@ -14,10 +14,10 @@ use loggos_protocol::batch::{self, BatchHeader};
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 use super::LogDir;
-use crate::removal::Evidence;
+use crate::removal::DeletionReason;
 use crate::restore::segments_among;
-use crate::segment::{Scanner, Segment};
-use crate::stray::{Note, Stray};
+use crate::segment::{Segment, SegmentScanner};
+use crate::stray::{Stray, StrayMetadata};
 use crate::{LogError, aside, swap};
 
 /// How many bytes at a stray's end are compared, and the most bytes that may be kept in `aside/` as a
@@ -36,7 +36,7 @@ pub struct LeaderRead {
 }
 
 /// What is needed to compare a stray replica with its partition's leader.
-pub struct Comparison<'a> {
+pub struct StrayComparison<'a> {
     pub is_leader_alone: bool,
     /// Whether the cleaner rewrites the topic's batches, and so changes their checksums.
     pub is_compacted: bool,
@@ -48,7 +48,7 @@ pub struct Comparison<'a> {
 
 /// The result of looking for one of the stray's batches on the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Found {
+enum BatchOnLeader {
     Same,
     /// Retention or compaction has removed or rewritten the batch.
     Removed,
@@ -65,7 +65,7 @@ impl LogDir {
     ///
     /// # Errors
     /// Any error of the disk.
-    pub fn drop_if_held(&self, stray: &Stray, comparison: Comparison<'_>) -> Result<bool, LogError> {
+    pub fn drop_if_held(&self, stray: &Stray, comparison: StrayComparison<'_>) -> Result<bool, LogError> {
         let Some(id) = &stray.id else { return Ok(false) };
         let disk = self.inner.disk.as_ref();
         let failed = |error| LogError::io("compare", &stray.path, error);
@@ -78,9 +78,9 @@ impl LogDir {
         }
         let segments = segments_among(&self.inner.files, &stray.path, &entries);
 
-        let record = Note::read(disk, &stray.path).and_then(|note| note.record);
+        let record = StrayMetadata::read(disk, &stray.path).and_then(|note| note.record);
         let own_start = record.as_ref().map(|record| record.start);
-        let mut leader = Leader {
+        let mut leader = LeaderComparer {
             // After a run with an outdated registry, the leader may have another history, whose retention
             // says nothing about this stray. Only the stray's `stray.json` can rule that out.
             trusts_removals: own_start.is_some() && !stray.origin.is_registry_behind,
@@ -106,13 +106,13 @@ impl LogDir {
             let unclean_epoch = leader.comparison.unclean_epoch;
             let is_acknowledged =
                 record.is_some_and(|record| record.was_acknowledged(next_offset, unclean_epoch));
-            let note = Note { origin: stray.origin.clone(), is_acknowledged, record: None };
+            let note = StrayMetadata { origin: stray.origin.clone(), is_acknowledged, record: None };
             let end = (&*segments[first], &segments[first + 1..]);
             let kept = aside::keep_end(self.path(), id, end, (position, next_offset), &note, now);
             self.inner.commit.keeping.announce_truncation(kept.map_err(failed)?);
         }
 
-        self.drop_stray(stray, Evidence::HeldByReplicas)?;
+        self.drop_stray(stray, DeletionReason::HeldByReplicas)?;
         Ok(true)
     }
 }
@@ -122,8 +122,8 @@ fn bytes_after(segments: &[Arc<Segment>], (first, position): Position) -> u64 {
 }
 
 /// Reads the leader's batches, and compares them with a stray's batches in order.
-struct Leader<'a> {
-    comparison: Comparison<'a>,
+struct LeaderComparer<'a> {
+    comparison: StrayComparison<'a>,
     trusts_removals: bool,
     /// Whether the leader was shown to have, or to have had, one of the stray's batches.
     has_common_batch: bool,
@@ -135,7 +135,7 @@ struct Leader<'a> {
     headers: VecDeque<BatchHeader>,
 }
 
-impl Leader<'_> {
+impl LeaderComparer<'_> {
     /// The position and the offset up to which the leader has the stray's records. `None` if the leader
     /// wasn't shown to have any, or doesn't respond.
     fn holds_until(&mut self, segments: &[Arc<Segment>]) -> io::Result<Option<(Position, Offset)>> {
@@ -150,7 +150,7 @@ impl Leader<'_> {
                 continue;
             }
 
-            let mut scanner = Scanner::new(segment, segment.len());
+            let mut scanner = SegmentScanner::new(segment, segment.len());
             let mut position = 0;
             while position < segment.len() {
                 let header = scanner.header_at(position)?;
@@ -169,9 +169,9 @@ impl Leader<'_> {
                 if header.next_offset() > self.own_start {
                     match self.find(&header) {
                         None => return Ok(None),
-                        Some(Found::Missing) => return Ok(held),
-                        Some(Found::Removed) if !self.trusts_removals => continue,
-                        Some(Found::Same | Found::Removed) => self.has_common_batch = true,
+                        Some(BatchOnLeader::Missing) => return Ok(held),
+                        Some(BatchOnLeader::Removed) if !self.trusts_removals => continue,
+                        Some(BatchOnLeader::Same | BatchOnLeader::Removed) => self.has_common_batch = true,
                     }
                 }
                 held = Some(((index, position), header.next_offset()));
@@ -183,7 +183,7 @@ impl Leader<'_> {
 
     /// Looks for the stray's batch `own` on the leader. `None` if the leader doesn't respond, or hasn't
     /// committed the batch yet.
-    fn find(&mut self, own: &BatchHeader) -> Option<Found> {
+    fn find(&mut self, own: &BatchHeader) -> Option<BatchOnLeader> {
         let offset = own.last_offset();
         while self.headers.pop_front_if(|theirs| theirs.last_offset() < offset).is_some() {}
         if self.headers.is_empty() && offset >= self.log_start {
@@ -196,12 +196,12 @@ impl Leader<'_> {
             self.headers = intact.map(|one| one.header).filter(|one| one.last_offset() >= offset).collect();
         }
         if offset < self.log_start {
-            return Some(Found::Removed);
+            return Some(BatchOnLeader::Removed);
         }
 
-        let Some(theirs) = self.headers.front() else { return Some(Found::Missing) };
+        let Some(theirs) = self.headers.front() else { return Some(BatchOnLeader::Missing) };
         if theirs.base_offset > offset || theirs.leader_epoch != own.leader_epoch {
-            return Some(Found::Missing);
+            return Some(BatchOnLeader::Missing);
         }
         if offset >= self.high_watermark {
             // The batch isn't committed yet, but the other in-sync replicas may have it soon.
@@ -210,11 +210,11 @@ impl Leader<'_> {
 
         let is_same = theirs.base_offset == own.base_offset && theirs.crc == own.crc;
         Some(match (is_same, self.comparison.is_compacted) {
-            (true, _) => Found::Same,
+            (true, _) => BatchOnLeader::Same,
             // A leader writes each offset of an epoch only once, so the batches differ only because one was
             // compacted.
-            (false, true) => Found::Removed,
-            (false, false) => Found::Missing,
+            (false, true) => BatchOnLeader::Removed,
+            (false, false) => BatchOnLeader::Missing,
         })
     }
 }

@@ -9,7 +9,8 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId,
 use loggos_storage::disk::Disk;
 
 use crate::{
-    Comparison, EPOCH_GAP, LeaderRead, Log, LogDir, LogDirOptions, Origin, Stray, StrayKind, TopicConfig,
+    EPOCH_GAP, LeaderRead, Log, LogDir, LogDirOptions, Stray, StrayComparison, StrayKind, StrayOrigin,
+    TopicConfig,
 };
 
 const NOW: Timestamp = Timestamp::new(1);
@@ -19,7 +20,7 @@ const END: Offset = Offset::new(BATCHES * 10);
 fn open(disk: &SimDisk) -> LogDir {
     let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
     let dir = LogDir::open(Arc::new(disk.clone()), Path::new("/data"), options, || NOW).expect("it opens");
-    dir.set_origin(Origin { incarnation: "run".to_owned(), is_registry_behind: false });
+    dir.set_origin(StrayOrigin { incarnation: "run".to_owned(), is_registry_behind: false });
     dir
 }
 
@@ -167,7 +168,7 @@ fn a_truncation_is_reported_only_across_a_change_of_the_registry_and_an_interrup
 /// kept.
 fn compared_with(batches: &[&str], log_start: i64, is_registry_behind: bool) -> Vec<(StrayKind, u64)> {
     let (_disk, dir, log) = filled();
-    dir.set_origin(Origin { incarnation: "run".to_owned(), is_registry_behind });
+    dir.set_origin(StrayOrigin { incarnation: "run".to_owned(), is_registry_behind });
     dir.move_to_stray(&[log]);
 
     let read = &mut |offset: Offset| {
@@ -185,7 +186,8 @@ fn compared_with(batches: &[&str], log_start: i64, is_registry_behind: bool) -> 
             records: records.unwrap_or_default(),
         })
     };
-    let comparison = Comparison { is_leader_alone: true, is_compacted: false, unclean_epoch: None, read };
+    let comparison =
+        StrayComparison { is_leader_alone: true, is_compacted: false, unclean_epoch: None, read };
     dir.drop_if_held(&only_stray(&dir, StrayKind::Replica), comparison).expect("a healthy disk");
 
     let batch_bytes = batch("value").len() as u64;

@@ -9,20 +9,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicId};
 use loggos_sync::Mutex;
 
-use super::{Inner, LogDir};
-use crate::keeping::Origin;
-use crate::removal::{self, Evidence};
+use super::{LogDir, LogDirState};
+use crate::keeping::StrayOrigin;
+use crate::removal::{self, DeletionReason};
 use crate::replica_dir::ReplicaFile;
-use crate::stray::{Note, Stray, StrayKind};
+use crate::stray::{Stray, StrayKind, StrayMetadata};
 use crate::{Log, LogError, aside, replica_dir};
 
 type PartitionKey = (TopicId, PartitionId);
 
 /// The strays that a log directory knows of.
 #[derive(Default)]
-pub(super) struct Strays {
+pub(super) struct KnownStrays {
     /// The known strays. Never locked during I/O.
-    known: Mutex<Index>,
+    known: Mutex<StrayIndex>,
     /// Held while strays are created, listed, adopted or deleted. Taken before all other locks.
     pub changing: Mutex<()>,
     /// Whether a closed log may still have to be moved to `stray/`.
@@ -31,13 +31,13 @@ pub(super) struct Strays {
 
 /// A log directory's strays, by path and by topic partition.
 #[derive(Default)]
-struct Index {
+struct StrayIndex {
     by_path: BTreeMap<PathBuf, Stray>,
     /// The paths of each topic partition's strays. Some paths may belong to another partition's stray by now.
     paths: BTreeMap<PartitionKey, BTreeSet<PathBuf>>,
 }
 
-impl Index {
+impl StrayIndex {
     fn insert(&mut self, stray: Stray) {
         if let Some(id) = &stray.id {
             self.paths.entry((id.topic_id, id.partition)).or_default().insert(stray.path.clone());
@@ -53,7 +53,7 @@ impl Index {
     }
 }
 
-impl Strays {
+impl KnownStrays {
     fn all(&self) -> Vec<Stray> {
         self.known.lock().by_path.values().cloned().collect()
     }
@@ -101,7 +101,7 @@ impl LogDir {
     }
 
     /// Sets the origin that is recorded in all strays from now on.
-    pub fn set_origin(&self, origin: Origin) {
+    pub fn set_origin(&self, origin: StrayOrigin) {
         *self.inner.commit.keeping.origin.lock() = origin;
     }
 
@@ -127,7 +127,7 @@ impl LogDir {
         all.extend(unmoved);
         all.extend(truncations);
 
-        let mut known = Index::default();
+        let mut known = StrayIndex::default();
         all.iter().for_each(|stray| known.insert(stray.clone()));
         *inner.strays.known.lock() = known;
         all
@@ -186,7 +186,7 @@ impl LogDir {
     ///
     /// # Errors
     /// `Io`, and the errors of [`LogDir::delete`]. The stray then stays listed.
-    pub fn drop_stray(&self, stray: &Stray, evidence: Evidence) -> Result<(), LogError> {
+    pub fn drop_stray(&self, stray: &Stray, evidence: DeletionReason) -> Result<(), LogError> {
         let inner = &self.inner;
         let _changing = inner.strays.changing.lock();
         if !inner.strays.contains(stray) {
@@ -208,7 +208,7 @@ impl LogDir {
     }
 }
 
-impl Inner {
+impl LogDirState {
     /// Finds the stray replicas in `stray/`, and among the `unowned` directories. Each unowned directory
     /// comes with the time at which it was found.
     pub(super) fn find_replica_strays(&self, unowned: Vec<(PathBuf, Timestamp)>) -> Vec<Stray> {
@@ -315,7 +315,7 @@ impl Inner {
         drop(log.segments.lock_files().map_err(io::Error::other)?);
 
         let record = self.recorded.lock().get(&log.id().replica()).map(|known| known.record.clone());
-        let note = Note { origin: stray.origin.clone(), is_acknowledged: false, record };
+        let note = StrayMetadata { origin: stray.origin.clone(), is_acknowledged: false, record };
         let target = shelf.join(stray.path.file_name().unwrap_or_default());
         self.commit.reserve.spend_on(|| note.write(disk, &stray.path))?;
         // Sync `stray.json` first, so that no power cut leaves the directory moved but without that file.
@@ -334,7 +334,7 @@ impl Inner {
         self.is_checkpoint_outdated.store(true, Ordering::Release);
     }
 
-    fn remove_stray(&self, stray: &Stray, evidence: Evidence) -> io::Result<()> {
+    fn remove_stray(&self, stray: &Stray, evidence: DeletionReason) -> io::Result<()> {
         let disk = self.disk.as_ref();
         let Some(parent) = stray.path.parent().filter(|parent| *parent != self.path) else {
             // The stray is at a replica's usual path. Make sure that no log takes that path meanwhile, or has

@@ -11,7 +11,7 @@ use loggos_storage::journal::{Claim, Journal, Order, Replayed};
 
 use super::journal_location::JOURNAL;
 use super::opening::journal_options;
-use crate::{Evidence, Log, LogDir, LogDirOptions, LogError, LogId, TopicConfig, replica_dir};
+use crate::{DeletionReason, Log, LogDir, LogDirOptions, LogError, LogId, TopicConfig, replica_dir};
 
 fn records(count: usize) -> Batch {
     let mut builder = BatchBuilder::new(BatchOptions::default());
@@ -141,7 +141,7 @@ fn a_log_deleted_while_a_checkpoint_begins_stays_deleted() {
     log.append_as_leader(records(10), LeaderEpoch::new(0), Timestamp::new(1)).expect("appended");
     let lsn = dir.inner.commit.journal().durable_end();
     let seen = dir.inner.capture();
-    dir.delete(&[log], Evidence::TopicDeleted).expect("deleted");
+    dir.delete(&[log], DeletionReason::TopicDeleted).expect("deleted");
     dir.inner.write_checkpoint(lsn, seen).expect("a checkpoint");
     // The next checkpoint releases the journal past the deletion.
     dir.checkpoint().expect("another");
@@ -161,7 +161,7 @@ fn many_logs_are_deleted_with_one_journal_write_and_moved_to_stray_with_none() {
         assert!(if is_stray {
             dir.move_to_stray(&logs)
         } else {
-            dir.delete(&logs, Evidence::TopicDeleted).is_ok()
+            dir.delete(&logs, DeletionReason::TopicDeleted).is_ok()
         });
         let path = Path::new("/data");
         let mut groups = Vec::new();

@@ -13,12 +13,12 @@ use std::sync::atomic::Ordering;
 use loggos_storage::disk::{Disk, OpenMode, is_full};
 use loggos_storage::reserve::{HEADROOM_BYTES, SpaceError};
 
-use super::{Inner, LogDir, LogDirOptions, journal_size};
+use super::{LogDir, LogDirOptions, LogDirState, journal_size};
 use crate::checkpoint::{self, Checkpoint};
-use crate::entry::Replica;
+use crate::entry::ReplicaIncarnation;
 use crate::{Log, LogError, replica_dir};
 
-impl Inner {
+impl LogDirState {
     /// Lets recovered logs be served although their checkpoint has found the disk full.
     ///
     /// The logs may count as flushed: the journal has their postponed writes, and their unjournalled last
@@ -85,7 +85,7 @@ impl Inner {
 
     fn create_directory(&self, log: &Log) -> io::Result<()> {
         let disk = self.disk.as_ref();
-        let in_use = |other: &Replica| *other != log.id().replica() && self.is_in_use(other);
+        let in_use = |other: &ReplicaIncarnation| *other != log.id().replica() && self.is_in_use(other);
         let moved_to = replica_dir::clear(disk, &log.core.dir, (self.clock)(), in_use)?;
         self.note_cleared(&log.core.dir, moved_to);
         replica_dir::create(disk, &self.path, log.id()).map(drop)
@@ -97,7 +97,7 @@ impl LogDir {
     /// it for all of the broker's data, then refuse the directory. On a full disk, that takes effect with the
     /// next checkpoint. Waits for the disk.
     pub fn mark_shared(&self) -> Result<(), LogError> {
-        let Inner { disk, path, commit, checkpointing, is_checkpoint_outdated, .. } = &*self.inner;
+        let LogDirState { disk, path, commit, checkpointing, is_checkpoint_outdated, .. } = &*self.inner;
         let failed = |error| LogError::io("write a checkpoint in", path, error);
         let _checkpointing = checkpointing.lock();
         commit.reserve.spend_on(|| Checkpoint::mark_shared(disk.as_ref(), path)).map_err(failed)?;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use loggos_sync::{Instant, Mutex};
 
-use super::Inner;
+use super::LogDirState;
 use super::checkpointing::JOURNAL_USED_MAX;
 use crate::{LogError, parallel};
 
@@ -25,14 +25,14 @@ const OPEN_FILES_PER_OPERATION: usize = 16;
 /// Counts the finished writebacks and syncs that bring the next checkpoint nearer, so that a slow checkpoint
 /// isn't mistaken for a stalled disk.
 #[derive(Default)]
-pub(super) struct Progress {
+pub(super) struct WritebackProgress {
     steps: AtomicU64,
     /// Whether the last checkpoint has failed. Checkpoints that keep failing release no journal space, so
     /// their steps don't count as progress.
     has_failed: AtomicBool,
 }
 
-impl Progress {
+impl WritebackProgress {
     pub(super) fn steps(&self) -> u64 {
         self.steps.load(Ordering::Relaxed)
     }
@@ -48,7 +48,7 @@ impl Progress {
     }
 }
 
-impl Inner {
+impl LogDirState {
     /// Performs the requested writebacks for about `time`, so that the next checkpoint has little left to
     /// write.
     pub(super) fn write_back(&self, time: Duration) {

@@ -11,9 +11,9 @@ use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN, LENGTH_PREFIX, MAGI
 use loggos_protocol::ids::Offset;
 use loggos_storage::disk::{Disk, DiskFile};
 
-use super::error::ImportError;
+use super::error::LogImportError;
 use super::formats::OFFSET_MAX;
-use super::source::{self, SegmentFile};
+use super::source::{self, KafkaSegmentFile};
 use crate::segment::LOG_SUFFIX;
 
 /// The size of one read. Reads start small, for probes, and double up to the end of this range.
@@ -25,7 +25,7 @@ const SKIPPED_BYTES_MIN: usize = 128 << 10;
 const PREFIX_LEN: usize = 17;
 
 /// A partition's segments, as Kafka's next start would leave them.
-pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentFile>, ImportError> {
+pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<KafkaSegmentFile>, LogImportError> {
     let entries = source::entries(disk, dir)?;
     let mut segments = source::files(disk, dir, &entries, LOG_SUFFIX)?;
 
@@ -34,7 +34,7 @@ pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentFile>, 
     let unfinished = entries.iter().find_map(|entry| source::offset_of(entry, ".log.cleaned"));
     let swaps = source::files(disk, dir, &entries, ".log.swap")?;
     for swap in swaps.into_iter().filter(|swap| unfinished.is_none_or(|from| swap.base < from)) {
-        let mut reader = Reader::open(disk, &swap, None, false)?;
+        let mut reader = KafkaSegmentReader::open(disk, &swap, None, false)?;
         while reader.next()?.is_some() {}
         segments.retain(|old| old.base != swap.base && !(swap.base..reader.offset).contains(&old.base));
         segments.push(swap);
@@ -45,14 +45,14 @@ pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentFile>, 
 }
 
 /// Whether the segment at `at` may have a torn tail.
-pub(super) fn may_be_torn(segments: &[SegmentFile], at: usize, is_clean: bool) -> bool {
+pub(super) fn may_be_torn(segments: &[KafkaSegmentFile], at: usize, is_clean: bool) -> bool {
     !is_clean && segments[at + 1..].iter().all(|later| later.len == 0)
 }
 
 /// Reads the batches of one of Kafka's segments in order.
 #[derive(Debug)]
-pub(super) struct Reader {
-    segment: SegmentFile,
+pub(super) struct KafkaSegmentReader {
+    segment: KafkaSegmentFile,
     file: Arc<dyn DiskFile>,
     /// The file position at which the next batch begins. `offset` is the lowest offset that this batch can
     /// have.
@@ -68,16 +68,17 @@ pub(super) struct Reader {
     read_bytes: usize,
 }
 
-impl Reader {
+impl KafkaSegmentReader {
     /// Opens `segment` for reading. `next` is the base offset of the following segment.
     pub(super) fn open(
         disk: &dyn Disk,
-        segment: &SegmentFile,
+        segment: &KafkaSegmentFile,
         next: Option<Offset>,
         may_be_torn: bool,
-    ) -> Result<Self, ImportError> {
-        let file =
-            disk.open(&segment.path, source::read_only()).map_err(ImportError::io("read", &segment.path))?;
+    ) -> Result<Self, LogImportError> {
+        let file = disk
+            .open(&segment.path, source::read_only())
+            .map_err(LogImportError::io("read", &segment.path))?;
         Ok(Self {
             segment: segment.clone(),
             file,
@@ -101,7 +102,7 @@ impl Reader {
     }
 
     /// The `count` bytes at `position`, as far as the file has them.
-    fn bytes(&mut self, position: u64, count: usize) -> Result<Bytes, ImportError> {
+    fn bytes(&mut self, position: u64, count: usize) -> Result<Bytes, LogImportError> {
         let left = self.segment.len.saturating_sub(position) as usize;
         let count = count.min(left);
         if position < self.buffer_position
@@ -110,7 +111,7 @@ impl Reader {
             let mut bytes = vec![0; count.max(self.read_bytes).min(left)];
             self.file
                 .read_exact_at(&mut bytes, position)
-                .map_err(ImportError::io("read", &self.segment.path))?;
+                .map_err(LogImportError::io("read", &self.segment.path))?;
             self.buffer = bytes.into();
             self.buffer_position = position;
             self.read_bytes = READ_BYTES.end.min(self.read_bytes * 2);
@@ -121,7 +122,7 @@ impl Reader {
     }
 
     /// The batch header at `position`, if the batch lies within the file and within the segment's offsets.
-    fn header_at(&mut self, position: u64) -> Result<Option<BatchHeader>, ImportError> {
+    fn header_at(&mut self, position: u64) -> Result<Option<BatchHeader>, LogImportError> {
         Ok(BatchHeader::decode(&self.bytes(position, HEADER_LEN)?).ok().filter(|header| {
             position + header.total_len() as u64 <= self.segment.len
                 && (self.offset..self.limit).contains(&header.base_offset)
@@ -130,7 +131,7 @@ impl Reader {
         }))
     }
 
-    fn batch_at(&mut self, position: u64) -> Result<Option<Batch>, ImportError> {
+    fn batch_at(&mut self, position: u64) -> Result<Option<Batch>, LogImportError> {
         let Some(header) = self.header_at(position)? else { return Ok(None) };
         let payload = self.bytes(position, header.total_len())?.slice(HEADER_LEN..);
         Ok(Some(Batch { header, payload }).filter(|batch| batch.check_crc().is_ok()))
@@ -138,7 +139,7 @@ impl Reader {
 
     /// Skips a batch without reading its records, and returns its header. `None` at the end of the file, and
     /// at invalid bytes.
-    pub(super) fn skip(&mut self) -> Result<Option<BatchHeader>, ImportError> {
+    pub(super) fn skip(&mut self) -> Result<Option<BatchHeader>, LogImportError> {
         let Some(header) = self.header_at(self.position)? else { return Ok(None) };
         self.pass(&header);
         Ok(Some(header))
@@ -146,7 +147,7 @@ impl Reader {
 
     /// Whether offsets are missing between two batches of the segment. Corruption isn't detected here, but at
     /// the first fetch.
-    pub(super) fn has_gaps(mut self) -> Result<bool, ImportError> {
+    pub(super) fn has_gaps(mut self) -> Result<bool, LogImportError> {
         // Kafka's cleaner drops records without a key, so a segment with such a record was never compacted.
         let first = self.batch_at(0)?.and_then(|batch| records(&batch).ok()?.next()?.ok());
         if first.is_some_and(|record| record.key.is_none()) {
@@ -170,7 +171,7 @@ impl Reader {
         self.offset = header.next_offset();
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<Batch>, ImportError> {
+    pub(super) fn next(&mut self) -> Result<Option<Batch>, LogImportError> {
         if self.position >= self.segment.len {
             return Ok(None);
         }
@@ -186,7 +187,7 @@ impl Reader {
 
     /// Checks the rest of the file, which doesn't begin with an intact batch. Fails unless those bytes can
     /// safely be left out.
-    fn check_rest(&mut self) -> Result<(), ImportError> {
+    fn check_rest(&mut self) -> Result<(), LogImportError> {
         let path = self.segment.path.clone();
         let position = self.position;
         let left = self.segment.len - self.position;
@@ -205,7 +206,7 @@ impl Reader {
                     _ => offset == self.offset,
                 };
                 if is_other_format {
-                    return Err(ImportError::MessageFormat { path, magic, offset });
+                    return Err(LogImportError::MessageFormat { path, magic, offset });
                 }
                 is_followed = self.batch_at(position + len)?.is_some();
             }
@@ -220,7 +221,7 @@ impl Reader {
         // Only the zeros of a preallocated file may remain.
         for at in (position..self.segment.len).step_by(READ_BYTES.end) {
             if self.bytes(at, READ_BYTES.end)?.iter().any(|byte| *byte != 0) {
-                return Err(ImportError::CorruptSegment { path, position, offset: self.offset });
+                return Err(LogImportError::CorruptSegment { path, position, offset: self.offset });
             }
         }
         Ok(())
@@ -230,20 +231,20 @@ impl Reader {
 /// Iterates over the batches in Kafka's files in order, including control batches, and verifies their
 /// checksums. The iteration ends at a torn tail, and after the first error.
 #[derive(Debug)]
-pub struct Batches<'a> {
+pub struct KafkaBatches<'a> {
     disk: &'a dyn Disk,
     /// The unread segments, each with the next segment's base offset, and whether it may end in a torn batch.
-    rest: VecDeque<(SegmentFile, Option<Offset>, bool)>,
-    reader: Option<Reader>,
+    rest: VecDeque<(KafkaSegmentFile, Option<Offset>, bool)>,
+    reader: Option<KafkaSegmentReader>,
     from: Offset,
 }
 
-impl<'a> Batches<'a> {
+impl<'a> KafkaBatches<'a> {
     /// The batches of a partition directory that end after offset `from`.
     ///
     /// # Errors
     /// Any error of the disk.
-    pub fn of_dir(disk: &'a dyn Disk, dir: &Path, from: Offset) -> Result<Self, ImportError> {
+    pub fn of_dir(disk: &'a dyn Disk, dir: &Path, from: Offset) -> Result<Self, LogImportError> {
         let segments = segments(disk, dir)?;
         let is_clean = source::is_clean(disk, dir)?;
         let rest = segments.iter().enumerate().map(|(at, segment)| {
@@ -261,32 +262,32 @@ impl<'a> Batches<'a> {
     ///
     /// # Errors
     /// Any error of the disk.
-    pub fn of_file(disk: &'a dyn Disk, path: &Path) -> Result<Self, ImportError> {
+    pub fn of_file(disk: &'a dyn Disk, path: &Path) -> Result<Self, LogImportError> {
         let len = disk
             .open(path, source::read_only())
             .and_then(|file| file.len())
-            .map_err(ImportError::io("read", path))?;
-        let file = SegmentFile { base: Offset::ZERO, path: path.to_owned(), len, modified: 0 };
+            .map_err(LogImportError::io("read", path))?;
+        let file = KafkaSegmentFile { base: Offset::ZERO, path: path.to_owned(), len, modified: 0 };
         Ok(Self { disk, rest: [(file, None, false)].into(), reader: None, from: Offset::ZERO })
     }
 
-    fn read(&mut self) -> Result<Option<Batch>, ImportError> {
+    fn read(&mut self) -> Result<Option<Batch>, LogImportError> {
         loop {
-            match self.reader.as_mut().map_or(Ok(None), Reader::next)? {
+            match self.reader.as_mut().map_or(Ok(None), KafkaSegmentReader::next)? {
                 Some(batch) if batch.header.next_offset() > self.from => return Ok(Some(batch)),
                 Some(_) => {}
                 None => {
                     self.reader = None;
                     let Some((segment, next, may_be_torn)) = self.rest.pop_front() else { return Ok(None) };
-                    self.reader = Some(Reader::open(self.disk, &segment, next, may_be_torn)?);
+                    self.reader = Some(KafkaSegmentReader::open(self.disk, &segment, next, may_be_torn)?);
                 }
             }
         }
     }
 }
 
-impl Iterator for Batches<'_> {
-    type Item = Result<Batch, ImportError>;
+impl Iterator for KafkaBatches<'_> {
+    type Item = Result<Batch, LogImportError>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let read = self.read();

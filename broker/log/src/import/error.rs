@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use loggos_protocol::ids::Offset;
 use thiserror::Error;
 
-use super::formats::Malformed;
+use super::formats::KafkaFileError;
 
 /// Why Kafka's partition directories can't be imported into a log directory.
 #[derive(Debug, Error)]
 #[non_exhaustive]
-pub enum ImportError {
+pub enum LogImportError {
     #[error("{} is not empty", path.display())]
     Occupied { path: PathBuf },
     #[error("can't {what} {}: {error}", path.display())]
@@ -37,15 +37,15 @@ pub enum ImportError {
     Tiered { path: PathBuf, start: Offset, local_start: Offset },
 }
 
-impl ImportError {
+impl LogImportError {
     pub(super) fn io<'a>(what: &'static str, path: &'a Path) -> impl Fn(io::Error) -> Self + use<'a> {
         move |error| Self::Io { what, path: path.to_owned(), error }
     }
 
-    pub(super) fn malformed(path: &Path, how: Malformed) -> Self {
+    pub(super) fn malformed(path: &Path, how: KafkaFileError) -> Self {
         match how {
-            Malformed::Version(version) => Self::UnknownVersion { path: path.to_owned(), version },
-            Malformed::Corrupt => Self::CorruptFile { path: path.to_owned() },
+            KafkaFileError::Version(version) => Self::UnknownVersion { path: path.to_owned(), version },
+            KafkaFileError::Corrupt => Self::CorruptFile { path: path.to_owned() },
         }
     }
 }

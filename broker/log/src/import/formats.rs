@@ -27,15 +27,15 @@ const ABORTED_LEN: usize = 34;
 
 /// Why one of Kafka's small files can't be parsed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Malformed {
+pub(super) enum KafkaFileError {
     Version(i64),
     Corrupt,
 }
 
 /// The entries of one of Kafka's offset checkpoint files.
-pub(super) type Offsets = BTreeMap<(TopicName, PartitionId), Offset>;
+pub(super) type CheckpointOffsets = BTreeMap<(TopicName, PartitionId), Offset>;
 /// The producer states in one of Kafka's producer snapshots.
-pub(super) type States = BTreeMap<ProducerId, ProducerState>;
+pub(super) type KafkaProducerStates = BTreeMap<ProducerId, ProducerState>;
 
 /// The kind of a subdirectory in Kafka's log directory, as its name shows.
 #[derive(Debug, PartialEq, Eq)]
@@ -62,65 +62,72 @@ pub(super) fn dir_name(name: &str) -> DirName {
     }
 }
 
-fn number<T: FromStr>(text: &str) -> Result<T, Malformed> {
-    text.trim().parse().map_err(|_| Malformed::Corrupt)
+fn number<T: FromStr>(text: &str) -> Result<T, KafkaFileError> {
+    text.trim().parse().map_err(|_| KafkaFileError::Corrupt)
 }
 
-fn offset(text: &str) -> Result<Offset, Malformed> {
+fn offset(text: &str) -> Result<Offset, KafkaFileError> {
     let found = Offset::new(number::<i64>(text)?.max(0));
-    if found <= OFFSET_MAX { Ok(found) } else { Err(Malformed::Corrupt) }
+    if found <= OFFSET_MAX { Ok(found) } else { Err(KafkaFileError::Corrupt) }
 }
 
-const fn check_version(version: i64, known: i64) -> Result<(), Malformed> {
-    if version == known { Ok(()) } else { Err(Malformed::Version(version)) }
+const fn check_version(version: i64, known: i64) -> Result<(), KafkaFileError> {
+    if version == known { Ok(()) } else { Err(KafkaFileError::Version(version)) }
 }
 
 /// Splits the entries of a checkpoint file into their fields. An empty file is valid, because Kafka creates
 /// these files empty.
-fn entries<const FIELDS: usize>(bytes: &[u8]) -> Result<Vec<[&str; FIELDS]>, Malformed> {
-    let mut lines = str::from_utf8(bytes).map_err(|_| Malformed::Corrupt)?.lines();
+fn entries<const FIELDS: usize>(bytes: &[u8]) -> Result<Vec<[&str; FIELDS]>, KafkaFileError> {
+    let mut lines = str::from_utf8(bytes).map_err(|_| KafkaFileError::Corrupt)?.lines();
     let Some(version) = lines.next() else { return Ok(Vec::new()) };
     check_version(number(version)?, 0)?;
 
     let count: usize = lines.next().map_or(Ok(0), number)?;
     let entries = lines.map(|line| line.split_whitespace().collect::<Vec<_>>().try_into().ok());
-    entries.collect::<Option<Vec<_>>>().filter(|entries| entries.len() == count).ok_or(Malformed::Corrupt)
+    entries
+        .collect::<Option<Vec<_>>>()
+        .filter(|entries| entries.len() == count)
+        .ok_or(KafkaFileError::Corrupt)
 }
 
-pub(super) fn offsets(bytes: &[u8]) -> Result<Offsets, Malformed> {
+pub(super) fn offsets(bytes: &[u8]) -> Result<CheckpointOffsets, KafkaFileError> {
     let entries = entries::<3>(bytes)?.into_iter().map(|[topic, partition, found]| {
         Ok(((TopicName::new(topic), PartitionId::new(number(partition)?)), offset(found)?))
     });
     entries.collect()
 }
 
-pub(super) fn epochs(bytes: &[u8]) -> Result<Vec<(LeaderEpoch, Offset)>, Malformed> {
+pub(super) fn epochs(bytes: &[u8]) -> Result<Vec<(LeaderEpoch, Offset)>, KafkaFileError> {
     let entries = entries::<2>(bytes)?.into_iter();
     let epochs: Vec<(LeaderEpoch, Offset)> = entries
         .map(|[epoch, start]| Ok((LeaderEpoch::new(number(epoch)?), offset(start)?)))
-        .collect::<Result<_, Malformed>>()?;
+        .collect::<Result<_, KafkaFileError>>()?;
     let rises = epochs.windows(2).all(|pair| pair[0].0 < pair[1].0 && pair[0].1 <= pair[1].1);
-    if rises { Ok(epochs) } else { Err(Malformed::Corrupt) }
+    if rises { Ok(epochs) } else { Err(KafkaFileError::Corrupt) }
 }
 
 /// The topic id in `partition.metadata`. The file is empty if Kafka crashed while it created the partition.
-pub(super) fn topic_id(bytes: &[u8]) -> Result<Option<TopicId>, Malformed> {
+pub(super) fn topic_id(bytes: &[u8]) -> Result<Option<TopicId>, KafkaFileError> {
     if bytes.is_empty() {
         return Ok(None);
     }
 
-    let mut lines = str::from_utf8(bytes).map_err(|_| Malformed::Corrupt)?.lines();
+    let mut lines = str::from_utf8(bytes).map_err(|_| KafkaFileError::Corrupt)?.lines();
     let mut value =
-        |key: &str| lines.next().and_then(|line| line.strip_prefix(key)).ok_or(Malformed::Corrupt);
+        |key: &str| lines.next().and_then(|line| line.strip_prefix(key)).ok_or(KafkaFileError::Corrupt);
     check_version(number(value("version:")?)?, 0)?;
-    TopicId::parse(value("topic_id:")?.trim()).map(Some).ok_or(Malformed::Corrupt)
+    TopicId::parse(value("topic_id:")?.trim()).map(Some).ok_or(KafkaFileError::Corrupt)
 }
 
 /// Parses the producer snapshot for offset `end`. All producers count as last seen `now`.
-pub(super) fn producers(mut bytes: &[u8], end: Offset, now: Timestamp) -> Result<States, Malformed> {
+pub(super) fn producers(
+    mut bytes: &[u8],
+    end: Offset,
+    now: Timestamp,
+) -> Result<KafkaProducerStates, KafkaFileError> {
     // A crash can leave a snapshot file filled with zeros.
     if bytes.len() < 10 || bytes.starts_with(&[0, 0]) {
-        return Err(Malformed::Corrupt);
+        return Err(KafkaFileError::Corrupt);
     }
     check_version(bytes.get_i16().into(), 1)?;
 
@@ -128,11 +135,11 @@ pub(super) fn producers(mut bytes: &[u8], end: Offset, now: Timestamp) -> Result
     let is_intact = u64::from(crc) == crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes);
     let count = bytes.get_u32() as usize;
     if !is_intact || count.checked_mul(PRODUCER_LEN) != Some(bytes.len()) {
-        return Err(Malformed::Corrupt);
+        return Err(KafkaFileError::Corrupt);
     }
 
     let states = bytes.as_chunks::<PRODUCER_LEN>().0.iter().map(|entry| producer(entry, end, now));
-    states.collect::<Option<_>>().ok_or(Malformed::Corrupt)
+    states.collect::<Option<_>>().ok_or(KafkaFileError::Corrupt)
 }
 
 /// Decodes an entry of exactly `PRODUCER_LEN` bytes, so that no read runs out. Kafka stores -1 for a missing
@@ -179,12 +186,12 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
 pub(super) fn aborted(
     bytes: &[u8],
     offsets: std::ops::Range<Offset>,
-) -> Result<Vec<AbortedTransaction>, Malformed> {
+) -> Result<Vec<AbortedTransaction>, KafkaFileError> {
     let mut from = offsets.start;
     let entries = bytes.chunks(ABORTED_LEN).map(|mut entry| {
-        check_version(entry.try_get_i16().map_err(|_| Malformed::Corrupt)?.into(), 0)?;
+        check_version(entry.try_get_i16().map_err(|_| KafkaFileError::Corrupt)?.into(), 0)?;
         if entry.len() < ABORTED_LEN - 2 {
-            return Err(Malformed::Corrupt);
+            return Err(KafkaFileError::Corrupt);
         }
 
         let producer_id = ProducerId::new(entry.get_i64());
@@ -192,7 +199,7 @@ pub(super) fn aborted(
         let last_offset = Offset::new(entry.get_i64());
         if !(from..offsets.end).contains(&last_offset) || !(Offset::ZERO..last_offset).contains(&first_offset)
         {
-            return Err(Malformed::Corrupt);
+            return Err(KafkaFileError::Corrupt);
         }
 
         from = last_offset.next();
@@ -221,14 +228,14 @@ mod tests {
 
     #[test]
     fn unknown_versions_are_named() {
-        assert_eq!(offsets(b"1\n0\n"), Err(Malformed::Version(1)));
-        assert_eq!(epochs(b"2\n0\n"), Err(Malformed::Version(2)));
-        assert_eq!(topic_id(b"version: 3\ntopic_id: x"), Err(Malformed::Version(3)));
+        assert_eq!(offsets(b"1\n0\n"), Err(KafkaFileError::Version(1)));
+        assert_eq!(epochs(b"2\n0\n"), Err(KafkaFileError::Version(2)));
+        assert_eq!(topic_id(b"version: 3\ntopic_id: x"), Err(KafkaFileError::Version(3)));
         assert_eq!(
             producers(&[0, 4, 0, 0, 0, 0, 0, 0, 0, 0], Offset::ZERO, Timestamp::NONE),
-            Err(Malformed::Version(4))
+            Err(KafkaFileError::Version(4))
         );
-        assert_eq!(aborted(&[0, 5, 0], Offset::ZERO..Offset::ZERO), Err(Malformed::Version(5)));
+        assert_eq!(aborted(&[0, 5, 0], Offset::ZERO..Offset::ZERO), Err(KafkaFileError::Version(5)));
     }
 
     #[test]
@@ -237,7 +244,7 @@ mod tests {
             offsets(b"0\n1\nt 3 7\n").map(|found| found.into_values().collect()),
             Ok(vec![Offset::new(7)])
         );
-        assert_eq!(offsets(b"0\n2\nt 3 7\n"), Err(Malformed::Corrupt));
-        assert_eq!(offsets(b""), Ok(Offsets::new()));
+        assert_eq!(offsets(b"0\n2\nt 3 7\n"), Err(KafkaFileError::Corrupt));
+        assert_eq!(offsets(b""), Ok(CheckpointOffsets::new()));
     }
 }

@@ -24,8 +24,8 @@ use loggos_protocol::batch::BatchHeader;
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{Disk, DiskFile};
 
-use super::batches::Reader;
-use super::source::{self, SegmentFile};
+use super::batches::KafkaSegmentReader;
+use super::source::{self, KafkaSegmentFile};
 use crate::index::IndexEntry;
 
 /// The smallest distance from the segment's end at which an index entry is sampled, apart from the last
@@ -35,7 +35,7 @@ const LAST_STEP: u64 = 16 << 10;
 /// A segment's offsets, length, timestamps and index entries, which is all that a log needs to serve the
 /// segment.
 #[derive(Clone, Debug)]
-pub(super) struct Outline {
+pub(super) struct SegmentOutline {
     pub base: Offset,
     pub end: Offset,
     pub len: u64,
@@ -44,7 +44,7 @@ pub(super) struct Outline {
     pub max_timestamp: Timestamp,
 }
 
-impl Outline {
+impl SegmentOutline {
     pub(super) const fn empty(base: Offset) -> Self {
         Self {
             base,
@@ -58,13 +58,13 @@ impl Outline {
 }
 
 /// One of Kafka's index files, whose entries have `N` bytes.
-struct Table<const N: usize> {
+struct KafkaIndexFile<const N: usize> {
     file: Arc<dyn DiskFile>,
     count: u64,
 }
 
-impl<const N: usize> Table<N> {
-    fn open(disk: &dyn Disk, segment: &SegmentFile, extension: &str) -> io::Result<Self> {
+impl<const N: usize> KafkaIndexFile<N> {
+    fn open(disk: &dyn Disk, segment: &KafkaSegmentFile, extension: &str) -> io::Result<Self> {
         let file = disk.open(&segment.path.with_extension(extension), source::read_only())?;
         let len = file.len()?;
         let table = Self { file, count: len / N as u64 };
@@ -108,20 +108,23 @@ impl<const N: usize> Table<N> {
 /// Outlines a segment from Kafka's indexes, and also returns the batch headers that were read. `None` if an
 /// index is missing or doesn't match, if offsets are missing, or if a read fails. A full scan then finds out
 /// why.
-pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline, Vec<BatchHeader>)> {
+pub(super) fn outline(
+    disk: &dyn Disk,
+    segment: &KafkaSegmentFile,
+) -> Option<(SegmentOutline, Vec<BatchHeader>)> {
     let base = segment.base;
     let len = segment.len;
-    let mut outline = Outline { len, ..Outline::empty(base) };
+    let mut outline = SegmentOutline { len, ..SegmentOutline::empty(base) };
     if len == 0 {
         return Some((outline, Vec::new()));
     }
 
-    let positions = Table::<8>::open(disk, segment, "index").ok()?;
-    let times = Table::<12>::open(disk, segment, "timeindex").ok()?;
+    let positions = KafkaIndexFile::<8>::open(disk, segment, "index").ok()?;
+    let times = KafkaIndexFile::<12>::open(disk, segment, "timeindex").ok()?;
     outline.max_timestamp = Timestamp::new(greatest_time_upto(&times, u64::MAX)?.max(-1));
 
     // The first batch needs no index: it is at position 0, and must have the offset in the file's name.
-    let mut reader = Reader::open(disk, segment, None, false).ok()?;
+    let mut reader = KafkaSegmentReader::open(disk, segment, None, false).ok()?;
     let first = next_header(&mut reader, Some(base))?;
     if first.max_timestamp.raw() >= 0 {
         outline.first_timestamp = Some(first.max_timestamp);
@@ -188,14 +191,14 @@ pub(super) fn outline(disk: &dyn Disk, segment: &SegmentFile) -> Option<(Outline
 
 /// The maximum timestamp that Kafka's time index has up to the offset `relative`, or -1 if the index has
 /// none. `None` if a read fails.
-fn greatest_time_upto(times: &Table<12>, relative: u64) -> Option<i64> {
+fn greatest_time_upto(times: &KafkaIndexFile<12>, relative: u64) -> Option<i64> {
     let entry = times.last_upto(relative).ok()?;
     Some(entry.map_or(-1, |entry| (&entry[..]).get_i64()))
 }
 
 /// Skips the reader's next batch, and returns its header. `None` if the header is unreadable or invalid, or
 /// if the batch doesn't begin at the `expected` offset.
-fn next_header(reader: &mut Reader, expected: Option<Offset>) -> Option<BatchHeader> {
+fn next_header(reader: &mut KafkaSegmentReader, expected: Option<Offset>) -> Option<BatchHeader> {
     let header = reader.skip().ok()??;
     if expected.is_some_and(|expected| header.base_offset != expected) {
         return None;

@@ -1,5 +1,6 @@
 //! Turns Kafka's partition directories into a log directory (decision 0036). Kafka's files are only
-//! read. [`list`] finds the partitions, [`import`] writes the directory, and [`Batches`] reads internal logs.
+//! read. [`list`] finds the partitions, [`import`] writes the directory, and [`KafkaBatches`] reads internal
+//! logs.
 //!
 //! | file | job |
 //! |---|---|
@@ -34,9 +35,9 @@ use crate::checkpoint::Checkpoint;
 use crate::removal::remove_unfinished_import;
 use crate::segment::INDEX_SUFFIX;
 use crate::{LogId, replica_dir};
-pub use batches::Batches;
-pub use error::ImportError;
-pub use partition::{Imported, ImportedTransaction, estimate};
+pub use batches::KafkaBatches;
+pub use error::LogImportError;
+pub use partition::{ImportedLog, ImportedTransaction, estimate};
 pub use source::{KafkaLogDir, KafkaPartition, list};
 
 /// The file with the broker's identity. An import writes the form without an incarnation.
@@ -46,7 +47,7 @@ const THREADS: usize = 8;
 
 /// The input of an import: the broker whose directory is written, and its replicas.
 #[derive(Clone, Debug)]
-pub struct Import {
+pub struct LogDirImport {
     pub broker_id: BrokerId,
     pub cluster_id: String,
     /// Set if the target is one of several log directories, so that no start mistakes it for all of the
@@ -70,12 +71,12 @@ pub struct Import {
 pub fn import(
     disk: &dyn Disk,
     target: &Path,
-    import: &Import,
+    import: &LogDirImport,
     progress: &(dyn Fn(usize) + Sync),
-) -> Result<Vec<Imported>, ImportError> {
-    let failed = ImportError::io("create", target);
+) -> Result<Vec<ImportedLog>, LogImportError> {
+    let failed = LogImportError::io("create", target);
     if disk.exists(target).map_err(&failed)? && !disk.list(target).map_err(&failed)?.is_empty() {
-        return Err(ImportError::Occupied { path: target.to_owned() });
+        return Err(LogImportError::Occupied { path: target.to_owned() });
     }
 
     let mut name = target.file_name().unwrap_or_default().to_owned();
@@ -107,9 +108,9 @@ pub fn import(
 fn write(
     disk: &dyn Disk,
     dir: &Path,
-    import: &Import,
+    import: &LogDirImport,
     progress: &(dyn Fn(usize) + Sync),
-) -> Result<Vec<Imported>, ImportError> {
+) -> Result<Vec<ImportedLog>, LogImportError> {
     // A simulated disk gets one thread, so that the simulation stays deterministic.
     let threads = if disk.real_path(dir).is_some() { THREADS } else { 1 };
     let done = AtomicUsize::new(0);
@@ -122,14 +123,14 @@ fn write(
             incarnation,
         };
         let path = replica_dir::create(disk, dir, &id)
-            .map_err(ImportError::io("create a replica for", &source.dir))?;
+            .map_err(LogImportError::io("create a replica for", &source.dir))?;
         let written = partition::write(disk, source, &id, &path, import.copies, import.now)?;
         progress(done.fetch_add(1, Ordering::Relaxed) + 1);
         Ok((path, written))
     })?;
 
     // Sync only after all writes, so that the first sync commits the names and lengths of all files.
-    in_parallel(threads, &written, |(path, _)| sync(disk, path).map_err(ImportError::io("sync", path)))?;
+    in_parallel(threads, &written, |(path, _)| sync(disk, path).map_err(LogImportError::io("sync", path)))?;
 
     let (records, imported): (Vec<_>, _) = written.into_iter().map(|(_, written)| written).unzip();
     let mut identity = serde_json::json!({ "broker_id": import.broker_id, "cluster_id": import.cluster_id });
@@ -143,7 +144,7 @@ fn write(
         file.sync_data()?;
         Checkpoint::write(disk, dir, Lsn::default(), &records)
     };
-    finish().map_err(ImportError::io("write a checkpoint in", dir))?;
+    finish().map_err(LogImportError::io("write a checkpoint in", dir))?;
     Ok(imported)
 }
 
@@ -162,8 +163,8 @@ fn sync(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
 fn in_parallel<T: Sync, R: Send>(
     threads: usize,
     items: &[T],
-    work: impl Fn(&T) -> Result<R, ImportError> + Sync,
-) -> Result<Vec<R>, ImportError> {
+    work: impl Fn(&T) -> Result<R, LogImportError> + Sync,
+) -> Result<Vec<R>, LogImportError> {
     let next = AtomicUsize::new(0);
     let results = loggos_sync::Mutex::new(Vec::new());
     let run = || {

@@ -11,17 +11,17 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerEpoch, ProducerId, Times
 use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 use loggos_storage::journal::Lsn;
 
-use super::batches::Reader;
-use super::error::ImportError;
-use super::indexes::Outline;
-use super::source::{KafkaPartition, SegmentFile};
-use super::survey::{self, Survey, Surveyed};
-use crate::checkpoint::LogRecord;
-use crate::compaction::Progress;
-use crate::epochs::Epochs;
-use crate::index::Index;
-use crate::integrity::Integrity;
-use crate::segment::{INDEX_SUFFIX, Indexed, LOG_SUFFIX, file_name};
+use super::batches::KafkaSegmentReader;
+use super::error::LogImportError;
+use super::indexes::SegmentOutline;
+use super::source::{KafkaPartition, KafkaSegmentFile};
+use super::survey::{self, KafkaLogScan, ScannedSegment};
+use crate::checkpoint::LogCheckpoint;
+use crate::compaction::CompactionProgress;
+use crate::epochs::LeaderEpochCache;
+use crate::index::SegmentIndex;
+use crate::integrity::KnownCorruption;
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, SegmentIndexState, file_name};
 use crate::{LogId, TopicConfig, producer_store};
 
 /// Kafka's active segment is copied if it has at most this size. For a larger active segment, the committed
@@ -40,7 +40,7 @@ pub struct ImportedTransaction {
 
 /// The result of importing one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Imported {
+pub struct ImportedLog {
     pub start: Offset,
     pub end: Offset,
     /// The last leader epoch in Kafka's log. The partition's next leader epoch must be higher.
@@ -63,29 +63,29 @@ pub(super) fn write(
     dir: &Path,
     copies: bool,
     now: Timestamp,
-) -> Result<(LogRecord, Imported), ImportError> {
-    let failed = ImportError::io("write in", dir);
+) -> Result<(LogCheckpoint, ImportedLog), LogImportError> {
+    let failed = LogImportError::io("write in", dir);
     let survey = survey::survey(disk, source, now)?;
     let start = survey.segments.first().map_or(survey.end, |first| first.outline.base).max(source.log_start);
     // After a crash, the log can end before its start offset, if the lost records were already deleted.
     let end = survey.end.max(start);
     let compaction = progress(&survey, source);
 
-    let Writer { mut outlines, has_active, linked, copied, .. } =
+    let ReplicaImporter { mut outlines, has_active, linked, copied, .. } =
         write_segments(disk, source, dir, &survey, start, copies)?;
     if !has_active {
         create(disk, &dir.join(file_name(end, LOG_SUFFIX))).map_err(&failed)?;
-        outlines.push(Outline::empty(end));
+        outlines.push(SegmentOutline::empty(end));
     }
     let active = &outlines[outlines.len() - 1];
 
-    let Survey { mut epochs, mut producers, .. } = survey;
+    let KafkaLogScan { mut epochs, mut producers, .. } = survey;
     epochs.start_from(start);
     epochs.truncate(end);
     producers.replicated(source.high_watermark);
     producers.remove_aborted_before(start);
 
-    let imported = Imported {
+    let imported = ImportedLog {
         start,
         end,
         last_epoch: survey.last_epoch,
@@ -106,7 +106,7 @@ pub(super) fn write(
     let (producers, producer_snapshot) =
         producer_store::create(disk, dir, &mut producers).map_err(&failed)?;
     let times = outlines.iter().map(|outline| (outline.base, outline.first_timestamp, outline.max_timestamp));
-    let record = LogRecord {
+    let record = LogCheckpoint {
         producers_from: None,
         acks_one_epoch: None,
         acks_one_end: None,
@@ -125,7 +125,7 @@ pub(super) fn write(
         lengths: outlines.iter().map(|outline| outline.len).collect(),
         epochs: epochs.pairs().to_vec(),
         exact_epochs_from: Some(epochs.exact_from()),
-        integrity: Integrity::default(),
+        integrity: KnownCorruption::default(),
         producers,
         producer_snapshot,
     };
@@ -137,11 +137,11 @@ fn write_segments<'a>(
     disk: &'a dyn Disk,
     source: &KafkaPartition,
     dir: &'a Path,
-    survey: &'a Survey,
+    survey: &'a KafkaLogScan,
     start: Offset,
     copies: bool,
-) -> Result<Writer<'a>, ImportError> {
-    let mut writer = Writer {
+) -> Result<ReplicaImporter<'a>, LogImportError> {
+    let mut writer = ReplicaImporter {
         disk,
         dir,
         epochs: &survey.epochs,
@@ -166,7 +166,11 @@ fn write_segments<'a>(
 ///
 /// # Errors
 /// The errors that the import itself would meet while reading.
-pub fn estimate(disk: &dyn Disk, source: &KafkaPartition, now: Timestamp) -> Result<(u64, u64), ImportError> {
+pub fn estimate(
+    disk: &dyn Disk,
+    source: &KafkaPartition,
+    now: Timestamp,
+) -> Result<(u64, u64), LogImportError> {
     let segments = survey::survey(disk, source, now)?.segments;
     let mut linked = 0;
     for (at, segment) in segments.iter().enumerate() {
@@ -177,9 +181,9 @@ pub fn estimate(disk: &dyn Disk, source: &KafkaPartition, now: Timestamp) -> Res
 
 /// The compaction progress of the imported log. Compaction continues where Kafka's cleaner has stopped, or
 /// starts over if that offset is in the active segment.
-fn progress(survey: &Survey, source: &KafkaPartition) -> Progress {
+fn progress(survey: &KafkaLogScan, source: &KafkaPartition) -> CompactionProgress {
     if !source.is_compacted {
-        return Progress::default();
+        return CompactionProgress::default();
     }
 
     let first_dirty = source.first_dirty;
@@ -187,18 +191,18 @@ fn progress(survey: &Survey, source: &KafkaPartition) -> Progress {
     let first_dirty = if is_valid { first_dirty } else { Offset::ZERO };
     let cleaned = first_dirty.max(survey.gaps_before);
     let next_horizon = survey.next_horizon;
-    Progress {
+    CompactionProgress {
         first_dirty,
         next_horizon,
         cleaned_before: cleaned,
         removed_before: cleaned,
-        ..Progress::default()
+        ..CompactionProgress::default()
     }
 }
 
 /// The prefix of a segment that can be hard-linked. If Kafka starts again, it appends to its active segment,
 /// and may truncate down to the high watermark, so later bytes are not safe to link.
-fn linked_part(segment: &Surveyed, is_active: bool, source: &KafkaPartition) -> Option<Outline> {
+fn linked_part(segment: &ScannedSegment, is_active: bool, source: &KafkaPartition) -> Option<SegmentOutline> {
     let mut outline = segment.outline.clone();
     let high_watermark = source.high_watermark;
     // A linked segment counts as closed, so linking a compacted topic's active segment would let the cleaner
@@ -217,7 +221,7 @@ fn linked_part(segment: &Surveyed, is_active: bool, source: &KafkaPartition) -> 
     outline.entries.retain(|entry| base.plus(entry.relative.into()) <= high_watermark);
     let last = outline.entries.pop().filter(|last| last.position > 0)?;
     let max_timestamp = Timestamp::new(last.max_before);
-    Some(Outline {
+    Some(SegmentOutline {
         end: base.plus(last.relative.into()),
         len: last.position.into(),
         first_timestamp: if max_timestamp.raw() >= 0 { outline.first_timestamp } else { None },
@@ -231,27 +235,27 @@ fn create(disk: &dyn Disk, path: &Path) -> io::Result<Arc<dyn DiskFile>> {
 }
 
 /// Links or copies one Kafka partition's segments into a replica's directory.
-struct Writer<'a> {
+struct ReplicaImporter<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
-    epochs: &'a Epochs,
+    epochs: &'a LeaderEpochCache,
     /// The outlines of the segments so far, without their index entries.
-    outlines: Vec<Outline>,
+    outlines: Vec<SegmentOutline>,
     /// Whether the last segment takes appends.
     has_active: bool,
     linked: u64,
     copied: u64,
 }
 
-impl Writer<'_> {
+impl ReplicaImporter<'_> {
     /// Links a part of a segment if the file system can, and copies the rest.
     fn add(
         &mut self,
-        segment: &Surveyed,
-        linked: Option<Outline>,
+        segment: &ScannedSegment,
+        linked: Option<SegmentOutline>,
         is_active: bool,
-    ) -> Result<(), ImportError> {
-        let Outline { base, end, len, .. } = segment.outline;
+    ) -> Result<(), LogImportError> {
+        let SegmentOutline { base, end, len, .. } = segment.outline;
         let path = self.dir.join(file_name(base, LOG_SUFFIX));
         let mut offset = base;
         let mut position = 0;
@@ -269,7 +273,7 @@ impl Writer<'_> {
         }
 
         if offset < end {
-            let copy = self.copy(&SegmentFile { len, ..segment.file.clone() }, position, offset..end)?;
+            let copy = self.copy(&KafkaSegmentFile { len, ..segment.file.clone() }, position, offset..end)?;
             self.copied += copy.len;
             self.has_active = is_active;
             self.index(copy)?;
@@ -277,16 +281,16 @@ impl Writer<'_> {
         Ok(())
     }
 
-    fn index(&mut self, mut outline: Outline) -> Result<(), ImportError> {
+    fn index(&mut self, mut outline: SegmentOutline) -> Result<(), LogImportError> {
         let path = self.dir.join(file_name(outline.base, INDEX_SUFFIX));
-        let mut index = Index::new(path.clone());
+        let mut index = SegmentIndex::new(path.clone());
         for entry in std::mem::take(&mut outline.entries) {
             index.push(entry);
         }
 
         let written =
             if self.has_active { index.store(self.disk) } else { index.seal(self.disk, outline.len) };
-        written.map_err(ImportError::io("write", &path))?;
+        written.map_err(LogImportError::io("write", &path))?;
         self.outlines.push(outline);
         Ok(())
     }
@@ -294,22 +298,22 @@ impl Writer<'_> {
     /// Writes a new segment for `offsets`, with the batches of `file` from `position` on.
     fn copy(
         &self,
-        file: &SegmentFile,
+        file: &KafkaSegmentFile,
         position: u64,
         offsets: Range<Offset>,
-    ) -> Result<Outline, ImportError> {
+    ) -> Result<SegmentOutline, LogImportError> {
         let path = self.dir.join(file_name(offsets.start, LOG_SUFFIX));
-        let failed = ImportError::io("write", &path);
-        let mut output = Output {
+        let failed = LogImportError::io("write", &path);
+        let mut output = CopiedSegmentWriter {
             file: create(self.disk, &path).map_err(&failed)?,
             offsets: offsets.start..offsets.start,
-            indexed: Indexed::new(PathBuf::new()),
+            indexed: SegmentIndexState::new(PathBuf::new()),
             index_interval: TopicConfig::default().index_interval_bytes,
             written: 0,
             buffer: Vec::new(),
         };
 
-        let mut reader = Reader::open(self.disk, file, Some(offsets.end), false)?;
+        let mut reader = KafkaSegmentReader::open(self.disk, file, Some(offsets.end), false)?;
         reader.seek(position);
         reader.offset = offsets.start;
         while let Some(batch) = reader.next()? {
@@ -324,18 +328,18 @@ impl Writer<'_> {
 }
 
 /// Writes and indexes one copied segment.
-struct Output {
+struct CopiedSegmentWriter {
     file: Arc<dyn DiskFile>,
     offsets: Range<Offset>,
-    indexed: Indexed,
+    indexed: SegmentIndexState,
     index_interval: u64,
     written: u64,
     buffer: Vec<u8>,
 }
 
-impl Output {
+impl CopiedSegmentWriter {
     /// Adds placeholder batches up to `offset`, one for each leader epoch.
-    fn fill_to(&mut self, offset: Offset, epochs: &Epochs) -> io::Result<()> {
+    fn fill_to(&mut self, offset: Offset, epochs: &LeaderEpochCache) -> io::Result<()> {
         while self.offsets.end < offset {
             let from = self.offsets.end;
             let pairs = epochs.pairs();

@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use loggos_protocol::ids::{Offset, PartitionId, TopicId, TopicName};
 use loggos_storage::disk::{DirEntry, Disk, OpenMode};
 
-use super::error::ImportError;
-use super::formats::{self, DirName, Malformed, OFFSET_MAX};
+use super::error::LogImportError;
+use super::formats::{self, DirName, KafkaFileError, OFFSET_MAX};
 use crate::segment::LOG_SUFFIX;
 use crate::swap;
 
@@ -48,7 +48,7 @@ pub struct KafkaLogDir {
 
 /// One of Kafka's segment files.
 #[derive(Clone, Debug)]
-pub(super) struct SegmentFile {
+pub(super) struct KafkaSegmentFile {
     pub base: Offset,
     pub path: PathBuf,
     pub len: u64,
@@ -63,8 +63,8 @@ pub(super) fn read_only() -> OpenMode {
 pub(super) fn parse<T>(
     disk: &dyn Disk,
     path: &Path,
-    parser: impl FnOnce(&[u8]) -> Result<T, Malformed>,
-) -> Result<Option<T>, ImportError> {
+    parser: impl FnOnce(&[u8]) -> Result<T, KafkaFileError>,
+) -> Result<Option<T>, LogImportError> {
     let read = disk.open(path, read_only()).and_then(|file| {
         let len = file.len()?;
         if len > FILE_BYTES_MAX {
@@ -76,9 +76,9 @@ pub(super) fn parse<T>(
     });
 
     match read {
-        Ok(bytes) => parser(&bytes).map(Some).map_err(|how| ImportError::malformed(path, how)),
+        Ok(bytes) => parser(&bytes).map(Some).map_err(|how| LogImportError::malformed(path, how)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(ImportError::io("read", path)(error)),
+        Err(error) => Err(LogImportError::io("read", path)(error)),
     }
 }
 
@@ -86,7 +86,7 @@ pub(super) fn parse<T>(
 ///
 /// # Errors
 /// Disk errors, a checkpoint file that is corrupt or of an unknown version, and a tiered partition.
-pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError> {
+pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, LogImportError> {
     let checkpoint =
         |name: &str| parse(disk, &log_dir.join(name), formats::offsets).map(Option::unwrap_or_default);
     let starts = checkpoint("log-start-offset-checkpoint")?;
@@ -95,7 +95,7 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
     let cleaned = checkpoint("cleaner-offset-checkpoint")?;
 
     let mut found = KafkaLogDir::default();
-    for entry in disk.list(log_dir).map_err(ImportError::io("list", log_dir))? {
+    for entry in disk.list(log_dir).map_err(LogImportError::io("list", log_dir))? {
         let dir = log_dir.join(&entry.name);
         let key = match formats::dir_name(&entry.name) {
             // A symbolic link to a directory is listed as a file.
@@ -116,7 +116,7 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
             check_local(disk, &dir, *start)?;
         }
 
-        let of = |offsets: &formats::Offsets| offsets.get(&key).copied().unwrap_or_default();
+        let of = |offsets: &formats::CheckpointOffsets| offsets.get(&key).copied().unwrap_or_default();
         found.partitions.push(KafkaPartition {
             topic: key.0.clone(),
             partition: key.1,
@@ -134,25 +134,25 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, ImportError>
 
 /// Fails if a log starts before its first segment, which only a tiered log does. After a crash, the stored
 /// log start offset may be outdated, so the first leader epoch has to confirm that offset.
-fn check_local(disk: &dyn Disk, dir: &Path, start: Offset) -> Result<(), ImportError> {
+fn check_local(disk: &dyn Disk, dir: &Path, start: Offset) -> Result<(), LogImportError> {
     let first = entries(disk, dir)?.iter().find_map(|entry| offset_of(entry, LOG_SUFFIX));
     let Some(local_start) = first.filter(|first| start < *first) else { return Ok(()) };
 
     let epochs = parse(disk, &dir.join(EPOCHS_FILE), formats::epochs).ok().flatten().unwrap_or_default();
     if is_clean(disk, dir)? || epochs.first().is_some_and(|(_, first)| *first < local_start) {
-        return Err(ImportError::Tiered { path: dir.to_owned(), start, local_start });
+        return Err(LogImportError::Tiered { path: dir.to_owned(), start, local_start });
     }
     Ok(())
 }
 
 /// Whether the Kafka broker that owns this partition directory has shut down cleanly.
-pub(super) fn is_clean(disk: &dyn Disk, dir: &Path) -> Result<bool, ImportError> {
+pub(super) fn is_clean(disk: &dyn Disk, dir: &Path) -> Result<bool, LogImportError> {
     let path = dir.with_file_name(CLEAN_SHUTDOWN_FILE);
-    disk.exists(&path).map_err(ImportError::io("look for", &path))
+    disk.exists(&path).map_err(LogImportError::io("look for", &path))
 }
 
-pub(super) fn entries(disk: &dyn Disk, dir: &Path) -> Result<Vec<DirEntry>, ImportError> {
-    disk.list(dir).map_err(ImportError::io("list", dir))
+pub(super) fn entries(disk: &dyn Disk, dir: &Path) -> Result<Vec<DirEntry>, LogImportError> {
+    disk.list(dir).map_err(LogImportError::io("list", dir))
 }
 
 /// The offset that a file with this suffix is named after.
@@ -166,16 +166,17 @@ pub(super) fn files(
     dir: &Path,
     entries: &[DirEntry],
     suffix: &str,
-) -> Result<Vec<SegmentFile>, ImportError> {
+) -> Result<Vec<KafkaSegmentFile>, LogImportError> {
     let found = entries.iter().filter(|entry| entry.name.ends_with(suffix)).map(|entry| {
         let path = dir.join(&entry.name);
-        let base = offset_of(entry, suffix).ok_or_else(|| ImportError::CorruptFile { path: path.clone() })?;
+        let base =
+            offset_of(entry, suffix).ok_or_else(|| LogImportError::CorruptFile { path: path.clone() })?;
         // Open the file for its length, because the listing gives the length of a symbolic link itself.
         let len = disk
             .open(&path, read_only())
             .and_then(|file| file.len())
-            .map_err(ImportError::io("read", &path))?;
-        Ok(SegmentFile { base, path, len, modified: entry.modified })
+            .map_err(LogImportError::io("read", &path))?;
+        Ok(KafkaSegmentFile { base, path, len, modified: entry.modified })
     });
     found.collect()
 }

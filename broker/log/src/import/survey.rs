@@ -8,14 +8,14 @@ use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::Disk;
 
-use super::batches::{self, Reader};
-use super::error::ImportError;
-use super::formats::{self, States};
-use super::indexes::{self, Outline};
-use super::source::{self, KafkaPartition, SegmentFile};
-use crate::epochs::Epochs;
-use crate::producers::Producers;
-use crate::segment::{BatchPosition, Indexed, file_name};
+use super::batches::{self, KafkaSegmentReader};
+use super::error::LogImportError;
+use super::formats::{self, KafkaProducerStates};
+use super::indexes::{self, SegmentOutline};
+use super::source::{self, KafkaPartition, KafkaSegmentFile};
+use crate::epochs::LeaderEpochCache;
+use crate::producers::ProducerStateManager;
+use crate::segment::{BatchPosition, SegmentIndexState, file_name};
 
 const SNAPSHOT_SUFFIX: &str = ".snapshot";
 /// The index interval for a segment that is read. The interval is large, because all of a partition's entries
@@ -28,22 +28,22 @@ const PRODUCER_AGE_MAX_MS: i64 = 7 * 24 * 3_600_000;
 const GAP_MAX: i64 = 1 << 44;
 
 /// One of Kafka's segment files, with the outline of its content.
-pub(super) struct Surveyed {
-    pub file: SegmentFile,
-    pub outline: Outline,
+pub(super) struct ScannedSegment {
+    pub file: KafkaSegmentFile,
+    pub outline: SegmentOutline,
     /// Whether offsets are missing in the segment.
     pub has_gaps: bool,
 }
 
 /// The segments, leader epochs and producer state that were found in a Kafka partition.
 #[derive(Default)]
-pub(super) struct Survey {
-    pub segments: Vec<Surveyed>,
+pub(super) struct KafkaLogScan {
+    pub segments: Vec<ScannedSegment>,
     pub end: Offset,
-    pub epochs: Epochs,
+    pub epochs: LeaderEpochCache,
     /// Kafka's latest epoch, which may have no batch yet.
     pub last_epoch: Option<LeaderEpoch>,
-    pub producers: Producers,
+    pub producers: ProducerStateManager,
     /// The end of the last gap in the offsets, or 0 if there is no gap.
     pub gaps_before: Offset,
     /// The earliest time at which Kafka's cleaner would have removed a tombstone or marker.
@@ -52,13 +52,13 @@ pub(super) struct Survey {
 }
 
 /// Reads the files of one Kafka partition, to find its segments, epochs and producers.
-struct Surveyor<'a> {
+struct KafkaLogScanner<'a> {
     disk: &'a dyn Disk,
     source: &'a KafkaPartition,
-    files: Vec<SegmentFile>,
+    files: Vec<KafkaSegmentFile>,
     is_clean: bool,
     /// Kafka's `leader-epoch-checkpoint`.
-    epochs: Epochs,
+    epochs: LeaderEpochCache,
     now: Timestamp,
 }
 
@@ -66,18 +66,19 @@ pub(super) fn survey(
     disk: &dyn Disk,
     source: &KafkaPartition,
     now: Timestamp,
-) -> Result<Survey, ImportError> {
+) -> Result<KafkaLogScan, LogImportError> {
     let mut files = batches::segments(disk, &source.dir)?;
     let deleted = files.windows(2).take_while(|pair| pair[1].base <= source.log_start).count();
     files.drain(..deleted);
 
     let epochs = unless_corrupt(source::parse(disk, &source.dir.join(source::EPOCHS_FILE), formats::epochs))?;
     let is_clean = source::is_clean(disk, &source.dir)?;
-    let epochs = Epochs::new(epochs.unwrap_or_default());
-    let surveyor = Surveyor { disk, source, files, is_clean, epochs, now };
+    let epochs = LeaderEpochCache::new(epochs.unwrap_or_default());
+    let surveyor = KafkaLogScanner { disk, source, files, is_clean, epochs, now };
 
     let first = surveyor.files.first().map_or(source.log_start, |first| first.base);
-    let mut survey = surveyor.trusted()?.unwrap_or_else(|| Survey { end: first, ..Survey::default() });
+    let mut survey =
+        surveyor.trusted()?.unwrap_or_else(|| KafkaLogScan { end: first, ..KafkaLogScan::default() });
     for at in survey.segments.len()..surveyor.files.len() {
         if survey.torn_bytes == 0 {
             surveyor.scan(at, &mut survey)?;
@@ -97,31 +98,31 @@ pub(super) fn survey(
 }
 
 /// Treats a corrupt file as missing. For files whose content can also be derived from the batches.
-fn unless_corrupt<T>(parsed: Result<Option<T>, ImportError>) -> Result<Option<T>, ImportError> {
+fn unless_corrupt<T>(parsed: Result<Option<T>, LogImportError>) -> Result<Option<T>, LogImportError> {
     match parsed {
-        Err(ImportError::CorruptFile { .. }) => Ok(None),
+        Err(LogImportError::CorruptFile { .. }) => Ok(None),
         parsed => parsed,
     }
 }
 
-impl Surveyor<'_> {
+impl KafkaLogScanner<'_> {
     fn path(&self, offset: Offset, suffix: &str) -> PathBuf {
         self.source.dir.join(file_name(offset, suffix))
     }
 
-    fn snapshot(&self, offset: Offset) -> Result<Option<States>, ImportError> {
+    fn snapshot(&self, offset: Offset) -> Result<Option<KafkaProducerStates>, LogImportError> {
         let parser = |bytes: &[u8]| formats::producers(bytes, offset, self.now);
         unless_corrupt(source::parse(self.disk, &self.path(offset, SNAPSHOT_SUFFIX), parser))
     }
 
     /// Takes the first segments from Kafka's indexes without reading them, up to the last producer snapshot
     /// that Kafka has synced. `None` if the indexes can't be trusted.
-    fn trusted(&self) -> Result<Option<Survey>, ImportError> {
+    fn trusted(&self) -> Result<Option<KafkaLogScan>, LogImportError> {
         if self.source.is_compacted {
             return Ok(None);
         }
 
-        let mut survey = Survey::default();
+        let mut survey = KafkaLogScan::default();
         for (at, file) in self.files.iter().enumerate() {
             let next = self.files.get(at + 1).map(|next| next.base);
             if !self.is_clean && next.is_none_or(|next| next > self.source.recovery_point) {
@@ -135,11 +136,11 @@ impl Surveyor<'_> {
             };
             if next.is_some_and(|next| next != outline.end)
                 || !seen.iter().all(is_known)
-                || Reader::open(self.disk, file, next, false)?.has_gaps()?
+                || KafkaSegmentReader::open(self.disk, file, next, false)?.has_gaps()?
             {
                 return Ok(None);
             }
-            survey.segments.push(Surveyed { file: file.clone(), outline, has_gaps: false });
+            survey.segments.push(ScannedSegment { file: file.clone(), outline, has_gaps: false });
         }
 
         // The segments after the last intact producer snapshot are left to the scan.
@@ -153,10 +154,10 @@ impl Surveyor<'_> {
         };
         survey.producers.adopt(states, survey.end);
 
-        for Surveyed { outline, .. } in &survey.segments {
+        for ScannedSegment { outline, .. } in &survey.segments {
             let parser = |bytes: &[u8]| formats::aborted(bytes, outline.base..outline.end);
             match source::parse(self.disk, &self.path(outline.base, ".txnindex"), parser) {
-                Err(ImportError::CorruptFile { .. }) => return Ok(None),
+                Err(LogImportError::CorruptFile { .. }) => return Ok(None),
                 aborted => {
                     for transaction in aborted?.into_iter().flatten() {
                         survey.producers.adopt_aborted(transaction);
@@ -171,12 +172,16 @@ impl Surveyor<'_> {
     }
 
     /// Reads the segment at index `at`, and adds its batches to `survey`.
-    fn scan(&self, at: usize, survey: &mut Survey) -> Result<(), ImportError> {
+    fn scan(&self, at: usize, survey: &mut KafkaLogScan) -> Result<(), LogImportError> {
         let file = &self.files[at];
         let next = self.files.get(at + 1).map(|next| next.base);
-        let mut reader =
-            Reader::open(self.disk, file, next, batches::may_be_torn(&self.files, at, self.is_clean))?;
-        let mut indexed = Indexed::new(PathBuf::new());
+        let mut reader = KafkaSegmentReader::open(
+            self.disk,
+            file,
+            next,
+            batches::may_be_torn(&self.files, at, self.is_clean),
+        )?;
+        let mut indexed = SegmentIndexState::new(PathBuf::new());
         let gaps_before = survey.gaps_before;
         let seen = if next.is_some() { self.now.min(Timestamp::new(file.modified)) } else { self.now };
 
@@ -196,14 +201,14 @@ impl Surveyor<'_> {
             && reader.torn_bytes == 0
         {
             if next.raw() - file.base.raw() > GAP_MAX {
-                return Err(ImportError::CorruptFile { path: self.files[at + 1].path.clone() });
+                return Err(LogImportError::CorruptFile { path: self.files[at + 1].path.clone() });
             }
             self.skip_to(next, None, survey);
         }
 
         survey.producers.expire(Timestamp::new(self.now.raw().saturating_sub(PRODUCER_AGE_MAX_MS)));
         let outline = outline_of(indexed, file.base..survey.end, reader.position);
-        survey.segments.push(Surveyed {
+        survey.segments.push(ScannedSegment {
             file: file.clone(),
             outline,
             has_gaps: survey.gaps_before > gaps_before,
@@ -213,7 +218,7 @@ impl Surveyor<'_> {
 
     /// Records a gap in the offsets up to `offset`, where a batch of epoch `next` follows. Only Kafka's epoch
     /// checkpoint knows the leader epochs that began within the gap.
-    fn skip_to(&self, offset: Offset, next: Option<LeaderEpoch>, survey: &mut Survey) {
+    fn skip_to(&self, offset: Offset, next: Option<LeaderEpoch>, survey: &mut KafkaLogScan) {
         if offset <= survey.end {
             return;
         }
@@ -231,14 +236,24 @@ impl Surveyor<'_> {
 }
 
 /// Indexes a batch at its position.
-pub(super) fn note(indexed: &mut Indexed, base: Offset, position: u64, batch: &Batch, interval: u64) {
+pub(super) fn note(
+    indexed: &mut SegmentIndexState,
+    base: Offset,
+    position: u64,
+    batch: &Batch,
+    interval: u64,
+) {
     let time = batch.greatest_time().unwrap_or(Timestamp::NONE);
     indexed.note(base, &BatchPosition { position, header: batch.header }, time, interval);
 }
 
-pub(super) fn outline_of(indexed: Indexed, offsets: std::ops::Range<Offset>, len: u64) -> Outline {
-    let Indexed { index, first_timestamp, max_timestamp, .. } = indexed;
-    Outline {
+pub(super) fn outline_of(
+    indexed: SegmentIndexState,
+    offsets: std::ops::Range<Offset>,
+    len: u64,
+) -> SegmentOutline {
+    let SegmentIndexState { index, first_timestamp, max_timestamp, .. } = indexed;
+    SegmentOutline {
         base: offsets.start,
         end: offsets.end,
         len,

@@ -13,7 +13,7 @@ use crate::file_system_sync::FileSystemSync;
 
 /// A file's length and rewrite count from just before a sync of the file system began.
 #[derive(Clone, Copy)]
-pub(crate) struct Unsynced {
+pub(crate) struct FileSyncPoint {
     len: u64,
     rewrites: u64,
 }
@@ -137,19 +137,19 @@ impl SegmentFile {
     }
 
     /// Before a sync of the file system: hands all appends to the kernel. `None` if the file has failed.
-    pub(crate) fn begin_shared_sync(&self) -> Option<Unsynced> {
+    pub(crate) fn begin_shared_sync(&self) -> Option<FileSyncPoint> {
         let rewrites = self.syncing.lock();
         self.check().ok()?;
         let len = self.len();
         if let Some(file) = self.if_open() {
             file.drain_direct(self.device()).inspect_err(|error| self.invalidate(error)).ok()?;
         }
-        Some(Unsynced { len, rewrites: *rewrites })
+        Some(FileSyncPoint { len, rewrites: *rewrites })
     }
 
     /// Records that a sync of the file system has succeeded. Returns false if the file still needs its own
     /// sync.
-    pub(crate) fn end_shared_sync(&self, before: Unsynced) -> bool {
+    pub(crate) fn end_shared_sync(&self, before: FileSyncPoint) -> bool {
         let rewrites = self.syncing.lock();
         let is_covered = *rewrites == before.rewrites && self.check().is_ok();
         if is_covered {

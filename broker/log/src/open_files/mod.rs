@@ -23,10 +23,10 @@ use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_out_of_descriptors};
 use loggos_storage::write_behind::WriteBehind;
 use loggos_sync::Mutex;
 
-use crate::Isolation;
+use crate::DiskBulkhead;
 use crate::file_system_sync::FileSystemSync;
 use buffers::WriteBuffers;
-pub(super) use durability::Unsynced;
+pub(super) use durability::FileSyncPoint;
 
 /// Runs work that waits for the disk in such a way that the calling thread's other async tasks keep running.
 pub type RunBlocking = fn(&mut dyn FnMut());
@@ -41,7 +41,7 @@ pub(super) struct OpenFiles {
     /// How many files have left the queue, but stay open until their sync returns.
     closing: AtomicUsize,
     run_blocking: OnceLock<RunBlocking>,
-    pub isolation: Isolation,
+    pub isolation: DiskBulkhead,
     buffers: WriteBuffers,
 }
 
@@ -86,7 +86,7 @@ impl OpenFiles {
             queue: Mutex::default(),
             closing: AtomicUsize::new(0),
             run_blocking: OnceLock::new(),
-            isolation: Isolation::default(),
+            isolation: DiskBulkhead::default(),
             buffers: WriteBuffers::default(),
         })
     }

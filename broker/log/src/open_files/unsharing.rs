@@ -11,7 +11,7 @@ use loggos_storage::write_behind::WriteBehind;
 
 use super::SegmentFile;
 use crate::file_names::COPY_EXTENSION;
-use crate::removal::{self, Evidence};
+use crate::removal::{self, DeletionReason};
 
 const COPY_BYTES: u64 = 1 << 20;
 
@@ -53,7 +53,7 @@ impl SegmentFile {
 
         let replaced = replace();
         if replaced.is_err() {
-            let _ = removal::remove_records(disk.as_ref(), &temporary, Evidence::UnfinishedCopy);
+            let _ = removal::remove_records(disk.as_ref(), &temporary, DeletionReason::UnfinishedCopy);
         }
         let copy = Arc::new(WriteBehind::new(replaced?));
         *self.slot.lock() = Some(Arc::clone(&copy));
@@ -67,7 +67,7 @@ impl SegmentFile {
         let mode = OpenMode { unshared: true, ..mode };
         match self.files.open(path, mode) {
             Err(error) if mode.truncate && error.kind() == io::ErrorKind::TooManyLinks => {
-                removal::remove_records(self.disk().as_ref(), path, Evidence::Truncated)?;
+                removal::remove_records(self.disk().as_ref(), path, DeletionReason::Truncated)?;
                 self.files.open(path, mode)
             }
             opened => opened,

@@ -27,7 +27,7 @@ impl AbortedTransaction {
 /// Identifies an immutable file of producer state in a log's directory, by its number and the checksum of its
 /// content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FileId {
+pub struct ProducerFileId {
     pub number: u64,
     pub crc: u32,
 }
@@ -35,7 +35,7 @@ pub struct FileId {
 /// A file of the index, and the offsets that its transactions span.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AbortedFile {
-    pub id: FileId,
+    pub id: ProducerFileId,
     pub span: Range<Offset>,
 }
 
@@ -59,7 +59,7 @@ impl AbortedIndex {
     }
 
     /// The files that may have entries that overlap `range`.
-    pub fn files_in(&self, range: &Range<Offset>) -> impl Iterator<Item = FileId> {
+    pub fn files_in(&self, range: &Range<Offset>) -> impl Iterator<Item = ProducerFileId> {
         let first = self.files.partition_point(|file| file.span.end <= range.start);
         self.files[first..].iter().filter(|file| file.span.start < range.end).map(|file| file.id)
     }
@@ -85,7 +85,7 @@ impl AbortedIndex {
     }
 
     /// Replaces the in-memory entries of [`Self::to_spill`] by the file that now holds them.
-    pub(super) fn spilled(&mut self, id: FileId) {
+    pub(super) fn spilled(&mut self, id: ProducerFileId) {
         debug_assert!(self.files.last().is_none_or(|last| last.id.number < id.number), "files are in order");
         let end = self.recent[FILE_ENTRIES - 1].last_offset.next();
         let start = self.recent.drain(..FILE_ENTRIES).map(|entry| entry.first_offset).fold(end, Offset::min);

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use loggos_protocol::ids::{Offset, ProducerId};
 
 use super::state::BATCHES_KEPT;
-use super::{ProducerState, Producers};
+use super::{ProducerState, ProducerStateManager};
 
 /// The most producers in a copy, which keeps those that wrote last. A copy then has at most 1 MiB.
 const COPIED_MAX: usize = 4096;
@@ -43,7 +43,7 @@ impl ProducerState {
     }
 }
 
-impl Producers {
+impl ProducerStateManager {
     /// A snapshot of the producer state from the batches before `end`. `None` if there is no such state.
     pub(crate) fn copy_before(&self, end: Offset) -> Option<Vec<u8>> {
         let mut states: Vec<_> = self.states_before(end).into_iter().collect();
@@ -92,7 +92,7 @@ mod tests {
     const NOW: Timestamp = Timestamp::new(1);
 
     /// The next batch or marker of one of four producers, two of them transactional.
-    fn next_batch(all: &Producers, offset: i64, random: &mut SmallRng) -> Batch {
+    fn next_batch(all: &ProducerStateManager, offset: i64, random: &mut SmallRng) -> Batch {
         let id = ProducerId::new(random.random_range(0..4));
         let state = all.state(id).cloned().unwrap_or_default();
         let epoch = ProducerEpoch::new(state.epoch.raw() + i16::from(random.random_ratio(1, 8)));
@@ -115,11 +115,11 @@ mod tests {
     fn a_replica_that_began_later_inherits_the_state_of_one_that_has_every_batch() {
         for seed in 0..500 {
             let mut random = SmallRng::seed_from_u64(seed);
-            let mut all = Producers::default();
-            let mut late = Producers::default();
+            let mut all = ProducerStateManager::default();
+            let mut late = ProducerStateManager::default();
             let start = random.random_range(0..40);
             let copied_at = random.random_range(start..40);
-            let mut copy = Producers::default();
+            let mut copy = ProducerStateManager::default();
             let inherited_at = random.random_range(copied_at..40);
             for offset in 0..40 {
                 let batch = next_batch(&all, offset, &mut random);
@@ -129,8 +129,9 @@ mod tests {
                 }
                 if offset == copied_at {
                     let bytes = all.copy_before(Offset::new(random.random_range(start..=offset)));
-                    copy =
-                        bytes.map(|bytes| Producers::from_snapshot(&bytes).expect("valid")).unwrap_or(copy);
+                    copy = bytes
+                        .map(|bytes| ProducerStateManager::from_snapshot(&bytes).expect("valid"))
+                        .unwrap_or(copy);
                 }
                 if offset >= inherited_at {
                     late.inherit(&copy, Offset::new(start));

@@ -2,14 +2,14 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | [`Producers`]: all producers of a log, the last stable offset, truncation |
+//! | `mod` | [`ProducerStateManager`]: all producers of a log, the last stable offset, truncation |
 //! | `state` | one producer, and the checks of its batches and markers |
 //! | `aborted` | the index of aborted transactions |
 //! | `evicted` | what a tiered log's evicted batches have left |
 //! | `snapshot` | the stored forms |
 //!
 //! The whole state follows from the log's batches, so leaders, followers and recovery all build it through
-//! [`Producers::appended`].
+//! [`ProducerStateManager::appended`].
 
 mod aborted;
 mod evicted;
@@ -25,13 +25,13 @@ use loggos_protocol::batch::{Batch, BatchHeader, Marker};
 use loggos_protocol::ids::{Offset, ProducerId, Sequence, Timestamp};
 
 pub use aborted::AbortedTransaction;
-pub(super) use aborted::{AbortedIndex, FileId};
+pub(super) use aborted::{AbortedIndex, ProducerFileId};
 pub(super) use snapshot::{InlineProducer, decode_aborted, encode_aborted};
 pub(super) use state::NO_SEQUENCE;
 pub use state::precedes;
 pub use state::{
-    BatchMetadata, LastMarker, MarkerSource, MarkerVerdict, OpenTransaction, ProducerState, SequenceError,
-    Verdict,
+    BatchMetadata, LastMarker, MarkerCheck, MarkerSource, OpenTransaction, ProducerState, SequenceCheck,
+    SequenceError,
 };
 
 /// The most markers that a truncation can undo. Older markers count as replicated, which is safe because it
@@ -55,7 +55,7 @@ impl UnreplicatedMarker {
 
 /// The state of all producers of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Producers {
+pub struct ProducerStateManager {
     /// The states are boxed, because ascending ids leave half the slots in the B-tree's nodes empty.
     states: BTreeMap<ProducerId, Box<ProducerState>>,
     unreplicated: VecDeque<UnreplicatedMarker>,
@@ -69,7 +69,7 @@ pub struct Producers {
     is_saved: bool,
 }
 
-impl Producers {
+impl ProducerStateManager {
     /// All states, by producer id.
     pub fn states(&self) -> impl Iterator<Item = (&ProducerId, &ProducerState)> {
         self.states.iter().map(|(id, state)| (id, &**state))
@@ -114,8 +114,8 @@ impl Producers {
     ///
     /// # Errors
     /// `OutOfOrder`, `Fenced` and `TransactionOpen`.
-    pub fn check(&self, header: &BatchHeader) -> Result<Verdict, SequenceError> {
-        self.state(header.producer_id).map_or(Ok(Verdict::Append), |state| state.check(header))
+    pub fn check(&self, header: &BatchHeader) -> Result<SequenceCheck, SequenceError> {
+        self.state(header.producer_id).map_or(Ok(SequenceCheck::Append), |state| state.check(header))
     }
 
     /// Whether appending the batch would open a transaction, which the transaction coordinator has to allow.
@@ -123,7 +123,7 @@ impl Producers {
     pub fn needs_verification(&self, header: &BatchHeader) -> bool {
         header.is_transactional()
             && match self.check(header) {
-                Ok(Verdict::Append) => {
+                Ok(SequenceCheck::Append) => {
                     self.state(header.producer_id).is_none_or(|state| state.transaction.is_none())
                 }
                 // EndTxn returns before the markers are written, so the previous transaction may still look
@@ -137,13 +137,9 @@ impl Producers {
     ///
     /// # Errors
     /// `Fenced` and `CoordinatorFenced`: the marker belongs to a transaction that has already ended here.
-    pub fn check_marker(
-        &self,
-        marker: &Marker,
-        source: MarkerSource,
-    ) -> Result<MarkerVerdict, SequenceError> {
+    pub fn check_marker(&self, marker: &Marker, source: MarkerSource) -> Result<MarkerCheck, SequenceError> {
         self.state(marker.producer_id)
-            .map_or(Ok(MarkerVerdict::Append), |state| state.check_marker(marker, source))
+            .map_or(Ok(MarkerCheck::Append), |state| state.check_marker(marker, source))
     }
 
     /// Updates the state for an appended batch, whose offsets must be set. The payload is needed only for a
@@ -284,7 +280,7 @@ impl Producers {
 
     /// Records that `file` now holds `entries`. Does nothing if the index has changed since the entries were
     /// taken.
-    pub(super) fn spilled(&mut self, entries: &[AbortedTransaction], file: FileId) {
+    pub(super) fn spilled(&mut self, entries: &[AbortedTransaction], file: ProducerFileId) {
         if self.aborted_to_spill() == Some(entries) {
             debug_assert!(
                 entries.iter().all(|entry| entry.last_offset < self.undoable_from),

@@ -9,9 +9,9 @@ use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::aborted::{AbortedFile, AbortedIndex, AbortedTransaction, FileId};
+use super::aborted::{AbortedFile, AbortedIndex, AbortedTransaction, ProducerFileId};
 use super::state::{BatchMetadata, LastMarker, OpenTransaction, ProducerState};
-use super::{Producers, UnreplicatedMarker};
+use super::{ProducerStateManager, UnreplicatedMarker};
 
 const SNAPSHOT_MAGIC: &[u8] = b"LGP1";
 const ABORTED_MAGIC: &[u8] = b"LGA1";
@@ -26,7 +26,7 @@ pub struct InlineProducer {
     seen: Timestamp,
 }
 
-impl Producers {
+impl ProducerStateManager {
     pub(crate) fn from_inline(inline: Vec<(ProducerId, InlineProducer)>) -> Self {
         let states = inline.into_iter().filter_map(|(id, InlineProducer { epoch, batches, seen })| {
             let next_sequence = batches.back()?.last.plus(1);
@@ -179,7 +179,7 @@ encode!(struct BatchMetadata: first, last, base_offset, last_offset, timestamp);
 encode!(struct UnreplicatedMarker: offset, producer_id, before);
 encode!(struct AbortedIndex: start, files, recent);
 encode!(struct AbortedFile: id, span);
-encode!(struct FileId: number, crc);
+encode!(struct ProducerFileId: number, crc);
 encode!(struct Range<Offset>: start, end);
 encode!(struct AbortedTransaction: producer_id, first_offset, last_offset);
 

@@ -70,7 +70,7 @@ pub enum MarkerSource {
 
 /// The result of checking a transaction marker against its producer's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum MarkerVerdict {
+pub enum MarkerCheck {
     Append,
     /// The log has the marker already.
     Duplicate,
@@ -78,7 +78,7 @@ pub enum MarkerVerdict {
 
 /// The result of checking a batch's sequence numbers against its producer's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum SequenceCheck {
     /// The batch has the next sequence number, and is to be appended.
     Append,
     /// The log has the batch already.
@@ -134,7 +134,7 @@ impl ProducerState {
         if epoch == self.epoch && self.has_sequence() { self.next_sequence } else { Sequence::new(0) }
     }
 
-    pub(super) fn check(&self, header: &BatchHeader) -> Result<Verdict, SequenceError> {
+    pub(super) fn check(&self, header: &BatchHeader) -> Result<SequenceCheck, SequenceError> {
         let producer = header.producer_id;
         let epoch = header.producer_epoch;
         let found = header.base_sequence;
@@ -152,7 +152,7 @@ impl ProducerState {
             && epoch == self.epoch
             && !has_ended(known)
         {
-            return Ok(Verdict::Duplicate(*known));
+            return Ok(SequenceCheck::Duplicate(*known));
         }
 
         let expected = self.expected(epoch);
@@ -162,14 +162,14 @@ impl ProducerState {
         if self.transaction.is_some() && (epoch != self.epoch || !header.is_transactional()) {
             return Err(SequenceError::TransactionOpen { producer });
         }
-        Ok(Verdict::Append)
+        Ok(SequenceCheck::Append)
     }
 
     pub(super) fn check_marker(
         &self,
         marker: &Marker,
         source: MarkerSource,
-    ) -> Result<MarkerVerdict, SequenceError> {
+    ) -> Result<MarkerCheck, SequenceError> {
         let producer = marker.producer_id;
         let epoch = marker.producer_epoch;
         let found = marker.coordinator_epoch;
@@ -183,10 +183,10 @@ impl ProducerState {
         // A higher producer epoch proves a later decision, even if a tool has written an arbitrary
         // coordinator epoch.
         if epoch > self.epoch {
-            return Ok(MarkerVerdict::Append);
+            return Ok(MarkerCheck::Append);
         }
 
-        let Some(last) = self.last_marker else { return Ok(MarkerVerdict::Append) };
+        let Some(last) = self.last_marker else { return Ok(MarkerCheck::Append) };
         let current = last.coordinator_epoch;
         // Coordinator epochs wrap around as sequences do.
         if precedes(Sequence::new(found), Sequence::new(current)) {
@@ -197,7 +197,7 @@ impl ProducerState {
             MarkerSource::Administrator => self.transaction.is_none(),
             MarkerSource::CoordinatorV1 | MarkerSource::CoordinatorV2 => found == current,
         };
-        Ok(if is_duplicate { MarkerVerdict::Duplicate } else { MarkerVerdict::Append })
+        Ok(if is_duplicate { MarkerCheck::Duplicate } else { MarkerCheck::Append })
     }
 
     pub(super) fn appended(&mut self, header: &BatchHeader, now: Timestamp) {

@@ -24,40 +24,40 @@ fn bare(header: BatchHeader) -> Batch {
 
 #[test]
 fn a_duplicate_batch_gets_its_original_offset() {
-    let mut producers = Producers::default();
+    let mut producers = ProducerStateManager::default();
     let now = Timestamp::new(0);
     for n in 0..7 {
         let batch = header(0, n * 10, 10, i64::from(n) * 10);
-        assert_eq!(producers.check(&batch), Ok(Verdict::Append));
+        assert_eq!(producers.check(&batch), Ok(SequenceCheck::Append));
         producers.appended(&bare(batch), now);
     }
-    let Ok(Verdict::Duplicate(known)) = producers.check(&header(0, 40, 10, 0)) else { panic!("known") };
+    let Ok(SequenceCheck::Duplicate(known)) = producers.check(&header(0, 40, 10, 0)) else { panic!("known") };
     assert_eq!(known.base_offset, Offset::new(40));
     // The two oldest batches are forgotten, because no producer has more than five batches in flight.
     assert!(matches!(producers.check(&header(0, 0, 10, 0)), Err(SequenceError::OutOfOrder { .. })));
     assert!(matches!(producers.check(&header(0, 80, 10, 0)), Err(SequenceError::OutOfOrder { .. })));
-    assert_eq!(producers.check(&header(1, 0, 10, 0)), Ok(Verdict::Append));
+    assert_eq!(producers.check(&header(1, 0, 10, 0)), Ok(SequenceCheck::Append));
     producers.appended(&bare(header(1, 0, 1, 70)), now);
     assert!(matches!(producers.check(&header(0, 70, 10, 0)), Err(SequenceError::Fenced { .. })));
 }
 
 #[test]
 fn a_producer_whose_batches_in_flight_are_all_truncated_resumes_at_the_first() {
-    let mut producers = Producers::default();
+    let mut producers = ProducerStateManager::default();
     for n in 0..7 {
         producers.appended(&bare(header(0, n * 10, 10, i64::from(n) * 10)), Timestamp::new(0));
     }
     producers.truncate(Offset::new(20));
     assert!(matches!(producers.check(&header(0, 30, 10, 0)), Err(SequenceError::OutOfOrder { .. })));
-    assert_eq!(producers.check(&header(0, 20, 10, 0)), Ok(Verdict::Append));
+    assert_eq!(producers.check(&header(0, 20, 10, 0)), Ok(SequenceCheck::Append));
 }
 
 #[test]
 fn sequences_wrap() {
-    let mut producers = Producers::default();
+    let mut producers = ProducerStateManager::default();
     let last = header(0, i32::MAX - 1, 3, 0);
     producers.appended(&bare(last), Timestamp::new(0));
-    assert_eq!(producers.check(&header(0, 1, 1, 3)), Ok(Verdict::Append));
+    assert_eq!(producers.check(&header(0, 1, 1, 3)), Ok(SequenceCheck::Append));
 }
 
 proptest! {
@@ -65,18 +65,18 @@ proptest! {
     fn whatever_arrives_each_sequence_is_appended_once_and_in_order(
         arrivals in proptest::collection::vec((0..12i32, 1..4i32), 0..200),
     ) {
-        let (mut producers, mut next, mut end) = (Producers::default(), 0, 0i64);
+        let (mut producers, mut next, mut end) = (ProducerStateManager::default(), 0, 0i64);
         producers.appended(&bare(header(0, 0, 1, 0)), Timestamp::new(0));
         (next, end) = (next + 1, end + 1);
         for (sequence, count) in arrivals {
             let batch = header(0, sequence, count, end);
             match producers.check(&batch) {
-                Ok(Verdict::Append) => {
+                Ok(SequenceCheck::Append) => {
                     prop_assert_eq!(sequence, next);
                     producers.appended(&bare(batch), Timestamp::new(0));
                     (next, end) = (next + count, end + i64::from(count));
                 }
-                Ok(Verdict::Duplicate(known)) => prop_assert!(known.last_offset.raw() < end),
+                Ok(SequenceCheck::Duplicate(known)) => prop_assert!(known.last_offset.raw() < end),
                 Err(_) => prop_assert!(sequence != next),
             }
         }
@@ -100,8 +100,8 @@ fn marker(epoch: i16, coordinator_epoch: i32) -> Marker {
 }
 
 /// The state after one transactional record of epoch 0, followed by `marker`.
-fn ended_by(marker: Marker) -> Producers {
-    let mut producers = Producers::default();
+fn ended_by(marker: Marker) -> ProducerStateManager {
+    let mut producers = ProducerStateManager::default();
     let mut batch = marker.to_batch(NOW);
     batch.header.base_offset = Offset::new(1);
     producers.appended(&transactional(0, 0, 0), NOW);
@@ -113,7 +113,7 @@ fn ended_by(marker: Marker) -> Producers {
 fn coordinator_epochs_wrap() {
     let producers = ended_by(marker(0, i32::MAX - 1));
     let check = |number| producers.check_marker(&marker(0, number), MarkerSource::CoordinatorV1);
-    assert_eq!(check(0), Ok(MarkerVerdict::Append));
+    assert_eq!(check(0), Ok(MarkerCheck::Append));
     assert!(matches!(check(i32::MAX - 3), Err(SequenceError::CoordinatorFenced { .. })));
 }
 
@@ -123,12 +123,12 @@ fn a_transaction_that_loses_its_marker_is_open_again_and_never_expires() {
     producers.truncate(Offset::new(1));
     assert!(!producers.expire(Timestamp::new(i64::MAX)) && !producers.needs_rebuild());
     assert_eq!(producers.last_stable_offset(Offset::new(1)), Offset::ZERO);
-    assert_eq!(producers.check_marker(&marker(1, 2), MarkerSource::CoordinatorV2), Ok(MarkerVerdict::Append));
+    assert_eq!(producers.check_marker(&marker(1, 2), MarkerSource::CoordinatorV2), Ok(MarkerCheck::Append));
 }
 
 #[test]
 fn an_emptied_batch_opens_no_transaction() {
-    let mut producers = Producers::default();
+    let mut producers = ProducerStateManager::default();
     let mut batch = transactional(0, 0, 0);
     batch.header.record_count = 0;
     producers.appended(&batch, NOW);
@@ -141,15 +141,15 @@ fn a_snapshot_is_read_whole_or_not_at_all() {
     producers.appended(&transactional(1, 0, 2), NOW);
     let snapshot = producers.take_snapshot().unwrap();
     assert_eq!(producers.take_snapshot(), None);
-    assert_eq!(Producers::from_snapshot(&snapshot), Some(producers));
-    assert!((0..snapshot.len()).all(|len| Producers::from_snapshot(&snapshot[..len]).is_none()));
+    assert_eq!(ProducerStateManager::from_snapshot(&snapshot), Some(producers));
+    assert!((0..snapshot.len()).all(|len| ProducerStateManager::from_snapshot(&snapshot[..len]).is_none()));
 }
 
 #[test]
 fn a_marker_alone_says_nothing_about_the_next_sequence() {
-    let mut producers = Producers::default();
+    let mut producers = ProducerStateManager::default();
     producers.appended(&marker(0, 1).to_batch(NOW), NOW);
-    assert_eq!(producers.check(&transactional(0, 10, 1).header), Ok(Verdict::Append));
+    assert_eq!(producers.check(&transactional(0, 10, 1).header), Ok(SequenceCheck::Append));
     producers.appended(&transactional(0, 10, 1), NOW);
     assert!(matches!(
         producers.check(&transactional(0, 20, 2).header),

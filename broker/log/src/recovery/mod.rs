@@ -19,15 +19,15 @@ use loggos_protocol::ids::{Offset, Timestamp, TopicName};
 use loggos_storage::disk::{OpenMode, is_full};
 use loggos_storage::journal::{Lsn, Replayed};
 
-use crate::checkpoint::{Checkpoint, LogRecord};
-use crate::commit::Commit;
-use crate::entry::{self, Change, Replica};
+use crate::checkpoint::{Checkpoint, LogCheckpoint};
+use crate::commit::GroupCommitter;
+use crate::entry::{self, LogChange, ReplicaIncarnation};
 use crate::open_files::OpenFiles;
-use crate::removal::{self, Evidence};
+use crate::removal::{self, DeletionReason};
 use crate::replica_dir::{self, ReplicaFile};
-use crate::restore::Recovering;
+use crate::restore::LogLoader;
 use crate::{Log, LogDirOptions, LogError, LogId, parallel};
-use one_log::{Listed, Loaded};
+use one_log::{ListedSegments, LoadedLog};
 pub(super) use one_log::{recover, scan};
 
 /// An empty file which says that the directory's journal or checkpoint was corrupt. The file is durable
@@ -37,7 +37,7 @@ pub(super) const SUSPECT_FILE: &str = "suspect";
 const PENDING_BYTES_MAX: usize = 8 << 20;
 
 /// The state in which startup has found the checkpoint.
-pub(super) enum Found {
+pub(super) enum CheckpointStatus {
     /// There has never been a checkpoint.
     Nothing,
     /// The checkpoint is corrupt, outdated or lost.
@@ -46,27 +46,27 @@ pub(super) enum Found {
 }
 
 /// The state of a log directory's recovery, from the checkpoint to the end of the journal.
-pub(super) struct Recovery {
+pub(super) struct LogDirRecovery {
     files: Arc<OpenFiles>,
     path: PathBuf,
     /// Whether all work runs on the caller's thread.
     inline: bool,
     /// Whether the checkpoint has so many logs that their recovery is deferred.
     is_many: bool,
-    logs: BTreeMap<Replica, Box<Recovering>>,
+    logs: BTreeMap<ReplicaIncarnation, Box<LogLoader>>,
     /// The checkpoint's logs whose directories are not visited yet.
-    deferred: BTreeMap<Replica, LogRecord>,
+    deferred: BTreeMap<ReplicaIncarnation, LogCheckpoint>,
     /// The journal entries that were read for deferred logs.
-    awaiting_load: BTreeMap<Replica, Vec<Change>>,
+    awaiting_load: BTreeMap<ReplicaIncarnation, Vec<LogChange>>,
     /// The bytes of the journal that were read since the pending entries were last replayed.
     pending_bytes: usize,
     /// Whether every log was found as the checkpoint and the journal describe it, or longer.
     is_plain: bool,
     /// The last replica to own each directory. The key is not a `PathBuf`, because hashing a path by its
     /// components is slow.
-    owners: HashMap<OsString, Replica>,
+    owners: HashMap<OsString, ReplicaIncarnation>,
     /// The logs that are as the checkpoint describes them.
-    untouched: BTreeSet<Replica>,
+    untouched: BTreeSet<ReplicaIncarnation>,
     changed: bool,
     /// Whether recovery has found something that only a new checkpoint can record: corruption, or a new
     /// journal.
@@ -84,12 +84,12 @@ pub(super) struct Recovery {
     undescribed: Vec<PathBuf>,
     /// The listings of the undescribed directories, made in parallel before the replay reaches the entries
     /// that create them.
-    listed: HashMap<OsString, Listed>,
+    listed: HashMap<OsString, ListedSegments>,
     /// The replicas whose deletion the replay has met.
-    deleted: BTreeSet<Replica>,
+    deleted: BTreeSet<ReplicaIncarnation>,
     /// The directories that were moved away from another replica's path. They stay strays unless the replay
     /// creates their replicas.
-    displaced: BTreeMap<Replica, PathBuf>,
+    displaced: BTreeMap<ReplicaIncarnation, PathBuf>,
     /// Whether the checkpoint covers everything, and the journal was replaced by a new, empty journal.
     has_new_journal: bool,
     /// The replay fence: the segments reflect all journal entries before this position.
@@ -98,12 +98,12 @@ pub(super) struct Recovery {
 }
 
 /// The logs that recovery has found in a log directory, and what must be made durable before they are served.
-pub(super) struct Recovered {
-    pub(super) logs: BTreeMap<Replica, Arc<Log>>,
+pub(super) struct RecoveredLogs {
+    pub(super) logs: BTreeMap<ReplicaIncarnation, Arc<Log>>,
     /// The logs that are not recovered yet. The journal has no entries for these logs.
-    pub(super) deferred: BTreeMap<Replica, LogRecord>,
+    pub(super) deferred: BTreeMap<ReplicaIncarnation, LogCheckpoint>,
     /// The logs whose directories need no sync.
-    pub(super) untouched: BTreeSet<Replica>,
+    pub(super) untouched: BTreeSet<ReplicaIncarnation>,
     /// The directories that no log owns. Some of them may be strays.
     pub(super) unowned: Vec<PathBuf>,
     /// Whether recovery has found or changed anything that still has to be made durable.
@@ -114,23 +114,23 @@ pub(super) struct Recovered {
     pub(super) unrecorded: Vec<Arc<Log>>,
     /// All batches that neither the checkpoint nor the journal covers. `None` if recovery has also repaired
     /// or truncated something.
-    pub(super) tails: Option<Vec<Tail>>,
+    pub(super) tails: Option<Vec<UnjournalledTail>>,
 }
 
 /// The intact batches that a log's segments had after its last journal entry.
-pub(super) struct Tail {
+pub(super) struct UnjournalledTail {
     pub(super) log: Arc<Log>,
     /// The segment and position of the first batch.
     pub(super) from: (Offset, u64),
 }
 
-impl Recovery {
+impl LogDirRecovery {
     /// Begins recovery by loading the checkpoint's logs. If the checkpoint is corrupt, the directories are
     /// scanned instead. If there is no checkpoint yet, the journal has everything.
     pub(super) fn begin(
         files: Arc<OpenFiles>,
         path: &Path,
-        checkpoint: Found,
+        checkpoint: CheckpointStatus,
         fence: Lsn,
         now: Timestamp,
         LogDirOptions { inline, defer_from, .. }: LogDirOptions,
@@ -155,7 +155,7 @@ impl Recovery {
             has_lost_entries: false,
             failure: None,
             is_newer: false,
-            has_checkpoint: matches!(checkpoint, Found::Intact(_)),
+            has_checkpoint: matches!(checkpoint, CheckpointStatus::Intact(_)),
             undescribed: Vec::new(),
             deleted: BTreeSet::new(),
             displaced: BTreeMap::new(),
@@ -164,9 +164,9 @@ impl Recovery {
             now,
         };
 
-        let is_corrupt = matches!(checkpoint, Found::Corrupt);
+        let is_corrupt = matches!(checkpoint, CheckpointStatus::Corrupt);
         let was_suspect = recovery.files.disk().exists(&path.join(SUSPECT_FILE)).map_err(failed)?;
-        if let Found::Intact(checkpoint) = checkpoint {
+        if let CheckpointStatus::Intact(checkpoint) = checkpoint {
             let is_many = checkpoint.logs.len() >= defer_from;
             recovery.is_many = is_many;
             let strays = replica_dir::moved_to_strays(recovery.files.disk().as_ref(), path);
@@ -196,7 +196,7 @@ impl Recovery {
             let log_path = path.join(&entry.name);
             let disk = recovery.files.disk().as_ref();
             if replica_dir::is_marked_deleted(disk, &log_path) {
-                if let Err(error) = removal::remove_replica(disk, &log_path, Evidence::Decided) {
+                if let Err(error) = removal::remove_replica(disk, &log_path, DeletionReason::Decided) {
                     tracing::warn!(%error, dir = %log_path.display(), "can't remove a deleted replica's directory; retrying at the next start");
                 }
             } else if !recovery.owners.contains_key(log_path.as_os_str()) {
@@ -224,14 +224,14 @@ impl Recovery {
     }
 
     /// Loads these logs from their directories, unless they are loaded already.
-    fn load(&mut self, replicas: Vec<Replica>) -> Result<(), LogError> {
+    fn load(&mut self, replicas: Vec<ReplicaIncarnation>) -> Result<(), LogError> {
         let records: Vec<_> = replicas.iter().filter_map(|replica| self.deferred.remove(replica)).collect();
         let is_many = self.is_many;
         let load = |record| one_log::load(&self.files, &self.path, record, is_many, self.now);
         let loaded: Vec<_> = parallel::map(records, self.inline, load).collect();
 
         for loaded in loaded {
-            let Loaded { mut log, was_there, displaced } = loaded?;
+            let LoadedLog { mut log, was_there, displaced } = loaded?;
             self.displaced.extend(displaced);
             log.pending = self.awaiting_load.remove(&log.id.replica()).unwrap_or_default();
             if was_there && log.pending.is_empty() {
@@ -244,7 +244,7 @@ impl Recovery {
     }
 
     /// Like `load`, but during the replay. An error is kept, and reported when the replay ends.
-    fn load_for_replay(&mut self, replicas: Vec<Replica>) {
+    fn load_for_replay(&mut self, replicas: Vec<ReplicaIncarnation>) {
         let earlier_failure = self.failure.take();
         let loaded = self.load(replicas);
         self.failure = earlier_failure.or(loaded.err());
@@ -380,17 +380,17 @@ impl Recovery {
     /// An adopted log skips the entries before the fence, because its scan has found their effect. Repeating
     /// such an entry could do harm: an old truncation would remove batches that have bypassed the journal
     /// since.
-    fn is_applied(&self, replica: Replica, change: &Change, lsn: Lsn) -> bool {
+    fn is_applied(&self, replica: ReplicaIncarnation, change: &LogChange, lsn: Lsn) -> bool {
         let is_fenced = lsn <= self.fence;
         match (self.logs.get(&replica), change) {
             (Some(log), _) if log.since >= lsn => true,
             (None, _) if let Some(record) = self.deferred.get(&replica) => record.since >= lsn,
             // A scan of the directories can't show a moved log start or a deletion, so always replay those
             // entries.
-            (_, Change::LogStart(_) | Change::Delete) => false,
+            (_, LogChange::LogStart(_) | LogChange::Delete) => false,
             (Some(log), _) => is_fenced && log.is_adopted,
             // Skip an old creation if the directory now belongs to a later topic of this name.
-            (None, Change::Create(topic)) if is_fenced => {
+            (None, LogChange::Create(topic)) if is_fenced => {
                 let dir = replica_dir::path_of(&self.path, topic, replica.partition);
                 self.owners
                     .get(dir.as_os_str())
@@ -401,10 +401,10 @@ impl Recovery {
         }
     }
 
-    fn redo(&mut self, replica: Replica, change: Change) {
+    fn redo(&mut self, replica: ReplicaIncarnation, change: LogChange) {
         assert!(!self.is_newer, "nothing is replayed after an entry of a later version");
         if self.deferred.contains_key(&replica) {
-            if !matches!(change, Change::Create(_) | Change::Delete) {
+            if !matches!(change, LogChange::Create(_) | LogChange::Delete) {
                 self.awaiting_load.entry(replica).or_insert_with(|| Vec::with_capacity(1)).push(change);
                 return;
             }
@@ -412,11 +412,11 @@ impl Recovery {
         }
 
         self.untouched.remove(&replica);
-        if let Change::Create(topic) = change {
+        if let LogChange::Create(topic) = change {
             self.create(replica, &topic);
             return;
         }
-        if change == Change::Delete {
+        if change == LogChange::Delete {
             self.delete(replica);
             return;
         }
@@ -431,14 +431,16 @@ impl Recovery {
         }
     }
 
-    fn delete(&mut self, replica: Replica) {
+    fn delete(&mut self, replica: ReplicaIncarnation) {
         self.deleted.insert(replica);
         let Some(gone) = self.logs.remove(&replica) else { return };
         if gone.lacks_directory {
             return;
         }
 
-        if let Err(error) = replica_dir::remove(self.files.disk().as_ref(), &gone.dir, Evidence::Decided) {
+        if let Err(error) =
+            replica_dir::remove(self.files.disk().as_ref(), &gone.dir, DeletionReason::Decided)
+        {
             tracing::error!(%error, log = %gone.id, "can't remove a deleted log's directory; recovery continues without it");
         }
     }
@@ -459,11 +461,13 @@ impl Recovery {
                 || replica_dir::is_marked_deleted_by_name(dir);
             is_ours && identity.replica().is_some_and(|replica| self.deleted.contains(&replica))
         };
-        unowned.retain(|dir| !is_deleted(dir) || replica_dir::remove(disk, dir, Evidence::Decided).is_err());
+        unowned.retain(|dir| {
+            !is_deleted(dir) || replica_dir::remove(disk, dir, DeletionReason::Decided).is_err()
+        });
 
         let displaced = self.displaced.iter().filter(|(replica, _)| self.deleted.contains(replica));
         for (_, dir) in displaced {
-            let _ = removal::remove_replica(disk, dir, Evidence::Decided);
+            let _ = removal::remove_replica(disk, dir, DeletionReason::Decided);
         }
         unowned
     }
@@ -477,7 +481,7 @@ impl Recovery {
         }
     }
 
-    fn create(&mut self, replica: Replica, topic: &str) {
+    fn create(&mut self, replica: ReplicaIncarnation, topic: &str) {
         // After a failed load nothing is created, because a known log would be mistaken for a new log.
         if self.logs.contains_key(&replica) || self.failure.is_some() {
             return;
@@ -511,7 +515,9 @@ impl Recovery {
             // The directory at this path may belong to a later topic of this name, whose creation follows in
             // the journal. So remember where the directory is moved.
             let occupant = ReplicaFile::read(disk, &dir)?.and_then(|identity| identity.replica());
-            let in_use = |other: &Replica| self.logs.contains_key(other) || self.deferred.contains_key(other);
+            let in_use = |other: &ReplicaIncarnation| {
+                self.logs.contains_key(other) || self.deferred.contains_key(other)
+            };
             let moved_to = replica_dir::clear(disk, &dir, self.now, in_use)?;
             self.displaced.extend(occupant.zip(moved_to));
 
@@ -537,14 +543,14 @@ impl Recovery {
             Err(error) => (None, Some(LogError::io("make", &dir, error))),
         };
         let (segments, since) = listed.map(|listed| (listed.segments, listed.since)).unwrap_or_default();
-        self.insert(Box::new(Recovering {
+        self.insert(Box::new(LogLoader {
             failure,
             lacks_directory,
-            ..Recovering::new(id, dir, segments, Offset::ZERO, since)
+            ..LogLoader::new(id, dir, segments, Offset::ZERO, since)
         }));
     }
 
-    fn insert(&mut self, log: Box<Recovering>) {
+    fn insert(&mut self, log: Box<LogLoader>) {
         self.owners.insert(log.dir.clone().into(), log.id.replica());
         self.logs.insert(log.id.replica(), log);
     }
@@ -553,7 +559,7 @@ impl Recovery {
     ///
     /// # Errors
     /// Disk errors, including `Full` if the disk has dropped bytes that recovery wrote.
-    pub(super) fn finish(mut self, commit: &Arc<Commit>) -> Result<Recovered, LogError> {
+    pub(super) fn finish(mut self, commit: &Arc<GroupCommitter>) -> Result<RecoveredLogs, LogError> {
         self.redo_pending();
         if let Some(failure) = self.failure.take() {
             return Err(failure);
@@ -619,7 +625,7 @@ impl Recovery {
             one_log::check_written(&log)?;
             let log = log.into_log(&self.files, commit);
             if has_tail {
-                tails.push(Tail { log: Arc::clone(&log), from: location });
+                tails.push(UnjournalledTail { log: Arc::clone(&log), from: location });
             }
             if is_unrecorded {
                 unrecorded.push(Arc::clone(&log));
@@ -644,7 +650,7 @@ impl Recovery {
             has_new_journal,
             ..
         } = self;
-        Ok(Recovered {
+        Ok(RecoveredLogs {
             logs: logs.into_iter().collect(),
             deferred,
             untouched,

@@ -1,7 +1,7 @@
 //! The steps of recovery that concern only one log, so that threads can run them for many logs at once.
 //!
 //! `load` takes a log's flushed state from the checkpoint, `redo` replays the later journal entries, and
-//! `Recovering::finish` scans the bytes after those. The log end comes from the checkpoint and not from the
+//! `LogLoader::finish` scans the bytes after those. The log end comes from the checkpoint and not from the
 //! files, so a short or absent segment shows as corruption, and is never mistaken for a shorter log.
 
 use std::io;
@@ -12,19 +12,19 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{Disk, is_full};
 use loggos_storage::journal::Lsn;
 
-use crate::checkpoint::LogRecord;
-use crate::entry::{Change, Replica};
-use crate::epochs::Epochs;
+use crate::checkpoint::LogCheckpoint;
+use crate::entry::{LogChange, ReplicaIncarnation};
+use crate::epochs::LeaderEpochCache;
 use crate::open_files::OpenFiles;
-use crate::producers::Producers;
+use crate::producers::ProducerStateManager;
 use crate::replica_dir::{self, ReplicaFile};
-use crate::restore::{Missing, Recovering, open_segments, segments_among};
+use crate::restore::{LogLoader, MissingBytes, open_segments, segments_among};
 use crate::segment::Segment;
 use crate::{LogError, LogId, producer_store, replay_fence, swap};
 
 /// The segments in the directory of a replica that no checkpoint describes.
-pub(super) struct Listed {
-    pub replica: Replica,
+pub(super) struct ListedSegments {
+    pub replica: ReplicaIncarnation,
     pub segments: Vec<Arc<Segment>>,
     /// The replica's own replay fence: earlier journal entries are skipped, because compaction has moved
     /// their batches. Such a directory has a fence only if the checkpoint was removed by hand.
@@ -36,7 +36,7 @@ pub(super) fn list(
     files: &Arc<OpenFiles>,
     dir: &Path,
     wanted: impl Fn(&ReplicaFile) -> bool,
-) -> io::Result<Option<Listed>> {
+) -> io::Result<Option<ListedSegments>> {
     // An I/O error is returned. Otherwise the directory would be mistaken for another replica's, which the
     // replay of a creation moves away.
     let identity = ReplicaFile::read(files.disk().as_ref(), dir)?.filter(wanted);
@@ -44,16 +44,16 @@ pub(super) fn list(
 
     let entries = swap::recover(files.disk().as_ref(), dir)?;
     let since = replay_fence::find(&entries).unwrap_or_default();
-    Ok(Some(Listed { replica, segments: segments_among(files, dir, &entries), since }))
+    Ok(Some(ListedSegments { replica, segments: segments_among(files, dir, &entries), since }))
 }
 
 /// A log as it was loaded from its checkpoint record and its directory, before the journal's replay.
-pub(super) struct Loaded {
-    pub log: Box<Recovering>,
+pub(super) struct LoadedLog {
+    pub log: Box<LogLoader>,
     /// Whether the log's directory existed.
     pub was_there: bool,
     /// Another replica that occupied the log's path, and the path to which that replica was moved.
-    pub displaced: Option<(Replica, PathBuf)>,
+    pub displaced: Option<(ReplicaIncarnation, PathBuf)>,
 }
 
 /// Moves the directory of another topic's replica from the path of `id` to the strays.
@@ -62,9 +62,10 @@ fn displace_other(
     dir: &Path,
     id: &LogId,
     now: Timestamp,
-) -> io::Result<Option<(Replica, PathBuf)>> {
+) -> io::Result<Option<(ReplicaIncarnation, PathBuf)>> {
     // Both fields must differ: corruption changes one field at most, and must not cost the log its directory.
-    let is_other = |other: &Replica| other.topic_id != id.topic_id && other.incarnation != id.incarnation;
+    let is_other =
+        |other: &ReplicaIncarnation| other.topic_id != id.topic_id && other.incarnation != id.incarnation;
     let other = ReplicaFile::read(disk, dir)?.and_then(|identity| identity.replica()).filter(is_other);
     let Some(other) = other else { return Ok(None) };
 
@@ -77,10 +78,10 @@ fn displace_other(
 pub(super) fn load(
     files: &Arc<OpenFiles>,
     path: &Path,
-    record: LogRecord,
+    record: LogCheckpoint,
     is_one_of_many: bool,
     now: Timestamp,
-) -> Result<Loaded, LogError> {
+) -> Result<LoadedLog, LogError> {
     let id = record.id().expect("a record without an id is dropped when it is read");
     let dir = replica_dir::path_of(path, id.topic.as_str(), id.partition);
     let mut opened = open_segments(files, &dir);
@@ -127,10 +128,10 @@ pub(super) fn load(
     // Bytes that the checkpoint lists and the active segment lacks are only noted here. The journal may yet
     // show that those bytes were removed on purpose.
     let len = segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
-    let missing = Missing { segment: record.active, from: len, upto: record.end };
+    let missing = MissingBytes { segment: record.active, from: len, upto: record.end };
     let producers = match record.producer_snapshot {
         Some(snapshot) => producer_store::load(files.disk().as_ref(), &dir, snapshot)?,
-        None => Producers::from_inline(record.producers),
+        None => ProducerStateManager::from_inline(record.producers),
     };
     // `finish` compares the closed segments with these lengths. An earlier version's checkpoint has no
     // lengths.
@@ -145,10 +146,10 @@ pub(super) fn load(
         compaction.cleaned_before = compaction.first_dirty;
         compaction.removed_before = compaction.first_dirty;
     }
-    let mut epochs = Epochs::new(record.epochs);
+    let mut epochs = LeaderEpochCache::new(record.epochs);
     epochs.inexact_before(record.exact_epochs_from.unwrap_or(record.end));
 
-    let log = Recovering {
+    let log = LogLoader {
         end: record.end,
         compaction,
         location: (record.active, record.active_len),
@@ -163,9 +164,9 @@ pub(super) fn load(
         lacks_directory,
         recorded_certain_end: record.integrity.certain_end,
         integrity: record.integrity,
-        ..Recovering::new(id, dir, segments, record.start, record.since)
+        ..LogLoader::new(id, dir, segments, record.start, record.since)
     };
-    Ok(Loaded { log: Box::new(log), was_there, displaced })
+    Ok(LoadedLog { log: Box::new(log), was_there, displaced })
 }
 
 /// Scans the contiguous batches of a log that no checkpoint describes. The resulting log is suspect.
@@ -174,7 +175,7 @@ pub(super) fn adopt(
     dir: &Path,
     id: LogId,
     now: Timestamp,
-) -> Result<Box<Recovering>, LogError> {
+) -> Result<Box<LogLoader>, LogError> {
     let failed = |error| LogError::io("read", dir, error);
     let segments = open_segments(files, dir).map_err(failed)?;
     // The timestamps count as unknown, because the version that wrote the indexes is unknown.
@@ -184,7 +185,7 @@ pub(super) fn adopt(
     let start = segments.first().map_or(Offset::ZERO, |first| first.base);
     let since = replay_fence::read(files.disk().as_ref(), dir).map_err(failed)?.unwrap_or_default();
 
-    let mut log = Recovering::new(id, dir.to_owned(), segments, start, since);
+    let mut log = LogLoader::new(id, dir.to_owned(), segments, start, since);
     log.adopt(now)?;
     Ok(Box::new(log))
 }
@@ -195,7 +196,7 @@ pub(crate) fn scan(
     dir: &Path,
     id: LogId,
     now: Timestamp,
-) -> Result<Box<Recovering>, LogError> {
+) -> Result<Box<LogLoader>, LogError> {
     let mut log = adopt(files, dir, id, now)?;
     log.suspect();
     log.finish(files, now)?;
@@ -208,10 +209,10 @@ pub(crate) fn scan(
 pub(crate) fn recover(
     files: &Arc<OpenFiles>,
     path: &Path,
-    record: LogRecord,
+    record: LogCheckpoint,
     now: Timestamp,
-) -> Result<(Box<Recovering>, bool), LogError> {
-    let Loaded { mut log, was_there, .. } = load(files, path, record, true, now)?;
+) -> Result<(Box<LogLoader>, bool), LogError> {
+    let LoadedLog { mut log, was_there, .. } = load(files, path, record, true, now)?;
     let end = log.end;
     let has_new_names = !was_there || needs_directory_sync(&log);
     let has_changed = log.finish(files, now)?;
@@ -230,13 +231,13 @@ pub(crate) fn recover(
 }
 
 /// Whether the log's directory may need a sync, because a later segment was created or removed.
-pub(super) fn needs_directory_sync(log: &Recovering) -> bool {
+pub(super) fn needs_directory_sync(log: &LogLoader) -> bool {
     log.segments.last().is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location)
 }
 
 /// Fails unless the files hold everything that recovery has written. Without a replay, the only postponed
 /// writes replace lost files, and the journal has no copy of those writes.
-fn check_complete(log: &Recovering) -> Result<(), LogError> {
+fn check_complete(log: &LogLoader) -> Result<(), LogError> {
     if log.has_postponed() {
         return Err(LogError::Full { path: log.dir.clone() });
     }
@@ -244,7 +245,7 @@ fn check_complete(log: &Recovering) -> Result<(), LogError> {
 }
 
 /// Fails if a full disk may have dropped what recovery has written.
-pub(super) fn check_written(log: &Recovering) -> Result<(), LogError> {
+pub(super) fn check_written(log: &LogLoader) -> Result<(), LogError> {
     let lost = log.segments.iter().find(|segment| segment.lost_from().is_some());
     lost.map_or(Ok(()), |segment| Err(LogError::Full { path: segment.path().to_owned() }))
 }
@@ -253,7 +254,7 @@ pub(super) fn check_written(log: &Recovering) -> Result<(), LogError> {
 ///
 /// No entry is skipped unnoticed. After a failure, `is_incomplete` makes the whole recovery fail. A log whose
 /// segments don't match the journal is marked as suspect, and `finish` scans its segments for intact batches.
-pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp) {
+pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut LogLoader, now: Timestamp) {
     for change in std::mem::take(&mut log.pending) {
         if log.failure.is_some() {
             log.is_incomplete = true;
@@ -261,22 +262,24 @@ pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut Recovering, now: Timestamp)
         }
         // After a mismatch, the file positions in later entries no longer fit the segments. Only a moved log
         // start is still replayed, because it names just an offset.
-        if log.has_diverged && !matches!(change, Change::LogStart(_)) {
+        if log.has_diverged && !matches!(change, LogChange::LogStart(_)) {
             continue;
         }
 
         let done = match change {
-            Change::Append { segment, position, batch } => {
+            LogChange::Append { segment, position, batch } => {
                 log.append(files, (segment, position), &batch, now)
             }
-            Change::Reference { segment, position, header, time } => {
+            LogChange::Reference { segment, position, header, time } => {
                 log.reference((segment, position), header, time, now)
             }
-            Change::Fragment { segment, position, bytes } => log.fragment(files, (segment, position), &bytes),
-            Change::Truncate { end, segment, position } => log.truncate(end, (segment, position), now),
-            Change::LogStart(offset) => log.start_at(offset, now),
-            // `Recovery::redo` handles these itself, and never queues them.
-            Change::Create(_) | Change::Delete => Ok(()),
+            LogChange::Fragment { segment, position, bytes } => {
+                log.fragment(files, (segment, position), &bytes)
+            }
+            LogChange::Truncate { end, segment, position } => log.truncate(end, (segment, position), now),
+            LogChange::LogStart(offset) => log.start_at(offset, now),
+            // `LogDirRecovery::redo` handles these itself, and never queues them.
+            LogChange::Create(_) | LogChange::Delete => Ok(()),
         };
         if let Err(error) = done {
             tracing::error!(%error, log = %log.id, "journal replay failed for a log; skipping its remaining entries");

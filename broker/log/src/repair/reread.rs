@@ -8,14 +8,14 @@ use std::io;
 
 use loggos_protocol::ids::Timestamp;
 
-use super::Repairer;
+use super::LogRepairer;
 use crate::LogError;
-use crate::segment::{Hole, Scanner, Segment};
+use crate::segment::{Hole, Segment, SegmentScanner};
 
 /// The result of rereading a hole. For a segment with several holes, the variant that comes last in this
 /// order counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Reread {
+pub(super) enum RereadResult {
     /// The disk returns the bytes, but they contain no intact batch.
     Corrupt,
     /// The disk fails to read some of the bytes.
@@ -24,8 +24,8 @@ pub(super) enum Reread {
     Intact,
 }
 
-impl Repairer<'_> {
-    /// Rereads the holes whose back-off is over, as [`Repairer::repair`] also does. Waits for the disk.
+impl LogRepairer<'_> {
+    /// Rereads the holes whose back-off is over, as [`LogRepairer::repair`] also does. Waits for the disk.
     ///
     /// # Errors
     /// Any error of the disk.
@@ -58,12 +58,14 @@ impl Repairer<'_> {
         Ok(true)
     }
 
-    /// As [`Repairer::confirm_holes`], for one hole.
+    /// As [`LogRepairer::confirm_holes`], for one hole.
     pub(super) fn confirm_hole(&self, segment: &Segment, hole: &Hole) -> Result<bool, LogError> {
         Ok(match self.reread(segment, hole)? {
-            Reread::Corrupt => true,
-            Reread::Unreadable => !self.log.integrity.with_schedule(segment, |schedule| schedule.is_recent()),
-            Reread::Intact => false,
+            RereadResult::Corrupt => true,
+            RereadResult::Unreadable => {
+                !self.log.integrity.with_schedule(segment, |schedule| schedule.is_recent())
+            }
+            RereadResult::Intact => false,
         })
     }
 
@@ -77,29 +79,29 @@ impl Repairer<'_> {
         &self,
         segment: &Segment,
         now: Timestamp,
-    ) -> Result<Option<Reread>, LogError> {
+    ) -> Result<Option<RereadResult>, LogError> {
         let integrity = &self.log.integrity;
         if !integrity.with_schedule(segment, |schedule| schedule.begin_if_due(now)) {
             return Ok(None);
         }
 
-        let mut found = Reread::Corrupt;
+        let mut found = RereadResult::Corrupt;
         for hole in segment.holes() {
             found = found.max(self.reread(segment, &hole)?);
         }
-        integrity.with_schedule(segment, |schedule| schedule.end(found == Reread::Unreadable));
+        integrity.with_schedule(segment, |schedule| schedule.end(found == RereadResult::Unreadable));
         Ok(Some(found))
     }
 
-    fn reread(&self, segment: &Segment, hole: &Hole) -> Result<Reread, LogError> {
+    fn reread(&self, segment: &Segment, hole: &Hole) -> Result<RereadResult, LogError> {
         if hole.bytes.is_empty() {
-            return Ok(Reread::Corrupt);
+            return Ok(RereadResult::Corrupt);
         }
 
         let found =
             self.scan_hole(segment, hole).map_err(|error| LogError::io("read", segment.path(), error));
         let found = found.inspect_err(|error| self.log.integrity.report(error))?;
-        if found == Reread::Intact {
+        if found == RereadResult::Intact {
             self.log.integrity.lock().reported.insert(segment.base);
             self.log.integrity.request_repair();
         }
@@ -108,10 +110,10 @@ impl Repairer<'_> {
 
     /// Searches a hole for an intact batch. The bounds are those of a full scan, so that this search finds a
     /// batch exactly if a full scan would.
-    fn scan_hole(&self, segment: &Segment, hole: &Hole) -> io::Result<Reread> {
+    fn scan_hole(&self, segment: &Segment, hole: &Hole) -> io::Result<RereadResult> {
         let epochs = self.log.epochs();
         let end = self.log.segments.base_after(segment).unwrap_or_else(|| self.log.log_end());
-        let mut scanner = Scanner::without_retries(segment, segment.len());
+        let mut scanner = SegmentScanner::without_retries(segment, segment.len());
 
         let mut position = hole.bytes.start;
         let mut expected = hole.offsets.start;
@@ -120,11 +122,11 @@ impl Repairer<'_> {
             && at < hole.bytes.end
         {
             if epochs.admits(&batch.header) {
-                return Ok(Reread::Intact);
+                return Ok(RereadResult::Intact);
             }
             position = at + batch.len() as u64;
             expected = batch.header.next_offset();
         }
-        Ok(if scanner.has_failed_read() { Reread::Unreadable } else { Reread::Corrupt })
+        Ok(if scanner.has_failed_read() { RereadResult::Unreadable } else { RereadResult::Corrupt })
     }
 }

@@ -6,15 +6,15 @@ use std::sync::Arc;
 
 use loggos_protocol::ids::Timestamp;
 
-use super::{CONFIG, Recovering, UNLIMITED};
-use crate::commit::Commit;
+use super::{CONFIG, LogLoader, UNLIMITED};
+use crate::commit::GroupCommitter;
 use crate::integrity::log_holes;
 use crate::open_files::OpenFiles;
-use crate::removal::Evidence;
-use crate::segment::{Hole, Scanner, is_corruption};
+use crate::removal::DeletionReason;
+use crate::segment::{Hole, SegmentScanner, is_corruption};
 use crate::{Log, LogError, aside, producer_store};
 
-impl Recovering {
+impl LogLoader {
     /// Ends the log's recovery: keeps the intact batches after the flushed end, truncates the rest, and finds
     /// the holes. Returns whether a file or the producer state has changed.
     ///
@@ -30,7 +30,7 @@ impl Recovering {
         // Deleted segments may reappear, because their removal isn't synced.
         let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
         for segment in self.segments.drain(..removed) {
-            segment.remove(Evidence::BeforeLogStart).map_err(&failed)?;
+            segment.remove(DeletionReason::BeforeLogStart).map_err(&failed)?;
         }
 
         if self.is_newer_than_checkpoint() {
@@ -44,7 +44,7 @@ impl Recovering {
         let mut has_changed =
             self.segments.last().is_some_and(|last| (last.base, last.len()) > self.location);
         let (base, len) = self.location;
-        if let Some(active) = self.remove_after(base, Evidence::NeverFlushed).map_err(&failed)?
+        if let Some(active) = self.remove_after(base, DeletionReason::NeverFlushed).map_err(&failed)?
             && active.len() > len
         {
             active.truncate(len).map_err(&failed)?;
@@ -115,7 +115,7 @@ impl Recovering {
         self.location = (self.start, 0);
         for segment in std::mem::replace(&mut self.segments, empty) {
             self.integrity.with_holes.remove(&segment.base);
-            segment.remove(Evidence::BeforeLogStart)?;
+            segment.remove(DeletionReason::BeforeLogStart)?;
         }
         Ok(true)
     }
@@ -125,7 +125,7 @@ impl Recovering {
     fn keep_corrupt_tail(&mut self, now: Timestamp) -> Result<(), LogError> {
         assert!(self.is_suspect(), "the torn tail of a sound log is truncated");
         if let Some(segment) = self.segment(self.location.0).cloned() {
-            let mut scanner = Scanner::new(&segment, segment.len());
+            let mut scanner = SegmentScanner::new(&segment, segment.len());
             while let Some(header) = scanner.header_at(self.location.1).map_err(self.failed("scan"))?
                 && header.base_offset == self.end
                 && (0..header.batch_length).contains(&header.last_offset_delta)
@@ -225,7 +225,7 @@ impl Recovering {
                 continue;
             }
 
-            let holes = Scanner::new(segment, segment.len())
+            let holes = SegmentScanner::new(segment, segment.len())
                 .find_holes(next.unwrap_or(self.end), |header| self.epochs.admits(header))?;
             if holes != segment.holes() {
                 log_holes(&self.id, segment, &holes);
@@ -242,7 +242,7 @@ impl Recovering {
         Ok(())
     }
 
-    pub(crate) fn into_log(self, files: &Arc<OpenFiles>, commit: &Arc<Commit>) -> Arc<Log> {
+    pub(crate) fn into_log(self, files: &Arc<OpenFiles>, commit: &Arc<GroupCommitter>) -> Arc<Log> {
         debug_assert!(self.segments.is_sorted_by(|a, b| a.base < b.base), "recovery orders the segments");
         assert!(!self.producers.needs_rebuild(), "recovery completes the producer state");
         assert!(self.integrity.reported.is_empty(), "recovery surveys every reported segment");

@@ -19,14 +19,14 @@ use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{DirEntry, is_full};
 use loggos_storage::journal::Lsn;
 
-use crate::compaction::Progress;
-use crate::entry::Change;
-use crate::epochs::Epochs;
-use crate::integrity::Integrity;
+use crate::compaction::CompactionProgress;
+use crate::entry::LogChange;
+use crate::epochs::LeaderEpochCache;
+use crate::integrity::KnownCorruption;
 use crate::open_files::OpenFiles;
-use crate::producers::{FileId, Producers};
-use crate::removal::Evidence;
-use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, Scanner, Segment, file_name};
+use crate::producers::{ProducerFileId, ProducerStateManager};
+use crate::removal::DeletionReason;
+use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, Segment, SegmentScanner, file_name};
 use crate::{LogError, LogId, TopicConfig, swap};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
@@ -34,7 +34,7 @@ const UNLIMITED: Offset = Offset::new(i64::MAX);
 static CONFIG: LazyLock<Arc<TopicConfig>> = LazyLock::new(Arc::default);
 
 /// The state of one log while recovery loads it and replays its journal entries.
-pub(super) struct Recovering {
+pub(super) struct LogLoader {
     pub(super) id: LogId,
     pub(super) dir: PathBuf,
     pub(super) segments: Vec<Arc<Segment>>,
@@ -43,22 +43,22 @@ pub(super) struct Recovering {
     pub(super) end: Offset,
     /// Journal entries before this position are applied already.
     pub(super) since: Lsn,
-    pub(super) compaction: Progress,
+    pub(super) compaction: CompactionProgress,
     /// The segment and position of `end`.
     pub(super) location: (Offset, u64),
-    pub(super) epochs: Epochs,
+    pub(super) epochs: LeaderEpochCache,
     pub(super) acks_one_epoch: Option<LeaderEpoch>,
     pub(super) acks_one_end: Option<Offset>,
-    pub(super) producers: Producers,
+    pub(super) producers: ProducerStateManager,
     /// The producer state lacks the batches before this offset.
     pub(super) producers_from: Offset,
-    pub(super) producer_snapshot: Option<FileId>,
+    pub(super) producer_snapshot: Option<ProducerFileId>,
     /// Bytes that the checkpoint or a journal reference lists, but that the segments lack. The bytes are
     /// lost, unless the journal shows their removal.
-    pub(super) missing: Vec<Missing>,
+    pub(super) missing: Vec<MissingBytes>,
     /// The base offset of each closed segment in the checkpoint, with its length if that is recorded.
     pub(super) closed: BTreeMap<Offset, Option<u64>>,
-    pub(super) integrity: Integrity,
+    pub(super) integrity: KnownCorruption,
     /// Whether a journal entry didn't match the log, so that the later entries can't be used.
     pub(super) has_diverged: bool,
     /// Whether all of the log's files are scanned, because no checkpoint describes the log.
@@ -74,11 +74,11 @@ pub(super) struct Recovering {
     /// Whether a scan of the segments has added batches that the journal lacks.
     pub(super) has_scanned: bool,
     /// The log's journal entries that are read and not replayed yet.
-    pub(super) pending: Vec<Change>,
+    pub(super) pending: Vec<LogChange>,
 }
 
 /// The end of a segment that the checkpoint or the journal lists, but that the segment's file lacks.
-pub(super) struct Missing {
+pub(super) struct MissingBytes {
     pub(super) segment: Offset,
     /// The position of the first missing byte.
     pub(super) from: u64,
@@ -104,7 +104,7 @@ pub(super) fn segments_among(files: &Arc<OpenFiles>, dir: &Path, entries: &[DirE
     segments
 }
 
-impl Recovering {
+impl LogLoader {
     /// A log whose segment files are known, but whose batches have not been read yet.
     pub(super) fn new(
         id: LogId,
@@ -120,17 +120,17 @@ impl Recovering {
             start,
             end: start,
             since,
-            compaction: Progress::default(),
+            compaction: CompactionProgress::default(),
             location: (start, 0),
-            epochs: Epochs::default(),
+            epochs: LeaderEpochCache::default(),
             acks_one_epoch: None,
             acks_one_end: None,
-            producers: Producers::default(),
+            producers: ProducerStateManager::default(),
             producers_from: start,
             producer_snapshot: None,
             missing: Vec::new(),
             closed: BTreeMap::new(),
-            integrity: Integrity::default(),
+            integrity: KnownCorruption::default(),
             has_diverged: false,
             is_adopted: false,
             failure: None,
@@ -227,7 +227,7 @@ impl Recovering {
         self.note(&Batch { header, payload: Bytes::new() }, location, time, now);
         let file_len = self.segment(location.0).map_or(0, |segment| segment.len());
         if file_len < self.location.1 {
-            self.missing.push(Missing {
+            self.missing.push(MissingBytes {
                 segment: location.0,
                 from: file_len.max(location.1),
                 upto: self.end,
@@ -353,7 +353,7 @@ impl Recovering {
         now: Timestamp,
     ) -> Result<(), LogError> {
         let failed = self.failed("truncate");
-        if let Some(active) = self.remove_after(location.0, Evidence::Truncated).map_err(&failed)? {
+        if let Some(active) = self.remove_after(location.0, DeletionReason::Truncated).map_err(&failed)? {
             // Truncate even if the file is already short enough: a killed process leaves its truncation only
             // in the page cache, so the next checkpoint has to sync it again.
             active.truncate(active.len().min(location.1)).map_err(&failed)?;
@@ -392,7 +392,7 @@ impl Recovering {
         self.start = self.start.max(offset);
         let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= offset).count();
         for segment in self.segments.drain(..removed) {
-            segment.remove(Evidence::BeforeLogStart).map_err(&failed)?;
+            segment.remove(DeletionReason::BeforeLogStart).map_err(&failed)?;
         }
 
         // A log that never flushes has no journal entries for the batches around its new start offset, so
@@ -415,7 +415,7 @@ impl Recovering {
             // removes them.
             let unusable = self.segments.partition_point(|segment| segment.base <= offset);
             for segment in self.segments.drain(..unusable) {
-                segment.remove(Evidence::BeforeLogStart).map_err(&failed)?;
+                segment.remove(DeletionReason::BeforeLogStart).map_err(&failed)?;
             }
             self.begin_at(offset);
         }
@@ -429,8 +429,8 @@ impl Recovering {
         self.end = base;
         self.location = (base, 0);
         self.producers_from = base;
-        self.epochs = Epochs::default();
-        self.producers = Producers::default();
+        self.epochs = LeaderEpochCache::default();
+        self.producers = ProducerStateManager::default();
     }
 
     /// Recovers the intact batches after the known log end, up to `upto`. The first other bytes count as a
@@ -442,7 +442,7 @@ impl Recovering {
             let base = self.location.0;
             let next = self.segments.iter().map(|next| next.base).find(|next| *next > base);
             if let Some(segment) = self.segment(base).cloned() {
-                let mut scanner = Scanner::new(&segment, segment.len());
+                let mut scanner = SegmentScanner::new(&segment, segment.len());
                 while self.end < upto {
                     if self.is_adopted && Some(self.end) == next && segment.may_end_at(self.location.1) {
                         // An imported segment shares its file with Kafka, which may have appended to it.
@@ -498,7 +498,7 @@ impl Recovering {
     }
 
     /// Removes the segments after the segment with this base offset, and returns that segment.
-    fn remove_after(&mut self, base: Offset, evidence: Evidence) -> io::Result<Option<&Arc<Segment>>> {
+    fn remove_after(&mut self, base: Offset, evidence: DeletionReason) -> io::Result<Option<&Arc<Segment>>> {
         while let Some(removed) = self.segments.pop_if(|segment| segment.base > base) {
             removed.remove(evidence)?;
         }

@@ -47,7 +47,7 @@ impl Segment {
 
 /// Reads a segment's batches and verifies their checksums. Bytes that are unreadable or missing from the file
 /// are read as zeros.
-pub(crate) struct Scanner<'a> {
+pub(crate) struct SegmentScanner<'a> {
     segment: &'a Segment,
     len: u64,
     buffer: Bytes,
@@ -58,14 +58,14 @@ pub(crate) struct Scanner<'a> {
     has_failed_read: bool,
 }
 
-impl<'a> Scanner<'a> {
+impl<'a> SegmentScanner<'a> {
     /// A scanner of the segment's first `len` bytes.
     pub(crate) const fn new(segment: &'a Segment, len: u64) -> Self {
         Self { segment, len, buffer: Bytes::new(), buffer_position: 0, retries: true, has_failed_read: false }
     }
 
-    /// Like [`Scanner::new`], but without retries. For finding and rereading holes, where the caller has its
-    /// own back-off.
+    /// Like [`SegmentScanner::new`], but without retries. For finding and rereading holes, where the caller
+    /// has its own back-off.
     pub(crate) fn without_retries(segment: &'a Segment, len: u64) -> Self {
         Self { retries: false, ..Self::new(segment, len) }
     }

@@ -14,8 +14,8 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::DiskFile;
 
 use super::Segment;
-use crate::index::{Index, IndexEntry, NotCached, is_before};
-use crate::policy::SegmentFacts;
+use crate::index::{IndexEntry, NotCached, SegmentIndex, is_before};
+use crate::policy::SegmentSummary;
 use crate::removal::remove_metadata;
 
 /// How many bytes a walk over small batches reads at once. For the first batch, and after a large batch, the
@@ -29,8 +29,8 @@ const WALK_BYTES_MAX: u64 = 1 << 20;
 
 /// A segment's index and timestamps.
 #[derive(Debug)]
-pub(crate) struct Indexed {
-    pub index: Index,
+pub(crate) struct SegmentIndexState {
+    pub index: SegmentIndex,
     /// The bytes appended since the last index entry.
     since_entry: u64,
     /// The maximum timestamp of the first batch that has a timestamp.
@@ -63,11 +63,11 @@ impl BatchPosition {
     }
 }
 
-impl Indexed {
+impl SegmentIndexState {
     /// An empty index without timestamps, whose file is at `path`.
     pub(crate) const fn new(path: PathBuf) -> Self {
         Self {
-            index: Index::new(path),
+            index: SegmentIndex::new(path),
             since_entry: 0,
             first_timestamp: None,
             max_timestamp: Timestamp::NONE,
@@ -277,7 +277,7 @@ impl Segment {
         })
     }
 
-    /// As [`Index::last_where`]. Only a miss of the kernel's caches is blocking work.
+    /// As [`SegmentIndex::last_where`]. Only a miss of the kernel's caches is blocking work.
     fn search_index(&self, before: impl Fn(&IndexEntry) -> bool) -> io::Result<Option<IndexEntry>> {
         let cached = self.index.lock().index.last_where_if_cached(self.disk(), &before);
         cached.or_else(|NotCached| {
@@ -387,7 +387,7 @@ impl Segment {
     /// again afterwards.
     pub(crate) fn rebuild(&self, interval: u64, stays_sealed: bool) -> io::Result<()> {
         let truncations = self.index.lock().truncations;
-        let mut fresh = Indexed::new(self.index_path.clone());
+        let mut fresh = SegmentIndexState::new(self.index_path.clone());
         let walked = self.index_from(0, &mut fresh, interval)?;
 
         // Index the batches appended meanwhile.
@@ -398,7 +398,7 @@ impl Segment {
         if known.truncations == truncations {
             self.index_from(walked, &mut fresh, interval)?;
         } else {
-            fresh = Indexed::new(self.index_path.clone());
+            fresh = SegmentIndexState::new(self.index_path.clone());
             self.index_from(0, &mut fresh, interval)?;
         }
 
@@ -413,7 +413,7 @@ impl Segment {
         Ok(())
     }
 
-    fn index_from(&self, from: u64, fresh: &mut Indexed, interval: u64) -> io::Result<u64> {
+    fn index_from(&self, from: u64, fresh: &mut SegmentIndexState, interval: u64) -> io::Result<u64> {
         let mut failed = Ok(());
         let walked = self.walk(from, self.len(), &mut |located| {
             match self.time_of(&located) {
@@ -454,7 +454,7 @@ impl Segment {
     /// Restores the maximum timestamp after a rebuild of the index. A hole may hold the segment's newest
     /// records, which retention must not delete early. Their timestamp may come from a corrupt header, so it
     /// is capped at the time of the last append.
-    pub(crate) fn keep_time_of_holes(&self, before: &SegmentFacts) {
+    pub(crate) fn keep_time_of_holes(&self, before: &SegmentSummary) {
         if !self.holes().is_empty()
             && let Some(newest) = before.max_timestamp
         {
@@ -465,13 +465,13 @@ impl Segment {
     /// Loads the index file of an active segment, or rebuilds it.
     pub(crate) fn reopen_index(&self, interval: u64) -> io::Result<()> {
         if self.lacked_index_file {
-            let mut fresh = Indexed::new(self.index_path.clone());
+            let mut fresh = SegmentIndexState::new(self.index_path.clone());
             self.index_from(0, &mut fresh, interval)?;
             self.index.lock().replace_by(fresh);
             return Ok(());
         }
 
-        let loaded = Index::load(self.disk(), &self.index_path, self.len());
+        let loaded = SegmentIndex::load(self.disk(), &self.index_path, self.len());
         let Some(index) = loaded.filter(|index| index.count() > 0) else {
             return self.rebuild_index(interval);
         };

@@ -23,14 +23,14 @@ use loggos_sync::Mutex;
 
 pub(super) use crate::file_names::{INDEX_SUFFIX, LOG_SUFFIX};
 use crate::file_system_sync::FileSystemSync;
-use crate::index::Index;
-use crate::open_files::{OpenFiles, SegmentFile, Unsynced};
-use crate::policy::SegmentFacts;
-use crate::removal::{self, Evidence};
+use crate::index::SegmentIndex;
+use crate::open_files::{FileSyncPoint, OpenFiles, SegmentFile};
+use crate::policy::SegmentSummary;
+use crate::removal::{self, DeletionReason};
 use crate::throughput::ByteCount;
 pub(super) use cleaned::EmptyPairs;
-pub(super) use holes::{Hole, Scanner};
-pub(super) use lookup::{BatchPosition, Indexed, is_corruption};
+pub(super) use holes::{Hole, SegmentScanner};
+pub(super) use lookup::{BatchPosition, SegmentIndexState, is_corruption};
 
 /// A segment preallocates disk space in steps of its own current size, within these bounds. So a full disk
 /// fails the append instead of a later sync, and a small log stays small.
@@ -47,7 +47,7 @@ pub(super) fn reserve_step(len: u64, segment_bytes: u64) -> u64 {
 pub(super) struct Segment {
     pub base: Offset,
     file: Arc<SegmentFile>,
-    postponed: postponed::Postponed,
+    postponed: postponed::PostponedWrites,
     pub(super) index_path: PathBuf,
     /// Whether recovery found no index file when it listed the directory, so that nothing needs to look for
     /// that file.
@@ -57,9 +57,9 @@ pub(super) struct Segment {
     /// removals of later segments. `name_changes_synced` counts the changes that are durable.
     name_changes: AtomicU32,
     name_changes_synced: AtomicU32,
-    pub(super) index: Mutex<Indexed>,
+    pub(super) index: Mutex<SegmentIndexState>,
     /// The byte ranges that come from the disk, and whose checksums are verified at their first read.
-    pub unchecked: Mutex<Unchecked>,
+    pub unchecked: Mutex<UncheckedRanges>,
     pub empty_pairs: Mutex<EmptyPairs>,
     /// The corrupt or missing ranges that a scan has found, in order. Lookups and reads skip these ranges.
     pub holes: Mutex<Vec<Hole>>,
@@ -77,14 +77,14 @@ pub(super) struct Segment {
 
 /// Tracks which bytes of a segment need their checksums verified before they are sent.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Unchecked {
+pub(super) struct UncheckedRanges {
     /// Bytes from here on were written by this process, through the page cache.
     pub end: u64,
     /// The ranges before `end` that were verified, disjoint and ascending.
     pub checked: Vec<(u64, u64)>,
 }
 
-impl Unchecked {
+impl UncheckedRanges {
     /// Whether all of `from..to` may be sent without verification.
     pub(super) fn covers(&self, from: u64, to: u64) -> bool {
         let to = to.min(self.end);
@@ -130,7 +130,7 @@ impl Unchecked {
 /// A segment's state from just before a sync of the whole file system, which that sync makes durable.
 #[derive(Clone, Copy)]
 pub(super) struct SharedSync {
-    bytes: Unsynced,
+    bytes: FileSyncPoint,
     name_changes: u32,
 }
 
@@ -148,7 +148,7 @@ pub(super) enum WriteMode {
 
 /// A batch to append to a segment, with the options for the write.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Piece<'a> {
+pub(super) struct BatchToAppend<'a> {
     pub batch: &'a Batch,
     pub mode: WriteMode,
     /// The maximum timestamp of the batch's records, or `NONE`.
@@ -179,7 +179,7 @@ impl Segment {
         segment.unchecked.get_mut().end = found.len;
 
         let known = segment.index.get_mut();
-        known.index = Index::trust_sealed(segment.index_path.clone());
+        known.index = SegmentIndex::trust_sealed(segment.index_path.clone());
         let modified = Timestamp::new(found.modified);
         known.begun = modified;
         known.changed = modified;
@@ -193,14 +193,14 @@ impl Segment {
         Self {
             base,
             file: SegmentFile::new(Arc::clone(files), path, len),
-            postponed: postponed::Postponed::default(),
+            postponed: postponed::PostponedWrites::default(),
             reserved: AtomicU64::new(0),
             name_changes: AtomicU32::new(1),
             name_changes_synced: AtomicU32::new(0),
-            index: Mutex::new(Indexed::new(index_path.clone())),
+            index: Mutex::new(SegmentIndexState::new(index_path.clone())),
             index_path,
             lacked_index_file: false,
-            unchecked: Mutex::new(Unchecked::default()),
+            unchecked: Mutex::new(UncheckedRanges::default()),
             empty_pairs: Mutex::default(),
             holes: Mutex::default(),
             gaps_before: AtomicI64::new(0),
@@ -256,7 +256,7 @@ impl Segment {
     ///
     /// That is so if the file is still shared with Kafka, or the index is sealed for exactly this length.
     pub(super) fn may_end_at(&self, len: u64) -> bool {
-        let mut index = Index::trust_sealed(self.index_path.clone());
+        let mut index = SegmentIndex::trust_sealed(self.index_path.clone());
         len < self.len() && (self.file.is_shared() || index.last_where(self.disk(), len, |_| false).is_ok())
     }
 
@@ -285,7 +285,7 @@ impl Segment {
     }
 
     /// Appends one batch to the file, and returns the batch's position. After an error the file is unchanged.
-    pub(super) fn append(&self, piece: Piece<'_>, now: Timestamp, interval: u64) -> io::Result<u64> {
+    pub(super) fn append(&self, piece: BatchToAppend<'_>, now: Timestamp, interval: u64) -> io::Result<u64> {
         debug_assert!(!self.has_postponed(), "a log with postponed writes takes no appends");
         self.file.check()?;
         let file = self.file.open_to_write()?;
@@ -376,9 +376,9 @@ impl Segment {
         Ok(())
     }
 
-    pub(super) fn facts(&self) -> SegmentFacts {
+    pub(super) fn facts(&self) -> SegmentSummary {
         let known = self.index.lock();
-        SegmentFacts {
+        SegmentSummary {
             base: self.base,
             len: self.len(),
             first_timestamp: known.first_timestamp,
@@ -553,7 +553,7 @@ impl Segment {
 
     /// Rewrites from the page cache the batches that a full disk may have dropped, except for those in
     /// `restored`. Returns the position of the first batch that the cache lacks.
-    pub(super) fn refill(&self, restored: &Unchecked) -> io::Result<Option<u64>> {
+    pub(super) fn refill(&self, restored: &UncheckedRanges) -> io::Result<Option<u64>> {
         let Some(from) = self.lost_from() else { return Ok(None) };
         let mut at = from;
         let mut failed = Ok(());
@@ -587,7 +587,7 @@ impl Segment {
             // Leave the index empty. Lookups walk from the segment's start until a scan has located the
             // corruption.
             Err(error) if is_corruption(&error) => {
-                self.index.lock().index = Index::new(self.index_path.clone());
+                self.index.lock().index = SegmentIndex::new(self.index_path.clone());
                 Ok(())
             }
             rebuilt => rebuilt,
@@ -615,7 +615,7 @@ impl Segment {
     }
 
     /// Removes the segment's files. Readers that have the files open can continue.
-    pub(super) fn remove(&self, evidence: Evidence) -> io::Result<()> {
+    pub(super) fn remove(&self, evidence: DeletionReason) -> io::Result<()> {
         if self.lacks_file() {
             return Ok(());
         }

@@ -18,20 +18,20 @@ use loggos_protocol::ids::Offset;
 use loggos_storage::disk::{DiskFile, is_full};
 use loggos_sync::Mutex;
 
-use super::{Segment, Unchecked};
+use super::{Segment, UncheckedRanges};
 use crate::open_files::OpenFiles;
 
 /// A segment's postponed writes. Only the log's recovery adds writes, and only a checkpoint performs them.
 #[derive(Default)]
-pub(super) struct Postponed {
+pub(super) struct PostponedWrites {
     /// Whether `writes` is set, so that ordinary reads needn't take the lock.
     is_set: AtomicBool,
-    writes: Mutex<Option<Arc<Writes>>>,
+    writes: Mutex<Option<Arc<PostponedBytes>>>,
 }
 
 /// The bytes of a segment that wait in memory for disk space.
 #[derive(Clone, Default)]
-struct Writes {
+struct PostponedBytes {
     /// Whether the file's creation is postponed too. Any file at the segment's path then doesn't belong to
     /// the segment.
     lacks_file: bool,
@@ -42,7 +42,7 @@ struct Writes {
     pieces: BTreeMap<u64, Bytes>,
 }
 
-impl Writes {
+impl PostponedBytes {
     fn insert(&mut self, position: u64, bytes: Bytes) {
         if bytes.is_empty() {
             return;
@@ -84,12 +84,12 @@ impl Writes {
     }
 }
 
-impl Postponed {
-    fn get(&self) -> Option<Arc<Writes>> {
+impl PostponedWrites {
+    fn get(&self) -> Option<Arc<PostponedBytes>> {
         if self.is_set.load(Ordering::Acquire) { self.writes.lock().clone() } else { None }
     }
 
-    fn change(&self, change: impl FnOnce(&mut Writes)) {
+    fn change(&self, change: impl FnOnce(&mut PostponedBytes)) {
         let mut writes = self.writes.lock();
         change(Arc::make_mut(writes.get_or_insert_default()));
         self.is_set.store(true, Ordering::Release);
@@ -172,7 +172,7 @@ impl Segment {
     pub(crate) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
         let Some(writes) = self.postponed.get() else { return Ok(self.file.open_to_read()?) };
 
-        let mut overlay = Overlay { file: None, writes, len: self.len() };
+        let mut overlay = PostponedFileView { file: None, writes, len: self.len() };
         if !overlay.writes.lacks_file {
             overlay.file = Some(self.file.open_to_read()?);
         }
@@ -205,7 +205,7 @@ impl Segment {
         self.file.written_again(from, from);
         self.file.invalidate(&full);
 
-        let nothing_restored = Unchecked { end: u64::MAX, ..Unchecked::default() };
+        let nothing_restored = UncheckedRanges { end: u64::MAX, ..UncheckedRanges::default() };
         if self.refill(&nothing_restored)?.is_some() {
             self.file.invalidate(&full);
         }
@@ -214,13 +214,13 @@ impl Segment {
 }
 
 /// A read-only view of postponed writes over their file.
-struct Overlay {
+struct PostponedFileView {
     file: Option<Arc<dyn DiskFile>>,
-    writes: Arc<Writes>,
+    writes: Arc<PostponedBytes>,
     len: u64,
 }
 
-impl Overlay {
+impl PostponedFileView {
     /// Fills the start of `buffer` from one postponed piece or from the file, and returns the number of bytes
     /// read.
     fn read_part(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
@@ -246,13 +246,13 @@ impl Overlay {
     }
 }
 
-impl fmt::Debug for Overlay {
+impl fmt::Debug for PostponedFileView {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Overlay({} pieces)", self.writes.pieces.len())
+        write!(f, "PostponedFileView({} pieces)", self.writes.pieces.len())
     }
 }
 
-impl DiskFile for Overlay {
+impl DiskFile for PostponedFileView {
     fn len(&self) -> io::Result<u64> {
         Ok(self.len)
     }
@@ -303,7 +303,7 @@ mod tests {
         fn postponed_writes_read_like_a_file(
             steps in prop::collection::vec((0..60usize, 0..20usize), 1..12),
         ) {
-            let mut writes = Writes::default();
+            let mut writes = PostponedBytes::default();
             let mut model: Vec<u8> = Vec::new();
             for (value, (position, len)) in (1u8..).zip(steps) {
                 if len == 0 {
@@ -316,7 +316,7 @@ mod tests {
                 }
             }
 
-            let overlay = Overlay { file: None, writes: Arc::new(writes), len: model.len() as u64 };
+            let overlay = PostponedFileView { file: None, writes: Arc::new(writes), len: model.len() as u64 };
             let mut found = vec![u8::MAX; model.len()];
             overlay.read_exact_at(&mut found, 0).expect("read");
             prop_assert_eq!(found, model);

@@ -102,7 +102,7 @@ fn every_copy_that_a_crash_leaves_of_a_moving_log_is_whole() {
             let copies: Vec<_> = dirs.iter().flat_map(LogDir::logs).collect();
             assert!(!copies.is_empty() && (!is_moved || dirs[0].is_empty()), "step {step}");
             if let [one, other] = &copies[..] {
-                let evidence = Evidence::of_duplicate(one, other).expect("readable");
+                let evidence = DeletionReason::of_duplicate(one, other).expect("readable");
                 assert!(evidence.is_some(), "step {step} of disk {victim} leaves a stray");
             }
             for copy in copies {
@@ -148,7 +148,7 @@ fn logs_with_the_same_offsets_and_epochs_are_no_duplicates_if_a_batch_differs() 
     };
     let kept = with_producer(&dirs[0], 2);
 
-    let evidence = |duplicate: Arc<Log>| Evidence::of_duplicate(&duplicate, &kept).expect("readable");
+    let evidence = |duplicate: Arc<Log>| DeletionReason::of_duplicate(&duplicate, &kept).expect("readable");
     assert!(evidence(with_producer(&dirs[1], 2)).is_some());
     assert_eq!(evidence(with_producer(&dirs[2], 4)), None);
 }

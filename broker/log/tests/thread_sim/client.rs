@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_disk_sim::SimDisk;
-use loggos_log::{Evidence, Log, LogDir, LogError};
+use loggos_log::{DeletionReason, Log, LogDir, LogError};
 use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_protocol::registry::deletion::Deletion;
@@ -215,7 +215,7 @@ impl Client {
 }
 
 /// The evidence of a registry that has recorded the deletion of this log's topic.
-fn deletion_of(log: &Log) -> Evidence {
+fn deletion_of(log: &Log) -> DeletionReason {
     let record = log.id().topic_id.to_string();
-    Evidence::of_deletion(log.id(), Deletion::recorded_in(record.as_bytes())[0]).expect("its own topic")
+    DeletionReason::of_deletion(log.id(), Deletion::recorded_in(record.as_bytes())[0]).expect("its own topic")
 }

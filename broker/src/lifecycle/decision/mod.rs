@@ -1,6 +1,6 @@
 //! The second step of a start: [`decide`] either refuses the start, or plans which log directories open and
-//! which incarnations' data each still holds. [`Custody::verdict`] derives each replica's completeness from
-//! that plan. docs/internals/starts.md has both decision tables. Pure.
+//! which incarnations' data each still holds. [`ReplicaInventory::verdict`] derives each replica's
+//! completeness from that plan. docs/internals/starts.md has both decision tables. Pure.
 
 #[cfg(test)]
 mod tests;
@@ -10,20 +10,20 @@ use std::path::{Path, PathBuf};
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
-use super::age::{Age, Stop};
-use super::custody::{Custody, Holding, most_common};
-use super::file_id::{FileId, FoundFile, Provenance};
-use super::identity::{Found, Identity, IdentityFiles};
+use super::age::{DirectoryAge, StopState};
+use super::custody::{DirectoryContents, ReplicaInventory, most_common};
+use super::file_id::{FileFingerprint, FileProvenance, ObservedFile};
+use super::identity::{DirectoryIdentity, IdentityFiles, StoredIdentities};
 use super::incarnations::{self, Incarnations};
 use crate::config::Configs;
-pub(crate) use crate::error::Fault;
+pub(crate) use crate::error::LogDirFault;
 use crate::error::{AgeDifference, BrokerError, DirectoryError, IdentityError};
-use crate::log::{LogError, OddJournal};
+use crate::log::{LogError, MismatchedJournal};
 use crate::log_dirs::OfflineDirectory;
 
 /// What a start has read from its options, its disks and the registry, before changing anything.
 #[derive(Clone, Debug)]
-pub(crate) struct Survey {
+pub(crate) struct StartInspection {
     /// `--broker-id`.
     pub broker_id: Option<BrokerId>,
     /// `--cluster-id`.
@@ -35,11 +35,11 @@ pub(crate) struct Survey {
     /// `--journal-dir`, with symbolic links resolved.
     pub journal_dir: Option<PathBuf>,
     /// The directory `coordinator`, beside the default log directory.
-    pub coordinator: Option<FoundFile>,
-    pub dirs: Vec<SurveyedDirectory>,
+    pub coordinator: Option<ObservedFile>,
+    pub dirs: Vec<InspectedDirectory>,
     /// `None` until the coordinator responds. A start that the disks alone rule out is refused without
     /// waiting for the coordinator.
-    pub registry: Option<SurveyedRegistry>,
+    pub registry: Option<InspectedRegistry>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -54,48 +54,48 @@ pub(crate) struct DefaultDirectory {
 
 /// A log directory's path, and what the start has found there.
 #[derive(Clone, Debug)]
-pub(crate) struct SurveyedDirectory {
+pub(crate) struct InspectedDirectory {
     pub path: PathBuf,
     /// The path with symbolic links resolved.
     pub real_path: PathBuf,
-    pub contents: Contents,
+    pub contents: DirectoryKind,
 }
 
 /// What a start has found at a log directory's path.
 #[derive(Clone, Debug)]
-pub(crate) enum Contents {
+pub(crate) enum DirectoryKind {
     /// A Loggos log directory, or an empty or missing directory.
-    Logs(Box<Parts>),
+    Logs(Box<DirectoryMetadata>),
     /// A log directory whose journal is missing at this path.
     WithoutJournal(PathBuf),
     Kafkas,
     DataDirectory,
-    Unusable(Fault),
+    Unusable(LogDirFault),
 }
 
 /// The identity, the age and the journal's state of a log directory.
 #[derive(Clone, Debug)]
-pub(crate) struct Parts {
-    pub found: Found,
+pub(crate) struct DirectoryMetadata {
+    pub found: StoredIdentities,
     /// Whether the directory has neither a journal nor a checkpoint.
     pub is_blank: bool,
     pub may_have_replicas: bool,
-    pub age: Option<Age>,
-    pub odd_journal: Option<OddJournal>,
+    pub age: Option<DirectoryAge>,
+    pub odd_journal: Option<MismatchedJournal>,
 }
 
 /// What the start has read from the registry.
 #[derive(Clone, Debug)]
-pub(crate) struct SurveyedRegistry {
+pub(crate) struct InspectedRegistry {
     pub cluster_id: Option<String>,
     /// Whether the registry runs in this process, and has never had another broker.
     pub is_lone: bool,
-    pub brokers: BTreeMap<BrokerId, Remembered>,
+    pub brokers: BTreeMap<BrokerId, BrokerHistory>,
 }
 
 /// What the registry has recorded of a broker's earlier runs.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Remembered {
+pub(crate) struct BrokerHistory {
     /// The name of the broker's last incarnation.
     pub incarnation: String,
     /// How often the broker has registered.
@@ -113,17 +113,17 @@ pub(crate) struct Remembered {
 
 /// The plan of a start: which log directories open, and under which broker id.
 #[derive(Debug, Default)]
-pub(crate) struct Plan {
+pub(crate) struct StartPlan {
     pub open: Vec<PlannedDirectory>,
-    pub offline: Vec<(PathBuf, Fault)>,
+    pub offline: Vec<(PathBuf, LogDirFault)>,
     /// `None` if the registry has to assign an id.
     pub broker_id: Option<BrokerId>,
     /// The cluster id to use if this start has to create the cluster.
     pub cluster_id: Option<String>,
     /// What the registry has recorded of the broker. The plan is valid only while that record is unchanged.
-    pub remembered: Remembered,
+    pub remembered: BrokerHistory,
     pub is_lone: bool,
-    pub coordinator: Option<FileId>,
+    pub coordinator: Option<FileFingerprint>,
     /// The broker epoch whose leaderships continue without elections, if recovery finds each replica
     /// complete.
     pub continued_epoch: Option<BrokerEpoch>,
@@ -133,16 +133,16 @@ pub(crate) struct Plan {
 pub(crate) struct PlannedDirectory {
     pub path: PathBuf,
     /// The directory's identities, reduced to the incarnations whose records the directory holds.
-    pub found: Found,
+    pub found: StoredIdentities,
     pub is_blank: bool,
     /// The last incarnation that the registry knows, if the directory is newer than the registry.
     pub registry_behind_at: Option<String>,
 }
 
-impl Survey {
-    fn parts(&self) -> impl Iterator<Item = (&SurveyedDirectory, &Parts)> {
+impl StartInspection {
+    fn parts(&self) -> impl Iterator<Item = (&InspectedDirectory, &DirectoryMetadata)> {
         self.dirs.iter().filter_map(|dir| match &dir.contents {
-            Contents::Logs(parts) => Some((dir, &**parts)),
+            DirectoryKind::Logs(parts) => Some((dir, &**parts)),
             _ => None,
         })
     }
@@ -155,7 +155,7 @@ impl Survey {
 
     pub fn has_replaced_coordinator(&self) -> bool {
         let mut last = self.parts().filter_map(|(_, parts)| parts.age.as_ref()?.coordinator);
-        self.coordinator.is_some_and(|now| last.any(|last| now.provenance(last) != Provenance::Original))
+        self.coordinator.is_some_and(|now| last.any(|last| now.provenance(last) != FileProvenance::Original))
     }
 
     pub fn has_directory_without(&self, incarnation: &str) -> bool {
@@ -164,7 +164,7 @@ impl Survey {
     }
 }
 
-impl Plan {
+impl StartPlan {
     pub fn is_registry_behind(&self) -> bool {
         self.open.iter().any(|dir| dir.registry_behind_at.is_some())
     }
@@ -177,7 +177,7 @@ impl Plan {
     }
 
     pub fn offline_directories(&self) -> Vec<OfflineDirectory> {
-        let offline = |(path, fault): &(PathBuf, Fault)| OfflineDirectory {
+        let offline = |(path, fault): &(PathBuf, LogDirFault)| OfflineDirectory {
             path: path.clone(),
             cause: fault.cause.clone(),
         };
@@ -196,10 +196,11 @@ impl Plan {
 ///
 /// # Errors
 /// The reason to refuse the start, which names the mismatched directory or registry, and the remedy.
-pub(crate) fn decide(survey: &Survey) -> Result<Plan, BrokerError> {
+pub(crate) fn decide(survey: &StartInspection) -> Result<StartPlan, BrokerError> {
     check_paths(survey)?;
 
-    let mut plan = Plan { coordinator: survey.coordinator.map(|found| found.id), ..Plan::default() };
+    let mut plan =
+        StartPlan { coordinator: survey.coordinator.map(|found| found.id), ..StartPlan::default() };
     let mut usable = choose_directories(survey, &mut plan)?;
     if usable.is_empty() {
         return Err(plan.none_left());
@@ -213,7 +214,7 @@ pub(crate) fn decide(survey: &Survey) -> Result<Plan, BrokerError> {
     plan.broker_id = check_broker_id(survey.broker_id, &usable)?;
 
     let remembered = plan.broker_id.and_then(|id| registry.brokers.get(&id)).cloned().unwrap_or_default();
-    let comparison = Comparison {
+    let comparison = AgeComparison {
         remembered: &remembered,
         is_lone: registry.is_lone,
         coordinator: survey.coordinator,
@@ -249,28 +250,28 @@ pub(crate) fn decide(survey: &Survey) -> Result<Plan, BrokerError> {
     Ok(plan)
 }
 
-fn check_paths(survey: &Survey) -> Result<(), BrokerError> {
+fn check_paths(survey: &StartInspection) -> Result<(), BrokerError> {
     let locations: Vec<_> = survey
         .dirs
         .iter()
-        .map(|dir| Location { path: dir.path.clone(), real_path: dir.real_path.clone() })
+        .map(|dir| DirectoryLocation { path: dir.path.clone(), real_path: dir.real_path.clone() })
         .collect();
     check_nesting(&locations, survey.journal_dir.as_deref())?;
 
-    for SurveyedDirectory { path, contents, .. } in &survey.dirs {
+    for InspectedDirectory { path, contents, .. } in &survey.dirs {
         match contents {
             // Recovery would find no segments in Kafka's log directory or in a whole data directory.
-            Contents::Kafkas => return Err(BrokerError::KafkasLogDir(path.clone())),
-            Contents::DataDirectory => return Err(BrokerError::DataDirAsLogDir(path.clone())),
-            Contents::WithoutJournal(journal) => {
+            DirectoryKind::Kafkas => return Err(BrokerError::KafkasLogDir(path.clone())),
+            DirectoryKind::DataDirectory => return Err(BrokerError::DataDirAsLogDir(path.clone())),
+            DirectoryKind::WithoutJournal(journal) => {
                 return Err(LogError::JournalMissing { log_dir: path.clone(), path: journal.clone() }.into());
             }
-            Contents::Logs(_) | Contents::Unusable(_) => {}
+            DirectoryKind::Logs(_) | DirectoryKind::Unusable(_) => {}
         }
     }
 
     let DefaultDirectory { path, name, has_identity, last_listed } = &survey.default_dir;
-    let is_new = |dir: &SurveyedDirectory| matches!(&dir.contents, Contents::Logs(parts) if parts.found.known.is_none());
+    let is_new = |dir: &InspectedDirectory| matches!(&dir.contents, DirectoryKind::Logs(parts) if parts.found.known.is_none());
     if survey.are_listed && *has_identity && survey.dirs.iter().all(is_new) {
         return Err(DirectoryError::DefaultUnlisted(path.clone()).into());
     }
@@ -283,14 +284,17 @@ fn check_paths(survey: &Survey) -> Result<(), BrokerError> {
 }
 
 /// A log directory's path: as configured, and with symbolic links resolved.
-pub(super) struct Location {
+pub(super) struct DirectoryLocation {
     pub path: PathBuf,
     pub real_path: PathBuf,
 }
 
 /// Refuses a log directory that contains the journal directory or another log directory, because a log
 /// directory renames and removes its subdirectories.
-pub(super) fn check_nesting(log_dirs: &[Location], journal_dir: Option<&Path>) -> Result<(), DirectoryError> {
+pub(super) fn check_nesting(
+    log_dirs: &[DirectoryLocation],
+    journal_dir: Option<&Path>,
+) -> Result<(), DirectoryError> {
     if let Some(journal_dir) = journal_dir
         && let Some(dir) = log_dirs
             .iter()
@@ -316,16 +320,20 @@ fn check_apart<'a>(paths: impl Iterator<Item = &'a PathBuf>) -> Result<(), Direc
 }
 
 /// A log directory that can be opened, with its metadata.
-type Usable = (PathBuf, Parts);
+type UsableDirectory = (PathBuf, DirectoryMetadata);
 
 /// Returns the directories that open, and adds the others to the plan as offline.
 ///
 /// The broker's identity is the cluster and broker id that most directories name, preferably among the
 /// directories that match `--broker-id`. Directories with another identity stay offline, so a wrongly mounted
 /// disk keeps its logs.
-fn choose_directories(survey: &Survey, plan: &mut Plan) -> Result<Vec<Usable>, BrokerError> {
-    let owner_of =
-        |parts: &Parts| parts.found.known.as_ref().map(|known| (known.cluster_id.clone(), known.broker_id));
+fn choose_directories(
+    survey: &StartInspection,
+    plan: &mut StartPlan,
+) -> Result<Vec<UsableDirectory>, BrokerError> {
+    let owner_of = |parts: &DirectoryMetadata| {
+        parts.found.known.as_ref().map(|known| (known.cluster_id.clone(), known.broker_id))
+    };
     let mut owners: Vec<_> = survey.parts().filter_map(|(_, parts)| owner_of(parts)).collect();
     if owners.iter().any(|(_, id)| Some(*id) == survey.broker_id) {
         owners.retain(|(_, id)| Some(*id) == survey.broker_id);
@@ -336,24 +344,24 @@ fn choose_directories(survey: &Survey, plan: &mut Plan) -> Result<Vec<Usable>, B
     }
 
     let mut usable = Vec::new();
-    for SurveyedDirectory { path, contents, .. } in &survey.dirs {
+    for InspectedDirectory { path, contents, .. } in &survey.dirs {
         match contents {
-            Contents::Logs(parts) => match owner_of(parts).filter(|owner| Some(owner) != ours) {
-                None => usable.push((path.clone(), Parts::clone(parts))),
+            DirectoryKind::Logs(parts) => match owner_of(parts).filter(|owner| Some(owner) != ours) {
+                None => usable.push((path.clone(), DirectoryMetadata::clone(parts))),
                 Some((cluster, broker)) => {
                     let cause = DirectoryError::Foreign { path: path.clone(), cluster, broker }.to_string();
-                    plan.offline.push((path.clone(), Fault { cause, may_pass: false }));
+                    plan.offline.push((path.clone(), LogDirFault { cause, may_pass: false }));
                 }
             },
-            Contents::Unusable(fault) => plan.offline.push((path.clone(), fault.clone())),
-            Contents::WithoutJournal(_) | Contents::Kafkas | Contents::DataDirectory => {}
+            DirectoryKind::Unusable(fault) => plan.offline.push((path.clone(), fault.clone())),
+            DirectoryKind::WithoutJournal(_) | DirectoryKind::Kafkas | DirectoryKind::DataDirectory => {}
         }
     }
     Ok(usable)
 }
 
 /// Accepts a first registration that succeeded, although its process ended before recording the success.
-fn accept_unrecorded_registration(found: &mut Found, registry: &SurveyedRegistry) {
+fn accept_unrecorded_registration(found: &mut StoredIdentities, registry: &InspectedRegistry) {
     if let (None, Some(next)) = (&found.known, &found.next)
         && !next.incarnations.last().is_empty()
         && registry
@@ -368,9 +376,9 @@ fn accept_unrecorded_registration(found: &mut Found, registry: &SurveyedRegistry
 /// Refuses a registry whose cluster id differs from a directory's. Returns the id for a new cluster, if
 /// given.
 fn check_cluster(
-    survey: &Survey,
-    registry: &SurveyedRegistry,
-    usable: &[Usable],
+    survey: &StartInspection,
+    registry: &InspectedRegistry,
+    usable: &[UsableDirectory],
     are_all_usable: bool,
 ) -> Result<Option<String>, BrokerError> {
     // A registry that has lost its data must get a new cluster id, or it would be mistaken for the registry
@@ -393,7 +401,10 @@ fn check_cluster(
 }
 
 /// Returns the `requested` broker id or the directories' id, and fails if they differ.
-fn check_broker_id(requested: Option<BrokerId>, usable: &[Usable]) -> Result<Option<BrokerId>, BrokerError> {
+fn check_broker_id(
+    requested: Option<BrokerId>,
+    usable: &[UsableDirectory],
+) -> Result<Option<BrokerId>, BrokerError> {
     let mut id = requested;
     for (path, parts) in usable {
         let Some(known) = &parts.found.known else { continue };
@@ -410,11 +421,12 @@ fn check_broker_id(requested: Option<BrokerId>, usable: &[Usable]) -> Result<Opt
 /// sync.
 fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
     let holding = |dir: &PlannedDirectory| {
-        Holding::of(
+        DirectoryContents::of(
             dir.found.known.as_ref().map_or_else(Incarnations::none, |known| known.incarnations.clone()),
         )
     };
-    let custody = Custody { holdings: open.iter().map(holding).collect(), ..Custody::default() };
+    let custody =
+        ReplicaInventory { holdings: open.iter().map(holding).collect(), ..ReplicaInventory::default() };
 
     let twins = open.iter().enumerate().find_map(|(later, dir)| {
         let id = dir.found.directory_id()?;
@@ -430,18 +442,18 @@ fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
 }
 
 /// Compares the age of each log directory with the registry, the journal and the other directories.
-struct Comparison<'a> {
-    remembered: &'a Remembered,
+struct AgeComparison<'a> {
+    remembered: &'a BrokerHistory,
     is_lone: bool,
-    coordinator: Option<FoundFile>,
-    usable: &'a [Usable],
+    coordinator: Option<ObservedFile>,
+    usable: &'a [UsableDirectory],
     offline: usize,
 }
 
-impl Comparison<'_> {
+impl AgeComparison<'_> {
     /// The identity that the directory was last registered with; `None` for a blank directory, which holds no
     /// data of that identity.
-    fn identity_of<'p>(&self, parts: &'p Parts) -> Option<&'p Identity> {
+    fn identity_of<'p>(&self, parts: &'p DirectoryMetadata) -> Option<&'p DirectoryIdentity> {
         if parts.is_blank {
             return None;
         }
@@ -454,15 +466,15 @@ impl Comparison<'_> {
     }
 
     /// The directory's age; `None` if the age file is missing, or from an earlier incarnation.
-    fn age_of<'p>(&self, parts: &'p Parts) -> Option<&'p Age> {
+    fn age_of<'p>(&self, parts: &'p DirectoryMetadata) -> Option<&'p DirectoryAge> {
         let identity = self.identity_of(parts)?;
         parts.age.as_ref().filter(|age| age.incarnation == identity.incarnations.last())
     }
 
-    fn difference(&self, parts: &Parts) -> Option<AgeDifference> {
+    fn difference(&self, parts: &DirectoryMetadata) -> Option<AgeDifference> {
         let identity = self.identity_of(parts)?;
         let names = &identity.incarnations;
-        let Remembered { incarnation: last, has_stopped, .. } = self.remembered;
+        let BrokerHistory { incarnation: last, has_stopped, .. } = self.remembered;
         let age = self.age_of(parts);
 
         if !names.contains(last) {
@@ -478,34 +490,34 @@ impl Comparison<'_> {
         }
 
         match (age.map(|age| age.stop), has_stopped) {
-            (Some(Stop::Recorded), false) => return Some(AgeDifference::OlderRegistry),
-            (Some(Stop::None), true) => return Some(AgeDifference::CopiedWhileRunning),
+            (Some(StopState::Recorded), false) => return Some(AgeDifference::OlderRegistry),
+            (Some(StopState::None), true) => return Some(AgeDifference::CopiedWhileRunning),
             _ => {}
         }
-        if let Some(OddJournal { path, is_younger }) = &parts.odd_journal {
+        if let Some(MismatchedJournal { path, is_younger }) = &parts.odd_journal {
             return Some(AgeDifference::Journal { path: path.clone(), is_younger: *is_younger });
         }
 
         // Copies from different moments of one run can't be told apart by age. So the directories and the
         // coordinator's data match only if all were copied, or none.
         let identities = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
-        let mut provenances: Vec<Provenance> =
+        let mut provenances: Vec<FileProvenance> =
             identities.filter(|one| one.incarnations.contains(last)).map(|one| one.provenance).collect();
         provenances.extend(age.and_then(|age| self.provenance_of_coordinator(age)));
 
         let are_mixed =
-            provenances.contains(&Provenance::Original) && provenances.contains(&Provenance::Copy);
+            provenances.contains(&FileProvenance::Original) && provenances.contains(&FileProvenance::Copy);
         (names.is_begun() && are_mixed).then_some(AgeDifference::CopiedApart)
     }
 
-    fn provenance_of_coordinator(&self, age: &Age) -> Option<Provenance> {
+    fn provenance_of_coordinator(&self, age: &DirectoryAge) -> Option<FileProvenance> {
         Some(self.coordinator?.provenance(age.coordinator?))
     }
 
     /// The broker epoch that a lone server may continue, because the directories and the registry are as the
     /// clean stop left them.
     fn continued_epoch(&self) -> Option<BrokerEpoch> {
-        let Remembered { incarnation: last, has_stopped, .. } = self.remembered;
+        let BrokerHistory { incarnation: last, has_stopped, .. } = self.remembered;
         let are_all_here = self.offline == 0 && self.usable.len() == incarnations::directories_of(last);
         if !(self.is_lone && *has_stopped && are_all_here) {
             return None;
@@ -516,13 +528,13 @@ impl Comparison<'_> {
         epochs.all(|other| other == Some(first)).then_some(first)
     }
 
-    fn continued_epoch_of(&self, parts: &Parts) -> Option<BrokerEpoch> {
+    fn continued_epoch_of(&self, parts: &DirectoryMetadata) -> Option<BrokerEpoch> {
         let identity = self.identity_of(parts)?;
         let age = self.age_of(parts)?;
         let is_closed = !identity.incarnations.is_begun() && self.difference(parts).is_none();
         // A copy needs new leader epochs, since the original may have continued writing in the old epochs.
         let is_original =
-            !identity.may_be_copy() && self.provenance_of_coordinator(age)? == Provenance::Original;
+            !identity.may_be_copy() && self.provenance_of_coordinator(age)? == FileProvenance::Original;
         if !(is_closed && is_original) {
             return None;
         }
@@ -545,7 +557,7 @@ impl Comparison<'_> {
 
     /// The incarnation that partitions await from a directory that was absent when the registry was found to
     /// be older.
-    fn missed_registry_change(&self, parts: &Parts) -> Option<String> {
+    fn missed_registry_change(&self, parts: &DirectoryMetadata) -> Option<String> {
         let names = &self.identity_of(parts)?.incarnations;
         if names.contains(&self.remembered.incarnation) {
             return None;
@@ -557,9 +569,9 @@ impl Comparison<'_> {
     }
 
     /// A directory's identities, reduced to the incarnations whose records the directory holds.
-    fn trusted(&self, parts: &Parts, difference: Option<&AgeDifference>) -> Found {
+    fn trusted(&self, parts: &DirectoryMetadata, difference: Option<&AgeDifference>) -> StoredIdentities {
         let is_outdated = difference == Some(&AgeDifference::CopiedWhileRunning);
-        let trusted = |identity: &Identity| {
+        let trusted = |identity: &DirectoryIdentity| {
             let mut identity = identity.clone();
             if difference == Some(&AgeDifference::OlderRegistry) {
                 identity.incarnations.recall(&self.remembered.incarnation);

@@ -9,7 +9,7 @@ const FIRST: &str = "first+2";
 const LAST: &str = "last+2";
 const FIRST_EPOCH: BrokerEpoch = BrokerEpoch::new(10);
 const LAST_EPOCH: BrokerEpoch = BrokerEpoch::new(20);
-const COORDINATOR: FoundFile = FoundFile::with_id(1, Some(10));
+const COORDINATOR: ObservedFile = ObservedFile::with_id(1, Some(10));
 
 /// A moment in the life of a server that has run twice, with two log directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,7 +42,7 @@ enum Tree {
     Foreign,
 }
 
-fn identity(cluster: &str, moment: Moment, is_copy: bool) -> Identity {
+fn identity(cluster: &str, moment: Moment, is_copy: bool) -> DirectoryIdentity {
     let mut incarnations = Incarnations::none();
     incarnations.begin(FIRST.to_owned());
     incarnations.complete();
@@ -53,14 +53,14 @@ fn identity(cluster: &str, moment: Moment, is_copy: bool) -> Identity {
         incarnations.complete();
     }
 
-    let mut identity = Identity::new(ME, cluster.to_owned(), incarnations);
-    identity.provenance = if is_copy { Provenance::Copy } else { Provenance::Original };
+    let mut identity = DirectoryIdentity::new(ME, cluster.to_owned(), incarnations);
+    identity.provenance = if is_copy { FileProvenance::Copy } else { FileProvenance::Original };
     identity
 }
 
-fn directory(path: &str, disk: Disk) -> SurveyedDirectory {
-    let mut parts = Parts {
-        found: Found::default(),
+fn directory(path: &str, disk: Disk) -> InspectedDirectory {
+    let mut parts = DirectoryMetadata {
+        found: StoredIdentities::default(),
         is_blank: false,
         may_have_replicas: true,
         age: None,
@@ -69,10 +69,10 @@ fn directory(path: &str, disk: Disk) -> SurveyedDirectory {
     match disk {
         Disk::Ours { moment, is_copy, has_age, has_odd_journal } => {
             let known = identity(CLUSTER, moment, is_copy);
-            let stop = if moment == Moment::Running { Stop::None } else { Stop::Recorded };
+            let stop = if moment == Moment::Running { StopState::None } else { StopState::Recorded };
             let incarnation = known.incarnations.last().to_owned();
             let clean_stop = CleanStop { broker_epoch: moment.broker_epoch(), leads_since: FIRST_EPOCH };
-            parts.age = has_age.then_some(Age {
+            parts.age = has_age.then_some(DirectoryAge {
                 incarnation,
                 registrations: 2,
                 stop,
@@ -80,7 +80,7 @@ fn directory(path: &str, disk: Disk) -> SurveyedDirectory {
                 clean_stop: (moment != Moment::Running).then_some(clean_stop),
             });
             parts.odd_journal =
-                has_odd_journal.then(|| OddJournal { path: "/journal".into(), is_younger: true });
+                has_odd_journal.then(|| MismatchedJournal { path: "/journal".into(), is_younger: true });
             parts.found.known = Some(known);
         }
         Disk::Foreign => parts.found.known = Some(identity("theirs", Moment::LastStop, false)),
@@ -88,15 +88,17 @@ fn directory(path: &str, disk: Disk) -> SurveyedDirectory {
     }
 
     let contents = match disk {
-        Disk::Unmounted => Contents::Unusable(Fault { cause: "unmounted".to_owned(), may_pass: true }),
-        _ => Contents::Logs(Box::new(parts)),
+        Disk::Unmounted => {
+            DirectoryKind::Unusable(LogDirFault { cause: "unmounted".to_owned(), may_pass: true })
+        }
+        _ => DirectoryKind::Logs(Box::new(parts)),
     };
-    SurveyedDirectory { path: path.into(), real_path: path.into(), contents }
+    InspectedDirectory { path: path.into(), real_path: path.into(), contents }
 }
 
-fn survey(disks: [Disk; 2], tree: Tree, is_lone: bool) -> Survey {
-    let mut registry = SurveyedRegistry { cluster_id: None, is_lone, brokers: BTreeMap::new() };
-    let mut coordinator = FoundFile::with_id(2, Some(20));
+fn survey(disks: [Disk; 2], tree: Tree, is_lone: bool) -> StartInspection {
+    let mut registry = InspectedRegistry { cluster_id: None, is_lone, brokers: BTreeMap::new() };
+    let mut coordinator = ObservedFile::with_id(2, Some(20));
     match tree {
         Tree::Ours { moment, is_copy } => {
             let incarnation = if moment == Moment::FirstStop { FIRST } else { LAST }.to_owned();
@@ -104,7 +106,7 @@ fn survey(disks: [Disk; 2], tree: Tree, is_lone: bool) -> Survey {
             registry.cluster_id = Some(CLUSTER.to_owned());
             let last_registration = moment.broker_epoch();
             let remembered =
-                Remembered { incarnation, last_registration, has_stopped, ..Remembered::default() };
+                BrokerHistory { incarnation, last_registration, has_stopped, ..BrokerHistory::default() };
             registry.brokers.insert(ME, remembered);
             if !is_copy {
                 coordinator = COORDINATOR;
@@ -114,7 +116,7 @@ fn survey(disks: [Disk; 2], tree: Tree, is_lone: bool) -> Survey {
         Tree::Empty => {}
     }
 
-    Survey {
+    StartInspection {
         broker_id: None,
         cluster_id: None,
         runs_coordinator: true,
@@ -249,10 +251,10 @@ fn a_lone_server_takes_back_the_directory_that_its_partitions_wait_for() {
 
 #[test]
 fn overlapping_paths_are_refused_before_the_coordinator_responds() {
-    let apart = Survey { registry: None, ..survey([Disk::Empty; 2], Tree::Empty, true) };
-    assert!(decide(&Survey { journal_dir: Some("/b".into()), ..apart.clone() }).is_ok());
+    let apart = StartInspection { registry: None, ..survey([Disk::Empty; 2], Tree::Empty, true) };
+    assert!(decide(&StartInspection { journal_dir: Some("/b".into()), ..apart.clone() }).is_ok());
 
-    let inside = Survey { journal_dir: Some("/b/journal".into()), ..apart.clone() };
+    let inside = StartInspection { journal_dir: Some("/b/journal".into()), ..apart.clone() };
     assert!(matches!(decide(&inside), Err(BrokerError::Directory(DirectoryError::JournalInside { .. }))));
 
     let mut linked = apart;
@@ -266,7 +268,7 @@ fn a_registry_from_before_the_oldest_name_is_behind() {
         Disk::Ours { moment: Moment::Running, is_copy: false, has_age: true, has_odd_journal: false };
     let mut survey = survey([current; 2], Tree::Ours { moment: Moment::FirstStop, is_copy: false }, false);
     for dir in &mut survey.dirs {
-        let Contents::Logs(parts) = &mut dir.contents else { continue };
+        let DirectoryKind::Logs(parts) = &mut dir.contents else { continue };
         let names = &mut parts.found.known.as_mut().expect("an identity").incarnations;
         (0..40).for_each(|start| names.begin(format!("{start}+2")));
         parts.age.as_mut().expect("an age").incarnation = "39+2".to_owned();
@@ -312,13 +314,13 @@ fn a_clean_stop_counts_only_if_each_directory_has_it_and_no_registration_has_fol
     let moment = Moment::LastStop;
     let disk = Disk::Ours { moment, is_copy: false, has_age: true, has_odd_journal: false };
     let stopped = survey([disk; 2], Tree::Ours { moment, is_copy: false }, true);
-    let continued = |survey: &Survey| decide(survey).expect("a plan").continued_epoch;
+    let continued = |survey: &StartInspection| decide(survey).expect("a plan").continued_epoch;
     assert_eq!(continued(&stopped), Some(FIRST_EPOCH));
 
     // Remove the proof of a clean stop, as after a failed flush, a power cut during the stop, or the stop of
     // an earlier release.
     let mut unproven = stopped.clone();
-    let Contents::Logs(parts) = &mut unproven.dirs[1].contents else { panic!("a log directory") };
+    let DirectoryKind::Logs(parts) = &mut unproven.dirs[1].contents else { panic!("a log directory") };
     parts.age.as_mut().expect("an age").clean_stop = None;
     assert_eq!(continued(&unproven), None);
 
@@ -335,7 +337,7 @@ fn a_clean_stop_counts_only_if_each_directory_has_it_and_no_registration_has_fol
 
 #[test]
 fn a_killed_lone_server_is_refused_only_for_a_proven_copy_beside_a_proven_original() {
-    use Provenance::{Copy, Original, Unknown};
+    use FileProvenance::{Copy, Original, Unknown};
 
     let moment = Moment::Running;
     let disk = Disk::Ours { moment, is_copy: false, has_age: true, has_odd_journal: false };
@@ -350,7 +352,7 @@ fn a_killed_lone_server_is_refused_only_for_a_proven_copy_beside_a_proven_origin
     for (provenances, is_copy, is_refused) in cases {
         let mut survey = survey([disk; 2], Tree::Ours { moment, is_copy }, true);
         for (dir, provenance) in survey.dirs.iter_mut().zip(provenances) {
-            let Contents::Logs(parts) = &mut dir.contents else { panic!("a log directory") };
+            let DirectoryKind::Logs(parts) = &mut dir.contents else { panic!("a log directory") };
             parts.found.known.as_mut().expect("an identity").provenance = provenance;
         }
 

@@ -18,18 +18,18 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::admission::Parked;
+use super::admission::ParkedBatches;
 use super::append_policy::AppendPolicy;
 use super::errors::{AppendError, code_of};
 use super::leader::Leader;
 use super::producer_order::{PartitionOrder, skips_sequences};
 use super::remote_log::RemoteLog;
-use super::replica::Replica;
+use super::replica::LocalReplica;
 use super::replication::LeaderAck;
-use super::waiters::{Acknowledgement, Goal};
-use crate::log::{Appended, Log, LogError, TopicConfig};
+use super::waiters::{AckCondition, ProduceAck};
+use crate::log::{Log, LogAppendInfo, LogError, TopicConfig};
 
-pub use transactions::{RETRY_BATCH, TransactionalBatch, Verify};
+pub use transactions::{RETRY_BATCH, TransactionVerifier, TransactionalBatch};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Acks {
@@ -54,28 +54,28 @@ impl Acks {
 
 /// An appended batch whose acknowledgement waits until enough replicas have flushed the batch.
 #[derive(Debug)]
-pub struct Ticket {
-    pub appended: Appended,
+pub struct DelayedProduce {
+    pub appended: LogAppendInfo,
     /// The log append time, on topics that use it.
     pub append_time: Timestamp,
     /// The partition's log start offset, for the Produce response.
     pub log_start: Offset,
     /// The pending acknowledgement; `None` if there is nothing to wait for.
-    pub response: Option<oneshot::Receiver<Acknowledgement>>,
+    pub response: Option<oneshot::Receiver<ProduceAck>>,
 }
 
-impl Ticket {
+impl DelayedProduce {
     /// Waits for the acknowledgement.
     ///
     /// # Errors
     ///
     /// Kafka's error code; `REQUEST_TIMED_OUT` at `deadline`.
-    pub async fn acknowledged(&mut self, deadline: Instant) -> Acknowledgement {
+    pub async fn acknowledged(&mut self, deadline: Instant) -> ProduceAck {
         timeout_at(deadline, self.outcome()).await.unwrap_or(Err(ErrorCode::REQUEST_TIMED_OUT))
     }
 
     /// Waits for the acknowledgement without a deadline, for a caller with a timer of its own.
-    pub(crate) fn outcome(&mut self) -> impl Future<Output = Acknowledgement> + Unpin + use<> {
+    pub(crate) fn outcome(&mut self) -> impl Future<Output = ProduceAck> + Unpin + use<> {
         let mut response = self.response.take();
         poll_fn(move |task| match &mut response {
             Some(response) => Pin::new(response)
@@ -88,20 +88,20 @@ impl Ticket {
 
 pub struct Appender {
     log: Arc<Log>,
-    replica: Arc<Replica>,
+    replica: Arc<LocalReplica>,
     remote: Arc<RemoteLog>,
     leader: Arc<Leader>,
     policy: RwLock<AppendPolicy>,
-    parked: Mutex<Parked<transactions::Pending>>,
+    parked: Mutex<ParkedBatches<transactions::UnverifiedBatch>>,
     /// While this lease holds, the topic is about to be deleted, and only transaction markers are appended.
     deletion_fence: Lease,
 }
 
 impl Appender {
-    pub(super) fn new(replica: Arc<Replica>, remote: Arc<RemoteLog>, leader: Arc<Leader>) -> Self {
+    pub(super) fn new(replica: Arc<LocalReplica>, remote: Arc<RemoteLog>, leader: Arc<Leader>) -> Self {
         let log = Arc::clone(&replica.log);
         let policy = RwLock::new(AppendPolicy::new(log.id().topic.as_str(), &replica.config()));
-        let parked = Mutex::new(Parked::new());
+        let parked = Mutex::new(ParkedBatches::new());
         Self { log, replica, remote, leader, policy, parked, deletion_fence: Lease::default() }
     }
 
@@ -109,7 +109,7 @@ impl Appender {
         *self.policy.write() = AppendPolicy::new(self.log.id().topic.as_str(), config);
     }
 
-    fn parked(&self) -> MutexGuard<'_, Parked<transactions::Pending>> {
+    fn parked(&self) -> MutexGuard<'_, ParkedBatches<transactions::UnverifiedBatch>> {
         self.log.lock_isolated(|| self.parked.try_lock(), || self.parked.lock())
     }
 
@@ -119,7 +119,7 @@ impl Appender {
 
     /// Appends a batch for a writer that has no other batch in flight, such as the broker itself. The result
     /// completes when enough replicas have flushed the batch.
-    pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<Ticket, ErrorCode> {
+    pub fn append(&self, batch: Batch, acks: Acks, now: Timestamp) -> Result<DelayedProduce, ErrorCode> {
         self.append_in_epoch(None, batch, acks, LeaderEpoch::NONE, now).map_err(AppendError::code)
     }
 
@@ -132,7 +132,7 @@ impl Appender {
         batch: Batch,
         acks: Acks,
         now: Timestamp,
-    ) -> Result<Ticket, AppendError> {
+    ) -> Result<DelayedProduce, AppendError> {
         self.append_in_epoch(Some(order), batch, acks, LeaderEpoch::NONE, now)
     }
 
@@ -158,7 +158,7 @@ impl Appender {
         acks: Acks,
         epoch: LeaderEpoch,
         now: Timestamp,
-    ) -> Result<Ticket, AppendError> {
+    ) -> Result<DelayedProduce, AppendError> {
         let header = batch.header;
         let config = self.replica.config();
         let moment = clock::moment();
@@ -230,14 +230,14 @@ impl Appender {
             // under which the handover looks for such records.
             let goal = match acks {
                 Acks::None => None,
-                Acks::All => Some(Goal::Committed),
-                Acks::Leader if is_stopping() => Some(Goal::Committed),
+                Acks::All => Some(AckCondition::Committed),
+                Acks::Leader if is_stopping() => Some(AckCondition::Committed),
                 Acks::Leader => match replication.leader_ack(appended.end) {
                     // The topic's config has chosen to count appended records as flushed.
                     LeaderAck::Alone if exposes_appended => None,
-                    LeaderAck::Alone => Some(Goal::Flushed),
-                    LeaderAck::Delayed => Some(Goal::Released),
-                    LeaderAck::Committed => Some(Goal::Committed),
+                    LeaderAck::Alone => Some(AckCondition::Flushed),
+                    LeaderAck::Delayed => Some(AckCondition::Released),
+                    LeaderAck::Committed => Some(AckCondition::Committed),
                 },
             };
             self.replica.progress.add_waiter(replication, goal?, appended.end)
@@ -253,6 +253,6 @@ impl Appender {
         }
         drop(turn);
 
-        Ok(Ticket { appended, append_time, log_start: self.remote.log_start(), response })
+        Ok(DelayedProduce { appended, append_time, log_start: self.remote.log_start(), response })
     }
 }

@@ -14,10 +14,10 @@ use loggos_registry::clock;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::{Acks, AppendError, Appender, Goal, Ticket, code_of};
+use super::{AckCondition, Acks, AppendError, Appender, DelayedProduce, code_of};
 use crate::log::{MarkerSource, ProducerState};
 use crate::partition::ProducerOrder;
-use crate::partition::admission::Guard;
+use crate::partition::admission::VerificationGuard;
 
 /// How long a batch waits for verification by the transaction coordinator.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,7 +26,7 @@ const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
 pub const RETRY_BATCH: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
 
 /// Verifies with the transaction coordinator that the partition is part of the producer's open transaction.
-pub type Verify = Box<dyn Fn() -> BoxFuture<'static, Result<(), ErrorCode>> + Send + Sync>;
+pub type TransactionVerifier = Box<dyn Fn() -> BoxFuture<'static, Result<(), ErrorCode>> + Send + Sync>;
 
 pub struct TransactionalBatch {
     pub batch: Batch,
@@ -34,7 +34,7 @@ pub struct TransactionalBatch {
     /// Whether the producer numbers each transaction's records from 0, as in transaction version 2.
     pub restarts_sequence: bool,
     /// Called if the batch is the first of its transaction in this partition.
-    pub verify: Verify,
+    pub verify: TransactionVerifier,
     /// Tracks the refused batches of the connection that sent this batch.
     pub order: Arc<ProducerOrder>,
     /// The topic partition, as the client's request identifies it.
@@ -42,16 +42,16 @@ pub struct TransactionalBatch {
 }
 
 /// A transactional batch that waits for its verification, or behind an earlier batch of its producer.
-pub(super) struct Pending {
+pub(super) struct UnverifiedBatch {
     request: TransactionalBatch,
     deadline: Instant,
-    reply: oneshot::Sender<Result<Ticket, ErrorCode>>,
+    reply: oneshot::Sender<Result<DelayedProduce, ErrorCode>>,
 }
 
 /// The result of trying to append a transactional batch.
-enum Attempt {
-    Done(Result<Ticket, ErrorCode>),
-    Verify(Guard),
+enum AppendAttempt {
+    Done(Result<DelayedProduce, ErrorCode>),
+    Verify(VerificationGuard),
 }
 
 impl Appender {
@@ -61,17 +61,17 @@ impl Appender {
     pub fn append_transactional(
         self: &Arc<Self>,
         request: TransactionalBatch,
-    ) -> oneshot::Receiver<Result<Ticket, ErrorCode>> {
+    ) -> oneshot::Receiver<Result<DelayedProduce, ErrorCode>> {
         let header = request.batch.header;
         let (reply, result) = oneshot::channel();
-        let pending = Pending { request, deadline: Instant::now() + VERIFICATION_TIMEOUT, reply };
+        let pending = UnverifiedBatch { request, deadline: Instant::now() + VERIFICATION_TIMEOUT, reply };
 
         let mut parked = self.parked();
         if parked.is_blocked(header.producer_id) {
             if let Some(excess) = parked.push(header.producer_id, pending) {
                 let _ = excess.reply.send(Err(self.reject(&excess.request, RETRY_BATCH)));
             }
-        } else if let Attempt::Done(result) = self.attempt(&pending.request, None) {
+        } else if let AppendAttempt::Done(result) = self.attempt(&pending.request, None) {
             let _ = pending.reply.send(result.map_err(|code| self.reject(&pending.request, code)));
         } else {
             parked.block(header.producer_id);
@@ -82,10 +82,10 @@ impl Appender {
 
     /// Verifies and appends `first`, and then the producer's parked batches. After a rejection, the following
     /// batches of the same producer epoch get the same error.
-    async fn admit_in_order(self: Arc<Self>, first: Pending) {
+    async fn admit_in_order(self: Arc<Self>, first: UnverifiedBatch) {
         let mut next = Some(first);
         let mut rejected = None;
-        while let Some(Pending { request, deadline, reply }) = next {
+        while let Some(UnverifiedBatch { request, deadline, reply }) = next {
             let header = &request.batch.header;
             let result = match rejected {
                 Some((epoch, code)) if epoch == header.producer_epoch => Err(code),
@@ -106,7 +106,7 @@ impl Appender {
         }
     }
 
-    async fn admit(&self, request: &TransactionalBatch) -> Result<Ticket, ErrorCode> {
+    async fn admit(&self, request: &TransactionalBatch) -> Result<DelayedProduce, ErrorCode> {
         let mut verified = None;
         loop {
             let attempt = {
@@ -114,8 +114,8 @@ impl Appender {
                 self.attempt(request, verified)
             };
             match attempt {
-                Attempt::Done(result) => return result,
-                Attempt::Verify(guard) => {
+                AppendAttempt::Done(result) => return result,
+                AppendAttempt::Verify(guard) => {
                     (request.verify)().await?;
                     verified = Some(guard);
                 }
@@ -125,12 +125,12 @@ impl Appender {
 
     /// Appends the batch unless it needs a verification that `verified` does not provide.
     /// The caller holds the lock of the parked batches.
-    fn attempt(&self, request: &TransactionalBatch, verified: Option<Guard>) -> Attempt {
+    fn attempt(&self, request: &TransactionalBatch, verified: Option<VerificationGuard>) -> AppendAttempt {
         let header = &request.batch.header;
         let now = clock::moment();
         let epoch = match self.leader.check_writable(LeaderEpoch::NONE) {
             Ok(epoch) => epoch,
-            Err(code) => return Attempt::Done(Err(code)),
+            Err(code) => return AppendAttempt::Done(Err(code)),
         };
 
         let producers = self.log.producers();
@@ -138,7 +138,7 @@ impl Appender {
         if producers.needs_verification(header)
             && !verified.is_some_and(|guard| guard.holds(epoch, state, now))
         {
-            return Attempt::Verify(Guard::new(epoch, self.log.log_end(), now));
+            return AppendAttempt::Verify(VerificationGuard::new(epoch, self.log.log_end(), now));
         }
 
         // The log accepts any first sequence from an unknown producer, but a producer in transaction version
@@ -149,7 +149,7 @@ impl Appender {
         drop(producers);
 
         let order = request.order.of(&request.target);
-        Attempt::Done(if skips {
+        AppendAttempt::Done(if skips {
             self.check_order(order, header, epoch).and(Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER))
         } else {
             self.append_in_epoch(Some(order), request.batch.clone(), request.acks, epoch, clock::now())
@@ -171,7 +171,7 @@ impl Appender {
         marker: &Marker,
         source: MarkerSource,
         now: Timestamp,
-    ) -> Result<Ticket, ErrorCode> {
+    ) -> Result<DelayedProduce, ErrorCode> {
         self.replica.check_responsive()?;
         let _parked = self.parked();
         self.write_marker(marker, source, now)
@@ -204,7 +204,7 @@ impl Appender {
         marker: &Marker,
         source: MarkerSource,
         now: Timestamp,
-    ) -> Result<Ticket, ErrorCode> {
+    ) -> Result<DelayedProduce, ErrorCode> {
         let turn = self.replica.shared_turn();
         let epoch = self.leader.check_writable(LeaderEpoch::NONE)?;
         if !self.replica.has_enough_in_sync() {
@@ -217,9 +217,9 @@ impl Appender {
         self.replica.progress.change(|replication| replication.appended(appended.end, clock::moment()));
 
         self.replica.progress.waiters.appended();
-        let response = self.replica.wait(Goal::Committed, appended.end);
+        let response = self.replica.wait(AckCondition::Committed, appended.end);
         drop(turn);
 
-        Ok(Ticket { appended, append_time: now, log_start: self.remote.log_start(), response })
+        Ok(DelayedProduce { appended, append_time: now, log_start: self.remote.log_start(), response })
     }
 }

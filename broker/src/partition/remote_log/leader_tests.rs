@@ -16,8 +16,8 @@ use loggos_tier::History;
 use super::*;
 use crate::config::BrokerConfig;
 use crate::log::{Log, LogDir, LogDirOptions, MarkerSource};
-use crate::partition::fencing::Fencing;
-use crate::partition::replication::Role;
+use crate::partition::fencing::LeaderFencing;
+use crate::partition::replication::ReplicaRole;
 use crate::partition::{Acks, Partition};
 
 const ME: BrokerId = BrokerId::new(1);
@@ -32,12 +32,12 @@ pub(super) fn lone_leader(
     config: Arc<TopicConfig>,
     leader_epoch: LeaderEpoch,
 ) -> Arc<Partition> {
-    let fencing = Arc::new(Fencing::default());
+    let fencing = Arc::new(LeaderFencing::default());
     fencing.lease().extend(clock::moment().plus(Duration::from_secs(3600)));
     let partition = Partition::new(ME, log, config, fencing);
     let elr = Default::default();
     let isr = [ME].into();
-    partition.set_role(Role {
+    partition.set_role(ReplicaRole {
         leader: ME,
         leader_epoch,
         elr,
@@ -64,8 +64,8 @@ fn successor_on(disk: &SimDisk, history: &History, head: Head, policy: &str) -> 
     let epoch = head.last_epoch.next();
     let id = (TopicId::from_bytes([1; 16]), TopicName::new("t"), PartitionId::new(0));
     let leader = lone_leader(dir.create(&[id], &config).unwrap().remove(0), config, epoch);
-    let settler = Settler::new(&leader.remote, epoch, StoredHead { head, version: Some(0) });
-    while settler.settle(history, clock::now()).unwrap() == Settling::Downloading {}
+    let settler = RemoteLogReconciler::new(&leader.remote, epoch, StoredHead { head, version: Some(0) });
+    while settler.settle(history, clock::now()).unwrap() == ReconciliationStep::Downloading {}
     (leader, dir)
 }
 
@@ -97,7 +97,7 @@ fn evicting_a_corrupt_batch_spares_earlier_records_that_the_store_has_lost() {
         leader.log().flush();
         dir.checkpoint().unwrap();
 
-        let mut upload = Upload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
+        let mut upload = PartUpload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
         upload.part_bytes = 1;
         for version in 1..=3 {
             let built = upload.next(0, now).unwrap().unwrap();
@@ -147,7 +147,8 @@ fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
             };
             leader.appender.append_marker(&marker, MarkerSource::CoordinatorV1, now).unwrap();
             leader.log().flush();
-            let mut upload = Upload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
+            let mut upload =
+                PartUpload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
             if number == 0 {
                 // The first leader is lost between uploading a transaction's record and uploading its marker.
                 upload.part_bytes = 1;

@@ -16,7 +16,7 @@ use super::RemoteLog;
 
 /// The parts of a partition that the object store is known to have lost.
 #[derive(Default)]
-pub(super) struct Losses {
+pub(super) struct LostParts {
     found: Vec<Loss>,
     /// The time of the store listing that triggered the last check for lost parts.
     listing: Option<Timestamp>,
@@ -26,7 +26,7 @@ pub(super) struct Losses {
     rewrites: u64,
 }
 
-impl Losses {
+impl LostParts {
     /// Requests a new check in a new leader epoch. Until then the known losses still block eviction, although
     /// another leader may have repaired them.
     pub(super) fn begin_epoch(&mut self) {
@@ -65,7 +65,7 @@ impl RemoteLog {
 
         let known = &mut self.state.lock().losses;
         if known.rewrites == rewrites {
-            *known = Losses { found, listing, is_suspected: false, rewrites };
+            *known = LostParts { found, listing, is_suspected: false, rewrites };
         }
         Ok(())
     }

@@ -38,20 +38,20 @@ use loggos_tier::heads::{Leadership, StoredHead};
 use loggos_tier::{Head, TierError};
 use parking_lot::Mutex;
 
-use super::replica::Replica;
+use super::replica::LocalReplica;
 use crate::log::{Log, LogError, LogId, TopicConfig};
 use crate::planted::Bug;
 
 pub use eviction::DiskSpace;
-pub use settling::{Settler, Settling};
-pub use upload::{Backlog, Upload, UploadKind};
+pub use settling::{ReconciliationStep, RemoteLogReconciler};
+pub use upload::{PartUpload, UploadBacklog, UploadKind};
 
 /// The prefix of messages about a failed read from the object store.
 const UNREADABLE: &str = "can't read from the tier";
 
 /// Why tiering of a partition makes no progress.
 #[derive(Clone, Debug, thiserror::Error)]
-pub enum Obstacle {
+pub enum TieringObstacle {
     /// An object that a consumer needs is missing or corrupt.
     #[error("{UNREADABLE}: {0}")]
     LostObject(TierError),
@@ -83,7 +83,7 @@ pub struct HeadCommit {
 /// A replica's view of its partition's log in remote storage.
 pub struct RemoteLog {
     log: Arc<Log>,
-    replica: Arc<Replica>,
+    replica: Arc<LocalReplica>,
     /// Whether the partition may have a head: the topic is tiered, or its history is being deleted.
     has_head: AtomicBool,
     /// The last leader epoch in which this replica compared its log with the head, plus 1, so that 0 means
@@ -98,18 +98,18 @@ struct TierState {
     head: Option<StoredHead>,
     /// The leader epoch in which the log is being filled from the tier.
     downloading_in: Option<LeaderEpoch>,
-    waiting: upload::Waiting,
-    losses: losses::Losses,
+    waiting: upload::UntieredRecords,
+    losses: losses::LostParts,
     /// Whether the log is being uploaded anew.
     is_rewriting: bool,
     /// The head that a commit to disable tiered storage has replaced. The commit's outcome may be unknown.
     emptied: Option<Head>,
     /// Why uploads, eviction or settling make no progress.
-    obstacle: Option<Obstacle>,
+    obstacle: Option<TieringObstacle>,
 }
 
 impl RemoteLog {
-    pub(super) fn new(replica: Arc<Replica>) -> Self {
+    pub(super) fn new(replica: Arc<LocalReplica>) -> Self {
         let (has_head, settled, state) = Default::default();
         Self { log: Arc::clone(&replica.log), replica, has_head, settled, state }
     }
@@ -252,11 +252,11 @@ impl RemoteLog {
     }
 
     pub fn obstacle(&self) -> Option<String> {
-        self.state.lock().obstacle.as_ref().map(Obstacle::to_string)
+        self.state.lock().obstacle.as_ref().map(TieringObstacle::to_string)
     }
 
     /// Records why tiering makes no progress. Returns whether the partition became blocked or unblocked.
-    pub fn set_obstacle(&self, obstacle: Option<Obstacle>) -> bool {
+    pub fn set_obstacle(&self, obstacle: Option<TieringObstacle>) -> bool {
         let is_obstructed = obstacle.is_some();
         let previous = std::mem::replace(&mut self.state.lock().obstacle, obstacle);
         previous.is_some() != is_obstructed
@@ -266,7 +266,7 @@ impl RemoteLog {
     /// partition.
     pub fn lost_object(&self) -> Option<TierError> {
         match &self.state.lock().obstacle {
-            Some(Obstacle::LostObject(error)) => Some(error.clone()),
+            Some(TieringObstacle::LostObject(error)) => Some(error.clone()),
             _ => None,
         }
     }

@@ -15,26 +15,26 @@ use loggos_tier::heads::StoredHead;
 use loggos_tier::{Head, History, TierError, loss};
 use parking_lot::RwLockWriteGuard;
 
-use super::{RemoteLog, Replica, TieringError};
+use super::{LocalReplica, RemoteLog, TieringError};
 use crate::log::{AbortedTransaction, Log, LogError, LogId, MarkerSource};
 use crate::planted::Bug;
 
 /// The result of one step of reconciling a new leader's log with remote storage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Settling {
+pub enum ReconciliationStep {
     Done,
-    /// A part was appended. The caller repeats the call, preferably after [`Replica::flushed`].
+    /// A part was appended. The caller repeats the call, preferably after [`LocalReplica::flushed`].
     Downloading,
-    /// The caller must pass the tail of a read-only restore to [`Settler::append_tiered`], and repeat the
-    /// call.
+    /// The caller must pass the tail of a read-only restore to [`RemoteLogReconciler::append_tiered`], and
+    /// repeat the call.
     LacksTail,
 }
 
 /// Reconciles the log of one epoch's leader with remote storage.
 #[derive(Clone)]
-pub struct Settler {
+pub struct RemoteLogReconciler {
     log: Arc<Log>,
-    replica: Arc<Replica>,
+    replica: Arc<LocalReplica>,
     remote: Arc<RemoteLog>,
     epoch: LeaderEpoch,
     head: Head,
@@ -42,7 +42,7 @@ pub struct Settler {
     version: Option<i32>,
 }
 
-impl Settler {
+impl RemoteLogReconciler {
     /// `stored` must have been read after the election of `epoch`.
     pub fn new(remote: &Arc<RemoteLog>, epoch: LeaderEpoch, stored: StoredHead) -> Self {
         let log = Arc::clone(&remote.log);
@@ -50,8 +50,8 @@ impl Settler {
         Self { log, replica, remote: Arc::clone(remote), epoch, head: stored.head, version: stored.version }
     }
 
-    /// Applies a head that was read from the registry. Returns a [`Settler`] if a new leader's log must
-    /// change to match the head. `unsettled` is [`RemoteLog::unsettled_epoch`] from before the read.
+    /// Applies a head that was read from the registry. Returns a [`RemoteLogReconciler`] if a new leader's
+    /// log must change to match the head. `unsettled` is [`RemoteLog::unsettled_epoch`] from before the read.
     pub fn after_read(
         remote: &Arc<RemoteLog>,
         unsettled: Option<LeaderEpoch>,
@@ -81,12 +81,12 @@ impl Settler {
         is_settled
     }
 
-    /// As [`Settler::try_settle`], but changes the log as far as needed. Waits for the disk, and for the
-    /// store if the topic is compacted or the log lacks a marker.
+    /// As [`RemoteLogReconciler::try_settle`], but changes the log as far as needed. Waits for the disk, and
+    /// for the store if the topic is compacted or the log lacks a marker.
     ///
     /// # Errors
     /// The log's and the store's errors. The call can be repeated.
-    pub fn settle(&self, history: &History, now: Timestamp) -> Result<Settling, TieringError> {
+    pub fn settle(&self, history: &History, now: Timestamp) -> Result<ReconciliationStep, TieringError> {
         if !self.is_downloading()
             && (self.lacks_tail() || (!self.remote.continues(&self.head) && !self.has_last_batch()?))
         {
@@ -96,9 +96,9 @@ impl Settler {
         let end = self.log.log_end();
         if end < self.head.end {
             self.download(end, history, now)?;
-            return Ok(Settling::Downloading);
+            return Ok(ReconciliationStep::Downloading);
         } else if self.lacks_tail() {
-            return Ok(Settling::LacksTail);
+            return Ok(ReconciliationStep::LacksTail);
         }
 
         // A transaction with an uploaded record has ended. If the transaction is open in this log, the log
@@ -121,7 +121,7 @@ impl Settler {
         self.log.retention().delete_records_before(self.head.start)?;
         self.follow_log();
         self.serve();
-        Ok(Settling::Done)
+        Ok(ReconciliationStep::Done)
     }
 
     fn is_downloading(&self) -> bool {

@@ -13,7 +13,7 @@ use loggos_tier::round::LedTail;
 use loggos_tier::snapshot::{PAUSED, PartitionSnapshot, Rest};
 use loggos_tier::{Head, PartBuffer, TierError};
 
-use super::{RemoteLog, TieringError, Upload};
+use super::{PartUpload, RemoteLog, TieringError};
 use crate::log::LogError;
 
 /// The largest tail that is packed. A longer tail is about to be uploaded as parts, so packing would double
@@ -49,7 +49,7 @@ impl RemoteLog {
 
             let head = known.starting_at(self.log_start());
             let upto = self.replica.high_watermark();
-            let attempt = Attempt { remote: self, previous, head, upto };
+            let attempt = PackAttempt { remote: self, previous, head, upto };
             let led = outcome.insert(attempt.confirm(epoch));
             match attempt.pack(led.clone(), packer, is_late) {
                 Ok(packed) => *led = packed,
@@ -79,14 +79,14 @@ impl RemoteLog {
 }
 
 /// One attempt to pack the records between `head` and `upto`.
-struct Attempt<'a> {
+struct PackAttempt<'a> {
     remote: &'a RemoteLog,
     previous: Option<&'a PartitionSnapshot>,
     head: Head,
     upto: Offset,
 }
 
-impl Attempt<'_> {
+impl PackAttempt<'_> {
     /// Determines whether the previous snapshot's tail can be reused. An unclean election may have replaced
     /// its records.
     fn confirm(&self, leader_epoch: LeaderEpoch) -> LedTail {
@@ -141,7 +141,7 @@ impl Attempt<'_> {
                 && let limit = (PACK_BYTES.saturating_sub(batches.len()), batches.is_empty())
                 && let Some(slice) = log.read(next, upto, limit)?
             {
-                next = Upload::read(log, slice, next, &mut batches)?;
+                next = PartUpload::read(log, slice, next, &mut batches)?;
             }
             if next <= start {
                 return Err(TieringError::Unreadable(start));

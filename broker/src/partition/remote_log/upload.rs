@@ -27,7 +27,7 @@ const REWRITE_FLOOR: (u64, i64) = (256 << 10, 3_600_000);
 
 /// The size and age of the records that wait for their upload.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Waiting {
+pub(super) struct UntieredRecords {
     /// The last measured range: its start offset, end offset and bytes.
     measured: (Offset, Offset, u64),
     /// When the oldest waiting record was first seen.
@@ -38,7 +38,7 @@ pub(super) struct Waiting {
 
 /// The bytes that wait for an upload to remote storage, and which kind of upload is due.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Backlog {
+pub struct UploadBacklog {
     pub bytes: u64,
     pub due: Option<UploadKind>,
 }
@@ -53,7 +53,7 @@ pub enum UploadKind {
 }
 
 /// One upload of a series of parts. Any prefix of the series can be committed, except in a rewrite.
-pub struct Upload {
+pub struct PartUpload {
     /// The most bytes of batches in a part.
     pub part_bytes: usize,
     partition: Arc<Partition>,
@@ -81,11 +81,11 @@ impl RemoteLog {
     ///
     /// # Errors
     /// The log's errors.
-    pub fn backlog(&self, now: Timestamp) -> Result<Backlog, LogError> {
+    pub fn backlog(&self, now: Timestamp) -> Result<UploadBacklog, LogError> {
         let config = self.replica.config();
-        let Some((epoch, head)) = self.led_head() else { return Ok(Backlog::default()) };
+        let Some((epoch, head)) = self.led_head() else { return Ok(UploadBacklog::default()) };
         if !config.remote_storage_enable {
-            return Ok(Backlog::default());
+            return Ok(UploadBacklog::default());
         }
 
         let from = head.end.max(self.log.log_start());
@@ -122,7 +122,7 @@ impl RemoteLog {
         } else {
             self.is_rewrite_due(&head, now)?.then_some(UploadKind::Rewrite)
         };
-        Ok(Backlog { bytes, due: if config.remote_log_copy_disable { None } else { due } })
+        Ok(UploadBacklog { bytes, due: if config.remote_log_copy_disable { None } else { due } })
     }
 
     /// Whether another leader's parts may have records whose tombstones this replica has removed, before
@@ -178,7 +178,7 @@ impl RemoteLog {
     }
 }
 
-impl Upload {
+impl PartUpload {
     /// Begins an upload as the bucket's owner `generation`; `None` if no upload is possible now. May wait for
     /// the store.
     ///
@@ -392,7 +392,7 @@ impl Upload {
     }
 }
 
-impl Drop for Upload {
+impl Drop for PartUpload {
     fn drop(&mut self) {
         self.partition.remote.state.lock().is_rewriting = false;
     }

@@ -7,21 +7,21 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
 
-use super::{ACKNOWLEDGEMENT_WAIT_MS, IsrChange, Replication};
-use crate::partition::silence::Verdicts;
+use super::{ACKNOWLEDGEMENT_WAIT_MS, IsrChange, ReplicationState};
+use crate::partition::silence::FailingFollowers;
 
 /// How long a new leader with too small an ISR waits for a replica in the ELR, before committing its log
 /// without the ELR.
 const ELR_WAIT_MS: i64 = 5_000;
 
-impl Replication {
+impl ReplicationState {
     /// The ISR change that is due, if any. The high watermark waits for a joining replica from now on, until
     /// a later partition state is seen.
     pub fn isr_change(
         &mut self,
         now: Moment,
         lag_ms: i64,
-        verdicts: &Verdicts,
+        verdicts: &FailingFollowers,
         broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
         if !self.leads() || self.pending.is_some() {
@@ -82,7 +82,7 @@ impl Replication {
     }
 
     /// Whether a follower has stalled in this partition for longer than `verdicts.stall_max_ms`.
-    fn is_stalled(&self, follower: BrokerId, verdicts: &Verdicts) -> bool {
+    fn is_stalled(&self, follower: BrokerId, verdicts: &FailingFollowers) -> bool {
         verdicts.stall_max_ms.is_some() && self.stalls.get(&follower).copied() > verdicts.stall_max_ms
     }
 
@@ -100,7 +100,7 @@ impl Replication {
         isr: &mut BTreeSet<BrokerId>,
         now: Moment,
         lag_ms: i64,
-        verdicts: &Verdicts,
+        verdicts: &FailingFollowers,
         broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) {
         // Only an electable replica can show that this leader's log is short, and adding another replica to
@@ -140,7 +140,7 @@ impl Replication {
     /// Removes silent and stalled followers, as long as `min.insync.replicas` remain. If all followers are
     /// silent, the cause is overload or the leader's own link. The followers then stay, so that the
     /// controller can elect one of them if its probes find the links bad.
-    fn drop_silent(&self, isr: &mut BTreeSet<BrokerId>, verdicts: &Verdicts) {
+    fn drop_silent(&self, isr: &mut BTreeSet<BrokerId>, verdicts: &FailingFollowers) {
         if verdicts.are_all_silent {
             return;
         }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use loggos_protocol::ids::{BrokerId, Offset};
 
-use super::Replication;
+use super::ReplicationState;
 
 /// The controller replaces a running leader with bad links only if two other replicas can take over.
 const REPLICAS_FOR_ELECTION: usize = 3;
@@ -16,15 +16,15 @@ const REPLICAS_FOR_ELECTION: usize = 3;
 pub enum LeaderAck {
     /// Once the leader has flushed the batch.
     Alone,
-    /// Once the batch is committed or [released](Replication::release_delayed). All followers in the ISR are
-    /// silent, so the controller may replace this leader because of bad links.
+    /// Once the batch is committed or [released](ReplicationState::release_delayed). All followers in the ISR
+    /// are silent, so the controller may replace this leader because of bad links.
     Delayed,
     /// Once the batch is committed. In a leadership handover, the successor needs a fixed offset to reach, or
     /// would never catch up.
     Committed,
 }
 
-impl Replication {
+impl ReplicationState {
     /// Decides when the `acks=1` records before `end` are acknowledged, and records the decision.
     pub fn leader_ack(&mut self, end: Offset) -> LeaderAck {
         debug_assert!(self.leads(), "a follower acknowledges records");

@@ -32,7 +32,7 @@ pub const ACKNOWLEDGEMENT_WAIT_MS: i64 = 5_000;
 
 /// The partition state from the registry (leader, ISR and replicas), which determines a replica's role.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Role {
+pub struct ReplicaRole {
     pub leader: BrokerId,
     pub leader_epoch: LeaderEpoch,
     pub isr: BTreeSet<BrokerId>,
@@ -48,7 +48,7 @@ pub struct Role {
     pub version: i32,
 }
 
-impl Role {
+impl ReplicaRole {
     /// Whether the replica on `broker` is in sync or eligible, and so has every committed record.
     pub fn is_electable(&self, broker: BrokerId) -> bool {
         self.isr.contains(&broker) || self.elr.replicas.contains(&broker)
@@ -57,14 +57,14 @@ impl Role {
 
 /// The topic's settings that decide when records count as committed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Policy {
+pub struct CommitPolicy {
     /// Whether appended records count as flushed, so that consumers can see them before the flush.
     pub exposes_appended: bool,
     /// `min.insync.replicas`; a partition with fewer replicas needs all of them.
     pub min_in_sync: usize,
 }
 
-impl Default for Policy {
+impl Default for CommitPolicy {
     fn default() -> Self {
         Self { exposes_appended: false, min_in_sync: 1 }
     }
@@ -72,7 +72,7 @@ impl Default for Policy {
 
 /// How far a replica's records may be read and acknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Progress {
+pub struct CommitProgress {
     /// The high watermark. Consumers see only the offsets below it.
     pub high_watermark: Offset,
     /// The offset below which `acks=1` batches that were delayed for silent followers may be acknowledged.
@@ -86,7 +86,7 @@ pub struct Progress {
 
 /// The position that a follower has reported in a fetch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Fetched {
+pub struct FollowerPosition {
     pub broker: BrokerId,
     /// The follower's broker epoch, because an earlier incarnation's records may be gone (KIP-903).
     pub broker_epoch: BrokerEpoch,
@@ -125,7 +125,7 @@ pub struct IsrChange {
 /// Whether a log is known to have every committed record. A log can lose its end without a trace, as on a
 /// restored disk snapshot. The log's own offsets prove nothing: an empty log may have lost everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Comparison {
+enum LogConfirmation {
     /// Nothing has confirmed the log since this process started. A leader accepts no writes.
     Awaited,
     /// This leader has no replica left to wait for. The leader serves, but may still hand over to a follower
@@ -137,9 +137,9 @@ enum Comparison {
 
 /// One replica's replication state: its role, its high watermark, and the followers' progress if it leads.
 #[derive(Clone, Debug)]
-pub struct Replication {
+pub struct ReplicationState {
     me: BrokerId,
-    role: Role,
+    role: ReplicaRole,
     /// The ISR change that was proposed to the registry, until a later partition state is seen.
     pending: Option<IsrChange>,
     own_flushed: Offset,
@@ -171,16 +171,16 @@ pub struct Replication {
     delayed_end: Offset,
     /// The followers that the last check found silent, that is, without progress.
     silent: BTreeSet<BrokerId>,
-    comparison: Comparison,
+    comparison: LogConfirmation,
     /// Whether this replica has led since this process started.
     has_led: bool,
-    policy: Policy,
+    policy: CommitPolicy,
 }
 
-impl Replication {
+impl ReplicationState {
     /// A replica whose log is flushed up to `flushed`.
     pub fn new(me: BrokerId, flushed: Offset, end: Offset) -> Self {
-        let role = Role {
+        let role = ReplicaRole {
             leader: BrokerId::NONE,
             leader_epoch: LeaderEpoch::NONE,
             isr: BTreeSet::new(),
@@ -210,13 +210,13 @@ impl Replication {
             ever_acknowledged: Offset::ZERO,
             delayed_end: Offset::ZERO,
             silent: BTreeSet::new(),
-            comparison: Comparison::Awaited,
+            comparison: LogConfirmation::Awaited,
             has_led: false,
-            policy: Policy::default(),
+            policy: CommitPolicy::default(),
         }
     }
 
-    pub const fn role(&self) -> &Role {
+    pub const fn role(&self) -> &ReplicaRole {
         &self.role
     }
 
@@ -232,7 +232,7 @@ impl Replication {
     /// Whether a new leader has reached its predecessor's high watermark. Until then, the leader must not
     /// report the latest offset (KIP-207).
     pub fn knows_high_watermark(&self) -> bool {
-        if self.leads() && self.comparison == Comparison::Awaited {
+        if self.leads() && self.comparison == LogConfirmation::Awaited {
             return false;
         }
         self.high_watermark >= self.role.elr.high_watermark.unwrap_or(self.inherited_end)
@@ -241,7 +241,7 @@ impl Replication {
     /// Whether this replica leads with a recovered log that may have lost its end without a trace, as on a
     /// restored disk snapshot.
     pub fn awaits_comparison(&self) -> bool {
-        self.comparison != Comparison::Done && self.leads() && !self.knows_high_watermark()
+        self.comparison != LogConfirmation::Done && self.leads() && !self.knows_high_watermark()
     }
 
     /// The log end when this replica took over from another leader.
@@ -252,9 +252,9 @@ impl Replication {
     /// Handles a follower whose log extends beyond this leader's inherited log. Returns whether the follower
     /// must not truncate yet, because this leader is not known to have every committed record. If the
     /// follower is electable, and so has those records, proposes the follower as the leader.
-    pub fn yields_to(&mut self, by: Fetched) -> bool {
+    pub fn yields_to(&mut self, by: FollowerPosition) -> bool {
         let has_acknowledged = self.leader_acknowledged > self.high_watermark;
-        if self.comparison == Comparison::Done || has_acknowledged || !self.leads() {
+        if self.comparison == LogConfirmation::Done || has_acknowledged || !self.leads() {
             return false;
         }
         if !self.role.is_electable(by.broker) {
@@ -288,7 +288,7 @@ impl Replication {
     }
 
     /// Notes the log start offset of a follower that has just [`fetched`](Self::fetched).
-    pub fn starts_at(&mut self, by: Fetched, start: Offset) {
+    pub fn starts_at(&mut self, by: FollowerPosition, start: Offset) {
         if let Some(known) =
             self.followers.get_mut(&by.broker).filter(|known| known.broker_epoch == by.broker_epoch)
         {
@@ -297,8 +297,8 @@ impl Replication {
     }
 
     /// The high watermark, with the conditions for acknowledging records.
-    pub fn progress(&self) -> Progress {
-        Progress {
+    pub fn progress(&self) -> CommitProgress {
+        CommitProgress {
             high_watermark: self.high_watermark,
             released_end: self.high_watermark.max(self.leader_acknowledged.min(self.exposable())),
             enough: self.role.isr.len() >= self.min_in_sync(),
@@ -325,7 +325,7 @@ impl Replication {
     }
 
     /// Applies a role from the registry. Returns false if the role is stale.
-    pub fn set_role(&mut self, role: Role, now: Moment) -> bool {
+    pub fn set_role(&mut self, role: ReplicaRole, now: Moment) -> bool {
         if role.leader_epoch < self.role.leader_epoch || role.version < self.role.version {
             return false;
         }
@@ -343,8 +343,8 @@ impl Replication {
                 self.inherited_end = self.own_end;
                 self.leader_acknowledged = Offset::ZERO;
                 self.delayed_end = Offset::ZERO;
-                if self.comparison == Comparison::Waived {
-                    self.comparison = Comparison::Awaited;
+                if self.comparison == LogConfirmation::Waived {
+                    self.comparison = LogConfirmation::Awaited;
                 }
             }
         }
@@ -367,7 +367,7 @@ impl Replication {
         self.has_led
     }
 
-    pub fn set_policy(&mut self, policy: Policy) {
+    pub fn set_policy(&mut self, policy: CommitPolicy) {
         self.policy = policy;
         self.advance_high_watermark();
     }
@@ -416,14 +416,14 @@ impl Replication {
     }
 
     /// Records the fetch of a follower whose log agrees with the leader's.
-    pub fn fetched(&mut self, by: Fetched, now: Moment) {
+    pub fn fetched(&mut self, by: FollowerPosition, now: Moment) {
         if !self.leads() || by.broker == self.me || !self.role.replicas.contains(&by.broker) {
             return;
         }
 
         if self.role.is_electable(by.broker) {
             // The follower has every committed record, and its log is a prefix of the leader's.
-            self.comparison = Comparison::Done;
+            self.comparison = LogConfirmation::Done;
         }
 
         let fresh = Follower {
@@ -471,7 +471,7 @@ impl Replication {
             // After the first epoch, 0 may only mean that the leader doesn't know the high watermark yet.
             let is_known = high_watermark > Offset::ZERO || self.role.leader_epoch == FIRST_EPOCH;
             if is_known && self.own_end >= high_watermark {
-                self.comparison = Comparison::Done;
+                self.comparison = LogConfirmation::Done;
             }
 
             self.announced = self.announced.max(high_watermark.min(self.own_end));
@@ -562,9 +562,9 @@ impl Replication {
 
             if self.high_watermark > self.inherited_end {
                 // This leader has committed records itself, so no other log can replace its log.
-                self.comparison = Comparison::Done;
-            } else if self.comparison == Comparison::Awaited && !self.needs_comparison() {
-                self.comparison = Comparison::Waived;
+                self.comparison = LogConfirmation::Done;
+            } else if self.comparison == LogConfirmation::Awaited && !self.needs_comparison() {
+                self.comparison = LogConfirmation::Waived;
             }
         } else {
             self.high_watermark = self.high_watermark.max(self.announced.min(self.exposable()));
@@ -591,7 +591,7 @@ impl Replication {
             "an ISR change outlives the state that it is based on"
         );
         debug_assert!(
-            self.leads() || self.comparison != Comparison::Waived,
+            self.leads() || self.comparison != LogConfirmation::Waived,
             "a waived comparison outlives its leadership"
         );
         debug_assert!(!self.followers.contains_key(&self.me), "a leader counts itself as a follower");

@@ -3,16 +3,16 @@
 
 use loggos_protocol::ids::BrokerId;
 
-use super::{FIRST_EPOCH, Replication};
-use crate::partition::silence::Copying;
+use super::{FIRST_EPOCH, ReplicationState};
+use crate::partition::silence::FollowerProgress;
 
-impl Replication {
+impl ReplicationState {
     /// Adds `step_ms` to each stall, and passes each follower's state to `note`.
     ///
     /// A stall begins only in the ISR, since other replicas may be throttled or under repair. Outside the ISR
     /// a stall is forgotten after `lag_ms`, so that one stuck replica doesn't keep its broker out of all
     /// ISRs.
-    pub fn survey(&mut self, step_ms: i64, lag_ms: i64, mut note: impl FnMut(BrokerId, Copying)) {
+    pub fn survey(&mut self, step_ms: i64, lag_ms: i64, mut note: impl FnMut(BrokerId, FollowerProgress)) {
         if !self.leads() {
             return;
         }
@@ -28,7 +28,10 @@ impl Replication {
                 continue;
             }
 
-            let mut copying = Copying { is_in_sync: self.role.isr.contains(&follower), ..Copying::default() };
+            let mut copying = FollowerProgress {
+                is_in_sync: self.role.isr.contains(&follower),
+                ..FollowerProgress::default()
+            };
             let mut lacks_records = awaits_first_fetch;
             if let Some(known) = self.followers.get_mut(&follower) {
                 copying.fetched_in = Some(known.broker_epoch);

@@ -1,7 +1,7 @@
 //! Tests of a single replica, change by change; N replicas together are in `tests/cluster_sim`.
 
 use super::*;
-use crate::partition::silence::{Copying, Verdicts};
+use crate::partition::silence::{FailingFollowers, FollowerProgress};
 
 const ME: BrokerId = BrokerId::new(1);
 const TWO: BrokerId = BrokerId::new(2);
@@ -9,10 +9,10 @@ const THREE: BrokerId = BrokerId::new(3);
 const BROKER_EPOCH: BrokerEpoch = BrokerEpoch::new(7);
 const AT: Moment = Moment::new(1000);
 
-fn role(leader: i32, epoch: i32, isr: &[i32], version: i32) -> Role {
+fn role(leader: i32, epoch: i32, isr: &[i32], version: i32) -> ReplicaRole {
     let isr: BTreeSet<BrokerId> = isr.iter().copied().map(BrokerId::new).collect();
     let replicas = [1, 2, 3].map(BrokerId::new).to_vec();
-    Role {
+    ReplicaRole {
         leader: BrokerId::new(leader),
         leader_epoch: LeaderEpoch::new(epoch),
         isr,
@@ -25,12 +25,15 @@ fn role(leader: i32, epoch: i32, isr: &[i32], version: i32) -> Role {
     }
 }
 
-fn replica(flushed: i64, end: i64) -> Replication {
-    Replication::new(ME, Offset::new(flushed), Offset::new(end))
+fn replica(flushed: i64, end: i64) -> ReplicationState {
+    ReplicationState::new(ME, Offset::new(flushed), Offset::new(end))
 }
 
-fn fetched(replica: &mut Replication, broker: BrokerId, end: i64, at: i64) -> i64 {
-    replica.fetched(Fetched { broker, broker_epoch: BROKER_EPOCH, end: Offset::new(end) }, Moment::new(at));
+fn fetched(replica: &mut ReplicationState, broker: BrokerId, end: i64, at: i64) -> i64 {
+    replica.fetched(
+        FollowerPosition { broker, broker_epoch: BROKER_EPOCH, end: Offset::new(end) },
+        Moment::new(at),
+    );
     replica.high_watermark().raw()
 }
 
@@ -48,11 +51,11 @@ fn alone_everything_flushed_is_seen_and_nothing_else() {
     assert_eq!(replica.high_watermark(), Offset::new(5));
     replica.flushed(Offset::new(7));
     assert_eq!(replica.high_watermark(), Offset::new(7));
-    replica.set_policy(Policy { exposes_appended: true, min_in_sync: 1 });
+    replica.set_policy(CommitPolicy { exposes_appended: true, min_in_sync: 1 });
     assert_eq!(replica.high_watermark(), Offset::new(9));
-    replica.set_policy(Policy { exposes_appended: true, min_in_sync: 2 });
+    replica.set_policy(CommitPolicy { exposes_appended: true, min_in_sync: 2 });
     replica.appended(Offset::new(12), AT);
-    let held = Progress {
+    let held = CommitProgress {
         high_watermark: Offset::new(9),
         released_end: Offset::new(9),
         enough: false,
@@ -64,9 +67,9 @@ fn alone_everything_flushed_is_seen_and_nothing_else() {
 #[test]
 fn replicas_that_are_being_added_raise_the_minimum_only_once_the_reassignment_is_complete() {
     let mut replica = replica(5, 5);
-    replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
+    replica.set_policy(CommitPolicy { exposes_appended: false, min_in_sync: 2 });
 
-    replica.set_role(Role { replication_factor: 1, ..role(1, 0, &[1], 0) }, AT);
+    replica.set_role(ReplicaRole { replication_factor: 1, ..role(1, 0, &[1], 0) }, AT);
     assert!(replica.progress().enough);
 
     replica.set_role(role(1, 0, &[1], 1), AT);
@@ -74,28 +77,29 @@ fn replicas_that_are_being_added_raise_the_minimum_only_once_the_reassignment_is
 }
 
 /// The leader of three replicas, of which two must be in sync, after both followers have lagged at offset 10.
-fn without_followers() -> Replication {
+fn without_followers() -> ReplicationState {
     let mut replica = replica(10, 10);
-    replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
+    replica.set_policy(CommitPolicy { exposes_appended: false, min_in_sync: 2 });
     replica.set_role(role(1, 3, &[1, 2, 3], 0), AT);
     fetched(&mut replica, TWO, 10, 1000);
     fetched(&mut replica, THREE, 10, 1000);
     replica.appended(Offset::new(12), AT);
     replica.flushed(Offset::new(12));
-    let change =
-        replica.isr_change(Moment::new(1600), 500, &Verdicts::default(), broker_epochs).expect("both lag");
+    let change = replica
+        .isr_change(Moment::new(1600), 500, &FailingFollowers::default(), broker_epochs)
+        .expect("both lag");
     assert_eq!(change.elr, Elr { replicas: vec![TWO, THREE], high_watermark: Some(Offset::new(10)) });
-    replica.set_role(Role { elr: change.elr, ..role(1, 3, &[1], 1) }, AT);
+    replica.set_role(ReplicaRole { elr: change.elr, ..role(1, 3, &[1], 1) }, AT);
     replica
 }
 
 #[test]
 fn the_high_watermark_waits_for_eligible_replicas_whatever_the_minimum_becomes() {
     let mut replica = without_followers();
-    replica.set_policy(Policy::default());
+    replica.set_policy(CommitPolicy::default());
     assert_eq!(replica.high_watermark(), Offset::new(10));
     assert_eq!(
-        replica.isr_change(AT, 500, &Verdicts::default(), broker_epochs).map(|change| change.elr),
+        replica.isr_change(AT, 500, &FailingFollowers::default(), broker_epochs).map(|change| change.elr),
         Some(Elr::NONE)
     );
     replica.set_role(role(1, 3, &[1], 2), AT);
@@ -106,16 +110,16 @@ fn the_high_watermark_waits_for_eligible_replicas_whatever_the_minimum_becomes()
 const LAG_MS: i64 = 30_000;
 
 /// The result of failure detection for a broker with two followers, of which `followers` are silent.
-fn silent(followers: &[BrokerId]) -> Verdicts {
+fn silent(followers: &[BrokerId]) -> FailingFollowers {
     let silent: BTreeSet<BrokerId> = followers.iter().copied().collect();
     let are_all_silent = silent.len() == 2;
-    Verdicts { barred: silent.clone(), silent, are_all_silent, stall_max_ms: None }
+    FailingFollowers { barred: silent.clone(), silent, are_all_silent, stall_max_ms: None }
 }
 
 /// A leader that has flushed offset 12. Its followers have offset 10, and the brokers in `isr` are in sync.
-fn ahead_of_followers(isr: &[i32], min_in_sync: usize) -> Replication {
+fn ahead_of_followers(isr: &[i32], min_in_sync: usize) -> ReplicationState {
     let mut replica = replica(10, 10);
-    replica.set_policy(Policy { exposes_appended: false, min_in_sync });
+    replica.set_policy(CommitPolicy { exposes_appended: false, min_in_sync });
     replica.set_role(role(1, 3, isr, 0), AT);
     fetched(&mut replica, TWO, 10, 1000);
     fetched(&mut replica, THREE, 10, 1000);
@@ -125,13 +129,16 @@ fn ahead_of_followers(isr: &[i32], min_in_sync: usize) -> Replication {
 }
 
 /// The leader and the ISR that are proposed.
-fn proposed(replica: &mut Replication, verdicts: &Verdicts) -> Option<(BrokerId, Vec<BrokerId>)> {
+fn proposed(
+    replica: &mut ReplicationState,
+    verdicts: &FailingFollowers,
+) -> Option<(BrokerId, Vec<BrokerId>)> {
     let change = replica.isr_change(AT, LAG_MS, verdicts, broker_epochs)?;
     Some((change.leader, change.isr.into_iter().collect()))
 }
 
 /// Advances the stall timers by `step_ms`, and returns the state of the third broker.
-fn survey(replica: &mut Replication, step_ms: i64) -> Copying {
+fn survey(replica: &mut ReplicationState, step_ms: i64) -> FollowerProgress {
     let mut found = BTreeMap::new();
     replica.survey(step_ms, LAG_MS, |follower, copying| {
         found.insert(follower, copying);
@@ -159,7 +166,7 @@ fn a_stall_ends_with_any_advance_and_is_owed_for_a_while_outside_the_isr() {
     fetched(&mut replica, THREE, 11, 1000);
     assert_eq!(survey(&mut replica, 500).stalled_ms, None);
 
-    let verdicts = Verdicts { stall_max_ms: Some(6_000), ..Verdicts::default() };
+    let verdicts = FailingFollowers { stall_max_ms: Some(6_000), ..FailingFollowers::default() };
     fetched(&mut replica, TWO, 12, 1000);
     survey(&mut replica, 6_000);
     assert_eq!(proposed(&mut replica, &verdicts), None);
@@ -203,7 +210,7 @@ fn acks_one_waits_only_while_the_isr_has_followers_and_all_are_silent() {
 
 #[test]
 fn acks_one_waits_only_with_three_replicas_of_which_a_move_may_add_one() {
-    let of_two = |replicas: &[BrokerId]| Role {
+    let of_two = |replicas: &[BrokerId]| ReplicaRole {
         replicas: replicas.to_vec(),
         replication_factor: 2,
         ..role(1, 3, &[1, 2], 1)
@@ -225,7 +232,7 @@ fn acks_one_waits_only_with_three_replicas_of_which_a_move_may_add_one() {
 
 #[test]
 fn a_delayed_batch_is_released_by_a_follower_that_is_heard_or_has_left_but_not_to_a_successor() {
-    let released_after = |change: &dyn Fn(&mut Replication)| {
+    let released_after = |change: &dyn Fn(&mut ReplicationState)| {
         let mut replica = ahead_of_followers(&[1, 2], 2);
         replica.set_silent(&BTreeSet::from([TWO]));
         assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Delayed);
@@ -234,9 +241,9 @@ fn a_delayed_batch_is_released_by_a_follower_that_is_heard_or_has_left_but_not_t
         replica.release_delayed();
         (replica.progress().released_end.raw(), replica.acknowledged_alone().raw())
     };
-    let hear = |replica: &mut Replication| replica.set_silent(&BTreeSet::new());
-    let hear_after = |role: Role| {
-        move |replica: &mut Replication| {
+    let hear = |replica: &mut ReplicationState| replica.set_silent(&BTreeSet::new());
+    let hear_after = |role: ReplicaRole| {
+        move |replica: &mut ReplicationState| {
             replica.set_role(role.clone(), AT);
             hear(replica);
         }
@@ -247,15 +254,18 @@ fn a_delayed_batch_is_released_by_a_follower_that_is_heard_or_has_left_but_not_t
     assert_eq!(released_after(&|replica| assert!(replica.set_role(role(1, 3, &[1], 1), AT))), (12, 12));
     assert_eq!(released_after(&|replica| assert_eq!(fetched(replica, TWO, 12, 1000), 12)), (12, 0));
 
-    assert_eq!(released_after(&hear_after(Role { successor: Some(TWO), ..role(1, 4, &[1, 2], 1) })), (10, 0));
+    assert_eq!(
+        released_after(&hear_after(ReplicaRole { successor: Some(TWO), ..role(1, 4, &[1, 2], 1) })),
+        (10, 0)
+    );
     assert_eq!(released_after(&hear_after(role(2, 4, &[2], 1))), (10, 0));
 }
 
 /// A leader that has acknowledged offset 12 without its followers when its successor is announced. All
 /// replicas have offset 10.
-fn handing_over(isr: &[i32], min_in_sync: usize) -> Replication {
+fn handing_over(isr: &[i32], min_in_sync: usize) -> ReplicationState {
     let mut replica = replica(10, 10);
-    replica.set_policy(Policy { exposes_appended: false, min_in_sync });
+    replica.set_policy(CommitPolicy { exposes_appended: false, min_in_sync });
     replica.set_role(role(1, 3, isr, 0), AT);
     for follower in &isr[1..] {
         fetched(&mut replica, BrokerId::new(*follower), 10, 1000);
@@ -264,7 +274,7 @@ fn handing_over(isr: &[i32], min_in_sync: usize) -> Replication {
     replica.flushed(Offset::new(12));
     assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Alone);
 
-    replica.set_role(Role { successor: Some(TWO), ..role(1, 4, isr, 1) }, AT);
+    replica.set_role(ReplicaRole { successor: Some(TWO), ..role(1, 4, isr, 1) }, AT);
     replica
 }
 
@@ -274,11 +284,14 @@ fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothin
         replica.appended(Offset::new(15), AT);
         assert_eq!(replica.leader_ack(Offset::new(15)), LeaderAck::Committed);
         fetched(&mut replica, TWO, 11, 1100);
-        assert_eq!(replica.isr_change(Moment::new(1100), 500, &Verdicts::default(), broker_epochs), None);
+        assert_eq!(
+            replica.isr_change(Moment::new(1100), 500, &FailingFollowers::default(), broker_epochs),
+            None
+        );
 
         assert_eq!(fetched(&mut replica, TWO, 12, 1200), 10);
         let change = replica
-            .isr_change(Moment::new(1200), 500, &Verdicts::default(), broker_epochs)
+            .isr_change(Moment::new(1200), 500, &FailingFollowers::default(), broker_epochs)
             .expect("it has caught up");
         assert_eq!((change.leader, &change.isr), (TWO, &replica.role().isr));
     }
@@ -286,8 +299,9 @@ fn a_successor_is_elected_once_it_has_what_was_acknowledged_alone_even_if_nothin
 
 #[test]
 fn a_handover_waits_for_acknowledgements_for_a_time_that_begins_when_its_successor_is_ready() {
-    let proposed_leader = |replica: &mut Replication, at: i64| {
-        let change = replica.isr_change(Moment::new(at), i64::MAX, &Verdicts::default(), broker_epochs);
+    let proposed_leader = |replica: &mut ReplicationState, at: i64| {
+        let change =
+            replica.isr_change(Moment::new(at), i64::MAX, &FailingFollowers::default(), broker_epochs);
         change.map(|change| change.leader)
     };
 
@@ -311,8 +325,9 @@ fn a_handover_waits_for_acknowledgements_for_a_time_that_begins_when_its_success
 #[test]
 fn a_successor_that_lags_leaves_the_isr_and_is_not_elected() {
     let mut replica = handing_over(&[1, 2], 1);
-    let change =
-        replica.isr_change(Moment::new(1600), 500, &Verdicts::default(), broker_epochs).expect("it lags");
+    let change = replica
+        .isr_change(Moment::new(1600), 500, &FailingFollowers::default(), broker_epochs)
+        .expect("it lags");
     assert_eq!((change.leader, change.isr), (ME, BTreeSet::from([ME])));
 
     replica.set_role(role(1, 4, &[1], 2), AT);
@@ -322,7 +337,7 @@ fn a_successor_that_lags_leaves_the_isr_and_is_not_elected() {
 #[test]
 fn a_successor_needs_the_inherited_records_too() {
     let mut replica = replica(12, 12);
-    replica.set_role(Role { successor: Some(TWO), ..role(1, 4, &[1, 2, 3], 1) }, AT);
+    replica.set_role(ReplicaRole { successor: Some(TWO), ..role(1, 4, &[1, 2, 3], 1) }, AT);
     fetched(&mut replica, TWO, 10, 1000);
     assert!(!replica.is_caught_up(TWO));
     fetched(&mut replica, TWO, 12, 1000);
@@ -336,7 +351,7 @@ fn a_restarted_leader_yields_to_a_longer_log_until_a_candidate_has_followed_it()
         replica.set_role(role(1, 3, &[1, 2], 0), AT);
         replica
     };
-    let longer = |broker| Fetched { broker, broker_epoch: BROKER_EPOCH, end: Offset::new(12) };
+    let longer = |broker| FollowerPosition { broker, broker_epoch: BROKER_EPOCH, end: Offset::new(12) };
     let mut replica = restarted();
     assert!(replica.awaits_comparison());
     assert!(replica.yields_to(longer(THREE)));
@@ -371,33 +386,38 @@ fn an_empty_log_is_compared_unless_it_is_the_first_or_the_only_one() {
 #[test]
 fn an_empty_log_records_no_high_watermark_before_its_comparison() {
     let mut replica = replica(0, 0);
-    replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
+    replica.set_policy(CommitPolicy { exposes_appended: false, min_in_sync: 2 });
     replica.set_role(role(1, 3, &[1, 2], 0), AT);
     let alone = |broker| (broker == ME).then_some(BROKER_EPOCH);
 
-    let elr =
-        replica.isr_change(AT, 500, &Verdicts::default(), alone).expect("the other replica is dead").elr;
+    let elr = replica
+        .isr_change(AT, 500, &FailingFollowers::default(), alone)
+        .expect("the other replica is dead")
+        .elr;
     assert_eq!(elr, Elr { replicas: vec![TWO], high_watermark: None });
-    replica.set_role(Role { elr, ..role(1, 3, &[1], 1) }, AT);
+    replica.set_role(ReplicaRole { elr, ..role(1, 3, &[1], 1) }, AT);
     assert!(replica.awaits_comparison());
 
     let later = Moment::new(9000);
-    let elr = replica.isr_change(later, 500, &Verdicts::default(), alone).expect("the wait is bounded").elr;
-    replica.set_role(Role { elr, ..role(1, 3, &[1], 2) }, later);
+    let elr =
+        replica.isr_change(later, 500, &FailingFollowers::default(), alone).expect("the wait is bounded").elr;
+    replica.set_role(ReplicaRole { elr, ..role(1, 3, &[1], 2) }, later);
     assert!(!replica.awaits_comparison());
 }
 
 #[test]
 fn a_restarted_leader_waits_for_an_eligible_replica_before_another_one_joins() {
     let mut replica = replica(10, 10);
-    replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
-    replica
-        .set_role(Role { elr: Elr { replicas: vec![TWO], high_watermark: None }, ..role(1, 3, &[1], 0) }, AT);
+    replica.set_policy(CommitPolicy { exposes_appended: false, min_in_sync: 2 });
+    replica.set_role(
+        ReplicaRole { elr: Elr { replicas: vec![TWO], high_watermark: None }, ..role(1, 3, &[1], 0) },
+        AT,
+    );
     fetched(&mut replica, THREE, 10, 1100);
-    assert_eq!(replica.isr_change(Moment::new(1100), 500, &Verdicts::default(), broker_epochs), None);
+    assert_eq!(replica.isr_change(Moment::new(1100), 500, &FailingFollowers::default(), broker_epochs), None);
     fetched(&mut replica, THREE, 10, 6001);
     let change = replica
-        .isr_change(Moment::new(6001), 500, &Verdicts::default(), broker_epochs)
+        .isr_change(Moment::new(6001), 500, &FailingFollowers::default(), broker_epochs)
         .expect("the wait is bounded");
     assert_eq!(change.isr, BTreeSet::from([ME, THREE]));
 }
@@ -406,21 +426,23 @@ fn a_restarted_leader_waits_for_an_eligible_replica_before_another_one_joins() {
 fn a_lone_successor_serves_what_may_have_been_acknowledged() {
     let elected = |high_watermark| {
         let mut replica = replica(12, 12);
-        replica.set_policy(Policy { exposes_appended: false, min_in_sync: 2 });
-        replica
-            .set_role(Role { elr: Elr { replicas: vec![TWO], high_watermark }, ..role(1, 4, &[1], 5) }, AT);
+        replica.set_policy(CommitPolicy { exposes_appended: false, min_in_sync: 2 });
+        replica.set_role(
+            ReplicaRole { elr: Elr { replicas: vec![TWO], high_watermark }, ..role(1, 4, &[1], 5) },
+            AT,
+        );
         replica
     };
     let alone = |broker| (broker == ME).then_some(BROKER_EPOCH);
     let later = Moment::new(9000);
     let mut knows = elected(Some(Offset::new(10)));
     assert_eq!((knows.high_watermark(), knows.knows_high_watermark()), (Offset::new(10), true));
-    assert_eq!(knows.isr_change(later, 500, &Verdicts::default(), alone), None);
+    assert_eq!(knows.isr_change(later, 500, &FailingFollowers::default(), alone), None);
     let mut unsure = elected(None);
     assert_eq!((unsure.high_watermark(), unsure.knows_high_watermark()), (Offset::ZERO, false));
-    assert_eq!(unsure.isr_change(AT, 500, &Verdicts::default(), alone), None);
+    assert_eq!(unsure.isr_change(AT, 500, &FailingFollowers::default(), alone), None);
     assert_eq!(
-        unsure.isr_change(later, 500, &Verdicts::default(), alone).map(|change| change.elr),
+        unsure.isr_change(later, 500, &FailingFollowers::default(), alone).map(|change| change.elr),
         Some(Elr::NONE)
     );
     unsure.set_role(role(1, 4, &[1], 6), later);
@@ -459,14 +481,14 @@ fn a_lagging_follower_leaves_the_isr_and_rejoins_when_caught_up() {
     replica.set_role(role(1, 3, &[1, 2, 3], 0), AT);
     fetched(&mut replica, TWO, 10, 1400);
     fetched(&mut replica, THREE, 4, 1400);
-    assert_eq!(replica.isr_change(Moment::new(1500), 500, &Verdicts::default(), broker_epochs), None);
+    assert_eq!(replica.isr_change(Moment::new(1500), 500, &FailingFollowers::default(), broker_epochs), None);
     let smaller = replica
-        .isr_change(Moment::new(1600), 500, &Verdicts::default(), broker_epochs)
+        .isr_change(Moment::new(1600), 500, &FailingFollowers::default(), broker_epochs)
         .expect("three has lagged");
     assert_eq!((smaller.isr.clone(), smaller.joining.is_empty()), (BTreeSet::from([ME, TWO]), true));
     assert_eq!(replica.high_watermark(), Offset::new(4), "until the registry has taken it");
     assert_eq!(
-        replica.isr_change(Moment::new(1600), 500, &Verdicts::default(), broker_epochs),
+        replica.isr_change(Moment::new(1600), 500, &FailingFollowers::default(), broker_epochs),
         None,
         "one change at a time"
     );
@@ -477,7 +499,7 @@ fn a_lagging_follower_leaves_the_isr_and_rejoins_when_caught_up() {
     fetched(&mut replica, TWO, 10, 1700);
     fetched(&mut replica, THREE, 10, 1700);
     let larger = replica
-        .isr_change(Moment::new(1700), 500, &Verdicts::default(), broker_epochs)
+        .isr_change(Moment::new(1700), 500, &FailingFollowers::default(), broker_epochs)
         .expect("three has caught up");
     assert_eq!(larger.joining, [(THREE, BROKER_EPOCH)]);
     replica.appended(Offset::new(12), Moment::new(1700));
@@ -487,7 +509,7 @@ fn a_lagging_follower_leaves_the_isr_and_rejoins_when_caught_up() {
     assert_eq!(fetched(&mut replica, TWO, 12, 1700), 10, "an old view, read again, decides nothing");
     replica.set_role(role(1, 3, &[1, 2], 2), AT);
     assert_eq!(fetched(&mut replica, TWO, 12, 1700), 12, "a later state, and three isn't in it");
-    let alone = replica.isr_change(Moment::new(1700), 500, &Verdicts::default(), |broker| {
+    let alone = replica.isr_change(Moment::new(1700), 500, &FailingFollowers::default(), |broker| {
         (broker == ME).then_some(BROKER_EPOCH)
     });
     assert_eq!(alone.expect("the dead go at once").isr, BTreeSet::from([ME]));
@@ -499,11 +521,12 @@ fn a_follower_that_caught_up_in_an_earlier_broker_epoch_does_not_join() {
     replica.set_role(role(1, 3, &[1], 0), AT);
     fetched(&mut replica, TWO, 10, 1100);
     let restarted = |_| Some(BrokerEpoch::new(8));
-    assert_eq!(replica.isr_change(Moment::new(1200), 500, &Verdicts::default(), restarted), None);
-    replica.fetched(Fetched { broker: TWO, broker_epoch: BrokerEpoch::new(8), end: Offset::ZERO }, AT);
-    assert_eq!(replica.isr_change(Moment::new(1200), 500, &Verdicts::default(), restarted), None);
+    assert_eq!(replica.isr_change(Moment::new(1200), 500, &FailingFollowers::default(), restarted), None);
+    replica
+        .fetched(FollowerPosition { broker: TWO, broker_epoch: BrokerEpoch::new(8), end: Offset::ZERO }, AT);
+    assert_eq!(replica.isr_change(Moment::new(1200), 500, &FailingFollowers::default(), restarted), None);
     assert_eq!(fetched(&mut replica, TWO, 10, 1300), 10, "a late fetch of the earlier broker epoch");
-    assert_eq!(replica.isr_change(Moment::new(1300), 500, &Verdicts::default(), restarted), None);
+    assert_eq!(replica.isr_change(Moment::new(1300), 500, &FailingFollowers::default(), restarted), None);
 }
 
 #[test]
@@ -514,8 +537,10 @@ fn consumers_are_sent_only_to_in_sync_replicas_with_the_offset() {
     fetched(&mut replica, THREE, 10, 1100);
     assert_eq!(replica.replicas_with(Offset::new(8)), [TWO], "three isn't in sync");
     assert_eq!(replica.replicas_with(Offset::new(9)), []);
-    replica
-        .starts_at(Fetched { broker: TWO, broker_epoch: BROKER_EPOCH, end: Offset::new(8) }, Offset::new(5));
+    replica.starts_at(
+        FollowerPosition { broker: TWO, broker_epoch: BROKER_EPOCH, end: Offset::new(8) },
+        Offset::new(5),
+    );
     assert_eq!(
         [4, 5].map(|offset| replica.replicas_with(Offset::new(offset)).len()),
         [0, 1],
@@ -529,13 +554,18 @@ fn a_caught_up_follower_begins_to_lag_with_the_next_append() {
     replica.set_role(role(1, 3, &[1, 2], 0), AT);
     fetched(&mut replica, TWO, 10, 1100);
     assert_eq!(
-        replica.isr_change(Moment::new(99_000), 500, &Verdicts::default(), broker_epochs),
+        replica.isr_change(Moment::new(99_000), 500, &FailingFollowers::default(), broker_epochs),
         None,
         "idle for long"
     );
     replica.appended(Offset::new(11), Moment::new(99_000));
-    assert_eq!(replica.isr_change(Moment::new(99_500), 500, &Verdicts::default(), broker_epochs), None);
-    assert!(replica.isr_change(Moment::new(99_501), 500, &Verdicts::default(), broker_epochs).is_some());
+    assert_eq!(
+        replica.isr_change(Moment::new(99_500), 500, &FailingFollowers::default(), broker_epochs),
+        None
+    );
+    assert!(
+        replica.isr_change(Moment::new(99_501), 500, &FailingFollowers::default(), broker_epochs).is_some()
+    );
 }
 
 #[test]
@@ -548,7 +578,8 @@ fn under_steady_load_a_follower_stays_in_sync_without_ever_reaching_the_end() {
         fetched(&mut replica, TWO, (step - 2).max(0) * 10, at);
         fetched(&mut replica, THREE, step, at);
     }
-    let change =
-        replica.isr_change(Moment::new(3_000), 1_000, &Verdicts::default(), broker_epochs).expect("a change");
+    let change = replica
+        .isr_change(Moment::new(3_000), 1_000, &FailingFollowers::default(), broker_epochs)
+        .expect("a change");
     assert_eq!(change.isr, BTreeSet::from([ME, TWO]), "only the one that falls behind leaves");
 }

@@ -8,31 +8,31 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::Table;
-use super::moves::Move;
+use super::ReplicaManager;
+use super::moves::LogDirMove;
 use crate::config::BrokerConfig;
-use crate::log_dirs::placement::{Candidate, Placement};
-use crate::log_dirs::{Directory, LogDirs, PartitionKey};
-use crate::metadata::{PartitionView, View};
+use crate::log_dirs::placement::{LogDirAssignments, LogDirCandidate};
+use crate::log_dirs::{LogDirs, OnlineDirectory, ReplicaKey};
+use crate::metadata::{ClusterView, PartitionView};
 use crate::partition::changes::{ChangedTopic, changed_topics};
 use crate::partition::creation::adoptable_strays;
 
 /// Which log directory holds each replica, and the moves between directories.
 #[derive(Default)]
-pub(super) struct Layout {
+pub(super) struct ReplicaLayout {
     /// The home directory of each replica. Empty on a broker with one directory.
-    pub placement: Placement,
+    pub placement: LogDirAssignments,
     /// Unassigned replicas, which keep their directories until their logs are gone.
-    leaving: BTreeSet<PartitionKey>,
+    leaving: BTreeSet<ReplicaKey>,
     /// The replicas that an offline directory may have; `None` before the first view.
-    withheld: Option<BTreeSet<PartitionKey>>,
-    pub moves: BTreeMap<PartitionKey, Move>,
+    withheld: Option<BTreeSet<ReplicaKey>>,
+    pub moves: BTreeMap<ReplicaKey, LogDirMove>,
     /// The replicas at the end of a move, which may be in two directories, each with the target directory's
     /// index.
-    pub switching: BTreeMap<PartitionKey, usize>,
+    pub switching: BTreeMap<ReplicaKey, usize>,
 }
 
-impl Layout {
+impl ReplicaLayout {
     pub fn new(dirs: &LogDirs) -> Self {
         let mut layout = Self::default();
         if dirs.are_several() {
@@ -49,14 +49,14 @@ impl Layout {
         layout
     }
 
-    fn withholds(&self, key: PartitionKey) -> bool {
+    fn withholds(&self, key: ReplicaKey) -> bool {
         self.withheld.as_ref().is_some_and(|withheld| withheld.contains(&key))
     }
 }
 
-impl Table {
+impl ReplicaManager {
     /// Adopts `view`, unless a newer view is known. Returns the newest view, with its configs.
-    pub(super) fn admit(&self, view: &Arc<View>) -> (Arc<View>, Arc<BrokerConfig>) {
+    pub(super) fn admit(&self, view: &Arc<ClusterView>) -> (Arc<ClusterView>, Arc<BrokerConfig>) {
         let mut layout = self.layout.lock();
         let last = self.view();
         if view.version < last.version || Arc::ptr_eq(view, &last) {
@@ -72,7 +72,7 @@ impl Table {
         if !self.dirs.offline.is_empty() {
             // Don't recreate an offline disk's replicas: they could fill the other disks, and the disk may be
             // back soon (KIP-112).
-            let is_absent = |key: &PartitionKey| !self.dirs.open.iter().any(|dir| dir.holds(key.0, key.1));
+            let is_absent = |key: &ReplicaKey| !self.dirs.open.iter().any(|dir| dir.holds(key.0, key.1));
             let absent = || self.mine(&changed).map(|(key, _)| key).filter(is_absent).collect();
             let withheld = layout.withheld.get_or_insert_with(absent);
             withheld.retain(|key| self.is_assigned(view, key.0, key.1));
@@ -102,13 +102,14 @@ impl Table {
     /// copied again.
     fn directory_with_stray(
         &self,
-        key: PartitionKey,
+        key: ReplicaKey,
         state: &PartitionView,
-        candidates: &[Candidate],
+        candidates: &[LogDirCandidate],
     ) -> Option<usize> {
         let may_lead = self.is_electable(state) || state.awaited.contains_key(&self.me);
-        let is_fit =
-            |dir: &&Arc<Directory>| !candidates[dir.index].is_sick && !candidates[dir.index].is_cordoned;
+        let is_fit = |dir: &&Arc<OnlineDirectory>| {
+            !candidates[dir.index].is_sick && !candidates[dir.index].is_cordoned
+        };
         let strays = self.dirs.open.iter().filter(|dir| may_lead || is_fit(dir)).flat_map(|dir| {
             adoptable_strays(dir, key, may_lead).into_iter().map(|stray| (stray.extent(), dir.index))
         });
@@ -118,16 +119,16 @@ impl Table {
     fn mine<'a>(
         &self,
         topics: &'a [ChangedTopic<'a>],
-    ) -> impl Iterator<Item = (PartitionKey, &'a PartitionView)> {
+    ) -> impl Iterator<Item = (ReplicaKey, &'a PartitionView)> {
         let all = topics
             .iter()
             .flat_map(|one| one.partitions.iter().map(|(id, view)| ((one.topic.id, **id), *view)));
         all.filter(|(_, partition)| self.is_mine(partition))
     }
 
-    fn candidates(&self) -> Vec<Candidate> {
+    fn candidates(&self) -> Vec<LogDirCandidate> {
         let configs = self.configs();
-        let candidate = |dir: &Arc<Directory>| Candidate {
+        let candidate = |dir: &Arc<OnlineDirectory>| LogDirCandidate {
             is_sick: dir.state().is_sick(),
             is_cordoned: dir.is_cordoned(&configs),
             space: dir.space(),
@@ -147,7 +148,7 @@ impl Table {
     }
 
     /// Applies the view's dynamic broker configs and topic defaults.
-    fn take_configs(&self, view: &View) {
+    fn take_configs(&self, view: &ClusterView) {
         let before = self.configs();
         let sources = view.config_sources(self.me, &before.sources().startup);
         if sources == *before.sources() {
@@ -162,7 +163,7 @@ impl Table {
     }
 
     /// Whether `dir` is responsible for creating, serving and deleting this replica.
-    pub(super) fn is_home(&self, dir: &Directory, key: PartitionKey) -> bool {
+    pub(super) fn is_home(&self, dir: &OnlineDirectory, key: ReplicaKey) -> bool {
         let layout = self.layout.lock();
         if self.dirs.are_several() {
             layout.placement.home(key) == Some(dir.index)
@@ -172,19 +173,19 @@ impl Table {
     }
 
     /// Whether a fault of `dir` stops this replica.
-    pub(crate) fn depends_on(&self, dir: &Directory, key: PartitionKey) -> bool {
+    pub(crate) fn depends_on(&self, dir: &OnlineDirectory, key: ReplicaKey) -> bool {
         self.is_home(dir, key) || self.layout.lock().switching.get(&key) == Some(&dir.index)
     }
 
     /// Forgets the homes of the unassigned replicas whose logs `dir` has deleted. The caller holds the
     /// directory's `applying` lock.
-    pub(super) fn release_deleted(&self, dir: &Directory) {
+    pub(super) fn release_deleted(&self, dir: &OnlineDirectory) {
         // A failed directory's journal may record the creation of a log that this process doesn't know.
         if dir.failure().is_some() {
             return;
         }
 
-        let Layout { placement, leaving, switching, .. } = &mut *self.layout.lock();
+        let ReplicaLayout { placement, leaving, switching, .. } = &mut *self.layout.lock();
         leaving.retain(|key| {
             if placement.home(*key) == Some(dir.index)
                 && !dir.holds(key.0, key.1)

@@ -23,18 +23,18 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{Notify, watch};
 
 use super::Partition;
-use super::changes::{Subscribers, Subscription};
-use super::fencing::Fencing;
+use super::changes::{PartitionSubscribers, PartitionSubscription};
+use super::fencing::LeaderFencing;
 use super::producer_pauses::ProducerPauses;
-use super::replication::Role;
+use super::replication::ReplicaRole;
 use super::retention::expiry_time;
 use crate::config::BrokerConfig;
-use crate::controller::Failover;
-use crate::log::{Evidence, Log};
-use crate::log_dirs::{Directory, LogDirs, severity};
-use crate::metadata::View;
-use layout::Layout;
-pub use moves::Move;
+use crate::controller::FailoverProgress;
+use crate::log::{DeletionReason, Log};
+use crate::log_dirs::{LogDirs, OnlineDirectory, severity};
+use crate::metadata::ClusterView;
+use layout::ReplicaLayout;
+pub use moves::LogDirMove;
 
 /// A record timestamp further in the future than this counts as a producer's mistake.
 const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
@@ -43,45 +43,45 @@ type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 
 /// The table's state for one log directory, so that a hung disk delays only its own replicas' changes.
 #[derive(Default)]
-struct Shelf {
+struct DirectoryReplicas {
     /// Held while the directory's replicas are added or removed.
-    applying: Mutex<Applied>,
+    applying: Mutex<AppliedView>,
     applied_version: AtomicU64,
     /// Topics with a log that could not be created yet.
     uncreated: Mutex<BTreeSet<TopicId>>,
     /// The logs of deleted replicas, until the journal has had room for their deletion.
-    undeleted: Mutex<Vec<(Arc<Log>, Evidence)>>,
+    undeleted: Mutex<Vec<(Arc<Log>, DeletionReason)>>,
 }
 
 /// The last view that a directory has applied completely, with the configs and the broker epoch at that time.
 #[derive(Default)]
-struct Applied {
-    view: Arc<View>,
+struct AppliedView {
+    view: Arc<ClusterView>,
     /// `None` if the next view can't be applied as a difference, as after an error.
     configs: Option<Arc<BrokerConfig>>,
     epoch: Option<BrokerEpoch>,
 }
 
 /// This broker's replicas, as in Kafka's `ReplicaManager`.
-pub struct Table {
+pub struct ReplicaManager {
     me: BrokerId,
     dirs: LogDirs,
     /// The state of each log directory, by the directory's index.
-    shelves: Vec<Shelf>,
+    shelves: Vec<DirectoryReplicas>,
     /// Locked after a directory's `applying` lock, and never during I/O.
-    layout: Mutex<Layout>,
+    layout: Mutex<ReplicaLayout>,
     pub(crate) producer_pauses: ProducerPauses,
     pub(crate) move_requests: watch::Sender<()>,
     topics: RwLock<HashMap<TopicId, OfTopic, ahash::RandomState>>,
     names: RwLock<HashMap<TopicName, TopicId, ahash::RandomState>>,
     configs: RwLock<Arc<BrokerConfig>>,
     epoch: watch::Sender<BrokerEpoch>,
-    fencing: Arc<Fencing>,
+    fencing: Arc<LeaderFencing>,
     /// The replication throttles (KIP-73). Only out-of-sync replicas are throttled, so that a reassignment
     /// shrinks no ISR.
     leader_throttle: Mutex<TokenBucket>,
     follower_throttle: Mutex<TokenBucket>,
-    view: RwLock<Arc<View>>,
+    view: RwLock<Arc<ClusterView>>,
     /// Notified when a leader's log start may have moved.
     pub(crate) log_starts: Notify,
     /// The assigned replicas whose logs could not be created or recovered.
@@ -90,17 +90,17 @@ pub struct Table {
     disk_health: watch::Sender<DiskHealth>,
     /// For each broker, how many of this broker's partitions it leads.
     leaders: Mutex<BTreeMap<BrokerId, usize>>,
-    failover: Mutex<Failover>,
-    subscribers: Subscribers,
+    failover: Mutex<FailoverProgress>,
+    subscribers: PartitionSubscribers,
 }
 
-impl Table {
+impl ReplicaManager {
     pub fn new(me: BrokerId, dirs: impl Into<LogDirs>, configs: BrokerConfig, epoch: BrokerEpoch) -> Self {
         let dirs: LogDirs = dirs.into();
         Self {
             me,
-            shelves: dirs.open.iter().map(|_| Shelf::default()).collect(),
-            layout: Mutex::new(Layout::new(&dirs)),
+            shelves: dirs.open.iter().map(|_| DirectoryReplicas::default()).collect(),
+            layout: Mutex::new(ReplicaLayout::new(&dirs)),
             producer_pauses: ProducerPauses::default(),
             move_requests: watch::Sender::default(),
             dirs,
@@ -118,7 +118,7 @@ impl Table {
             disk_health: watch::Sender::default(),
             leaders: Mutex::default(),
             failover: Mutex::default(),
-            subscribers: Subscribers::default(),
+            subscribers: PartitionSubscribers::default(),
         }
     }
 
@@ -140,12 +140,12 @@ impl Table {
         self.topics.read().values().flat_map(BTreeMap::values).cloned().collect()
     }
 
-    pub fn all_in(&self, dir: &Directory) -> Vec<Arc<Partition>> {
+    pub fn all_in(&self, dir: &OnlineDirectory) -> Vec<Arc<Partition>> {
         self.all().into_iter().filter(|partition| dir.owns(partition.log())).collect()
     }
 
     /// The partitions in `dir` whose logs need a repair, and are neither failed nor closed.
-    pub fn awaiting_repair(&self, dir: &Directory) -> Vec<Arc<Partition>> {
+    pub fn awaiting_repair(&self, dir: &OnlineDirectory) -> Vec<Arc<Partition>> {
         let logs = dir.logs_to_repair().into_iter().filter(|log| log.failure().is_none() && !log.is_closed());
         let partitions = logs.filter_map(|log| self.get_by_id(log.id().topic_id, log.id().partition));
         partitions.filter(|partition| dir.owns(partition.log())).collect()
@@ -162,7 +162,7 @@ impl Table {
     }
 
     /// The latest metadata view, from which the current configs come. Never waits for the disk.
-    pub fn view(&self) -> Arc<View> {
+    pub fn view(&self) -> Arc<ClusterView> {
         Arc::clone(&self.view.read())
     }
 
@@ -171,7 +171,7 @@ impl Table {
     }
 
     /// The first open log directory, which also has the tier's cache.
-    pub fn dir(&self) -> &Directory {
+    pub fn dir(&self) -> &OnlineDirectory {
         &self.dirs.open[0]
     }
 
@@ -180,7 +180,7 @@ impl Table {
     fn publish_applied(&self) {
         self.applied.send_modify(|applied| {
             let version =
-                |dir: &Arc<Directory>| self.shelves[dir.index].applied_version.load(Ordering::Acquire);
+                |dir: &Arc<OnlineDirectory>| self.shelves[dir.index].applied_version.load(Ordering::Acquire);
             let working = self.dirs.open.iter().filter(|dir| !dir.state().is_sick()).map(version).min();
             let reached = working.or_else(|| self.dirs.open.iter().map(version).max());
             *applied = reached.unwrap_or(0).max(*applied);
@@ -192,9 +192,9 @@ impl Table {
         self.applied.subscribe()
     }
 
-    /// Subscribes to all current partitions, and then to the partitions that change. [`Table::applied`]
-    /// signals the changes.
-    pub fn subscribe(&self) -> Subscription {
+    /// Subscribes to all current partitions, and then to the partitions that change.
+    /// [`ReplicaManager::applied`] signals the changes.
+    pub fn subscribe(&self) -> PartitionSubscription {
         self.subscribers.subscribe(|| {
             let topics = self.topics.read();
             let all = topics.iter().flat_map(|(topic, partitions)| {
@@ -239,7 +239,7 @@ impl Table {
     }
 
     /// Sets a directory's health, and returns the previous health. Never waits for the disk.
-    pub fn set_disk_health(&self, dir: &Directory, health: DiskHealth) -> DiskHealth {
+    pub fn set_disk_health(&self, dir: &OnlineDirectory, health: DiskHealth) -> DiskHealth {
         let before = dir.health.borrow().clone();
         let state = health.state;
         if before != health {
@@ -278,7 +278,7 @@ impl Table {
     }
 
     /// The evidence that this broker still leads: its lease, and its followers' latest fetches.
-    pub fn fencing(&self) -> &Fencing {
+    pub fn fencing(&self) -> &LeaderFencing {
         &self.fencing
     }
 
@@ -317,7 +317,7 @@ impl Table {
 
     /// Whether this broker has many replicas, and the controller is still replacing their leaders on brokers
     /// that have left `view`.
-    pub(crate) fn is_failing_over(&self, view: &View) -> bool {
+    pub(crate) fn is_failing_over(&self, view: &ClusterView) -> bool {
         let leaders = self.leaders.lock();
         let is_lost = |leader: BrokerId| leader != BrokerId::NONE && !view.brokers.contains_key(&leader);
         let unelected = leaders.iter().filter(|(leader, _)| is_lost(**leader)).map(|(_, count)| count).sum();
@@ -327,7 +327,7 @@ impl Table {
     /// Waits for the end of a large failover. Tasks call this before visiting every partition.
     pub(crate) async fn yield_to_failover(&self) {
         while self.is_failing_over(&self.view()) {
-            tokio::time::sleep(Failover::POLL_INTERVAL).await;
+            tokio::time::sleep(FailoverProgress::POLL_INTERVAL).await;
         }
     }
 
@@ -345,7 +345,7 @@ impl Table {
             // The written state no longer applies once the leadership has ended, as it does with a new broker
             // epoch.
             partition.change_role(|replication| {
-                replication.leads().then(|| Role {
+                replication.leads().then(|| ReplicaRole {
                     leader: new.state.leader,
                     leader_epoch: new.state.leader_epoch,
                     isr: new.state.isr.iter().copied().collect(),
@@ -383,7 +383,7 @@ impl Table {
         }
     }
 
-    pub fn expire_producers(&self, dir: &Directory) {
+    pub fn expire_producers(&self, dir: &OnlineDirectory) {
         self.all_in(dir)
             .iter()
             .for_each(|partition| partition.log().retention().expire_producers(expiry_time()));

@@ -5,23 +5,23 @@ use std::sync::Arc;
 
 use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicName};
 
-use super::Table;
+use super::ReplicaManager;
 use crate::log::{CompleteCopy, LogError};
-use crate::log_dirs::{Directory, PartitionKey};
+use crate::log_dirs::{OnlineDirectory, ReplicaKey};
 use crate::partition::Partition;
 
 /// A requested move to another log directory, with the size and the lag of the future log.
 #[derive(Clone, Copy, Debug)]
-pub struct Move {
+pub struct LogDirMove {
     /// The index of the target directory.
     pub target: usize,
     pub size: u64,
     pub lag: i64,
 }
 
-impl Table {
+impl ReplicaManager {
     /// Requests a replica's move to `target`, replacing any earlier request.
-    pub(crate) fn request_move(&self, key: PartitionKey, target: &Directory) {
+    pub(crate) fn request_move(&self, key: ReplicaKey, target: &OnlineDirectory) {
         let lag = self.get_by_id(key.0, key.1).map_or(0, |partition| partition.log().log_end().raw());
         let mut layout = self.layout.lock();
         let Some(home) = layout.placement.home(key) else { return };
@@ -29,19 +29,19 @@ impl Table {
         if home == target.index && !layout.switching.contains_key(&key) {
             layout.moves.remove(&key);
         } else if layout.moves.get(&key).is_none_or(|known| known.target != target.index) {
-            layout.moves.insert(key, Move { target: target.index, size: 0, lag });
+            layout.moves.insert(key, LogDirMove { target: target.index, size: 0, lag });
         }
         self.move_requests.send_replace(());
     }
 
     /// Requests that a replica which doesn't exist yet be created in `target`.
-    pub(crate) fn prefer(&self, topic: TopicName, partition: PartitionId, target: &Directory) {
+    pub(crate) fn prefer(&self, topic: TopicName, partition: PartitionId, target: &OnlineDirectory) {
         if self.dirs.are_several() {
             self.layout.lock().placement.prefer(topic, partition, target.index);
         }
     }
 
-    pub(crate) fn moves_to(&self, target: &Directory) -> Vec<(PartitionKey, Move)> {
+    pub(crate) fn moves_to(&self, target: &OnlineDirectory) -> Vec<(ReplicaKey, LogDirMove)> {
         let layout = self.layout.lock();
         layout
             .moves
@@ -64,15 +64,15 @@ impl Table {
         !is_awaited && !log.isolation().is_hung() && !log.integrity().needs_repair()
     }
 
-    pub(crate) fn is_moving(&self, key: PartitionKey) -> bool {
+    pub(crate) fn is_moving(&self, key: ReplicaKey) -> bool {
         self.layout.lock().moves.contains_key(&key)
     }
 
-    pub(crate) fn is_switching(&self, key: PartitionKey) -> bool {
+    pub(crate) fn is_switching(&self, key: ReplicaKey) -> bool {
         self.layout.lock().switching.contains_key(&key)
     }
 
-    pub(crate) fn switching_from(&self, source: &Directory) -> Vec<PartitionKey> {
+    pub(crate) fn switching_from(&self, source: &OnlineDirectory) -> Vec<ReplicaKey> {
         let layout = self.layout.lock();
         layout
             .switching
@@ -84,7 +84,12 @@ impl Table {
 
     /// Records a move's progress, or its end if `progress` is `None`, unless a later request has replaced the
     /// move.
-    pub(crate) fn update_move(&self, key: PartitionKey, target: &Directory, progress: Option<Move>) {
+    pub(crate) fn update_move(
+        &self,
+        key: ReplicaKey,
+        target: &OnlineDirectory,
+        progress: Option<LogDirMove>,
+    ) {
         let moves = &mut self.layout.lock().moves;
         if moves.get(&key).is_some_and(|known| known.target == target.index) {
             moves.remove(&key);
@@ -94,7 +99,7 @@ impl Table {
 
     /// Reserves a replica for its switch to `target`. Until the switch ends, no other log of the replica is
     /// created.
-    pub(crate) fn begin_switch(&self, partition: &Partition, target: &Directory) -> bool {
+    pub(crate) fn begin_switch(&self, partition: &Partition, target: &OnlineDirectory) -> bool {
         let key = partition.key();
         let mut layout = self.layout.lock();
         let is_wanted = layout.moves.get(&key).is_some_and(|known| known.target == target.index);
@@ -106,7 +111,7 @@ impl Table {
     }
 
     /// Cancels a switch whose future log has been deleted.
-    pub(crate) fn cancel_switch(&self, key: PartitionKey) {
+    pub(crate) fn cancel_switch(&self, key: ReplicaKey) {
         self.layout.lock().switching.remove(&key);
     }
 

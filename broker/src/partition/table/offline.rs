@@ -6,14 +6,14 @@ use std::time::Duration;
 use loggos_protocol::ids::{PartitionId, TopicId};
 use loggos_registry::Registry;
 
-use super::Table;
+use super::ReplicaManager;
 use crate::metadata::{Metadata, OfflineReplicas};
 
 /// The pause after a write, for the write to reach the view. The pause also limits the load, since every
 /// broker reads each new list.
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 
-impl Table {
+impl ReplicaManager {
     /// Records an attempt to open these replicas. Each counts as offline until it is in the table or
     /// unassigned.
     pub(super) fn update_offline(&self, attempted: &[(TopicId, PartitionId)]) {

@@ -8,36 +8,36 @@ use std::time::Instant;
 
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId, TopicId};
 
-use super::{Applied, Table};
+use super::{AppliedView, ReplicaManager};
 use crate::config::{BrokerConfig, ThrottledReplicas, TopicConfig};
-use crate::log::{Evidence, Log, LogError, LogId, Unassignment};
-use crate::log_dirs::Directory;
-use crate::metadata::{PartitionView, TopicView, View};
+use crate::log::{DeletionReason, Log, LogError, LogId, ReplicaUnassignment};
+use crate::log_dirs::OnlineDirectory;
+use crate::metadata::{ClusterView, PartitionView, TopicView};
 use crate::partition::Partition;
 use crate::partition::changes::{ChangedTopic, changed_topics};
 use crate::partition::creation::{MissingLog, open_or_create};
-use crate::partition::replication::Role;
+use crate::partition::replication::ReplicaRole;
 
 /// The closed log of a replica that is no longer this broker's.
-struct Unassigned {
+struct UnassignedLog {
     log: Arc<Log>,
     /// `None` if the replica was not being served.
     high_watermark: Option<Offset>,
 }
 
-impl Table {
+impl ReplicaManager {
     /// Applies `view` to one log directory after the other.
-    pub fn apply(&self, view: &Arc<View>) -> Result<(), LogError> {
+    pub fn apply(&self, view: &Arc<ClusterView>) -> Result<(), LogError> {
         self.dirs.open.iter().try_for_each(|dir| self.apply_in(dir, view))
     }
 
     /// Applies `view` to the partitions of `dir`. A replica whose log can't be created blocks no other
-    /// replica, and is left to [`Table::retry`]. Waits for the disk.
+    /// replica, and is left to [`ReplicaManager::retry`]. Waits for the disk.
     ///
     /// # Errors
     ///
     /// An error that takes the log directory offline, or a full disk; the caller retries.
-    pub fn apply_in(&self, dir: &Directory, view: &Arc<View>) -> Result<(), LogError> {
+    pub fn apply_in(&self, dir: &OnlineDirectory, view: &Arc<ClusterView>) -> Result<(), LogError> {
         let shelf = &self.shelves[dir.index];
         let mut applied = shelf.applying.lock();
         let (view, configs) = self.admit(view);
@@ -64,7 +64,7 @@ impl Table {
         self.release_deleted(dir);
         self.update_offline(&[]);
 
-        *applied = Applied { view: Arc::clone(view), configs: Some(configs), epoch };
+        *applied = AppliedView { view: Arc::clone(view), configs: Some(configs), epoch };
         shelf.applied_version.store(view.version, Ordering::Release);
         drop(applied);
         self.publish_applied();
@@ -72,7 +72,7 @@ impl Table {
     }
 
     /// Retries the logs that could not be created. Waits for the disk.
-    pub fn retry(&self, dir: &Directory) {
+    pub fn retry(&self, dir: &OnlineDirectory) {
         let shelf = &self.shelves[dir.index];
         let applied = shelf.applying.lock();
         let last = &applied.view;
@@ -95,7 +95,7 @@ impl Table {
     /// Replicas that are still deferred become offline. Waits for the disk.
     pub fn add_recovered(
         &self,
-        dir: &Directory,
+        dir: &OnlineDirectory,
         recovered: &[(TopicId, PartitionId)],
     ) -> Result<(), LogError> {
         let shelf = &self.shelves[dir.index];
@@ -106,7 +106,7 @@ impl Table {
         for of_topic in recovered.chunk_by(|a, b| a.0 == b.0) {
             let lost = of_topic.iter().filter(|(topic, id)| !self.is_assigned(&view, *topic, *id));
             let logs = lost.filter_map(|(topic, id)| dir.log(*topic, *id));
-            unassigned.extend(logs.map(|log| Unassigned { log, high_watermark: None }));
+            unassigned.extend(logs.map(|log| UnassignedLog { log, high_watermark: None }));
             if let Some(topic) = view.topic_by_id(of_topic[0].0) {
                 let partitions = of_topic.iter().filter_map(|(_, id)| topic.partitions.get_key_value(id));
                 topics.push(ChangedTopic { topic, partitions: partitions.collect() });
@@ -122,8 +122,8 @@ impl Table {
     /// the move.
     pub(super) fn add_moved(
         &self,
-        dir: &Directory,
-        applied: &mut Applied,
+        dir: &OnlineDirectory,
+        applied: &mut AppliedView,
         log: &Arc<Log>,
         ended: LeaderEpoch,
     ) {
@@ -159,7 +159,7 @@ impl Table {
         partition.isr.contains(&self.me) || partition.elr.replicas.contains(&self.me)
     }
 
-    pub(crate) fn is_assigned(&self, view: &View, topic: TopicId, partition: PartitionId) -> bool {
+    pub(crate) fn is_assigned(&self, view: &ClusterView, topic: TopicId, partition: PartitionId) -> bool {
         let found = view.topic_by_id(topic).and_then(|topic| topic.partitions.get(&partition));
         found.is_some_and(|found| self.is_mine(found))
     }
@@ -167,7 +167,7 @@ impl Table {
     /// Whether `dir` is to open or create the log of an assigned replica now.
     fn may_open(
         &self,
-        dir: &Directory,
+        dir: &OnlineDirectory,
         key @ (topic, id): (TopicId, PartitionId),
         state: &PartitionView,
     ) -> bool {
@@ -186,7 +186,11 @@ impl Table {
     }
 
     /// Opens or creates the missing replicas of `topics`, and notes the topics for which that failed.
-    fn create_missing(&self, dir: &Directory, mut topics: Vec<ChangedTopic<'_>>) -> Result<(), LogError> {
+    fn create_missing(
+        &self,
+        dir: &OnlineDirectory,
+        mut topics: Vec<ChangedTopic<'_>>,
+    ) -> Result<(), LogError> {
         let shelf = &self.shelves[dir.index];
         let mut missing = Vec::new();
         topics.retain_mut(|ChangedTopic { topic, partitions }| {
@@ -226,7 +230,7 @@ impl Table {
     }
 
     /// Applies configs and roles to the existing replicas, and wakes the tasks that subscribe to changes.
-    fn update(&self, dir: &Directory, topics: &[ChangedTopic<'_>]) {
+    fn update(&self, dir: &OnlineDirectory, topics: &[ChangedTopic<'_>]) {
         let began = Instant::now();
         let mut taken = 0;
         let mut given = 0;
@@ -246,7 +250,7 @@ impl Table {
     /// Applies a topic's configs and roles; returns how many leaderships this broker has gained and lost.
     fn update_topic(
         &self,
-        dir: &Directory,
+        dir: &OnlineDirectory,
         ChangedTopic { topic, partitions }: &ChangedTopic<'_>,
     ) -> (usize, usize) {
         let config = topic_config(topic, &self.configs());
@@ -269,7 +273,7 @@ impl Table {
             let has_moved = partition.moved_in.get().is_some_and(|ended| view.leader_epoch <= *ended);
             let stale = view.leader == self.me && (view.is_older_than(leads_since) || has_moved);
             let led = partition.leads();
-            partition.set_role(Role {
+            partition.set_role(ReplicaRole {
                 leader: if stale { BrokerId::NONE } else { view.leader },
                 leader_epoch: view.leader_epoch,
                 isr: view.isr.iter().copied().collect(),
@@ -295,10 +299,10 @@ impl Table {
     /// the `replaced` partitions if given, and otherwise all.
     fn close_unassigned(
         &self,
-        dir: &Directory,
+        dir: &OnlineDirectory,
         replaced: Option<&[ChangedTopic<'_>]>,
-        view: &View,
-    ) -> Vec<Unassigned> {
+        view: &ClusterView,
+    ) -> Vec<UnassignedLog> {
         let mut lost = if replaced.is_some() { Vec::new() } else { dir.deferred() };
         for ChangedTopic { topic, partitions } in replaced.unwrap_or_default() {
             lost.extend(
@@ -327,7 +331,7 @@ impl Table {
             let high_watermark = partition.as_ref().map(|one| one.replica.high_watermark());
             partition.iter().for_each(|partition| partition.close());
             closed.extend(partition);
-            unassigned.push(Unassigned { log, high_watermark });
+            unassigned.push(UnassignedLog { log, high_watermark });
         }
         self.subscribers.publish(&closed);
         unassigned
@@ -337,10 +341,10 @@ impl Table {
     /// logs to `stray/`.
     fn give_up(
         &self,
-        dir: &Directory,
-        unassigned: Vec<Unassigned>,
-        last: &View,
-        view: &View,
+        dir: &OnlineDirectory,
+        unassigned: Vec<UnassignedLog>,
+        last: &ClusterView,
+        view: &ClusterView,
     ) -> Result<(), LogError> {
         let shelf = &self.shelves[dir.index];
         debug_assert!(shelf.applying.is_locked(), "replicas are deleted while another view can be applied");
@@ -377,10 +381,15 @@ impl Table {
 
     /// The proof that an unassigned replica may be deleted, if any. Mere absence from `view` proves nothing:
     /// somebody may have removed the topic's nodes, or the registry may be an older copy.
-    fn evidence_against(&self, replica: &Unassigned, last: &View, view: &View) -> Option<Evidence> {
+    fn evidence_against(
+        &self,
+        replica: &UnassignedLog,
+        last: &ClusterView,
+        view: &ClusterView,
+    ) -> Option<DeletionReason> {
         let id = replica.log.id();
         let Some(topic) = view.topic_by_id(id.topic_id) else {
-            return Evidence::of_deletion(id, view.deleted.get(id.topic_id)?);
+            return DeletionReason::of_deletion(id, view.deleted.get(id.topic_id)?);
         };
 
         let is_watched = is_continuous(last, view) && view.read_whole_at == last.read_whole_at;
@@ -389,8 +398,8 @@ impl Table {
         }
 
         let isr = &topic.partitions.get(&id.partition)?.isr;
-        let after = Unassignment { broker: self.me, high_watermark: replica.high_watermark, isr };
-        Evidence::of_reassignment(&replica.log, &after)
+        let after = ReplicaUnassignment { broker: self.me, high_watermark: replica.high_watermark, isr };
+        DeletionReason::of_reassignment(&replica.log, &after)
     }
 
     fn insert(&self, partition: Arc<Partition>) {
@@ -427,7 +436,7 @@ fn topic_config(topic: &TopicView, configs: &BrokerConfig) -> Arc<TopicConfig> {
 }
 
 /// Whether two views come from the same registry session.
-fn is_continuous(last: &View, view: &View) -> bool {
+fn is_continuous(last: &ClusterView, view: &ClusterView) -> bool {
     view.session.is_some() && view.session == last.session
 }
 

@@ -17,7 +17,7 @@ use loggos_tier::snapshot::Snapshot;
 use loggos_tier::{Head, heads, walk};
 use tokio::task::JoinHandle;
 
-use super::Backup;
+use super::BackupTasks;
 use crate::tasks;
 
 loggos_metrics::declare! {
@@ -34,7 +34,7 @@ type Heads = BTreeMap<PartitionKey, Head>;
 
 /// Why heads have no topic in the registry, which decides whether they are removed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum OrphanHeadsKind {
     /// The heads' topic is deleted, their fork is abandoned, or an operator has allowed their removal.
     GivenUp,
     /// The heads belong to a fork that may yet create its topic.
@@ -44,7 +44,7 @@ enum Fate {
 }
 
 /// The result of a completed snapshot round, with no snapshot upload pending.
-pub(super) struct Finished {
+pub(super) struct CompletedRound {
     pub snapshot: Snapshot,
     pub catalog: Catalog,
     /// The version of the round's node.
@@ -54,7 +54,7 @@ pub(super) struct Finished {
 
 /// The controller's state of garbage collection between snapshot rounds.
 #[derive(Default)]
-pub(super) struct Collecting {
+pub(super) struct GarbageCollection {
     pub is_scan_requested: bool,
     collector: Collector,
     running: Option<JoinHandle<(Collector, Outcome)>>,
@@ -66,7 +66,7 @@ pub(super) struct Collecting {
     removed: Vec<(PartitionKey, Head)>,
 }
 
-impl Collecting {
+impl GarbageCollection {
     /// The outcome of a collection that has just ended.
     pub(super) async fn take_outcome(&mut self) -> Option<Outcome> {
         let (collector, outcome) = self.running.take_if(|running| running.is_finished())?.await.ok()?;
@@ -101,8 +101,8 @@ pub(super) fn record(collection: &mut Collection, outcome: Outcome, vanished: &[
     };
 }
 
-impl Backup {
-    pub(super) async fn begin_collection(&self, collecting: &mut Collecting, round: Finished) {
+impl BackupTasks {
+    pub(super) async fn begin_collection(&self, collecting: &mut GarbageCollection, round: CompletedRound) {
         collecting.is_clean &= !round.is_written;
 
         let Ok(status) = catalog::status(&self.tier.registry).await else { return };
@@ -136,7 +136,11 @@ impl Backup {
     }
 
     /// Removes the heads of deleted topics and abandoned forks, and reads the remaining roots.
-    async fn roots(&self, collecting: &mut Collecting, round: Finished) -> Result<Roots, RegistryError> {
+    async fn roots(
+        &self,
+        collecting: &mut GarbageCollection,
+        round: CompletedRound,
+    ) -> Result<Roots, RegistryError> {
         let session = self.tier.registry.session();
         let connection = session.connection();
         // This includes nodes without heads: a fork creates one for the id of its new parts, to protect them
@@ -155,19 +159,19 @@ impl Backup {
         let mut has_removed = false;
         for id in topicless {
             let fate = if deleted.contains_key(&id) {
-                Fate::GivenUp
+                OrphanHeadsKind::GivenUp
             } else {
                 fate_without_deletion(session, id, has_uploaded(&heads, id)).await?
             };
 
-            if fate == Fate::GivenUp && session.connection() == connection {
+            if fate == OrphanHeadsKind::GivenUp && session.connection() == connection {
                 walk::remove_heads(session, id).await?;
                 collecting.removed.extend(heads_of(&heads, id).map(|(key, head)| (*key, *head)));
                 has_removed = true;
             } else {
                 spared.push(id);
             }
-            if fate == Fate::Vanished && vanished.len() < VANISHED_MAX {
+            if fate == OrphanHeadsKind::Vanished && vanished.len() < VANISHED_MAX {
                 vanished.push(id);
             }
         }
@@ -222,20 +226,20 @@ async fn fate_without_deletion(
     session: &Session,
     id: TopicId,
     has_uploaded: bool,
-) -> Result<Fate, RegistryError> {
+) -> Result<OrphanHeadsKind, RegistryError> {
     let path = heads::topic_path(id);
     let note = session.get(&path).await?.map(|node| node.data).unwrap_or_default();
     if note.trim_ascii() == heads::GIVEN_UP {
-        return Ok(Fate::GivenUp);
+        return Ok(OrphanHeadsKind::GivenUp);
     }
     if has_uploaded || !note.is_empty() {
-        return Ok(Fate::Vanished);
+        return Ok(OrphanHeadsKind::Vanished);
     }
 
     let created = session.created_at(&path).await?;
     let is_abandoned =
         created.zip(clock::confirmed()).is_some_and(|(time, now)| now.raw() - time.raw() > FORK_MAX_MS);
-    Ok(if is_abandoned { Fate::GivenUp } else { Fate::Forking })
+    Ok(if is_abandoned { OrphanHeadsKind::GivenUp } else { OrphanHeadsKind::Forking })
 }
 
 async fn heads_and_topics(session: &Session) -> Result<(Heads, BTreeSet<TopicId>), RegistryError> {

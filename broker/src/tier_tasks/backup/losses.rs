@@ -11,7 +11,7 @@ use std::time::Duration;
 use futures::StreamExt;
 use loggos_protocol::ids::Timestamp;
 
-use super::Backup;
+use super::BackupTasks;
 use crate::partition::Partition;
 use crate::tier_tasks::blocking;
 
@@ -19,7 +19,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// The most partitions that are checked concurrently.
 const CHECKS_MAX: usize = 8;
 
-impl Backup {
+impl BackupTasks {
     pub(super) async fn check_for_losses(&self) {
         loop {
             let mut partitions = self.tier.next_round(INTERVAL).await;

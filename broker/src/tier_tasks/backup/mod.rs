@@ -2,7 +2,7 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | [`Backup`]: what the tasks share, and the nodes that they follow |
+//! | `mod` | [`BackupTasks`]: what the tasks share, and the nodes that they follow |
 //! | `ownership` | checks that the bucket is this cluster's, and claims an empty one |
 //! | `rounds` | the controller writes snapshots |
 //! | `packs` | each broker packs the tails that it leads |
@@ -31,7 +31,7 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use super::{Ownership, TaskError, Tier, blocking};
+use super::{RemoteLogManager, StoreOwnership, TaskError, blocking};
 use crate::config::keys::topic::remote_storage_enable;
 use crate::metadata::{Metadata, TopicView};
 use crate::partition::remote_log::TieringError;
@@ -79,7 +79,7 @@ impl BackupError {
 
 /// The backup's registry nodes (catalog, status, round and requests), as last read.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-struct Seen {
+struct BackupNodes {
     catalog: Catalog,
     status: Status,
     round: Round,
@@ -91,20 +91,20 @@ struct Seen {
 }
 
 /// The state that the tasks for ownership, snapshots and garbage collection share.
-pub struct Backup {
-    tier: Arc<Tier>,
+pub struct BackupTasks {
+    tier: Arc<RemoteLogManager>,
     me: BrokerId,
     metadata: Metadata,
     trust: Trust,
-    seen: watch::Sender<Seen>,
+    seen: watch::Sender<BackupNodes>,
     /// Held during an ownership check, so that an earlier result never replaces a later result.
-    checked: tokio::sync::Mutex<ownership::Checked>,
+    checked: tokio::sync::Mutex<ownership::OwnershipCheckState>,
     /// A cache of the snapshot on which the last round was based.
     previous: Mutex<Arc<Snapshot>>,
 }
 
-impl Backup {
-    pub fn new(tier: Arc<Tier>, me: BrokerId, metadata: Metadata, trust: Trust) -> Self {
+impl BackupTasks {
+    pub fn new(tier: Arc<RemoteLogManager>, me: BrokerId, metadata: Metadata, trust: Trust) -> Self {
         Self {
             tier,
             me,
@@ -155,12 +155,12 @@ impl Backup {
         *self.tier.incomplete_listing.lock() = status.collection.missing.map(|(time, _)| time);
     }
 
-    async fn read(&self) -> Result<Seen, RegistryError> {
+    async fn read(&self) -> Result<BackupNodes, RegistryError> {
         // A pin request is written before its snapshot request, and so must be read after that request.
         let paths = [CATALOG, STATUS, ROUND, REQUEST, PIN_REQUEST].map(str::to_owned);
         let nodes = self.tier.registry.session().get_many(&paths).await?;
         let node = |index: usize| nodes.get(index).and_then(Option::as_ref);
-        Ok(Seen {
+        Ok(BackupNodes {
             catalog: catalog::decode(node(0))?.0,
             status: catalog::decode(node(1))?.0,
             round: catalog::decode(node(2))?.0,
@@ -185,7 +185,7 @@ impl Backup {
     /// doesn't keep a stopped broker's session alive.
     fn is_owner(&self) -> impl Fn() -> bool + Send + use<> {
         let ownership = self.tier.ownership.subscribe();
-        move || ownership.has_changed().is_ok() && matches!(*ownership.borrow(), Ownership::Owner { .. })
+        move || ownership.has_changed().is_ok() && matches!(*ownership.borrow(), StoreOwnership::Owner { .. })
     }
 
     fn is_controller(&self) -> bool {
@@ -208,7 +208,7 @@ impl Backup {
 
 /// Updates the snapshot gauges. If no suitable snapshot exists, the age counts from the oldest sign of
 /// tiering.
-fn set_gauges(seen: &Seen, began: Timestamp) {
+fn set_gauges(seen: &BackupNodes, began: Timestamp) {
     let first = seen.catalog.newest.kept.first().map_or(began, |oldest| oldest.time.min(began));
     let age = |time: Option<Timestamp>| {
         clock::now().raw().saturating_sub(time.unwrap_or(first).raw()).max(0) as f64 / 1000.0

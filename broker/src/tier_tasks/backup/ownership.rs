@@ -16,8 +16,8 @@ use loggos_tier::snapshot::Header;
 use loggos_tier::{liveness, walk};
 use tokio::time::Instant;
 
-use super::{Backup, BackupError, POLL_INTERVAL};
-use crate::tier_tasks::Ownership;
+use super::{BackupError, BackupTasks, POLL_INTERVAL};
+use crate::tier_tasks::StoreOwnership;
 
 /// The most attempts of one check while the catalog keeps changing.
 const ATTEMPTS: usize = 5;
@@ -26,7 +26,7 @@ const BACKOFF: Backoff = Backoff::from_millis(200, 5_000);
 
 /// What the last check of the store's ownership has seen, and when the next check is due.
 #[derive(Debug, Default)]
-pub(super) struct Checked {
+pub(super) struct OwnershipCheckState {
     /// The catalog's newest number at the last check.
     number: u64,
     /// When the next check is due, unless a newer snapshot appears first.
@@ -36,7 +36,7 @@ pub(super) struct Checked {
     failure: Option<String>,
 }
 
-impl Backup {
+impl BackupTasks {
     pub(super) async fn guard_ownership(&self) {
         loop {
             let number = self.seen.borrow().catalog.newest.number;
@@ -98,13 +98,13 @@ impl Backup {
         let ownership = match &outcome {
             Ok((catalog, _)) => {
                 checked.number = catalog.newest.number;
-                Ownership::Owner { generation: catalog.newest.generation }
+                StoreOwnership::Owner { generation: catalog.newest.generation }
             }
-            Err(BackupError::Refused(refusal)) => Ownership::Refused(refusal.to_string()),
-            Err(BackupError::Unclaimed) => Ownership::Unknown,
+            Err(BackupError::Refused(refusal)) => StoreOwnership::Refused(refusal.to_string()),
+            Err(BackupError::Unclaimed) => StoreOwnership::Unknown,
             // A store outage leaves an owner the owner, but doesn't make a newly started broker an owner.
             Err(error @ BackupError::Task(_)) if self.tier.generation().is_none() => {
-                Ownership::Unreachable(error.to_string())
+                StoreOwnership::Unreachable(error.to_string())
             }
             Err(_) => known.clone(),
         };
@@ -123,13 +123,13 @@ impl Backup {
         checked.next = Some(Instant::now() + if has_verdict { self.interval() } else { checked.backoff });
 
         match (&outcome, &ownership) {
-            (Ok(_), Ownership::Owner { generation }) => {
+            (Ok(_), StoreOwnership::Owner { generation }) => {
                 let has_recovered = checked.failure.take().is_some();
                 if has_recovered || ownership != known {
                     tracing::info!(generation, "this cluster owns the tier's store");
                 }
             }
-            (Err(error), Ownership::Refused(reason) | Ownership::Unreachable(reason))
+            (Err(error), StoreOwnership::Refused(reason) | StoreOwnership::Unreachable(reason))
                 if !matches!(error, BackupError::Registry(_)) =>
             {
                 // Log once per kind of failure, since an outage's text and a clone's snapshot number may

@@ -13,8 +13,8 @@ use loggos_tier::catalog::{self, Round};
 use loggos_tier::pack::{self, PackName, Packer};
 use loggos_tier::round::{PartitionKey, Report};
 
-use super::{Backup, BackupError, is_tiered};
-use crate::metadata::View;
+use super::{BackupError, BackupTasks, is_tiered};
+use crate::metadata::ClusterView;
 
 /// How long a round waits for a newly elected leader to become ready.
 const READY_DEADLINE: Duration = Duration::from_secs(2);
@@ -24,7 +24,7 @@ const PACKING_MAX: Duration = Duration::from_secs(20);
 /// The largest report in a registry node. A larger report is uploaded as a separate pack.
 const NODE_BYTES_MAX: usize = 128 << 10;
 
-impl Backup {
+impl BackupTasks {
     pub(super) async fn pack_for_rounds(&self) {
         let mut seen = self.seen.subscribe();
         let mut last = None;
@@ -51,7 +51,7 @@ impl Backup {
     }
 
     /// The tiered partitions that this broker leads according to `view`.
-    fn led(&self, view: &View) -> Vec<PartitionKey> {
+    fn led(&self, view: &ClusterView) -> Vec<PartitionKey> {
         let topics = view.topics.values().filter(|topic| is_tiered(topic));
         let all =
             topics.flat_map(|topic| topic.partitions.iter().map(|(id, state)| (topic.id, *id, state.leader)));

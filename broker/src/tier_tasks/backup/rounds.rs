@@ -21,8 +21,8 @@ use loggos_tier::{TierError, liveness, unsaved, vanished, walk};
 use loggos_trust::{ClusterSecret, Mode};
 use tokio::time::Instant;
 
-use super::collection::{self, Collecting, Finished};
-use super::{Backup, BackupError, POLL_INTERVAL};
+use super::collection::{self, CompletedRound, GarbageCollection};
+use super::{BackupError, BackupTasks, POLL_INTERVAL};
 use crate::partition::remote_log::TieringError;
 use crate::tier_tasks::TaskError;
 
@@ -37,9 +37,9 @@ const REASONS_MAX: usize = 10;
 /// The most topics with an unreported partition that the status lists.
 const UNREPORTED_MAX: usize = 200;
 
-impl Backup {
+impl BackupTasks {
     pub(super) async fn lead_rounds(&self) {
-        let mut collecting = Collecting::default();
+        let mut collecting = GarbageCollection::default();
         let mut last_began = Instant::now();
         let mut has_succeeded = false;
         let mut served = 0;
@@ -116,7 +116,7 @@ impl Backup {
         purpose: Option<Purpose>,
         checks: bool,
         pins: bool,
-    ) -> Result<Finished, BackupError> {
+    ) -> Result<CompletedRound, BackupError> {
         let registry = &self.tier.registry;
         let session = self.tier.registry.session();
         let fence = catalog::overwrite(registry, ROUND, &Round::default().to_bytes()).await?;
@@ -214,7 +214,7 @@ impl Backup {
         } else {
             (draft.snapshot, catalog)
         };
-        Ok(Finished { snapshot, catalog, fence, is_written })
+        Ok(CompletedRound { snapshot, catalog, fence, is_written })
     }
 
     /// Announces `round` until the leaders have reported. Returns their reports and the round node's new
@@ -335,7 +335,7 @@ fn record(
     status: &mut Status,
     request: i32,
     pin_request: Option<i32>,
-    finished: &Result<Finished, BackupError>,
+    finished: &Result<CompletedRound, BackupError>,
 ) {
     status.request = status.request.max(request);
     let snapshot = match finished {

@@ -21,7 +21,7 @@ use loggos_tier::tails::{Conversion, Converter};
 use loggos_tier::{heads, unsaved};
 use tokio::time::timeout_at;
 
-use super::{ForkError, Forker, Originals, Share, Source};
+use super::{ForkError, ForkOrigin, ForkSource, ForkedHead, Forker};
 use crate::config::TopicConfig;
 use crate::controller::AdminError;
 
@@ -30,7 +30,7 @@ const TAIL_BYTES_MAX: u32 = 16 << 20;
 
 /// Selects which snapshots with the topic's name a fork may use. The newest of them is used.
 #[derive(Clone, Copy)]
-pub(super) enum Wanted {
+pub(super) enum SnapshotSelector {
     UpTo(Timestamp),
     /// Only the snapshot of exactly this time, as named by an undo command.
     At(Timestamp),
@@ -42,7 +42,7 @@ pub(super) enum Wanted {
 }
 
 /// A topic's contents in the snapshot from which the topic is forked.
-pub(super) struct Kept {
+pub(super) struct TopicInSnapshot {
     /// The snapshot's summary, in which `is_exact` is about this topic alone.
     pub summary: Summary,
     /// The last snapshot of an earlier topic with the same name. Only an undelete looks for that snapshot.
@@ -56,14 +56,14 @@ pub(super) struct Kept {
 }
 
 /// Protects a fork's parts from garbage collection until the fork has heads.
-pub(super) struct Guard {
+pub(super) struct ForkPartsGuard {
     snapshot: u64,
     parts_id: TopicId,
     /// The version of the round's node before the upload. A cluster that was just restored has none.
     round: Option<i32>,
 }
 
-impl Guard {
+impl ForkPartsGuard {
     /// The conditions for writing the fork's heads. An unchanged catalog still keeps the snapshot, and so the
     /// old parts. The second check shows that the new parts are still protected.
     pub(super) async fn checks(&self, registry: &Registry) -> Result<Vec<Op>, AdminError> {
@@ -112,9 +112,9 @@ impl Forker<'_> {
     pub(super) async fn in_snapshot(
         &self,
         name: TopicName,
-        choice: Wanted,
+        choice: SnapshotSelector,
         is_partial: bool,
-    ) -> Result<Source, AdminError> {
+    ) -> Result<ForkSource, AdminError> {
         let newest = catalog::read(self.registry()).await?.0.newest;
         let kept = newest.kept.clone();
         let store = Retrying::new(Arc::clone(self.reporter.tier.history.store()));
@@ -122,12 +122,12 @@ impl Forker<'_> {
         let wanted = name.clone();
         let defaults = self.reporter.tier.table.configs();
 
-        let search = move || -> Result<Option<Source>, SnapshotError> {
+        let search = move || -> Result<Option<ForkSource>, SnapshotError> {
             for (index, summary) in kept.iter().copied().enumerate().rev() {
                 let is_candidate = match choice {
-                    Wanted::UpTo(at) => summary.time <= at,
-                    Wanted::At(at) => summary.time == at,
-                    Wanted::Deleted { .. } => true,
+                    SnapshotSelector::UpTo(at) => summary.time <= at,
+                    SnapshotSelector::At(at) => summary.time == at,
+                    SnapshotSelector::Deleted { .. } => true,
                 };
                 if !is_candidate {
                     continue;
@@ -140,7 +140,7 @@ impl Forker<'_> {
                 };
                 let topic = snapshot.topics.get(&wanted);
                 let Some(topic) = topic.filter(|topic| topic.is_tiered) else { continue };
-                if matches!(choice, Wanted::Deleted { live } if live == Some(topic.id)) {
+                if matches!(choice, SnapshotSelector::Deleted { live } if live == Some(topic.id)) {
                     continue;
                 }
 
@@ -174,11 +174,13 @@ impl Forker<'_> {
                     .all(|one| one.partition.as_ref().is_some_and(|(name, _)| *name != wanted));
 
                 let predecessor = match choice {
-                    Wanted::UpTo(_) | Wanted::At(_) => None,
-                    Wanted::Deleted { .. } => predecessor(&store, &kept[..index], &wanted, topic.id),
+                    SnapshotSelector::UpTo(_) | SnapshotSelector::At(_) => None,
+                    SnapshotSelector::Deleted { .. } => {
+                        predecessor(&store, &kept[..index], &wanted, topic.id)
+                    }
                 };
 
-                return Ok(Some(Source {
+                return Ok(Some(ForkSource {
                     name: wanted,
                     id: topic.id,
                     configs: configs.config,
@@ -190,12 +192,12 @@ impl Forker<'_> {
                         .max()
                         .unwrap_or_default(),
                     partitions: topic.partitions.keys().copied().collect(),
-                    snapshot: Some(Kept {
+                    snapshot: Some(TopicInSnapshot {
                         summary: Summary { is_exact, ..summary },
                         predecessor,
                         partitions,
                         is_partial,
-                        is_undo: !matches!(choice, Wanted::UpTo(_)),
+                        is_undo: !matches!(choice, SnapshotSelector::UpTo(_)),
                         decisions: Arc::new(decisions),
                     }),
                 }));
@@ -208,23 +210,23 @@ impl Forker<'_> {
             _ => return Err(ForkError::Timeout.into()),
         };
         let absent = match choice {
-            Wanted::UpTo(_) => ForkError::NoSnapshot(name),
-            Wanted::At(_) => ForkError::NoExactSnapshot(name),
-            Wanted::Deleted { .. } => ForkError::NoDeleted(name),
+            SnapshotSelector::UpTo(_) => ForkError::NoSnapshot(name),
+            SnapshotSelector::At(_) => ForkError::NoExactSnapshot(name),
+            SnapshotSelector::Deleted { .. } => ForkError::NoDeleted(name),
         };
         let mut source = found.ok_or(absent)?;
 
         match choice {
-            Wanted::UpTo(_) => {}
-            Wanted::At(_) => self.add_deleted_ends(&mut source).await?,
-            Wanted::Deleted { .. } => self.check_is_of_deletion(&mut source, &newest).await?,
+            SnapshotSelector::UpTo(_) => {}
+            SnapshotSelector::At(_) => self.add_deleted_ends(&mut source).await?,
+            SnapshotSelector::Deleted { .. } => self.check_is_of_deletion(&mut source, &newest).await?,
         }
         Ok(source)
     }
 
     /// Marks the snapshot as incomplete if a DeleteRecords has deleted later records, and named this snapshot
     /// as its undo only because a fresh snapshot had failed.
-    async fn add_deleted_ends(&self, source: &mut Source) -> Result<(), AdminError> {
+    async fn add_deleted_ends(&self, source: &mut ForkSource) -> Result<(), AdminError> {
         let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
         let live = heads::read(self.registry(), &keys).await?;
         let Some(kept) = &mut source.snapshot else { return Ok(()) };
@@ -242,8 +244,8 @@ impl Forker<'_> {
     /// Refuses an undelete from a snapshot that is older than the deletion's, since the result would look
     /// complete. If a leader may have accepted records after the snapshot, the source's end offsets count as
     /// unknown.
-    async fn check_is_of_deletion(&self, source: &mut Source, newest: &Header) -> Result<(), AdminError> {
-        let Some(Kept { summary, partitions, .. }) = &mut source.snapshot else { return Ok(()) };
+    async fn check_is_of_deletion(&self, source: &mut ForkSource, newest: &Header) -> Result<(), AdminError> {
+        let Some(TopicInSnapshot { summary, partitions, .. }) = &mut source.snapshot else { return Ok(()) };
         let unsaved = unsaved::read(self.registry()).await?;
         let only_older = |why| ForkError::OnlyOlder { topic: source.name.clone(), why, older: summary.time };
         if unsaved.includes(&source.name, source.id, summary.number) {
@@ -266,9 +268,9 @@ impl Forker<'_> {
     pub(super) async fn copy_snapshot(
         &self,
         topic: &NewTopic,
-        source: &Source,
-        kept: &Kept,
-    ) -> Result<Vec<Share>, AdminError> {
+        source: &ForkSource,
+        kept: &TopicInSnapshot,
+    ) -> Result<Vec<ForkedHead>, AdminError> {
         let session = self.registry().session();
         let starts = self.permitted_starts(source).await?;
         let mut partitions = kept.partitions.iter().zip(&starts);
@@ -288,8 +290,8 @@ impl Forker<'_> {
                 share.omits_deleted = start > share.head.start;
                 share.head = share.head.starting_at(start);
             }
-            let guard = Guard { snapshot: kept.summary.number, parts_id, round };
-            self.copy_heads(topic.id, source, &Originals::Converted(shares, guard)).await
+            let guard = ForkPartsGuard { snapshot: kept.summary.number, parts_id, round };
+            self.copy_heads(topic.id, source, &ForkOrigin::Converted(shares, guard)).await
         };
         let copied = copy.await;
 
@@ -301,7 +303,7 @@ impl Forker<'_> {
 
     /// The source's log start offsets, below which the client may not fork. Empty if the client may get
     /// deleted records.
-    async fn permitted_starts(&self, source: &Source) -> Result<Vec<Offset>, AdminError> {
+    async fn permitted_starts(&self, source: &ForkSource) -> Result<Vec<Offset>, AdminError> {
         if self.may_undelete {
             return Ok(Vec::new());
         }
@@ -318,10 +320,10 @@ impl Forker<'_> {
     async fn convert(
         &self,
         topic: &NewTopic,
-        source: &Source,
-        kept: &Kept,
+        source: &ForkSource,
+        kept: &TopicInSnapshot,
         topic_id: TopicId,
-    ) -> Result<Vec<Share>, ForkError> {
+    ) -> Result<Vec<ForkedHead>, ForkError> {
         let tier = &self.reporter.tier;
         let writer = (tier.generation().ok_or(ForkError::NotOwner)?, source.leader_epoch);
         let is_compacted = TopicConfig::new(&topic.configs, &tier.table.configs()).cleanup_policy.compact;
@@ -358,7 +360,7 @@ impl Forker<'_> {
         Ok(converted
             .iter()
             .zip(&kept.partitions)
-            .map(|(one, (_, end))| Share { head: one.head, source_end: *end, omits_deleted: false })
+            .map(|(one, (_, end))| ForkedHead { head: one.head, source_end: *end, omits_deleted: false })
             .collect())
     }
 }

@@ -23,14 +23,14 @@ use loggos_tier::{Head, Stamp, heads, walk};
 use loggos_trust::Trust;
 use tokio::time::{Instant, sleep};
 
-use super::facts::{Reporter, snapshot_facts};
+use super::facts::{TierStatusReporter, snapshot_facts};
 use super::peers::TierPeers;
 use crate::config::keys::topic as keys;
 use crate::config::{Configs, layers};
-use crate::controller::{Admin, AdminError, CheckedTopic, Placement, TopicSpec};
+use crate::controller::{Admin, AdminError, CheckedTopic, TopicPlacement, TopicSpec};
 use crate::dialer::Dialer;
 use crate::metadata::Metadata;
-use from_snapshot::{Guard, Kept, Wanted};
+use from_snapshot::{ForkPartsGuard, SnapshotSelector, TopicInSnapshot};
 
 /// The configs that a fork doesn't inherit, because they describe the source's config layers, replicas,
 /// protection or paused uploads, and not its records.
@@ -133,7 +133,7 @@ impl From<ForkError> for AdminError {
 /// Creates forks of tiered topics for one request.
 pub struct Forker<'a> {
     pub me: BrokerId,
-    pub reporter: &'a Reporter,
+    pub reporter: &'a TierStatusReporter,
     pub admin: &'a Admin,
     pub metadata: &'a Metadata,
     pub dialer: &'a Dialer,
@@ -144,7 +144,7 @@ pub struct Forker<'a> {
 }
 
 /// The tiered topic that is forked, in its current state or as of a snapshot.
-pub struct Source {
+pub struct ForkSource {
     name: TopicName,
     id: TopicId,
     configs: Configs,
@@ -152,10 +152,10 @@ pub struct Source {
     /// The highest leader epoch of the source's partitions.
     leader_epoch: LeaderEpoch,
     partitions: Vec<PartitionId>,
-    snapshot: Option<Kept>,
+    snapshot: Option<TopicInSnapshot>,
 }
 
-impl Source {
+impl ForkSource {
     /// Keeps each config that the fork inherits in the same layer as in the source. Configs that were
     /// `requested` become overrides.
     pub fn keep_layers(&self, fork: &mut NewTopic, requested: &Configs) {
@@ -168,7 +168,7 @@ impl Source {
 
 /// The records that a fork gets from one partition of its source.
 #[derive(Clone, Copy, Debug)]
-struct Share {
+struct ForkedHead {
     head: Head,
     source_end: Option<Offset>,
     /// Whether the head begins later than the snapshot's, because the client may not get deleted records.
@@ -176,14 +176,14 @@ struct Share {
 }
 
 /// Where a fork's heads come from.
-enum Originals {
-    Live(Vec<Goal>),
-    Converted(Vec<Share>, Guard),
+enum ForkOrigin {
+    Live(Vec<UploadTarget>),
+    Converted(Vec<ForkedHead>, ForkPartsGuard),
 }
 
 /// The offsets that a partition of a live source must upload before the fork.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Goal {
+struct UploadTarget {
     /// The high watermark when the fork was requested.
     high_watermark: Offset,
     /// The offset to upload to: the part of `high_watermark` that has become stable.
@@ -191,7 +191,7 @@ struct Goal {
     log_start: Offset,
 }
 
-impl Goal {
+impl UploadTarget {
     fn updated(known: Option<Self>, leader: &PartitionTier, waits_for_transactions: bool) -> Self {
         let high_watermark = known.map_or(leader.high_watermark, |known| known.high_watermark);
         let end = match known {
@@ -212,20 +212,20 @@ impl Forker<'_> {
     }
 
     /// If `spec` requests a fork, finds the source topic, and fills in `spec` from the source.
-    pub async fn source_of(&self, spec: &mut TopicSpec) -> Result<Option<Source>, AdminError> {
+    pub async fn source_of(&self, spec: &mut TopicSpec) -> Result<Option<ForkSource>, AdminError> {
         let at = spec.configs.remove(FORK_AT);
         let source = match (spec.configs.remove(FORK_OF).map(TopicName::new), at) {
             (None, None) => return Ok(None),
             (Some(name), None) => self.live(name).await?,
             (Some(name), Some(at)) => {
                 let wanted = match at.trim() {
-                    AT_DELETION => Wanted::Deleted { live: self.live_id(&name).await? },
+                    AT_DELETION => SnapshotSelector::Deleted { live: self.live_id(&name).await? },
                     millis => {
                         let time = Timestamp::new(millis.parse().map_err(|_| ForkError::InvalidTime)?);
                         if EXACT_TIME.is_enabled(&spec.configs) {
-                            Wanted::At(time)
+                            SnapshotSelector::At(time)
                         } else {
-                            Wanted::UpTo(time)
+                            SnapshotSelector::UpTo(time)
                         }
                     }
                 };
@@ -243,8 +243,8 @@ impl Forker<'_> {
 
         let count = source.partitions.len();
         let requested = match &mut spec.placement {
-            Placement::Explicit(assigned) => assigned.len(),
-            Placement::Automatic { partitions, factor } => {
+            TopicPlacement::Explicit(assigned) => assigned.len(),
+            TopicPlacement::Automatic { partitions, factor } => {
                 // A source whose replication factor may still grow took the default factor. Its fork takes
                 // the default too, and so grows as well.
                 let is_chosen = !keys::loggos_replicas_grow.is_enabled(&source.configs);
@@ -276,7 +276,7 @@ impl Forker<'_> {
         Ok(self.registry().topic_partitions(name).await?.map(|(id, _)| id))
     }
 
-    async fn live(&self, name: TopicName) -> Result<Source, AdminError> {
+    async fn live(&self, name: TopicName) -> Result<ForkSource, AdminError> {
         self.registry().session().sync().await?;
         // Validate the name, which becomes a part of a registry path.
         let topic =
@@ -289,7 +289,7 @@ impl Forker<'_> {
         let states = topic.partitions.values().filter_map(|one| one.state.as_ref());
         let factors =
             topic.partitions.values().map(|one| one.replicas.len().saturating_sub(one.removing.len()));
-        Ok(Source {
+        Ok(ForkSource {
             name,
             id: topic.id,
             replication_factor: factors.max().unwrap_or(1),
@@ -301,13 +301,17 @@ impl Forker<'_> {
     }
 
     /// Creates `topic` as a fork. After an error there is no topic, unless the registry's response was lost.
-    pub async fn create(&self, checked: &CheckedTopic, source: &Source) -> Result<ForkReport, AdminError> {
+    pub async fn create(
+        &self,
+        checked: &CheckedTopic,
+        source: &ForkSource,
+    ) -> Result<ForkReport, AdminError> {
         let topic = &checked.topic;
         let copied = match &source.snapshot {
             Some(kept) => self.copy_snapshot(topic, source, kept).await,
             None => {
                 let goals = self.upload_tails(source).await?;
-                self.copy_heads(topic.id, source, &Originals::Live(goals)).await
+                self.copy_heads(topic.id, source, &ForkOrigin::Live(goals)).await
             }
         };
 
@@ -340,7 +344,7 @@ impl Forker<'_> {
     }
 
     /// Makes the source's leaders upload all their current records, and waits for the uploads.
-    async fn upload_tails(&self, source: &Source) -> Result<Vec<Goal>, ForkError> {
+    async fn upload_tails(&self, source: &ForkSource) -> Result<Vec<UploadTarget>, ForkError> {
         let mut query = TierQuery::partitions_of(Some(source.name.clone()));
         query.upload = true;
         let began = Instant::now();
@@ -368,7 +372,8 @@ impl Forker<'_> {
                         continue;
                     }
 
-                    let goal = Goal::updated(goals.get(&id).copied(), &leader, waits_for_transactions);
+                    let goal =
+                        UploadTarget::updated(goals.get(&id).copied(), &leader, waits_for_transactions);
                     goals.insert(id, goal);
                     if goal.is_reached_by(leader.tiered_end) {
                         if goal.end == goal.high_watermark || !waits_for_transactions {
@@ -400,9 +405,9 @@ impl Forker<'_> {
     async fn copy_heads(
         &self,
         id: TopicId,
-        source: &Source,
-        originals: &Originals,
-    ) -> Result<Vec<Share>, AdminError> {
+        source: &ForkSource,
+        originals: &ForkOrigin,
+    ) -> Result<Vec<ForkedHead>, AdminError> {
         let session = self.registry().session();
         session.create_path(&heads::topic_path(id)).await?;
 
@@ -442,13 +447,13 @@ impl Forker<'_> {
     /// yet.
     async fn shares(
         &self,
-        source: &Source,
-        originals: &Originals,
+        source: &ForkSource,
+        originals: &ForkOrigin,
         batch: Range<usize>,
-    ) -> Result<(Vec<Share>, Vec<Op>), AdminError> {
+    ) -> Result<(Vec<ForkedHead>, Vec<Op>), AdminError> {
         let goals = match originals {
-            Originals::Live(goals) => goals,
-            Originals::Converted(shares, guard) => {
+            ForkOrigin::Live(goals) => goals,
+            ForkOrigin::Converted(shares, guard) => {
                 return Ok((shares[batch].to_vec(), guard.checks(self.registry()).await?));
             }
         };
@@ -463,7 +468,7 @@ impl Forker<'_> {
             if !goal.is_reached_by(stored.head.end) {
                 return Err(ForkError::Overtaken.into());
             }
-            shares.push(Share {
+            shares.push(ForkedHead {
                 head: stored.head.starting_at(goal.log_start),
                 source_end: Some(goal.high_watermark),
                 omits_deleted: false,
@@ -476,14 +481,14 @@ impl Forker<'_> {
     }
 }
 
-fn report(source: &Source, shares: &[Share]) -> ForkReport {
+fn report(source: &ForkSource, shares: &[ForkedHead]) -> ForkReport {
     let mut report = ForkReport::default();
     report.snapshot = source.snapshot.as_ref().map(|kept| snapshot_facts(&kept.summary));
     report.predecessor =
         source.snapshot.as_ref().and_then(|kept| kept.predecessor.as_ref()).map(snapshot_facts);
     report.source_id = Some(source.id.to_string());
     report.omits_deleted = shares.iter().any(|share| share.omits_deleted);
-    report.partitions.extend(shares.iter().map(|Share { head, source_end, .. }| {
+    report.partitions.extend(shares.iter().map(|ForkedHead { head, source_end, .. }| {
         let mut one = ForkedPartition::default();
         one.start = head.start;
         one.end = head.end;
@@ -507,15 +512,15 @@ mod tests {
 
     #[test]
     fn a_goal_follows_open_transactions_for_a_while_and_later_records_never() {
-        let first = Goal::updated(None, &leader(0, 5, 10), true);
+        let first = UploadTarget::updated(None, &leader(0, 5, 10), true);
         assert_eq!((first.end.raw(), first.high_watermark.raw()), (5, 10));
-        assert_eq!(Goal::updated(Some(first), &leader(0, 50, 60), true).end.raw(), 10);
-        assert_eq!(Goal::updated(Some(first), &leader(0, 50, 60), false), first);
+        assert_eq!(UploadTarget::updated(Some(first), &leader(0, 50, 60), true).end.raw(), 10);
+        assert_eq!(UploadTarget::updated(Some(first), &leader(0, 50, 60), false), first);
         assert!(first.is_reached_by(Offset::new(5)) && !first.is_reached_by(Offset::new(4)));
     }
 
     #[test]
     fn records_that_expired_before_their_upload_are_not_awaited() {
-        assert!(Goal::updated(None, &leader(10, 10, 10), true).is_reached_by(Offset::ZERO));
+        assert!(UploadTarget::updated(None, &leader(10, 10, 10), true).is_reached_by(Offset::ZERO));
     }
 }

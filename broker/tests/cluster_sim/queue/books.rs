@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use loggos_broker::log::{Producers, Verdict};
+use loggos_broker::log::{ProducerStateManager, SequenceCheck};
 use loggos_protocol::batch::{Batch, records};
 use loggos_protocol::ids::Offset;
 use loggos_share::{BaseChange, OFFSET_MAX, Offsets, Stored, Write};
@@ -25,7 +25,7 @@ pub struct Books {
     /// How often members have failed at each record.
     pub failures: BTreeMap<i64, u16>,
     /// The producers of the dead-letter topic, and the offsets that its letters name.
-    target: Producers,
+    target: ProducerStateManager,
     letters: BTreeSet<i64>,
     /// `None` in a group without order by key.
     pub order: Option<Order>,
@@ -57,7 +57,10 @@ impl Books {
 
     /// The dead-letter topic receives a batch. Returns whether it is new.
     pub fn append_letters(&mut self, batch: &Batch) -> bool {
-        if !matches!(Invariant::LettersAreUnique.require(self.target.check(&batch.header)), Verdict::Append) {
+        if !matches!(
+            Invariant::LettersAreUnique.require(self.target.check(&batch.header)),
+            SequenceCheck::Append
+        ) {
             return false;
         }
         self.target.appended(batch, batch.header.max_timestamp);

@@ -1,5 +1,5 @@
-//! A share group on the simulated cluster. Each broker runs the production `Shares` over its logs, beside the
-//! scenario's faults, with retention, clean stops and members that stay away.
+//! A share group on the simulated cluster. Each broker runs the production `SharePartitionManager` over its
+//! logs, beside the scenario's faults, with retention, clean stops and members that stay away.
 //!
 //! | file | job |
 //! |---|---|

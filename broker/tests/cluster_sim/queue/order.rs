@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use loggos_broker::share_delivery::Delivery;
+use loggos_broker::share_delivery::ShareDelivery;
 use loggos_protocol::batch::{Record, records, split};
 use loggos_protocol::kafka::fetch_response::Part;
 
@@ -48,7 +48,7 @@ impl Order {
 }
 
 /// All records of a response; `None` if the disk fails.
-pub fn records_of(delivery: &Delivery) -> Option<Vec<Record>> {
+pub fn records_of(delivery: &ShareDelivery) -> Option<Vec<Record>> {
     let mut all = Vec::new();
     for part in &delivery.records {
         let bytes = match part {

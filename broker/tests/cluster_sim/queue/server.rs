@@ -1,4 +1,4 @@
-//! The calls that a broker's tasks and its members' requests make into `Shares`.
+//! The calls that a broker's tasks and its members' requests make into `SharePartitionManager`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,7 +6,10 @@ use std::sync::Arc;
 use loggos_broker::partition::Partition;
 use loggos_broker::partition::remote_log::cold::ColdReads;
 use loggos_broker::share_delivery::letter::{LetterBatch, LetterLimits};
-use loggos_broker::share_delivery::{Budget, Claim, Delivery, Inbox, LockWrite, SessionGuard, Shares, holds};
+use loggos_broker::share_delivery::{
+    ClaimReceivers, LockWrite, ShareDelivery, ShareFetchBudget, SharePartitionClaim, SharePartitionManager,
+    ShareSessionGuard, holds,
+};
 use loggos_broker::transaction::PeerError;
 use loggos_protocol::ids::{BrokerId, PartitionId, ProducerId, Sequence, TopicName};
 use loggos_protocol::kafka::ErrorCode;
@@ -32,15 +35,15 @@ const REJECT: i8 = 3;
 
 pub struct Server {
     pub address: Address,
-    shares: Arc<Shares>,
-    inbox: Inbox,
+    shares: Arc<SharePartitionManager>,
+    inbox: ClaimReceivers,
     members: [Option<Member>; 2],
     /// The batches that wait for a write, at most one of each claim.
-    letters: Vec<(Arc<Claim>, LetterBatch, u64)>,
+    letters: Vec<(Arc<SharePartitionClaim>, LetterBatch, u64)>,
 }
 
 struct Member {
-    connection: SessionGuard,
+    connection: ShareSessionGuard,
     /// Each record's partition and offset, and the end of its lock in a group with order.
     held: Vec<(PartitionId, i64, i64)>,
     responses: Vec<Response>,
@@ -49,14 +52,14 @@ struct Member {
 /// The records of a fetch, which may have to wait for the write of their locks.
 struct Response {
     partition: PartitionId,
-    delivery: Delivery,
+    delivery: ShareDelivery,
     write: Option<LockWrite>,
     locked_at: i64,
 }
 
 pub struct InFlight {
     from: Address,
-    claim: Arc<Claim>,
+    claim: Arc<SharePartitionClaim>,
     write: Write,
     /// A first write's check of the partition's state.
     leadership: Option<Op>,
@@ -68,7 +71,7 @@ impl Server {
     pub fn new(process: &Process) -> Self {
         let cold =
             ColdReads::new(Arc::new(History::new(Arc::new(MemoryStore::default()))), process.table.dir());
-        let (shares, inbox) = Shares::new(Arc::clone(&process.table), cold, Arc::default());
+        let (shares, inbox) = SharePartitionManager::new(Arc::clone(&process.table), cold, Arc::default());
         Self { address: process.address, shares, inbox, members: [None, None], letters: Vec::new() }
     }
 }
@@ -160,7 +163,7 @@ impl Queue {
     fn work(
         &mut self,
         broker: BrokerId,
-        shares: &Arc<Shares>,
+        shares: &Arc<SharePartitionManager>,
         partitions: &[Arc<Partition>],
         slot: &mut Option<Member>,
     ) {
@@ -195,7 +198,8 @@ impl Queue {
                     *books.failures.entry(offset).or_default() += u16::from(kind != ACCEPT);
                 }
             }
-            let mut budget = Budget::new(self.world.rng.random_range(1..8), 0, self.world.rng.random(), 4096);
+            let mut budget =
+                ShareFetchBudget::new(self.world.rng.random_range(1..8), 0, self.world.rng.random(), 4096);
             let delivery = self.runtime.block_on(shares.acquire(&connection.session, partition, &mut budget));
             let delivery = delivery.unwrap_or_default();
             let write = delivery.store_locks(&connection.session).expect("the member holds the records");
@@ -250,7 +254,7 @@ impl Queue {
         }
     }
 
-    fn prepare_letters(&mut self, server: &mut Server, claim: &Arc<Claim>) {
+    fn prepare_letters(&mut self, server: &mut Server, claim: &Arc<SharePartitionClaim>) {
         if server.letters.iter().any(|(own, ..)| Arc::ptr_eq(own, claim)) {
             return;
         }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use loggos_broker::partition::Partition;
-use loggos_broker::partition::remote_log::cold::{CacheLimits, ColdReads, Job};
+use loggos_broker::partition::remote_log::cold::{CacheJob, CacheLimits, ColdReads};
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use rand::RngExt;
@@ -21,7 +21,7 @@ const SEEKING_MS: i64 = 3_000;
 pub struct Cold {
     pub reads: Arc<ColdReads>,
     /// The downloads that are under way.
-    pub jobs: Vec<Job>,
+    pub jobs: Vec<CacheJob>,
 }
 
 impl World {

@@ -28,7 +28,7 @@ use loggos_broker::log::LogDir;
 use loggos_broker::partition::Partition;
 use loggos_broker::partition::remote_log::cold::ColdReads;
 use loggos_broker::partition::remote_log::{
-    DiskSpace, HeadCommit, Settler, Settling, TieringError, Upload, UploadKind,
+    DiskSpace, HeadCommit, PartUpload, ReconciliationStep, RemoteLogReconciler, TieringError, UploadKind,
 };
 use loggos_broker::partition::retention::expiry_time;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch, Offset, PartitionId};
@@ -115,7 +115,7 @@ pub struct Tasks {
     history: Arc<History>,
     cold: Option<Cold>,
     /// Each with the tiered end that it has read.
-    settling: BTreeMap<PartitionId, (Settler, Offset)>,
+    settling: BTreeMap<PartitionId, (RemoteLogReconciler, Offset)>,
     uploads: BTreeMap<PartitionId, Uploading>,
 }
 
@@ -129,7 +129,7 @@ impl Tasks {
 }
 
 struct Uploading {
-    upload: Upload,
+    upload: PartUpload,
     /// Each part's head, and when its PUT ends and whether well.
     parts: VecDeque<(Head, (i64, bool))>,
     is_committing: bool,
@@ -222,7 +222,7 @@ impl World {
             Purpose::Read(epoch) => {
                 // Several reads are in flight here, so an earlier one may have settled the leader.
                 let unsettled = epoch.filter(|epoch| partition.remote.unsettled_epoch() == Some(*epoch));
-                if let Some(settler) = Settler::after_read(&partition.remote, unsettled, stored) {
+                if let Some(settler) = RemoteLogReconciler::after_read(&partition.remote, unsettled, stored) {
                     self.process(broker).tier.settling.insert(id, (settler, stored.head.end));
                 }
             }
@@ -251,11 +251,11 @@ impl World {
         let settled = settler.settle(&self.history_of(broker), clock::now());
         self.trace(format_args!("broker {broker} settles {:?} from {end}: {settled:?}", partition.log()));
         match settled {
-            Ok(Settling::Downloading) => {
+            Ok(ReconciliationStep::Downloading) => {
                 self.count("downloaded");
                 self.process(broker).tier.settling.insert(id, (settler, tiered_end));
             }
-            Ok(Settling::Done) if end < tiered_end => self.count("restarted from the tier"),
+            Ok(ReconciliationStep::Done) if end < tiered_end => self.count("restarted from the tier"),
             // A leader on a disk that was rolled back may need the store.
             Err(TieringError::Tier(_)) if self.plan.scenario == Scenario::Corruption => {
                 self.faults.changed_at = self.now;
@@ -285,7 +285,7 @@ impl World {
         }
 
         let elapsed = Duration::from_millis(now.abs_diff(running.began));
-        let timeout = Upload::put_timeout(&self.history_of(broker), UPLOAD_TIMEOUT);
+        let timeout = PartUpload::put_timeout(&self.history_of(broker), UPLOAD_TIMEOUT);
         if !running.parts.is_empty() && elapsed < timeout {
             self.process(broker).tier.uploads.insert(id, running);
         }
@@ -296,7 +296,7 @@ impl World {
             partition.remote.request_upload();
         }
         let kind = partition.remote.backlog(clock::now()).ok()?.due?;
-        let mut upload = Upload::begin(partition, kind, 1, &self.history_of(broker)).ok()??;
+        let mut upload = PartUpload::begin(partition, kind, 1, &self.history_of(broker)).ok()??;
         upload.part_bytes = self.rng.random_range(if kind == UploadKind::Rewrite { 900 } else { 200 }..3_000);
         let mut parts = VecDeque::new();
         while let Ok(Some(built)) = upload.next(self.rng.random(), clock::now()) {

@@ -24,7 +24,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use loggos_log::{Producers, precedes};
+use loggos_log::{ProducerStateManager, precedes};
 use loggos_protocol::batch::{Batch, Marker};
 use loggos_protocol::ids::{LeaderEpoch, Offset, ProducerId, Sequence, Timestamp, TransactionalId};
 use loggos_protocol::registry::group::OffsetRecord;
@@ -53,7 +53,7 @@ pub struct Decisions {
 pub struct Finished {
     pub batches: Vec<Batch>,
     /// The producer state after the batches, which has their aborted transactions.
-    pub producers: Producers,
+    pub producers: ProducerStateManager,
 }
 
 /// A partition's tail, as a restore has read it.
@@ -149,7 +149,7 @@ impl Decisions {
     ) -> Result<Finished, E> {
         let ReadTail { batches: mut tail, known_len } = tail;
         let truncated = tail.split_off(known_len);
-        let mut producers = Producers::default();
+        let mut producers = ProducerStateManager::default();
         for batch in &tail {
             producers.appended(batch, now);
         }

@@ -39,7 +39,7 @@ type Transaction = (usize, i32);
 struct Log {
     /// Each batch, with the transaction of its record.
     batches: Vec<(Batch, Option<Transaction>)>,
-    producers: Producers,
+    producers: ProducerStateManager,
     tiered_end: usize,
     /// What the tier's parts list.
     aborted: Vec<AbortedTransaction>,

@@ -11,29 +11,29 @@ use loggos_protocol::ids::{SessionId, Timestamp, Zxid};
 use loggos_protocol::zookeeper::reply::encode_reply;
 use loggos_protocol::zookeeper::{ConnectRequest, ConnectResponse, ErrorCode, Reply, Request};
 
-use super::login::Login;
+use super::login::ClientAuthState;
 use crate::driver::replica::clocks;
 use crate::paxos::event::ReadId;
-use crate::tree::Stamp;
-use crate::wire::four_letter::Last;
-use crate::wire::outbox::Outbox;
-use crate::wire::request::{Arrival, Shape, Transport};
+use crate::tree::SessionStamp;
+use crate::wire::four_letter::LastOperation;
+use crate::wire::outbox::ClientOutbox;
+use crate::wire::request::{ClientTransport, IncomingZkRequest, ReplyShape};
 
 /// The result of a client's request: a reply, or a ZooKeeper error code.
-pub(super) type Outcome = Result<Reply, ErrorCode>;
+pub(super) type RequestResult = Result<Reply, ErrorCode>;
 
 /// The driver's state for one ZooKeeper client connection.
-pub(super) struct Client {
-    pub outbox: Arc<Outbox>,
+pub(super) struct ZkClientConnection {
+    pub outbox: Arc<ClientOutbox>,
     pub peer: SocketAddr,
     pub session: SessionId,
     pub timeout: Duration,
-    pub stage: Stage,
+    pub stage: ConnectionStage,
     /// The stamp for this connection's next log entry: the connection's fence and a sequence number.
-    pub stamp: Stamp,
-    pub login: Login,
+    pub stamp: SessionStamp,
+    pub login: ClientAuthState,
     /// Requests without a response, oldest first; empty unless a write or a barrier is in progress.
-    pub pending: VecDeque<Pending>,
+    pub pending: VecDeque<OutstandingRequest>,
     /// Arrival times of the pings whose response waits until the client has logged in. Bounded by the
     /// connection's limit on outstanding requests.
     pub early_pings: Vec<Instant>,
@@ -48,15 +48,15 @@ pub(super) struct Client {
     pub received: u64,
     pub sent: u64,
     pub connected_at: Timestamp,
-    pub last: Last,
+    pub last: LastOperation,
     /// Whether the connect request had the read-only flag. The response must match.
     has_read_only_flag: bool,
 }
 
 /// The stage of a client connection, which decides how the client's requests are handled.
-pub(super) enum Stage {
+pub(super) enum ConnectionStage {
     /// The client's session is being created or moved here.
-    Opening(Handshake),
+    Opening(PendingConnect),
     Open,
     /// The client waits for the outcome of a `reconfig`; its later requests are held back.
     Reconfiguring,
@@ -67,7 +67,7 @@ pub(super) enum Stage {
 }
 
 /// A connect request that waits for its response.
-pub(super) struct Handshake {
+pub(super) struct PendingConnect {
     /// The session to resume, or 0.
     pub session: SessionId,
     pub password: Bytes,
@@ -76,31 +76,31 @@ pub(super) struct Handshake {
     /// exist.
     pub synced: bool,
     /// Requests that the client sent without waiting for the response.
-    pub early: Vec<Arrival>,
+    pub early: Vec<IncomingZkRequest>,
 }
 
 /// The header of a client's request, and its arrival time: what is needed to send the reply.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Call {
+pub(super) struct ReplyContext {
     pub xid: i32,
     pub op: i32,
     pub at: Instant,
 }
 
 /// A client's request that waits for its response.
-pub(super) struct Pending {
-    pub call: Call,
-    pub state: Progress,
+pub(super) struct OutstandingRequest {
+    pub call: ReplyContext,
+    pub state: OutstandingRequestState,
     /// Whether the connection closes after the reply.
     pub last: bool,
     pub _permit: Option<Permit>,
 }
 
 /// How far an outstanding request has been processed.
-pub(super) enum Progress {
+pub(super) enum OutstandingRequestState {
     /// A write that isn't applied yet.
-    Proposed(Shape),
-    Applied(Outcome),
+    Proposed(ReplyShape),
+    Applied(RequestResult),
     Sync {
         id: ReadId,
         path: String,
@@ -109,21 +109,24 @@ pub(super) enum Progress {
     /// A read, which is evaluated once all earlier requests of the client have their responses.
     Read(Request),
     /// A result that doesn't depend on the tree.
-    Decided(Outcome),
+    Decided(RequestResult),
 }
 
-impl Pending {
+impl OutstandingRequest {
     /// Whether the response can be sent as soon as the client's earlier requests have theirs.
     pub const fn is_ready(&self) -> bool {
-        !matches!(self.state, Progress::Proposed(_) | Progress::Sync { reached: false, .. })
+        !matches!(
+            self.state,
+            OutstandingRequestState::Proposed(_) | OutstandingRequestState::Sync { reached: false, .. }
+        )
     }
 }
 
-impl Client {
+impl ZkClientConnection {
     pub fn new(
-        outbox: Arc<Outbox>,
-        transport: &Transport,
-        login: Login,
+        outbox: Arc<ClientOutbox>,
+        transport: &ClientTransport,
+        login: ClientAuthState,
         timeout: Duration,
         connect: &ConnectRequest,
     ) -> Self {
@@ -137,8 +140,14 @@ impl Client {
             is_broker: transport.is_broker,
             session: SessionId::new(0),
             timeout,
-            stage: Stage::Opening(Handshake { session, password, at, synced: false, early: Vec::new() }),
-            stamp: Stamp::default(),
+            stage: ConnectionStage::Opening(PendingConnect {
+                session,
+                password,
+                at,
+                synced: false,
+                early: Vec::new(),
+            }),
+            stamp: SessionStamp::default(),
             login,
             pending: VecDeque::new(),
             early_pings: Vec::new(),
@@ -147,17 +156,17 @@ impl Client {
             received: 1,
             sent: 0,
             connected_at: clocks().wall,
-            last: Last::default(),
+            last: LastOperation::default(),
             has_read_only_flag: connect.read_only.is_some(),
         }
     }
 
     pub const fn is_read_only(&self) -> bool {
-        matches!(self.stage, Stage::ReadOnly)
+        matches!(self.stage, ConnectionStage::ReadOnly)
     }
 
     /// Queues a successful connect response, and enters `stage`.
-    pub fn accept_session(&mut self, session: SessionId, password: [u8; 16], stage: Stage) {
+    pub fn accept_session(&mut self, session: SessionId, password: [u8; 16], stage: ConnectionStage) {
         self.session = session;
         self.stage = stage;
 
@@ -177,20 +186,20 @@ impl Client {
 
     /// Closes the connection after its queued frames.
     pub fn close(&mut self) {
-        self.stage = Stage::Closing;
+        self.stage = ConnectionStage::Closing;
         self.outbox.close();
     }
 
     pub fn reach_barrier(&mut self, barrier: ReadId) {
         for pending in &mut self.pending {
-            if let Progress::Sync { id, reached, .. } = &mut pending.state {
+            if let OutstandingRequestState::Sync { id, reached, .. } = &mut pending.state {
                 *reached |= *id == barrier;
             }
         }
     }
 
     /// Queues a reply, and returns its length.
-    pub fn reply(&mut self, call: Call, zxid: Zxid, outcome: &Outcome) -> usize {
+    pub fn reply(&mut self, call: ReplyContext, zxid: Zxid, outcome: &RequestResult) -> usize {
         let mut bytes = 0;
         self.outbox.queue(|out| {
             let before = out.len();
@@ -205,7 +214,7 @@ impl Client {
     }
 
     /// Records the last operation, for the four-letter word `cons`.
-    pub fn note_last(&mut self, call: Call, zxid: Zxid) {
+    pub fn note_last(&mut self, call: ReplyContext, zxid: Zxid) {
         self.last.note(call.op, call.xid, zxid.raw(), clocks().wall.raw(), call.at.elapsed());
     }
 }

@@ -5,36 +5,38 @@
 
 use std::time::{Duration, Instant};
 
-use super::client::Pending;
-use super::login::Failure;
-use super::{Clients, Replica};
-use crate::client_log::Reason;
+use super::client::OutstandingRequest;
+use super::login::FailedLogin;
+use super::{TreeReplica, ZkClientConnections};
+use crate::client_log::ClientProblem;
 use crate::watches::ConnectionId;
-use crate::wire::request::Arrival;
+use crate::wire::request::IncomingZkRequest;
 
 /// The delay of an address's first failure: the default of Kafka's
 /// `connection.failed.authentication.delay.ms`.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 
 /// A failed login whose response is delayed.
-pub(super) struct Delayed {
+pub(super) struct DelayedLoginResponse {
     until: Instant,
-    response: Pending,
+    response: OutstandingRequest,
     /// Requests that arrived during the delay. Bounded by the connection's limit on outstanding requests.
-    pub later: Vec<Arrival>,
+    pub later: Vec<IncomingZkRequest>,
 }
 
-impl Clients {
+impl ZkClientConnections {
     /// Logs and audits a connection's failed login, if there is one, and returns when its delay ends.
     pub(super) fn report_failed_login(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         connection: ConnectionId,
     ) -> Option<Instant> {
         let client = self.connections.get_mut(&connection)?;
-        let Failure { mechanism, user } = client.login.failure.take()?;
-        self.log
-            .report(client.peer, &Reason::LoginFailed { mechanism, user: user.clone().unwrap_or_default() });
+        let FailedLogin { mechanism, user } = client.login.failure.take()?;
+        self.log.report(
+            client.peer,
+            &ClientProblem::LoginFailed { mechanism, user: user.clone().unwrap_or_default() },
+        );
         replica.trust.report_failed_login(client.peer, mechanism, user);
 
         let now = Instant::now();
@@ -44,23 +46,23 @@ impl Clients {
     /// Responds to a step of a login, after a delay if it has failed.
     pub(super) fn respond_to_login(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         connection: ConnectionId,
-        response: Pending,
+        response: OutstandingRequest,
     ) {
         match self.report_failed_login(replica, connection) {
             Some(until) => {
-                self.delayed.insert(connection, Delayed { until, response, later: Vec::new() });
+                self.delayed.insert(connection, DelayedLoginResponse { until, response, later: Vec::new() });
             }
             None => self.respond_in_turn(replica, connection, response),
         }
     }
 
     /// Continues the connections whose delay has ended.
-    pub(super) fn resume_delayed(&mut self, replica: &Replica) {
+    pub(super) fn resume_delayed(&mut self, replica: &TreeReplica) {
         let now = Instant::now();
         let due: Vec<_> = self.delayed.extract_if(.., |_, delayed| delayed.until <= now).collect();
-        for (connection, Delayed { response, later, .. }) in due {
+        for (connection, DelayedLoginResponse { response, later, .. }) in due {
             self.respond_in_turn(replica, connection, response);
             for arrival in later {
                 self.on_request(replica, connection, arrival);

@@ -12,14 +12,14 @@ use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::op;
 use loggos_protocol::zookeeper::{ConnectRequest, ErrorCode};
 
-use super::client::{Call, Client, Handshake, Stage};
-use super::login::Login;
-use super::{Clients, Output, Replica};
-use crate::client_log::Reason;
-use crate::tree::{Applied, Command, Fence, Stamp};
+use super::client::{ConnectionStage, PendingConnect, ReplyContext, ZkClientConnection};
+use super::login::ClientAuthState;
+use super::{ClientWork, TreeReplica, ZkClientConnections};
+use crate::client_log::ClientProblem;
+use crate::tree::{AppliedEntry, ConnectionFence, SessionStamp, TreeCommand};
 use crate::watches::ConnectionId;
-use crate::wire::outbox::Outbox;
-use crate::wire::request::Transport;
+use crate::wire::outbox::ClientOutbox;
+use crate::wire::request::ClientTransport;
 
 /// The session id of every read-only client that connected without a session. The id is valid for one
 /// connection only.
@@ -27,24 +27,25 @@ const READ_ONLY_SESSION: SessionId = SessionId::new(i64::MAX >> 1);
 /// The most sessions of other ensembles that a lone server remembers.
 const FOREIGN_MAX: usize = 16 << 10;
 
-impl Clients {
+impl ZkClientConnections {
     pub fn on_connect(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         connection: ConnectionId,
-        transport: &Transport,
+        transport: &ClientTransport,
         connect: ConnectRequest,
-        outbox: Arc<Outbox>,
+        outbox: Arc<ClientOutbox>,
     ) {
         if self.stopped {
-            self.log.report(transport.peer, &Reason::Removed);
+            self.log.report(transport.peer, &ClientProblem::Removed);
             outbox.abort();
             return;
         }
 
         let timeout = replica.options.session_timeout(connect.timeout_ms);
-        let login = Login::new(replica, transport, connect.session.raw() != 0);
-        self.connections.insert(connection, Client::new(outbox, transport, login, timeout, &connect));
+        let login = ClientAuthState::new(replica, transport, connect.session.raw() != 0);
+        self.connections
+            .insert(connection, ZkClientConnection::new(outbox, transport, login, timeout, &connect));
         // A certificate can't be guessed, so its rejection is not delayed.
         self.report_failed_login(replica, connection);
 
@@ -64,7 +65,7 @@ impl Clients {
     }
 
     /// Continues the handshakes of clients that this server has caught up with.
-    pub fn resume_handshakes(&mut self, replica: &Replica) {
+    pub fn resume_handshakes(&mut self, replica: &TreeReplica) {
         let ready: Vec<_> = self.ahead.extract_if(.., |(_, seen, _)| *seen <= replica.tree.zxid()).collect();
         for (connection, ..) in ready {
             self.barriers.retain(|_, waiting| *waiting != connection);
@@ -74,13 +75,13 @@ impl Clients {
 
     /// A handshake's read barrier has passed. If the client is still ahead, this ensemble never issued its
     /// zxid.
-    pub(super) fn on_handshake_synced(&mut self, replica: &Replica, connection: ConnectionId) {
+    pub(super) fn on_handshake_synced(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         let Some(&(_, seen, _)) = self.ahead.iter().find(|(id, ..)| *id == connection) else {
             self.propose_handshake(replica, connection);
             return;
         };
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        let Stage::Opening(Handshake { session, .. }) = client.stage else { return };
+        let ConnectionStage::Opening(PendingConnect { session, .. }) = client.stage else { return };
 
         // A lone server may be a wiped member that was started without `--servers`, while its ensemble still
         // runs. So the session is not rejected before its timeout has passed: by then the client has found
@@ -98,13 +99,13 @@ impl Clients {
         }
 
         self.ahead.retain(|(id, ..)| *id != connection);
-        self.log.report(client.peer, &Reason::OtherEnsemble { seen: seen.raw() });
+        self.log.report(client.peer, &ClientProblem::OtherEnsemble { seen: seen.raw() });
         client.reject_session();
         self.dirty.insert(connection);
     }
 
     /// Disconnects the clients that this server hasn't caught up with in time.
-    pub(super) fn expire_handshakes(&mut self, replica: &Replica) {
+    pub(super) fn expire_handshakes(&mut self, replica: &TreeReplica) {
         let now = Instant::now();
         let late: Vec<_> = self.ahead.extract_if(.., |(.., until)| *until < now).collect();
         for (connection, seen, _) in late {
@@ -113,28 +114,28 @@ impl Clients {
     }
 
     /// Proposes the entry that creates or moves the session, under a new fence.
-    pub(super) fn propose_handshake(&mut self, replica: &Replica, connection: ConnectionId) {
+    pub(super) fn propose_handshake(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        let Stage::Opening(handshake) = &client.stage else { return };
+        let ConnectionStage::Opening(handshake) = &client.stage else { return };
         let session = handshake.session;
-        let fence = Fence(rand::random_range(1..=u64::MAX));
-        client.stamp = Stamp { fence, number: 1 };
+        let fence = ConnectionFence(rand::random_range(1..=u64::MAX));
+        client.stamp = SessionStamp { fence, number: 1 };
 
         let command = if session.raw() == 0 {
             let timeout_ms = u32::try_from(client.timeout.as_millis()).unwrap_or(u32::MAX);
-            Command::CreateSession { timeout_ms, password: rand::random(), fence }
+            TreeCommand::CreateSession { timeout_ms, password: rand::random(), fence }
         } else if replica.tree.session_password(session).is_some_and(|known| known == handshake.password[..])
             // Never resume a session that was found to be another ensemble's. A server restored from a backup
             // may know the session, and its zxid eventually catches up with the client's.
             && !self.foreign.iter().any(|(foreign, ..)| *foreign == session)
         {
             if client.login.keeps_session_alive(replica) {
-                self.outputs.push_back(Output::Touch(session));
+                self.outputs.push_back(ClientWork::Touch(session));
             }
             // The tree moves the session only if its fence is still `before`, so a delayed duplicate of the
             // entry can't take the session back from a newer connection.
             let before = replica.tree.attachment(session).unwrap_or_default().fence;
-            Command::Attach { session, before, fence }
+            TreeCommand::Attach { session, before, fence }
         } else if handshake.synced {
             self.reject_session(replica, connection);
             return;
@@ -148,7 +149,12 @@ impl Clients {
     }
 
     /// Handles an applied `CreateSession` or `Attach` entry, whichever server proposed it.
-    pub(super) fn on_handshake_applied(&mut self, replica: &Replica, fence: Fence, applied: &Applied) {
+    pub(super) fn on_handshake_applied(
+        &mut self,
+        replica: &TreeReplica,
+        fence: ConnectionFence,
+        applied: &AppliedEntry,
+    ) {
         // The session has left its earlier connection, unless this is a skipped duplicate of its creation.
         if !applied.skipped
             && let Some(session) = applied.session()
@@ -170,9 +176,9 @@ impl Clients {
         }
     }
 
-    fn open(&mut self, replica: &Replica, connection: ConnectionId, session: SessionId) {
+    fn open(&mut self, replica: &TreeReplica, connection: ConnectionId, session: SessionId) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        let Stage::Opening(handshake) = &mut client.stage else { return };
+        let ConnectionStage::Opening(handshake) = &mut client.stage else { return };
         let early = std::mem::take(&mut handshake.early);
         let at = handshake.at;
         let tree = &replica.tree;
@@ -185,11 +191,11 @@ impl Clients {
         };
 
         client.timeout = Duration::from_millis(timeout_ms.into());
-        client.accept_session(session, password, Stage::Open);
-        client.note_last(Call { xid: 0, op: op::CREATE_SESSION, at }, tree.zxid());
+        client.accept_session(session, password, ConnectionStage::Open);
+        client.note_last(ReplyContext { xid: 0, op: op::CREATE_SESSION, at }, tree.zxid());
         self.by_session.insert(session, connection);
         if client.login.keeps_session_alive(replica) {
-            self.outputs.push_back(Output::Touch(session));
+            self.outputs.push_back(ClientWork::Touch(session));
         }
 
         for arrival in early {
@@ -199,14 +205,16 @@ impl Clients {
 
     /// Accepts a read-only client. A known session keeps its password, which the client needs when it finds a
     /// server that can write.
-    fn open_read_only(&mut self, replica: &Replica, connection: ConnectionId, connect: &ConnectRequest) {
+    fn open_read_only(&mut self, replica: &TreeReplica, connection: ConnectionId, connect: &ConnectRequest) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let session = connect.session;
         match replica.tree.session_password(session) {
             Some(known) if known == connect.password[..] => {
-                client.accept_session(session, known, Stage::ReadOnly)
+                client.accept_session(session, known, ConnectionStage::ReadOnly)
             }
-            None if session.raw() == 0 => client.accept_session(READ_ONLY_SESSION, [0; 16], Stage::ReadOnly),
+            None if session.raw() == 0 => {
+                client.accept_session(READ_ONLY_SESSION, [0; 16], ConnectionStage::ReadOnly)
+            }
             None if session == READ_ONLY_SESSION => client.reject_session(),
             // The session may have begun or ended in a slot that isn't applied here.
             _ => client.outbox.abort(),
@@ -214,13 +222,13 @@ impl Clients {
         self.dirty.insert(connection);
     }
 
-    fn reject_session(&mut self, replica: &Replica, connection: ConnectionId) {
+    fn reject_session(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        if let Stage::Opening(handshake) = &client.stage {
+        if let ConnectionStage::Opening(handshake) = &client.stage {
             let session = handshake.session.raw();
             let reason = match replica.tree.session_password(handshake.session) {
-                Some(_) => Reason::WrongPassword { session },
-                None => Reason::SessionGone { session },
+                Some(_) => ClientProblem::WrongPassword { session },
+                None => ClientProblem::SessionGone { session },
             };
             self.log.report(client.peer, &reason);
         }
@@ -228,9 +236,10 @@ impl Clients {
         self.dirty.insert(connection);
     }
 
-    fn reject_ahead(&mut self, replica: &Replica, connection: ConnectionId, seen: Zxid) {
+    fn reject_ahead(&mut self, replica: &TreeReplica, connection: ConnectionId, seen: Zxid) {
         let Some(client) = self.connections.get(&connection) else { return };
-        self.log.report(client.peer, &Reason::Ahead { seen: seen.raw(), here: replica.tree.zxid().raw() });
+        self.log
+            .report(client.peer, &ClientProblem::Ahead { seen: seen.raw(), here: replica.tree.zxid().raw() });
         self.disconnect(connection);
     }
 }

@@ -11,10 +11,10 @@ use loggos_protocol::zookeeper::{ErrorCode, Id, JuteError, Reply, Request};
 use loggos_trust::sasl::{self, digest_md5};
 use loggos_trust::{Mode, RegistryUser, Subject};
 
-use crate::client_log::Reason;
-use crate::driver::replica::Replica;
+use crate::client_log::ClientProblem;
+use crate::driver::replica::TreeReplica;
 use crate::wire::access;
-use crate::wire::request::{self, Transport};
+use crate::wire::request::{self, ClientTransport};
 
 /// In security mode `required`, a client has this long to log in.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(10);
@@ -25,19 +25,19 @@ const CREATION_SLACK: i64 = 5;
 const NAME_MAX: usize = 400;
 
 /// An attempt to log in that has failed.
-pub(super) struct Failure {
+pub(super) struct FailedLogin {
     pub mechanism: &'static str,
     pub user: Option<String>,
 }
 
-impl Failure {
+impl FailedLogin {
     fn new(mechanism: &'static str, user: Option<&str>) -> Self {
         Self { mechanism, user: user.map(|name| name.chars().take(NAME_MAX).collect()) }
     }
 }
 
 /// The authentication state of one client connection.
-pub(super) struct Login {
+pub(super) struct ClientAuthState {
     /// The identities that the nodes' ACLs are checked against: the client's IP address, and those that the
     /// client has proved.
     pub ids: Vec<Id>,
@@ -52,7 +52,7 @@ pub(super) struct Login {
     /// Whether the client has resumed an existing session, which may hold the locks of another login.
     has_resumed: bool,
     /// The last login attempt, if it has failed and is not reported yet.
-    pub failure: Option<Failure>,
+    pub failure: Option<FailedLogin>,
 }
 
 struct User {
@@ -62,8 +62,8 @@ struct User {
     record: RegistryUser,
 }
 
-impl Login {
-    pub fn new(replica: &Replica, transport: &Transport, has_resumed: bool) -> Self {
+impl ClientAuthState {
+    pub fn new(replica: &TreeReplica, transport: &ClientTransport, has_resumed: bool) -> Self {
         // For ACLs, an IPv4 client on an IPv6 socket is an IPv4 client.
         let mut ids = vec![id("ip", &transport.peer.ip().to_canonical().to_string())];
         let mut user = None;
@@ -75,7 +75,7 @@ impl Login {
                 if user.is_some() {
                     ids.push(id("x509", &transport.distinguished_name));
                 } else {
-                    failure = Some(Failure::new("certificate", subject.user_name()));
+                    failure = Some(FailedLogin::new("certificate", subject.user_name()));
                 }
             }
             None => {}
@@ -98,7 +98,7 @@ impl Login {
 
     /// Whether this connection's requests extend its session. Without this check, a revoked user could keep
     /// its locks by reconnecting.
-    pub fn keeps_session_alive(&self, replica: &Replica) -> bool {
+    pub fn keeps_session_alive(&self, replica: &TreeReplica) -> bool {
         !self.has_resumed || replica.trust.mode() != Mode::Required || self.is_authenticated()
     }
 
@@ -107,9 +107,9 @@ impl Login {
     /// TLS is not checked here: in mode `required`, the server refuses a connection without it.
     pub fn authorize(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         request: &mut Result<Request, JuteError>,
-    ) -> Result<(), Reason> {
+    ) -> Result<(), ClientProblem> {
         if replica.trust.mode() != Mode::Required || self.is_super() {
             self.always_checked = false;
             return Ok(());
@@ -117,11 +117,11 @@ impl Login {
 
         match (&self.user, request) {
             (None, Ok(request)) if access::permits(None, request) => Ok(()),
-            (None, _) => Err(Reason::NoLogin),
+            (None, _) => Err(ClientProblem::NoLogin),
             (Some(user), Ok(request)) => {
                 access::drop_forbidden_watches(&user.record, request);
                 let is_permitted = access::permits(Some(&user.record), request);
-                if is_permitted { Ok(()) } else { Err(Reason::Forbidden { user: user.name.clone() }) }
+                if is_permitted { Ok(()) } else { Err(ClientProblem::Forbidden { user: user.name.clone() }) }
             }
             // The caller rejects the request as malformed.
             (Some(_), Err(_)) => Ok(()),
@@ -130,7 +130,7 @@ impl Login {
 
     /// Handles `addauth`. As in ZooKeeper every digest is an identity for ACLs, but only a user's password
     /// logs in.
-    pub fn add_auth(&mut self, replica: &Replica, scheme: &str, auth: &[u8]) -> Result<Reply, ErrorCode> {
+    pub fn add_auth(&mut self, replica: &TreeReplica, scheme: &str, auth: &[u8]) -> Result<Reply, ErrorCode> {
         if scheme == "x509" && self.ids.iter().any(|id| id.scheme == scheme) {
             return Ok(Reply::Empty);
         }
@@ -146,21 +146,23 @@ impl Login {
             let is_login = known.is_some() || replica.trust.mode() == Mode::Required;
             self.user = known.filter(|user| user.record.has_password(name, password));
             if is_login && self.user.is_none() && !self.is_super() {
-                self.failure = Some(Failure::new("digest", Some(name)));
+                self.failure = Some(FailedLogin::new("digest", Some(name)));
             }
         }
         Ok(Reply::Empty)
     }
 
     /// Handles a SASL token. The reply's token has the same encoding as a path.
-    pub fn sasl(&mut self, replica: &Replica, token: &[u8]) -> Result<Reply, ErrorCode> {
+    pub fn sasl(&mut self, replica: &TreeReplica, token: &[u8]) -> Result<Reply, ErrorCode> {
         let reply = match self.nonce.take() {
             Some(nonce) => {
                 let response = digest_md5::Response::parse(token);
                 let reply = response.as_ref().and_then(|response| self.verify(replica, &nonce, response));
                 if reply.is_none() {
-                    self.failure =
-                        Some(Failure::new("DIGEST-MD5", response.as_ref().map(digest_md5::Response::user)));
+                    self.failure = Some(FailedLogin::new(
+                        "DIGEST-MD5",
+                        response.as_ref().map(digest_md5::Response::user),
+                    ));
                 }
                 reply
             }
@@ -173,7 +175,12 @@ impl Login {
         reply.map(Reply::Path).ok_or(ErrorCode::AUTH_FAILED)
     }
 
-    fn verify(&mut self, replica: &Replica, nonce: &str, response: &digest_md5::Response) -> Option<String> {
+    fn verify(
+        &mut self,
+        replica: &TreeReplica,
+        nonce: &str,
+        response: &digest_md5::Response,
+    ) -> Option<String> {
         let user = find_user(replica, response.user())?;
         let reply = response.verify(nonce, &user.record.password_hash?)?;
 
@@ -187,15 +194,15 @@ impl Login {
     /// A login holds a copy of the user's record, so any change of the user's node ends the login. A client
     /// that was served before mode `required` began may hold forbidden watches, so the client must reconnect
     /// and set its watches again.
-    pub fn revocation(&self, replica: &Replica) -> Option<Reason> {
+    pub fn revocation(&self, replica: &TreeReplica) -> Option<ClientProblem> {
         let is_changed =
             |user: &User| replica.tree.stat(&user.path).is_none_or(|stat| stat.mzxid != user.modified);
         let is_checked = replica.trust.mode() == Mode::Required && !self.is_super();
         if self.user.as_ref().is_some_and(is_changed) || (is_checked && !self.always_checked) {
-            return Some(Reason::Revoked);
+            return Some(ClientProblem::Revoked);
         }
         if is_checked && self.user.is_none() && self.since.elapsed() > LOGIN_DEADLINE {
-            return Some(Reason::NoLogin);
+            return Some(ClientProblem::NoLogin);
         }
         None
     }
@@ -206,7 +213,7 @@ fn id(scheme: &str, id: &str) -> Id {
 }
 
 /// The user that a certificate logs in as.
-fn holder(replica: &Replica, subject: &Subject) -> Option<User> {
+fn holder(replica: &TreeReplica, subject: &Subject) -> Option<User> {
     match subject {
         // An older certificate was issued to a deleted or replaced user of this name.
         Subject::RegistryUser { name, issued_at } => {
@@ -232,7 +239,7 @@ fn holder(replica: &Replica, subject: &Subject) -> Option<User> {
     }
 }
 
-fn find_user(replica: &Replica, name: &str) -> Option<User> {
+fn find_user(replica: &TreeReplica, name: &str) -> Option<User> {
     let credentials = replica.trust.credentials()?;
     let path = policy_path::registry_user(name)?;
     let record = RegistryUser::open(&replica.tree.data(&path)?, credentials.secret(), &path)?;

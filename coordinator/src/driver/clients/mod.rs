@@ -36,18 +36,18 @@ use loggos_protocol::zookeeper::reply::encode_notification;
 use loggos_trust::Backoff;
 
 use super::TURN_TIME;
-use super::replica::Replica;
+use super::replica::TreeReplica;
 use crate::client_log::ClientLog;
 use crate::metrics;
 use crate::paxos::event::ReadId;
 use crate::paxos::traffic::PAYLOAD_BYTES_MIN;
 use crate::peer::handshake::ReconfigRequest;
-use crate::tree::{Applied, Command, Fence};
-use crate::watches::{ConnectionId, Watches};
-use client::{Client, Stage};
-use failed_logins::Delayed;
-use reconfig::Reconfig;
-use statistics::Statistics;
+use crate::tree::{AppliedEntry, ConnectionFence, TreeCommand};
+use crate::watches::{ConnectionId, ZkWatchManager};
+use client::{ConnectionStage, ZkClientConnection};
+use failed_logins::DelayedLoginResponse;
+use reconfig::PendingReconfig;
+use statistics::ServerStats;
 
 /// With this many unapplied commands, the driver stops reading requests.
 const UNAPPLIED_MAX: usize = 32 << 10;
@@ -61,36 +61,36 @@ const RETRY_LARGE_AFTER: Duration = Duration::from_secs(15);
 const DIRECT_WRITES_MAX: usize = 64;
 
 /// Work that the clients need from the engine, the session tracker or the membership. The driver routes it.
-pub(super) enum Output {
+pub(super) enum ClientWork {
     /// A client sent a request, so its session's deadline must be extended.
     Touch(SessionId),
-    /// A ping that the leader must register. Completed by [`Clients::respond_to_ping`].
+    /// A ping that the leader must register. Completed by [`ZkClientConnections::respond_to_ping`].
     Ping { connection: ConnectionId, session: SessionId, at: Instant },
-    /// A request for a read barrier. Completed by [`Clients::on_barrier_reached`] or
-    /// [`Clients::on_barrier_rejected`].
+    /// A request for a read barrier. Completed by [`ZkClientConnections::on_barrier_reached`] or
+    /// [`ZkClientConnections::on_barrier_rejected`].
     Barrier(ReadId),
-    /// A `reconfig` to send to the leader. Completed by [`Clients::on_reconfig_response`].
+    /// A `reconfig` to send to the leader. Completed by [`ZkClientConnections::on_reconfig_response`].
     Reconfig { connection: ConnectionId, leader: String, request: Box<ReconfigRequest> },
 }
 
 /// All ZooKeeper client connections of this server, with their watches and pending requests.
 #[derive(Default)]
-pub(super) struct Clients {
-    connections: BTreeMap<ConnectionId, Client>,
+pub(super) struct ZkClientConnections {
+    connections: BTreeMap<ConnectionId, ZkClientConnection>,
     by_session: BTreeMap<SessionId, ConnectionId>,
     /// Connections whose handshake entry is proposed.
-    opening: BTreeMap<Fence, ConnectionId>,
+    opening: BTreeMap<ConnectionFence, ConnectionId>,
     /// Connections whose client has seen a zxid that this server hasn't applied yet, with that zxid and the
     /// deadline of the wait.
     ahead: Vec<(ConnectionId, Zxid, Instant)>,
     /// Sessions that seem to belong to another ensemble, each with its client's last zxid and the time of its
     /// first connect to this server; oldest first.
     foreign: VecDeque<(SessionId, Zxid, Instant)>,
-    reconfigs: BTreeMap<ConnectionId, Reconfig>,
+    reconfigs: BTreeMap<ConnectionId, PendingReconfig>,
     /// Connections that wait after a failed login.
-    delayed: BTreeMap<ConnectionId, Delayed>,
+    delayed: BTreeMap<ConnectionId, DelayedLoginResponse>,
     backoff: Backoff,
-    watches: Watches,
+    watches: ZkWatchManager,
     /// Read barriers in progress, for a `sync` or a handshake.
     barriers: BTreeMap<ReadId, ConnectionId>,
     /// Barriers to be requested again at the next tick.
@@ -100,7 +100,7 @@ pub(super) struct Clients {
     unapplied: usize,
     /// Entries to be proposed at the end of this turn of the driver's loop.
     proposals: Vec<Bytes>,
-    outputs: VecDeque<Output>,
+    outputs: VecDeque<ClientWork>,
     /// Connections whose next read is ready, but was postponed because the turn's time ran out.
     deferred: VecDeque<ConnectionId>,
     /// Until when clients other than brokers are served in this turn; `None` until the first is served.
@@ -113,13 +113,13 @@ pub(super) struct Clients {
     stopped: bool,
     /// The start of the last leaderless period that was logged, so that each period is logged once.
     logged_leaderless: Option<Instant>,
-    statistics: Statistics,
+    statistics: ServerStats,
     log: ClientLog,
 }
 
-impl Clients {
+impl ZkClientConnections {
     pub fn new(log: ClientLog) -> Self {
-        Self { log, watches: Watches::within(loggos_budget::fitted(usize::MAX, 2)), ..Self::default() }
+        Self { log, watches: ZkWatchManager::within(loggos_budget::fitted(usize::MAX, 2)), ..Self::default() }
     }
 
     pub fn count(&self) -> usize {
@@ -156,7 +156,7 @@ impl Clients {
         self.unapplied == 0
     }
 
-    pub fn next_output(&mut self) -> Option<Output> {
+    pub fn next_output(&mut self) -> Option<ClientWork> {
         self.outputs.pop_front()
     }
 
@@ -193,20 +193,22 @@ impl Clients {
     }
 
     /// A command is applied: notifies its watchers, then responds to its client if that is connected here.
-    pub fn on_applied(&mut self, replica: &Replica, command: &Command, mut applied: Applied) {
+    pub fn on_applied(&mut self, replica: &TreeReplica, command: &TreeCommand, mut applied: AppliedEntry) {
         self.notify_watchers(&applied);
 
         let ended = std::mem::take(&mut applied.ended);
         let mut responded = None;
         match command {
-            Command::Write { session, stamp, .. } | Command::Close { session, stamp } if !applied.skipped => {
+            TreeCommand::Write { session, stamp, .. } | TreeCommand::Close { session, stamp }
+                if !applied.skipped =>
+            {
                 responded =
                     self.by_session.get(session).copied().filter(|id| self.has_fence(*id, stamp.fence));
                 if let Some(connection) = responded {
                     self.on_write_applied(replica, connection, applied);
                 }
             }
-            Command::CreateSession { fence, .. } | Command::Attach { fence, .. } => {
+            TreeCommand::CreateSession { fence, .. } | TreeCommand::Attach { fence, .. } => {
                 self.on_handshake_applied(replica, *fence, &applied);
             }
             _ => {}
@@ -224,7 +226,7 @@ impl Clients {
 
     /// Queues the watch events of an applied entry. ZooKeeper guarantees that a client gets them before any
     /// reply that reflects the entry.
-    pub fn notify_watchers(&mut self, applied: &Applied) {
+    pub fn notify_watchers(&mut self, applied: &AppliedEntry) {
         let mut count = 0;
         for event in &applied.events {
             for connection in self.watches.fire(event.event.event, &event.event.path) {
@@ -241,10 +243,10 @@ impl Clients {
 
     /// Continues the `sync` or handshake that waited for a read barrier. This server has now applied all
     /// writes that were acknowledged before the barrier was requested.
-    pub fn on_barrier_reached(&mut self, replica: &Replica, id: ReadId) {
+    pub fn on_barrier_reached(&mut self, replica: &TreeReplica, id: ReadId) {
         let Some(connection) = self.barriers.remove(&id) else { return };
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        if let Stage::Opening(handshake) = &mut client.stage {
+        if let ConnectionStage::Opening(handshake) = &mut client.stage {
             handshake.synced = true;
             self.on_handshake_synced(replica, connection);
         } else {
@@ -258,7 +260,7 @@ impl Clients {
     }
 
     /// Handles timeouts and retries. `lossless_for` is how long the link to the leader has lost no command.
-    pub fn tick(&mut self, replica: &Replica, lossless_for: Duration) {
+    pub fn tick(&mut self, replica: &TreeReplica, lossless_for: Duration) {
         if replica.is_isolated() {
             let clients = self.disconnect_if(|client| !client.is_read_only());
             if clients > 0 && self.logged_leaderless != replica.leaderless {
@@ -275,7 +277,7 @@ impl Clients {
         self.tick_reconfigs(replica);
 
         if !replica.view.leader.is_none() {
-            self.outputs.extend(self.rejected_barriers.drain(..).map(Output::Barrier));
+            self.outputs.extend(self.rejected_barriers.drain(..).map(ClientWork::Barrier));
             self.propose_again(|client| is_overdue(client, lossless_for));
         }
     }
@@ -286,7 +288,7 @@ impl Clients {
     }
 
     /// Ends the connections whose login is missing or no longer valid.
-    pub fn disconnect_revoked(&mut self, replica: &Replica) {
+    pub fn disconnect_revoked(&mut self, replica: &TreeReplica) {
         let log = self.log.clone();
         self.disconnect_if(|client| {
             let Some(reason) = client.login.revocation(replica) else { return false };
@@ -297,8 +299,8 @@ impl Clients {
 
     /// The addresses of the clients that mode `required` would reject. A combined server's broker is left
     /// out, because it switches to TLS automatically.
-    pub fn unauthenticated(&self, replica: &Replica) -> BTreeSet<IpAddr> {
-        let is_unauthenticated = |client: &&Client| {
+    pub fn unauthenticated(&self, replica: &TreeReplica) -> BTreeSet<IpAddr> {
+        let is_unauthenticated = |client: &&ZkClientConnection| {
             !client.login.is_authenticated() && replica.tree.server_beside(client.session) == 0
         };
         self.connections
@@ -314,7 +316,7 @@ impl Clients {
 
     /// Makes read-only clients reconnect, so that they can write again.
     pub fn disconnect_read_only(&mut self) {
-        self.disconnect_if(Client::is_read_only);
+        self.disconnect_if(ZkClientConnection::is_read_only);
     }
 
     /// Disconnects all clients, and rejects new ones. A client with a pending `reconfig` gets its reply
@@ -322,7 +324,7 @@ impl Clients {
     pub fn stop_serving(&mut self) {
         if !self.stopped {
             self.stopped = true;
-            self.disconnect_if(|client| !matches!(client.stage, Stage::Reconfiguring));
+            self.disconnect_if(|client| !matches!(client.stage, ConnectionStage::Reconfiguring));
         }
     }
 
@@ -333,14 +335,14 @@ impl Clients {
         }
     }
 
-    fn has_fence(&self, connection: ConnectionId, fence: Fence) -> bool {
+    fn has_fence(&self, connection: ConnectionId, fence: ConnectionFence) -> bool {
         self.connections.get(&connection).is_some_and(|client| client.stamp.fence == fence)
     }
 
     fn request_barrier(&mut self, connection: ConnectionId) -> ReadId {
         self.last_barrier.0 += 1;
         self.barriers.insert(self.last_barrier, connection);
-        self.outputs.push_back(Output::Barrier(self.last_barrier));
+        self.outputs.push_back(ClientWork::Barrier(self.last_barrier));
         self.last_barrier
     }
 
@@ -355,7 +357,7 @@ impl Clients {
         self.proposals.push(entry);
     }
 
-    fn propose_again(&mut self, is_due: impl Fn(&Client) -> bool) {
+    fn propose_again(&mut self, is_due: impl Fn(&ZkClientConnection) -> bool) {
         if self.is_idle() {
             return;
         }
@@ -398,13 +400,13 @@ impl Clients {
     fn disconnect(&mut self, connection: ConnectionId) {
         self.release(connection);
         if let Some(client) = self.connections.get_mut(&connection) {
-            client.stage = Stage::Closing;
+            client.stage = ConnectionStage::Closing;
             client.outbox.abort();
         }
     }
 
     /// Disconnects the clients that match, and returns how many there were.
-    fn disconnect_if(&mut self, matches: impl Fn(&Client) -> bool) -> usize {
+    fn disconnect_if(&mut self, matches: impl Fn(&ZkClientConnection) -> bool) -> usize {
         let ids: Vec<_> =
             self.connections.iter().filter(|(_, client)| matches(client)).map(|(id, _)| *id).collect();
         for id in &ids {
@@ -415,7 +417,7 @@ impl Clients {
 }
 
 /// Whether a client's unapplied commands have waited for so long that they may have been lost.
-fn is_overdue(client: &Client, lossless_for: Duration) -> bool {
+fn is_overdue(client: &ZkClientConnection, lossless_for: Duration) -> bool {
     let waited = client.progress.elapsed();
     if waited < RETRY_AFTER {
         return false;

@@ -7,20 +7,22 @@
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::{ErrorCode, Reply};
 
-use super::client::{Call, Outcome, Pending, Progress, Stage};
-use super::{Clients, Output, Replica};
+use super::client::{
+    ConnectionStage, OutstandingRequest, OutstandingRequestState, ReplyContext, RequestResult,
+};
+use super::{ClientWork, TreeReplica, ZkClientConnections};
 use crate::driver::replica::RECONFIG_DEADLINE;
 use crate::peer::handshake::{PeerResponse, ReconfigRequest};
 use crate::watches::ConnectionId;
-use crate::wire::request::Arrival;
+use crate::wire::request::IncomingZkRequest;
 
 /// A `reconfig` in progress.
-pub(super) struct Reconfig {
-    call: Call,
+pub(super) struct PendingReconfig {
+    call: ReplyContext,
     request: ReconfigRequest,
     state: ReconfigStage,
     /// The client's later requests, which wait until the `reconfig` has completed.
-    held: Vec<Arrival>,
+    held: Vec<IncomingZkRequest>,
 }
 
 enum ReconfigStage {
@@ -31,11 +33,11 @@ enum ReconfigStage {
     Chosen(Zxid),
 }
 
-impl Clients {
+impl ZkClientConnections {
     /// Handles the leader's response; `None` if it was lost.
     pub fn on_reconfig_response(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         connection: ConnectionId,
         response: Option<PeerResponse>,
     ) {
@@ -53,10 +55,10 @@ impl Clients {
     }
 
     /// Responds to the requests whose change is applied here.
-    pub fn finish_reconfigs(&mut self, replica: &Replica) {
+    pub fn finish_reconfigs(&mut self, replica: &TreeReplica) {
         let version = replica.config_version();
         let applied =
-            |reconfig: &Reconfig| matches!(reconfig.state, ReconfigStage::Chosen(at) if at <= version);
+            |reconfig: &PendingReconfig| matches!(reconfig.state, ReconfigStage::Chosen(at) if at <= version);
         let ready: Vec<_> =
             self.reconfigs.iter().filter(|(_, reconfig)| applied(reconfig)).map(|(id, _)| *id).collect();
         for connection in ready {
@@ -67,27 +69,29 @@ impl Clients {
 
     pub(super) fn start_reconfig(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         connection: ConnectionId,
-        call: Call,
+        call: ReplyContext,
         request: ReconfigRequest,
     ) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        client.stage = Stage::Reconfiguring;
-        self.reconfigs
-            .insert(connection, Reconfig { call, request, state: ReconfigStage::Waiting, held: Vec::new() });
+        client.stage = ConnectionStage::Reconfiguring;
+        self.reconfigs.insert(
+            connection,
+            PendingReconfig { call, request, state: ReconfigStage::Waiting, held: Vec::new() },
+        );
         self.submit_reconfig(replica, connection);
     }
 
     /// Holds back a request that follows a `reconfig`.
-    pub(super) fn hold(&mut self, connection: ConnectionId, arrival: Arrival) {
+    pub(super) fn hold(&mut self, connection: ConnectionId, arrival: IncomingZkRequest) {
         if let Some(reconfig) = self.reconfigs.get_mut(&connection) {
             reconfig.held.push(arrival);
         }
     }
 
     /// Sends a waiting `reconfig` to the leader, once the client's earlier requests have completed.
-    pub(super) fn submit_reconfig(&mut self, replica: &Replica, connection: ConnectionId) {
+    pub(super) fn submit_reconfig(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         if let Some(reconfig) = self.reconfigs.get_mut(&connection)
             && matches!(reconfig.state, ReconfigStage::Waiting)
             && self.connections.get(&connection).is_some_and(|client| client.pending.is_empty())
@@ -96,11 +100,11 @@ impl Clients {
             reconfig.state = ReconfigStage::Submitted;
             let leader = leader.peer.clone();
             let request = Box::new(reconfig.request.clone());
-            self.outputs.push_back(Output::Reconfig { connection, leader, request });
+            self.outputs.push_back(ClientWork::Reconfig { connection, leader, request });
         }
     }
 
-    pub(super) fn tick_reconfigs(&mut self, replica: &Replica) {
+    pub(super) fn tick_reconfigs(&mut self, replica: &TreeReplica) {
         let all: Vec<_> = self.reconfigs.iter().map(|(id, reconfig)| (*id, reconfig.call.at)).collect();
         for (connection, since) in all {
             if since.elapsed() > RECONFIG_DEADLINE {
@@ -111,12 +115,16 @@ impl Clients {
         }
     }
 
-    fn finish(&mut self, replica: &Replica, connection: ConnectionId, outcome: Outcome) {
-        let Some(Reconfig { call, held, .. }) = self.reconfigs.remove(&connection) else { return };
+    fn finish(&mut self, replica: &TreeReplica, connection: ConnectionId, outcome: RequestResult) {
+        let Some(PendingReconfig { call, held, .. }) = self.reconfigs.remove(&connection) else { return };
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        client.stage = Stage::Open;
-        let state = Progress::Applied(outcome);
-        self.respond(replica, connection, Pending { call, state, last: self.stopped, _permit: None });
+        client.stage = ConnectionStage::Open;
+        let state = OutstandingRequestState::Applied(outcome);
+        self.respond(
+            replica,
+            connection,
+            OutstandingRequest { call, state, last: self.stopped, _permit: None },
+        );
 
         if self.stopped {
             self.release(connection);

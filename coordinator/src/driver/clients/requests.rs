@@ -12,31 +12,39 @@ use loggos_protocol::zookeeper::reply::encode_notification;
 use loggos_protocol::zookeeper::{ErrorCode, Reply, Request, Stat};
 use loggos_trust::PeerTls;
 
-use super::client::{Call, Client, Outcome, Pending, Progress, Stage};
-use super::{Clients, Output, Replica};
-use crate::client_log::Reason;
+use super::client::{
+    ConnectionStage, OutstandingRequest, OutstandingRequestState, ReplyContext, RequestResult,
+    ZkClientConnection,
+};
+use super::{ClientWork, TreeReplica, ZkClientConnections};
+use crate::client_log::ClientProblem;
 use crate::ledger;
 use crate::metrics;
-use crate::tree::Applied;
+use crate::tree::AppliedEntry;
 use crate::watches::ConnectionId;
-use crate::wire::request::{self, Arrival, Classified, Reader, WriteRules};
+use crate::wire::request::{self, ClassifiedRequest, IncomingZkRequest, TreeReader, WriteRules};
 
 /// With at least this many connections, a ping gets no immediate TCP ACK. The ACK travels with the ping's
 /// response, which saves a packet.
 const MANY_CLIENTS: usize = 1000;
 
-impl Clients {
+impl ZkClientConnections {
     /// Touches the session of a client whose socket isn't being read because the request memory budget is
     /// full.
-    pub fn on_queued(&mut self, replica: &Replica, connection: ConnectionId) {
+    pub fn on_queued(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         let Some(client) = self.connections.get(&connection) else { return };
         self.heard.insert(connection);
-        if matches!(client.stage, Stage::Open) && client.login.keeps_session_alive(replica) {
-            self.outputs.push_back(Output::Touch(client.session));
+        if matches!(client.stage, ConnectionStage::Open) && client.login.keeps_session_alive(replica) {
+            self.outputs.push_back(ClientWork::Touch(client.session));
         }
     }
 
-    pub fn on_request(&mut self, replica: &Replica, connection: ConnectionId, arrival: Arrival) {
+    pub fn on_request(
+        &mut self,
+        replica: &TreeReplica,
+        connection: ConnectionId,
+        arrival: IncomingZkRequest,
+    ) {
         if self.connections.len() < MANY_CLIENTS || !matches!(arrival.request, Ok(Request::Ping)) {
             self.heard.insert(connection);
         }
@@ -47,22 +55,22 @@ impl Clients {
             return;
         }
         match &mut client.stage {
-            Stage::Open | Stage::ReadOnly => {}
-            Stage::Opening(handshake) => {
+            ConnectionStage::Open | ConnectionStage::ReadOnly => {}
+            ConnectionStage::Opening(handshake) => {
                 handshake.early.push(arrival);
                 return;
             }
-            Stage::Reconfiguring if matches!(arrival.request, Ok(Request::Ping)) => {}
-            Stage::Reconfiguring => {
+            ConnectionStage::Reconfiguring if matches!(arrival.request, Ok(Request::Ping)) => {}
+            ConnectionStage::Reconfiguring => {
                 self.hold(connection, arrival);
                 return;
             }
-            Stage::Closing => return,
+            ConnectionStage::Closing => return,
         }
 
         client.received += 1;
-        let Arrival { header, mut request, at, permit } = arrival;
-        let call = Call { xid: header.xid, op: header.op, at };
+        let IncomingZkRequest { header, mut request, at, permit } = arrival;
+        let call = ReplyContext { xid: header.xid, op: header.op, at };
         let session = client.session;
         let read_only = client.is_read_only();
         let request = match client.login.authorize(replica, &mut request) {
@@ -76,12 +84,15 @@ impl Clients {
             ),
             Err(reason) => {
                 self.log.report(client.peer, &reason);
-                Classified::Rejected { code: ErrorCode::NO_AUTH, last: false }
+                ClassifiedRequest::Rejected { code: ErrorCode::NO_AUTH, last: false }
             }
         };
 
-        if !matches!(request, Classified::Ping) && !read_only && client.login.keeps_session_alive(replica) {
-            self.outputs.push_back(Output::Touch(session));
+        if !matches!(request, ClassifiedRequest::Ping)
+            && !read_only
+            && client.login.keeps_session_alive(replica)
+        {
+            self.outputs.push_back(ClientWork::Touch(session));
         }
         self.dispatch(replica, connection, call, request, permit);
     }
@@ -89,73 +100,78 @@ impl Clients {
     /// Begins the work of an admitted request.
     fn dispatch(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         connection: ConnectionId,
-        call: Call,
-        request: Classified,
+        call: ReplyContext,
+        request: ClassifiedRequest,
         permit: Option<Permit>,
     ) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let read_only = client.is_read_only();
-        let is_login = matches!(request, Classified::Auth { .. } | Classified::Sasl(_));
-        let reject = |code| (Progress::Decided(Err(code)), false);
+        let is_login = matches!(request, ClassifiedRequest::Auth { .. } | ClassifiedRequest::Sasl(_));
+        let reject = |code| (OutstandingRequestState::Decided(Err(code)), false);
 
         let (state, last) = match request {
-            Classified::Ping => {
+            ClassifiedRequest::Ping => {
                 self.on_ping(replica, connection, call);
                 return;
             }
-            Classified::Command { last: true, .. } if read_only => {
-                (Progress::Decided(Ok(Reply::Empty)), true)
+            ClassifiedRequest::Command { last: true, .. } if read_only => {
+                (OutstandingRequestState::Decided(Ok(Reply::Empty)), true)
             }
-            Classified::Command { .. } | Classified::Reconfig(_) | Classified::Read(Request::Sync { .. })
+            ClassifiedRequest::Command { .. }
+            | ClassifiedRequest::Reconfig(_)
+            | ClassifiedRequest::Read(Request::Sync { .. })
                 if read_only =>
             {
                 reject(ErrorCode::NOT_READ_ONLY)
             }
-            Classified::Command { entry, shape, last } => {
+            ClassifiedRequest::Command { entry, shape, last } => {
                 client.stamp.number += 1;
                 // Serve the client's postponed reads first, because they must not see this later write.
                 if client.is_deferred {
                     while self.respond_to_next(replica, connection) {}
                 }
                 self.propose(connection, entry);
-                (Progress::Proposed(shape), last)
+                (OutstandingRequestState::Proposed(shape), last)
             }
-            Classified::Reconfig(_) if !replica.options.reconfig => reject(ErrorCode::RECONFIG_DISABLED),
+            ClassifiedRequest::Reconfig(_) if !replica.options.reconfig => {
+                reject(ErrorCode::RECONFIG_DISABLED)
+            }
             // A standalone ZooKeeper returns the same error.
-            Classified::Reconfig(_) if replica.config().members.len() <= 1 => {
+            ClassifiedRequest::Reconfig(_) if replica.config().members.len() <= 1 => {
                 reject(ErrorCode::UNIMPLEMENTED)
             }
-            Classified::Reconfig(request) => {
+            ClassifiedRequest::Reconfig(request) => {
                 self.start_reconfig(replica, connection, call, request);
                 return;
             }
-            Classified::Auth { scheme, auth } => {
+            ClassifiedRequest::Auth { scheme, auth } => {
                 let outcome = client.login.add_auth(replica, &scheme, &auth);
                 self.after_login(replica, connection, scheme, outcome)
             }
-            Classified::Sasl(token) => {
+            ClassifiedRequest::Sasl(token) => {
                 let outcome = client.login.sasl(replica, &token);
                 self.after_login(replica, connection, "sasl".to_owned(), outcome)
             }
-            Classified::Read(Request::Sync { path }) => {
-                (Progress::Sync { id: self.request_barrier(connection), path, reached: false }, false)
-            }
-            Classified::Read(request) => (begin_read(replica, client, request), false),
-            Classified::Malformed => {
-                self.log.report(client.peer, &Reason::Unreadable);
+            ClassifiedRequest::Read(Request::Sync { path }) => (
+                OutstandingRequestState::Sync { id: self.request_barrier(connection), path, reached: false },
+                false,
+            ),
+            ClassifiedRequest::Read(request) => (begin_read(replica, client, request), false),
+            ClassifiedRequest::Malformed => {
+                self.log.report(client.peer, &ClientProblem::Unreadable);
                 self.disconnect(connection);
                 return;
             }
-            Classified::Rejected { code, last: false } => reject(code),
-            Classified::Rejected { code, last: true } => {
-                self.log.report(client.peer, &Reason::Operation { code: call.op });
-                (Progress::Decided(Err(code)), true)
+            ClassifiedRequest::Rejected { code, last: false } => reject(code),
+            ClassifiedRequest::Rejected { code, last: true } => {
+                self.log.report(client.peer, &ClientProblem::Operation { code: call.op });
+                (OutstandingRequestState::Decided(Err(code)), true)
             }
         };
 
-        let pending = Pending { call, state, last, _permit: permit };
+        let pending = OutstandingRequest { call, state, last, _permit: permit };
         if is_login {
             self.respond_to_login(replica, connection, pending);
         } else {
@@ -163,13 +179,13 @@ impl Clients {
         }
     }
 
-    fn on_ping(&mut self, replica: &Replica, connection: ConnectionId, call: Call) {
+    fn on_ping(&mut self, replica: &TreeReplica, connection: ConnectionId, call: ReplyContext) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if client.is_read_only() {
             client.reply(call, replica.tree.zxid(), &Ok(Reply::Empty));
             self.dirty.insert(connection);
         } else if client.login.keeps_session_alive(replica) {
-            self.outputs.push_back(Output::Ping { connection, session: client.session, at: call.at });
+            self.outputs.push_back(ClientWork::Ping { connection, session: client.session, at: call.at });
         } else {
             // The ping may have overtaken the login. Its response promises the session a full timeout, so the
             // response waits until the client has logged in.
@@ -180,34 +196,34 @@ impl Clients {
     /// The reply to a step of a login, and whether it closes the connection.
     fn after_login(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         connection: ConnectionId,
         scheme: String,
-        outcome: Outcome,
-    ) -> (Progress, bool) {
+        outcome: RequestResult,
+    ) -> (OutstandingRequestState, bool) {
         let has_failed = outcome.is_err();
         let Some(client) = self.connections.get_mut(&connection) else {
-            return (Progress::Decided(outcome), has_failed);
+            return (OutstandingRequestState::Decided(outcome), has_failed);
         };
 
         if has_failed {
             self.statistics.auth_failures += 1;
-            self.log.report(client.peer, &Reason::Credentials { scheme });
+            self.log.report(client.peer, &ClientProblem::Credentials { scheme });
         } else if !client.is_read_only() && client.login.keeps_session_alive(replica) {
             let session = client.session;
-            self.outputs.push_back(Output::Touch(session));
+            self.outputs.push_back(ClientWork::Touch(session));
             for at in client.early_pings.drain(..) {
-                self.outputs.push_back(Output::Ping { connection, session, at });
+                self.outputs.push_back(ClientWork::Ping { connection, session, at });
             }
         }
-        (Progress::Decided(outcome), has_failed)
+        (OutstandingRequestState::Decided(outcome), has_failed)
     }
 
     /// Responds to a ping that the leader has registered.
-    pub fn respond_to_ping(&mut self, replica: &Replica, connection: ConnectionId, at: Instant) {
-        let call = Call { xid: XID_PING, op: op::PING, at };
-        let state = Progress::Decided(Ok(Reply::Empty));
-        self.respond(replica, connection, Pending { call, state, last: false, _permit: None });
+    pub fn respond_to_ping(&mut self, replica: &TreeReplica, connection: ConnectionId, at: Instant) {
+        let call = ReplyContext { xid: XID_PING, op: op::PING, at };
+        let state = OutstandingRequestState::Decided(Ok(Reply::Empty));
+        self.respond(replica, connection, OutstandingRequest { call, state, last: false, _permit: None });
     }
 
     /// Completes a client's oldest write, which was just applied. The reply may still have to wait for an
@@ -216,16 +232,22 @@ impl Clients {
     /// Acknowledging the write is safe: only chosen entries are applied, and a majority has those on disk.
     /// The outcome belongs to the first proposed request, because the tree applies a connection's entries in
     /// order.
-    pub(super) fn on_write_applied(&mut self, replica: &Replica, connection: ConnectionId, applied: Applied) {
+    pub(super) fn on_write_applied(
+        &mut self,
+        replica: &TreeReplica,
+        connection: ConnectionId,
+        applied: AppliedEntry,
+    ) {
         self.pop_applied(connection);
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if let Some(path) = applied.over_quota {
-            self.log.report(client.peer, &Reason::OverQuota { path });
+            self.log.report(client.peer, &ClientProblem::OverQuota { path });
         }
 
         for pending in &mut client.pending {
-            if let Progress::Proposed(shape) = &pending.state {
-                pending.state = Progress::Applied(request::write_reply(shape, applied.outcome));
+            if let OutstandingRequestState::Proposed(shape) = &pending.state {
+                pending.state =
+                    OutstandingRequestState::Applied(request::write_reply(shape, applied.outcome));
                 self.respond_to_ready(replica, connection);
                 return;
             }
@@ -234,13 +256,14 @@ impl Clients {
 
     /// Responds to a client's pending requests in order, until a request isn't ready or this turn's time is
     /// up.
-    pub(super) fn respond_to_ready(&mut self, replica: &Replica, connection: ConnectionId) {
+    pub(super) fn respond_to_ready(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         while let Some(client) = self.connections.get(&connection)
             && let Some(next) = client.pending.front().filter(|next| next.is_ready())
         {
             // A read can't be postponed while a later write of its client is in progress: the read would see
             // that write.
-            let may_wait = matches!(next.state, Progress::Read(_)) && client.unapplied.is_empty();
+            let may_wait =
+                matches!(next.state, OutstandingRequestState::Read(_)) && client.unapplied.is_empty();
             if may_wait && !client.is_broker && !self.has_time() {
                 self.defer(connection);
                 return;
@@ -252,7 +275,7 @@ impl Clients {
     }
 
     /// Responds to a client's oldest request, if it is ready.
-    fn respond_to_next(&mut self, replica: &Replica, connection: ConnectionId) -> bool {
+    fn respond_to_next(&mut self, replica: &TreeReplica, connection: ConnectionId) -> bool {
         let Some(client) = self.connections.get_mut(&connection) else { return false };
         let Some(next) = client.pending.pop_front_if(|next| next.is_ready()) else { return false };
         self.respond(replica, connection, next);
@@ -269,7 +292,7 @@ impl Clients {
     }
 
     /// Continues with the client whose reads have waited longest.
-    pub fn resume_deferred(&mut self, replica: &Replica) {
+    pub fn resume_deferred(&mut self, replica: &TreeReplica) {
         let Some(connection) = self.deferred.pop_front() else { return };
         if let Some(client) = self.connections.get_mut(&connection) {
             client.is_deferred = false;
@@ -277,10 +300,15 @@ impl Clients {
         }
     }
 
-    pub(super) fn respond_in_turn(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
+    pub(super) fn respond_in_turn(
+        &mut self,
+        replica: &TreeReplica,
+        connection: ConnectionId,
+        pending: OutstandingRequest,
+    ) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if pending.last {
-            client.stage = Stage::Closing;
+            client.stage = ConnectionStage::Closing;
         }
         if client.pending.is_empty() && pending.is_ready() {
             self.respond(replica, connection, pending);
@@ -290,23 +318,30 @@ impl Clients {
     }
 
     /// Queues the reply to a request that is ready.
-    pub(super) fn respond(&mut self, replica: &Replica, connection: ConnectionId, pending: Pending) {
+    pub(super) fn respond(
+        &mut self,
+        replica: &TreeReplica,
+        connection: ConnectionId,
+        pending: OutstandingRequest,
+    ) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
-        let Pending { call, state, last, _permit } = pending;
-        let is_write = matches!(state, Progress::Applied(_));
-        let is_read = matches!(state, Progress::Read(_));
+        let OutstandingRequest { call, state, last, _permit } = pending;
+        let is_write = matches!(state, OutstandingRequestState::Applied(_));
+        let is_read = matches!(state, OutstandingRequestState::Read(_));
         let zxid = match state {
-            Progress::Decided(_) if call.xid == XID_AUTH => Zxid::new(0),
-            Progress::Decided(Err(ErrorCode::UNIMPLEMENTED)) => Zxid::new(-1),
+            OutstandingRequestState::Decided(_) if call.xid == XID_AUTH => Zxid::new(0),
+            OutstandingRequestState::Decided(Err(ErrorCode::UNIMPLEMENTED)) => Zxid::new(-1),
             _ => replica.tree.zxid(),
         };
 
         let outcome = match state {
-            Progress::Proposed(_) => unreachable!("a write gets its response only after it is applied"),
-            Progress::Applied(outcome) | Progress::Decided(outcome) => outcome,
-            Progress::Sync { path, .. } => Ok(Reply::Path(path)),
-            Progress::Read(request) => {
-                let mut reader = Reader {
+            OutstandingRequestState::Proposed(_) => {
+                unreachable!("a write gets its response only after it is applied")
+            }
+            OutstandingRequestState::Applied(outcome) | OutstandingRequestState::Decided(outcome) => outcome,
+            OutstandingRequestState::Sync { path, .. } => Ok(Reply::Path(path)),
+            OutstandingRequestState::Read(request) => {
+                let mut reader = TreeReader {
                     tree: &replica.tree,
                     watches: &mut self.watches,
                     connection,
@@ -325,7 +360,7 @@ impl Clients {
         };
 
         let bytes = client.reply(call, zxid, &outcome);
-        if is_read && let Some(reason) = Reason::of_response(bytes) {
+        if is_read && let Some(reason) = ClientProblem::of_response(bytes) {
             self.log.report(client.peer, &reason);
         }
         self.statistics.record(is_write, call.at, bytes);
@@ -336,7 +371,7 @@ impl Clients {
     }
 }
 
-fn write_rules(replica: &Replica) -> WriteRules {
+fn write_rules(replica: &TreeReplica) -> WriteRules {
     // Versions that don't know the `sasl` and `x509` ACL schemes have no peer TLS either, so required peer
     // TLS proves that every server knows the schemes.
     let login_schemes = replica.trust.peer_tls() == PeerTls::Required;
@@ -346,7 +381,11 @@ fn write_rules(replica: &Replica) -> WriteRules {
 
 /// Starts a read. Two virtual nodes, the policy in force and the minimum session timeout, are answered from
 /// this server's own state instead of the tree.
-fn begin_read(replica: &Replica, client: &Client, request: Request) -> Progress {
+fn begin_read(
+    replica: &TreeReplica,
+    client: &ZkClientConnection,
+    request: Request,
+) -> OutstandingRequestState {
     match request {
         Request::GetData { path, .. } if path == POLICY_IN_FORCE && client.login.is_super() => {
             // While the cluster secret is being replaced, only the record in the tree is addressed to the
@@ -355,12 +394,12 @@ fn begin_read(replica: &Replica, client: &Client, request: Request) -> Progress 
                 true => replica.tree.data(POLICY),
                 false => Some(policy.seal().into()),
             });
-            Progress::Decided(Ok(Reply::Data(record, Stat::default())))
+            OutstandingRequestState::Decided(Ok(Reply::Data(record, Stat::default())))
         }
         Request::GetData { path, .. } if path == TIMEOUT_MIN => {
             let text = replica.options.session_min.as_millis().to_string();
-            Progress::Decided(Ok(Reply::Data(Some(text.into()), Stat::default())))
+            OutstandingRequestState::Decided(Ok(Reply::Data(Some(text.into()), Stat::default())))
         }
-        request => Progress::Read(request),
+        request => OutstandingRequestState::Read(request),
     }
 }

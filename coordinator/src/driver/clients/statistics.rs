@@ -2,15 +2,15 @@
 
 use std::time::{Duration, Instant};
 
-use super::Clients;
-use super::client::Client;
+use super::ZkClientConnections;
+use super::client::ZkClientConnection;
 use crate::metrics;
 use crate::watches::ConnectionId;
-use crate::wire::four_letter::{self, Last, Report, Sizes, Word};
+use crate::wire::four_letter::{self, BufferStats, FourLetterReport, FourLetterWord, LastOperation};
 
 /// Counters since the start or the last `srst`.
 #[derive(Default)]
-pub(super) struct Statistics {
+pub(super) struct ServerStats {
     latency_least: Duration,
     latency_most: Duration,
     latency_sum: Duration,
@@ -19,13 +19,13 @@ pub(super) struct Statistics {
     /// negated sum of the clients' counts here, hence the wrapping arithmetic.
     packets: (u64, u64),
     pub auth_failures: u64,
-    replies: Sizes,
-    metrics: metrics::Requests,
+    replies: BufferStats,
+    metrics: metrics::ZkRequestMetrics,
 }
 
-impl Statistics {
+impl ServerStats {
     /// Adds a client's packet counts to the totals, before the client is dropped or its counts are reset.
-    pub fn keep_packets(&mut self, client: &Client) {
+    pub fn keep_packets(&mut self, client: &ZkClientConnection) {
         self.packets.0 = self.packets.0.wrapping_add(client.received);
         self.packets.1 = self.packets.1.wrapping_add(client.sent);
     }
@@ -47,21 +47,21 @@ impl Statistics {
     }
 }
 
-impl Clients {
+impl ZkClientConnections {
     /// Performs the reset that `word` requests, and returns a report with the figures of clients and watches.
-    pub fn report(&mut self, word: Word) -> Report {
+    pub fn report(&mut self, word: FourLetterWord) -> FourLetterReport {
         match word {
-            Word::Srst => {
-                self.statistics = Statistics::default();
+            FourLetterWord::Srst => {
+                self.statistics = ServerStats::default();
                 let (received, sent) = self.packets();
                 self.statistics.packets = (received.wrapping_neg(), sent.wrapping_neg());
             }
-            Word::Crst => {
+            FourLetterWord::Crst => {
                 for client in self.connections.values_mut() {
                     self.statistics.keep_packets(client);
                     client.received = 0;
                     client.sent = 0;
-                    client.last = Last::default();
+                    client.last = LastOperation::default();
                 }
             }
             _ => {}
@@ -69,7 +69,7 @@ impl Clients {
 
         let statistics = &self.statistics;
         let (received, sent) = self.packets();
-        let mut report = Report {
+        let mut report = FourLetterReport {
             latency: (statistics.latency_least, statistics.mean(), statistics.latency_most),
             received,
             sent,
@@ -79,13 +79,15 @@ impl Clients {
             watching_connections: self.watches.connection_count(),
             auth_failures: statistics.auth_failures,
             replies: statistics.replies,
-            ..Report::default()
+            ..FourLetterReport::default()
         };
 
         match word {
-            Word::Stat | Word::Cons | Word::Dump => report.clients = self.client_reports(),
-            Word::Wchs => report.watched_paths = self.watches.path_count(),
-            Word::Wchc | Word::Wchp => report.watched = self.watched(),
+            FourLetterWord::Stat | FourLetterWord::Cons | FourLetterWord::Dump => {
+                report.clients = self.client_reports()
+            }
+            FourLetterWord::Wchs => report.watched_paths = self.watches.path_count(),
+            FourLetterWord::Wchc | FourLetterWord::Wchp => report.watched = self.watched(),
             _ => {}
         }
         report
@@ -98,8 +100,8 @@ impl Clients {
         })
     }
 
-    fn client_reports(&self) -> Vec<four_letter::Client> {
-        let report = |client: &Client| four_letter::Client {
+    fn client_reports(&self) -> Vec<four_letter::ConnectionReport> {
+        let report = |client: &ZkClientConnection| four_letter::ConnectionReport {
             peer: client.peer,
             queued: client.outbox.outstanding(),
             received: client.received,

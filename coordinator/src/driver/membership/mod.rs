@@ -19,12 +19,12 @@ use loggos_protocol::zookeeper::{ErrorCode, Id};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::replica::{RECONFIG_DEADLINE, Replica, clocks};
+use super::replica::{RECONFIG_DEADLINE, TreeReplica, clocks};
 use crate::error::OperatorError;
 use crate::paxos::ballot::ServerId;
-use crate::paxos::event::{Event, RequestId};
-use crate::paxos::membership::{Change, ChangeError, Config, Member, apply_change};
-use crate::peer::calls::Calls;
+use crate::paxos::event::{MembershipChangeId, PaxosEvent};
+use crate::paxos::membership::{ChangeError, EnsembleConfig, EnsembleMember, MembershipChange, apply_change};
+use crate::peer::calls::PeerContacts;
 use crate::peer::handshake::{PeerRequest, PeerResponse, ReconfigRequest, ServerInfo};
 use crate::peer::listener::PendingRequest;
 use crate::peer::send_request;
@@ -47,7 +47,7 @@ pub(super) enum PeerReply {
 }
 
 /// What a server does once its removal is complete.
-pub(super) enum Removal {
+pub(super) enum RemovalAction {
     JoinsAnew,
     /// The server waits to be stopped. An operator has removed it while it ran, probably to shut it down, and
     /// joining again would leave a dead member behind.
@@ -62,11 +62,11 @@ struct Requester {
 }
 
 /// Tracks the membership changes that wait for their outcome, and whether this server was removed.
-pub(super) struct Membership {
+pub(super) struct MembershipManager {
     info: ServerInfo,
     replies: mpsc::Sender<PeerReply>,
-    changes: BTreeMap<RequestId, Requester>,
-    last_id: RequestId,
+    changes: BTreeMap<MembershipChangeId, Requester>,
+    last_id: MembershipChangeId,
     removed: bool,
     retired: bool,
     /// Whether this process has ever known a leader.
@@ -75,13 +75,13 @@ pub(super) struct Membership {
     promotion_log: PromotionLog,
 }
 
-impl Membership {
+impl MembershipManager {
     pub fn new(info: ServerInfo, replies: mpsc::Sender<PeerReply>) -> Self {
         Self {
             info,
             replies,
             changes: BTreeMap::new(),
-            last_id: RequestId::default(),
+            last_id: MembershipChangeId::default(),
             removed: false,
             retired: false,
             has_served: false,
@@ -107,11 +107,11 @@ impl Membership {
     }
 
     /// Handles a request from a peer or an operator. Returns the event to feed to the engine, if any.
-    pub fn on_request(&mut self, replica: &Replica, pending: PendingRequest) -> Option<Event> {
+    pub fn on_request(&mut self, replica: &TreeReplica, pending: PendingRequest) -> Option<PaxosEvent> {
         let PendingRequest { request, response } = pending;
         match request {
             PeerRequest::Info => {
-                let config = Config::clone(replica.config());
+                let config = EnsembleConfig::clone(replica.config());
                 let leader = replica.view.leader;
                 respond(
                     response,
@@ -131,13 +131,15 @@ impl Membership {
                 response,
                 PeerResponse::Rejected("this server was removed from the coordinator".to_owned()),
             ),
-            PeerRequest::Change(change @ (Change::Voters(_) | Change::Amend { .. }))
+            PeerRequest::Change(change @ (MembershipChange::Voters(_) | MembershipChange::Amend { .. }))
                 if replica.view.leading && swaps_in_unready(replica, &change) =>
             {
                 let why = "the new voter doesn't respond or hasn't caught up; see `loggos coordinator status` there";
                 respond(response, PeerResponse::Rejected(why.to_owned()))
             }
-            PeerRequest::Change(Change::Join { member }) if has_responding_namesake(replica, &member) => {
+            PeerRequest::Change(MembershipChange::Join { member })
+                if has_responding_namesake(replica, &member) =>
+            {
                 let why =
                     format!("{} leads the joiner to itself, but that member still responds", member.peer);
                 respond(response, PeerResponse::Rejected(why))
@@ -153,7 +155,7 @@ impl Membership {
             }
             PeerRequest::Transfer(target) => {
                 respond(response, PeerResponse::Done);
-                Some(Event::Transfer(target))
+                Some(PaxosEvent::Transfer(target))
             }
         }
     }
@@ -162,11 +164,11 @@ impl Membership {
     /// [`PeerReply`].
     pub fn submit(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         connection: ConnectionId,
         leader: String,
         request: ReconfigRequest,
-    ) -> Option<Event> {
+    ) -> Option<PaxosEvent> {
         let identity = replica.identity;
         let replies = self.replies.clone();
         // Sending fails only after the driver has ended.
@@ -189,7 +191,12 @@ impl Membership {
     }
 
     /// Responds to the requester of a membership change that the engine has completed or rejected.
-    pub fn on_outcome(&mut self, replica: &Replica, id: RequestId, outcome: Result<(), ChangeError>) {
+    pub fn on_outcome(
+        &mut self,
+        replica: &TreeReplica,
+        id: MembershipChangeId,
+        outcome: Result<(), ChangeError>,
+    ) {
         let Some(Requester { response, is_client }) = self.changes.remove(&id) else { return };
         let failed = |code: ErrorCode| PeerResponse::Failed(code.raw());
         let result = match outcome {
@@ -205,7 +212,7 @@ impl Membership {
     }
 
     /// Checks whether the latest membership has removed this server, and returns true if so.
-    pub fn check_removal(&mut self, replica: &Replica) -> bool {
+    pub fn check_removal(&mut self, replica: &TreeReplica) -> bool {
         if replica.config().has_removed(replica.identity.server) {
             self.mark_removed();
         }
@@ -213,7 +220,7 @@ impl Membership {
     }
 
     /// Logs overdue promotions, and polls the peers while this server is isolated.
-    pub fn tick(&mut self, replica: &Replica, calls: &Calls) {
+    pub fn tick(&mut self, replica: &TreeReplica, calls: &PeerContacts) {
         self.promotion_log.tick(&replica.engine, clocks().at);
         self.has_served |= replica.leaderless.is_none();
 
@@ -242,7 +249,7 @@ impl Membership {
     }
 
     /// Retires this server if the membership that a peer reports proves that the removal is complete.
-    pub fn retire_if_removed(&mut self, replica: &Replica, peer: &ServerInfo) -> Option<Removal> {
+    pub fn retire_if_removed(&mut self, replica: &TreeReplica, peer: &ServerInfo) -> Option<RemovalAction> {
         let own = replica.identity.server;
         // A peer without a leader may still need this server's vote to complete the removal.
         if peer.leader.is_none() || !peer.config.has_removed(own) || replica.leaderless.is_none() {
@@ -252,9 +259,9 @@ impl Membership {
         self.retired = true;
         self.mark_removed();
         if !self.has_served || peer.config.has_replaced(own) {
-            return Some(Removal::JoinsAnew);
+            return Some(RemovalAction::JoinsAnew);
         }
-        Some(Removal::AwaitsStop)
+        Some(RemovalAction::AwaitsStop)
     }
 
     fn mark_removed(&mut self) {
@@ -269,24 +276,24 @@ impl Membership {
     }
 
     /// Starts a membership change that this server itself has decided on, so nobody waits for the outcome.
-    pub fn start_own_change(&mut self, change: Change) -> Event {
+    pub fn start_own_change(&mut self, change: MembershipChange) -> PaxosEvent {
         self.last_id.0 += 1;
-        Event::Reconfigure { id: self.last_id, change }
+        PaxosEvent::Reconfigure { id: self.last_id, change }
     }
 
     fn start_reconfig(
         &mut self,
-        replica: &Replica,
+        replica: &TreeReplica,
         request: &ReconfigRequest,
         response: oneshot::Sender<PeerResponse>,
-    ) -> Option<Event> {
+    ) -> Option<PaxosEvent> {
         match validate(replica, request) {
             Ok(change) => self.start_change(change, Requester { response, is_client: true }),
             Err(code) => respond(response, PeerResponse::Failed(code.raw())),
         }
     }
 
-    fn start_change(&mut self, change: Change, requester: Requester) -> Option<Event> {
+    fn start_change(&mut self, change: MembershipChange, requester: Requester) -> Option<PaxosEvent> {
         if self.changes.len() >= CHANGES_MAX {
             return respond(
                 requester.response,
@@ -296,22 +303,22 @@ impl Membership {
 
         self.last_id.0 += 1;
         self.changes.insert(self.last_id, requester);
-        Some(Event::Reconfigure { id: self.last_id, change })
+        Some(PaxosEvent::Reconfigure { id: self.last_id, change })
     }
 }
 
 /// Responds without involving the engine. The caller may have stopped waiting.
-fn respond(to: oneshot::Sender<PeerResponse>, response: PeerResponse) -> Option<Event> {
+fn respond(to: oneshot::Sender<PeerResponse>, response: PeerResponse) -> Option<PaxosEvent> {
     drop(to.send(response));
     None
 }
 
-fn redirect(replica: &Replica) -> PeerResponse {
+fn redirect(replica: &TreeReplica) -> PeerResponse {
     PeerResponse::Redirect(replica.leader().map(|member| member.peer.clone()).unwrap_or_default())
 }
 
 /// The change that a `reconfig` requests. The checks are in ZooKeeper's order.
-fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, ErrorCode> {
+fn validate(replica: &TreeReplica, request: &ReconfigRequest) -> Result<MembershipChange, ErrorCode> {
     if replica.engine.is_changing() {
         return Err(ErrorCode::RECONFIG_IN_PROGRESS);
     }
@@ -322,19 +329,19 @@ fn validate(replica: &Replica, request: &ReconfigRequest) -> Result<Change, Erro
     let roles = server_list::roles(request, replica.config())?;
     let ids: Vec<Id> = request.identities.iter().cloned().map(|(scheme, id)| Id { scheme, id }).collect();
     replica.tree.may_write(CONFIG, &ids)?;
-    Ok(Change::Roles(roles))
+    Ok(MembershipChange::Roles(roles))
 }
 
 /// Whether a member at the joiner's address still responds, so that the joiner would replace a live server. A
 /// stale DNS entry or a cloned `/etc/hosts` can cause that.
-fn has_responding_namesake(replica: &Replica, joiner: &Member) -> bool {
+fn has_responding_namesake(replica: &TreeReplica, joiner: &EnsembleMember) -> bool {
     let responding = replica.engine.members_within(clocks().at, u64::MAX);
     let mut namesakes = replica.config().members.iter().filter(|member| member.peer == joiner.peer);
     namesakes.any(|member| member.token != joiner.token && responding.contains(&member.id))
 }
 
 /// Whether a live voter would be replaced by a server that is not live.
-fn swaps_in_unready(replica: &Replica, change: &Change) -> bool {
+fn swaps_in_unready(replica: &TreeReplica, change: &MembershipChange) -> bool {
     // The engine rejects an invalid change, with the reason.
     let Ok(next) = apply_change(replica.config(), change) else { return false };
     let voters = next.voters();
@@ -348,13 +355,13 @@ fn swaps_in_unready(replica: &Replica, change: &Change) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::membership::Role;
+    use crate::paxos::membership::EnsembleRole;
 
     #[test]
     fn a_membership_from_before_a_server_came_does_not_remove_it() {
-        let member = |id: u16| Member {
+        let member = |id: u16| EnsembleMember {
             id: ServerId::new(id),
-            role: Role::Voter,
+            role: EnsembleRole::Voter,
             peer: String::new(),
             bulk_port: 0,
             client: String::new(),
@@ -362,9 +369,9 @@ mod tests {
             token: 0,
             standing: Default::default(),
         };
-        let before = Config::founding(vec![member(1), member(2), member(3)]);
-        let with = Config::founding(vec![member(1), member(2), member(3), member(4)]);
-        let after = Config { members: before.members.clone(), next_id: with.next_id };
+        let before = EnsembleConfig::founding(vec![member(1), member(2), member(3)]);
+        let with = EnsembleConfig::founding(vec![member(1), member(2), member(3), member(4)]);
+        let after = EnsembleConfig { members: before.members.clone(), next_id: with.next_id };
         let four = ServerId::new(4);
         assert!(!before.has_removed(four) && !with.has_removed(four));
         assert!(after.has_removed(four) && !after.has_removed(ServerId::new(1)));

@@ -5,28 +5,28 @@ use std::mem::{Discriminant, discriminant};
 use std::time::Duration;
 
 use crate::paxos::ballot::ServerId;
-use crate::paxos::engine::{Engine, NotPromoted};
-use crate::paxos::moment::Moment;
+use crate::paxos::engine::{PaxosEngine, PromotionBlocker};
+use crate::paxos::moment::MonotonicTime;
 
 /// The interval between checks. A member that gets its vote sooner is not logged.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct PromotionLog {
-    due: Moment,
+    due: MonotonicTime,
     /// The members without a vote at the last check, with the kind of reason that was logged.
-    members: BTreeMap<ServerId, Option<Discriminant<NotPromoted>>>,
+    members: BTreeMap<ServerId, Option<Discriminant<PromotionBlocker>>>,
 }
 
 impl PromotionLog {
-    pub fn tick(&mut self, engine: &Engine, now: Moment) {
+    pub fn tick(&mut self, engine: &PaxosEngine, now: MonotonicTime) {
         if now < self.due {
             return;
         }
         self.due = now.after(INTERVAL);
 
         for (server, reason) in self.news(engine.not_promoted(now)) {
-            if reason == NotPromoted::Spare {
+            if reason == PromotionBlocker::Spare {
                 tracing::info!(%server, "a server is not promoted to voter: {reason}");
             } else {
                 tracing::warn!(%server, "a server is not promoted to voter: {reason}");
@@ -36,7 +36,10 @@ impl PromotionLog {
 
     /// The reasons to log now. A member's reason is logged at the member's second check, and again whenever
     /// the kind of reason changes.
-    fn news(&mut self, mut reasons: BTreeMap<ServerId, NotPromoted>) -> BTreeMap<ServerId, NotPromoted> {
+    fn news(
+        &mut self,
+        mut reasons: BTreeMap<ServerId, PromotionBlocker>,
+    ) -> BTreeMap<ServerId, PromotionBlocker> {
         let before = std::mem::take(&mut self.members);
         reasons.retain(|server, reason| {
             let kind = before.contains_key(server).then(|| discriminant(&*reason));
@@ -54,8 +57,9 @@ mod tests {
     #[test]
     fn a_reason_is_logged_once_and_not_for_a_member_that_has_just_joined() {
         let mut log = PromotionLog::default();
-        let lagging = |slots| NotPromoted::Lagging { slots };
-        let reasons = [lagging(900), lagging(800), lagging(700), NotPromoted::Silent, NotPromoted::Silent];
+        let lagging = |slots| PromotionBlocker::Lagging { slots };
+        let reasons =
+            [lagging(900), lagging(800), lagging(700), PromotionBlocker::Silent, PromotionBlocker::Silent];
         let logged = reasons.map(|reason| log.news([(ServerId::FIRST, reason)].into()).len());
         assert_eq!(logged, [0, 1, 0, 1, 0]);
     }

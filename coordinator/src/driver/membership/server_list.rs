@@ -18,22 +18,22 @@ use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::ErrorCode;
 
 use crate::paxos::ballot::ServerId;
-use crate::paxos::membership::{Config, Member, Role};
+use crate::paxos::membership::{EnsembleConfig, EnsembleMember, EnsembleRole};
 use crate::peer::handshake::ReconfigRequest;
 
 /// The fewest voters that a `reconfig` may leave, as in ZooKeeper with `standaloneEnabled`.
 const VOTERS_MIN: usize = 2;
 
 /// The members in one line, for the log.
-pub(crate) fn summary(config: &Config) -> String {
-    let member = |member: &Member| format!("{} {} at {}", member.role.name(), member.id, member.peer);
+pub(crate) fn summary(config: &EnsembleConfig) -> String {
+    let member = |member: &EnsembleMember| format!("{} {} at {}", member.role.name(), member.id, member.peer);
     config.members.iter().map(member).collect::<Vec<_>>().join(", ")
 }
 
 /// The data of `/zookeeper/config`: a line per server, and the version. It is empty for a standalone server,
 /// as in ZooKeeper, so that clients keep the addresses that they know. A witness has no client address, which
 /// ZooKeeper allows too, so no client connects to it. Aspirants aren't shown.
-pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
+pub(crate) fn config_text(config: &EnsembleConfig, zxid: Zxid) -> Bytes {
     if config.members.len() <= 1 {
         return Bytes::new();
     }
@@ -41,9 +41,9 @@ pub(crate) fn config_text(config: &Config, zxid: Zxid) -> Bytes {
     let mut text = String::new();
     for member in &config.members {
         let kind = match member.role {
-            Role::Voter | Role::Witness => "participant",
-            Role::Learner => "observer",
-            Role::Aspirant => continue,
+            EnsembleRole::Voter | EnsembleRole::Witness => "participant",
+            EnsembleRole::Learner => "observer",
+            EnsembleRole::Aspirant => continue,
         };
         text.push_str(&format!("server.{}={}:{}:{kind}", member.id, member.peer, member.bulk_port));
         if member.role.holds_state() {
@@ -70,7 +70,10 @@ struct Line {
 /// # Errors
 /// As in ZooKeeper: `BAD_ARGUMENTS` for invalid lines or changed addresses, `MARSHALLING_ERROR` for malformed
 /// numbers, `NEW_CONFIG_NO_QUORUM` for servers that have not joined.
-pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(ServerId, Role)>, ErrorCode> {
+pub(super) fn roles(
+    request: &ReconfigRequest,
+    now: &EnsembleConfig,
+) -> Result<Vec<(ServerId, EnsembleRole)>, ErrorCode> {
     let mut next: BTreeMap<i64, Option<Line>> = BTreeMap::new();
     if let Some(members) = &request.members {
         next = parse_members(members)?.into_iter().map(|(id, line)| (id, Some(line))).collect();
@@ -88,9 +91,9 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
         }
     }
 
-    let is_aspirant = |member: &&Member| member.role == Role::Aspirant;
+    let is_aspirant = |member: &&EnsembleMember| member.role == EnsembleRole::Aspirant;
     next.retain(|id, line| line.is_some() || !known(now, *id).as_ref().is_some_and(is_aspirant));
-    let aspirants: Vec<(ServerId, Role)> = now
+    let aspirants: Vec<(ServerId, EnsembleRole)> = now
         .members
         .iter()
         .filter(is_aspirant)
@@ -120,9 +123,9 @@ pub(super) fn roles(request: &ReconfigRequest, now: &Config) -> Result<Vec<(Serv
                 return reject("a server's addresses are the ones that it announced when it joined");
             }
             let role = match (member.role.holds_state(), line.votes) {
-                (true, true) => Role::Voter,
-                (true, false) => Role::Learner,
-                (false, true) => Role::Witness,
+                (true, true) => EnsembleRole::Voter,
+                (true, false) => EnsembleRole::Learner,
+                (false, true) => EnsembleRole::Witness,
                 (false, false) => return reject("a witness votes, or leaves"),
             };
             Ok((member.id, role))
@@ -142,7 +145,7 @@ fn reject<T>(why: &str) -> Result<T, ErrorCode> {
     Err(invalid(why))
 }
 
-fn known(config: &Config, id: i64) -> Option<&Member> {
+fn known(config: &EnsembleConfig, id: i64) -> Option<&EnsembleMember> {
     config.member(ServerId::new(u16::try_from(id).ok()?))
 }
 
@@ -216,7 +219,7 @@ impl Line {
     }
 
     /// Whether the line has the member's addresses.
-    fn is_at(&self, member: &Member) -> bool {
+    fn is_at(&self, member: &EnsembleMember) -> bool {
         let same = |host: &str, at: u16, announced: &str| {
             matches!(host_and_rest(announced)[..], [announced, own]
                 if may_be_same_host(announced, host) && own.parse() == Ok(at))
@@ -262,8 +265,8 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn member(id: u16, role: Role) -> Member {
-        Member {
+    fn member(id: u16, role: EnsembleRole) -> EnsembleMember {
+        EnsembleMember {
             id: ServerId::new(id),
             role,
             peer: format!("host{id}:2888"),
@@ -275,12 +278,12 @@ mod tests {
         }
     }
 
-    fn ensemble() -> Config {
-        let [a, b, c] = [1, 2, 3].map(|id| member(id, Role::Voter));
-        Config::founding(vec![a, b, c, member(7, Role::Learner)])
+    fn ensemble() -> EnsembleConfig {
+        let [a, b, c] = [1, 2, 3].map(|id| member(id, EnsembleRole::Voter));
+        EnsembleConfig::founding(vec![a, b, c, member(7, EnsembleRole::Learner)])
     }
 
-    fn reconfig(joining: &str, leaving: &str, members: &str) -> Result<Vec<(u16, Role)>, ErrorCode> {
+    fn reconfig(joining: &str, leaving: &str, members: &str) -> Result<Vec<(u16, EnsembleRole)>, ErrorCode> {
         let some = |text: &str| (!text.is_empty()).then(|| text.to_owned());
         let request = ReconfigRequest {
             joining: some(joining),
@@ -295,7 +298,7 @@ mod tests {
 
     #[test]
     fn servers_come_and_go_one_by_one() {
-        use Role::{Learner, Voter};
+        use EnsembleRole::{Learner, Voter};
         let all = [(1, Voter), (2, Voter), (3, Voter), (7, Learner)];
         assert_eq!(reconfig("", "9", "").as_deref(), Ok(&all[..]), "removing a non-member is no error");
         assert_eq!(reconfig("", "3, 7", "").as_deref(), Ok(&all[..2]));
@@ -307,7 +310,7 @@ mod tests {
 
     #[test]
     fn a_whole_membership_is_as_the_config_node_shows_it() {
-        use Role::{Learner, Voter};
+        use EnsembleRole::{Learner, Voter};
         let text = "server.1=host1:2888:3888:participant;10.0.0.1:2181\n\
                     server.7=host7:2888:3888:participant;0.0.0.0:2181,server.2=host2:2888:3888:observer\n\
                     version=100000000";
@@ -348,9 +351,9 @@ mod tests {
         fn a_line_of_the_config_node_reads_back(host in "[a-z0-9.-]{1,20}|\\[[0-9a-f:]{2,20}\\]", peer in 1u16.., bulk in 1u16.., client in 1u16.., votes: bool) {
             let role = if votes { "participant" } else { "observer" };
             let line = Line::parse(&format!("{host}:{peer}:{bulk}:{role};{host}:{client}")).expect("a line");
-            let member = Member {
+            let member = EnsembleMember {
                 id: ServerId::new(1),
-                role: Role::Voter,
+                role: EnsembleRole::Voter,
                 peer: format!("{host}:{peer}"),
                 bulk_port: bulk,
                 client: format!("{host}:{client}"),
@@ -364,7 +367,7 @@ mod tests {
 
     #[test]
     fn the_config_node_says_what_java_clients_parse() {
-        let member = |id: u16, role| Member {
+        let member = |id: u16, role| EnsembleMember {
             id: ServerId::new(id),
             role,
             peer: format!("host{id}:2888"),
@@ -374,16 +377,21 @@ mod tests {
             token: 0,
             standing: Default::default(),
         };
-        let alone = Config::founding(vec![member(1, Role::Voter)]);
+        let alone = EnsembleConfig::founding(vec![member(1, EnsembleRole::Voter)]);
         assert!(config_text(&alone, Zxid::new(1)).is_empty());
-        let two = Config::founding(vec![member(1, Role::Voter), member(12, Role::Learner)]);
+        let two =
+            EnsembleConfig::founding(vec![member(1, EnsembleRole::Voter), member(12, EnsembleRole::Learner)]);
         let text = "server.1=host1:2888:2889:participant;host1:2181\n\
                     server.12=host12:2888:2889:observer;host12:2181\nversion=1f";
         assert_eq!(config_text(&two, Zxid::new(31)), text);
-        let mut small = vec![member(1, Role::Voter), member(2, Role::Witness), member(3, Role::Aspirant)];
+        let mut small = vec![
+            member(1, EnsembleRole::Voter),
+            member(2, EnsembleRole::Witness),
+            member(3, EnsembleRole::Aspirant),
+        ];
         small.iter_mut().skip(1).for_each(|member| member.client.clear());
         let text = "server.1=host1:2888:2889:participant;host1:2181\n\
                     server.2=host2:2888:2889:participant\nversion=1";
-        assert_eq!(config_text(&Config::founding(small), Zxid::new(1)), text);
+        assert_eq!(config_text(&EnsembleConfig::founding(small), Zxid::new(1)), text);
     }
 }

@@ -7,9 +7,9 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use loggos_protocol::coding::BufExt;
 
 use super::super::ballot::{EnsembleId, Incarnation, SlotRange};
-use super::super::digests::Digest;
-use super::super::message::{Envelope, Heartbeat, HeartbeatAck, Message, Promise, Report};
-use super::super::moment::Moment;
+use super::super::digests::StateDigest;
+use super::super::message::{Envelope, Heartbeat, HeartbeatAck, PaxosMessage, Promise, SlotReport};
+use super::super::moment::MonotonicTime;
 use super::{CodecError, PaxosFields, VERSION, put_bytes, put_list, put_value, take_entries, take_value};
 
 /// A frame's bytes besides the message: version, ensemble id, two addresses, the membership's slot, the
@@ -58,32 +58,32 @@ pub fn decode_envelope(mut frame: Bytes) -> Result<Envelope, CodecError> {
     reader.end(envelope)
 }
 
-fn put_message(out: &mut BytesMut, message: &Message) {
+fn put_message(out: &mut BytesMut, message: &PaxosMessage) {
     match message {
-        Message::Canvass { ballot, chosen_upto } => put(out, 1, &[ballot.raw(), chosen_upto.raw()]),
-        Message::CanvassOk { ballot } => put(out, 2, &[ballot.raw()]),
-        Message::CanvassNo { ballot, promised, chosen_upto } => {
+        PaxosMessage::Canvass { ballot, chosen_upto } => put(out, 1, &[ballot.raw(), chosen_upto.raw()]),
+        PaxosMessage::CanvassOk { ballot } => put(out, 2, &[ballot.raw()]),
+        PaxosMessage::CanvassNo { ballot, promised, chosen_upto } => {
             put(out, 3, &[ballot.raw(), promised.raw(), chosen_upto.raw()]);
         }
-        Message::Prepare { ballot, from_slot, released } => {
+        PaxosMessage::Prepare { ballot, from_slot, released } => {
             put(out, 4, &[ballot.raw(), from_slot.raw(), released.raw()]);
         }
-        Message::Promise(promise) => put_promise(out, promise),
-        Message::Accept { ballot, slot, value, chosen_upto } => {
+        PaxosMessage::Promise(promise) => put_promise(out, promise),
+        PaxosMessage::Accept { ballot, slot, value, chosen_upto } => {
             put(out, 6, &[ballot.raw(), slot.raw(), chosen_upto.raw()]);
             put_value(out, value);
         }
-        Message::Accepted { ballot, slots } => {
+        PaxosMessage::Accepted { ballot, slots } => {
             put(out, 7, &[ballot.raw()]);
             put_list(out, slots.iter(), |out, range| {
                 out.put_u64(range.first.raw());
                 out.put_u64(range.last.raw());
             });
         }
-        Message::Reject { ballot, promised, lease_left, chosen_upto } => {
+        PaxosMessage::Reject { ballot, promised, lease_left, chosen_upto } => {
             put(out, 8, &[ballot.raw(), promised.raw(), micros(*lease_left), chosen_upto.raw()]);
         }
-        Message::Heartbeat(beat) => {
+        PaxosMessage::Heartbeat(beat) => {
             let fields = [
                 beat.ballot.raw(),
                 beat.chosen_upto.raw(),
@@ -97,7 +97,7 @@ fn put_message(out: &mut BytesMut, message: &Message) {
             put(out, 9, &fields);
             out.put_u8(beat.released.into());
         }
-        Message::HeartbeatAck(ack) => {
+        PaxosMessage::HeartbeatAck(ack) => {
             let fields = [
                 ack.ballot.raw(),
                 ack.round,
@@ -111,25 +111,25 @@ fn put_message(out: &mut BytesMut, message: &Message) {
             put(out, 10, &fields);
             put_bytes(out, &ack.payload);
         }
-        Message::FetchChosen { from } => put(out, 11, &[from.raw()]),
-        Message::Chosen { first, values, chosen_upto } => {
+        PaxosMessage::FetchChosen { from } => put(out, 11, &[from.raw()]),
+        PaxosMessage::Chosen { first, values, chosen_upto } => {
             put(out, 12, &[first.raw(), chosen_upto.raw()]);
             put_list(out, values.iter(), put_value);
         }
-        Message::SnapOffer { slot, bytes } => put(out, 13, &[slot.raw(), *bytes]),
-        Message::SnapFetch { slot, offset } => put(out, 14, &[slot.raw(), *offset]),
-        Message::SnapChunk { slot, offset, total, bytes } => {
+        PaxosMessage::SnapOffer { slot, bytes } => put(out, 13, &[slot.raw(), *bytes]),
+        PaxosMessage::SnapFetch { slot, offset } => put(out, 14, &[slot.raw(), *offset]),
+        PaxosMessage::SnapChunk { slot, offset, total, bytes } => {
             put(out, 15, &[slot.raw(), *offset, *total]);
             put_bytes(out, bytes);
         }
-        Message::Forward { entries } => {
+        PaxosMessage::Forward { entries } => {
             out.put_u8(16);
             put_list(out, entries.iter(), |out, entry| put_bytes(out, entry));
         }
-        Message::ReadIndex { id } => put(out, 17, &[*id]),
-        Message::ReadIndexOk { id, slot } => put(out, 18, &[*id, slot.raw()]),
-        Message::ReadIndexNo { id } => put(out, 19, &[*id]),
-        Message::TransferNow { ballot } => put(out, 20, &[ballot.raw()]),
+        PaxosMessage::ReadIndex { id } => put(out, 17, &[*id]),
+        PaxosMessage::ReadIndexOk { id, slot } => put(out, 18, &[*id, slot.raw()]),
+        PaxosMessage::ReadIndexNo { id } => put(out, 19, &[*id]),
+        PaxosMessage::TransferNow { ballot } => put(out, 20, &[ballot.raw()]),
     }
 }
 
@@ -149,12 +149,12 @@ fn put_promise(out: &mut BytesMut, promise: &Promise) {
     put_list(out, items.iter(), |out, (slot, report)| {
         out.put_u64(slot.raw());
         match report {
-            Report::Accepted { ballot, value } => {
+            SlotReport::Accepted { ballot, value } => {
                 out.put_u8(1);
                 out.put_u64(ballot.raw());
                 put_value(out, value);
             }
-            Report::Chosen { value } => {
+            SlotReport::Chosen { value } => {
                 out.put_u8(2);
                 put_value(out, value);
             }
@@ -162,83 +162,83 @@ fn put_promise(out: &mut BytesMut, promise: &Promise) {
     });
 }
 
-fn take_message(reader: &mut Bytes) -> Result<Message, CodecError> {
+fn take_message(reader: &mut Bytes) -> Result<PaxosMessage, CodecError> {
     Ok(match reader.try_get_u8()? {
-        1 => Message::Canvass { ballot: reader.ballot()?, chosen_upto: reader.slot()? },
-        2 => Message::CanvassOk { ballot: reader.ballot()? },
-        3 => Message::CanvassNo {
+        1 => PaxosMessage::Canvass { ballot: reader.ballot()?, chosen_upto: reader.slot()? },
+        2 => PaxosMessage::CanvassOk { ballot: reader.ballot()? },
+        3 => PaxosMessage::CanvassNo {
             ballot: reader.ballot()?,
             promised: reader.ballot()?,
             chosen_upto: reader.slot()?,
         },
-        4 => Message::Prepare {
+        4 => PaxosMessage::Prepare {
             ballot: reader.ballot()?,
             from_slot: reader.slot()?,
             released: reader.ballot()?,
         },
-        5 => Message::Promise(take_promise(reader)?),
+        5 => PaxosMessage::Promise(take_promise(reader)?),
         6 => {
             let ballot = reader.ballot()?;
             let slot = reader.slot()?;
             let chosen_upto = reader.slot()?;
-            Message::Accept { ballot, slot, value: take_value(reader)?, chosen_upto }
+            PaxosMessage::Accept { ballot, slot, value: take_value(reader)?, chosen_upto }
         }
-        7 => Message::Accepted {
+        7 => PaxosMessage::Accepted {
             ballot: reader.ballot()?,
             slots: reader
                 .list(usize::MAX, |reader| Ok(SlotRange { first: reader.slot()?, last: reader.slot()? }))?,
         },
-        8 => Message::Reject {
+        8 => PaxosMessage::Reject {
             ballot: reader.ballot()?,
             promised: reader.ballot()?,
             lease_left: Duration::from_micros(reader.try_get_u64()?),
             chosen_upto: reader.slot()?,
         },
-        9 => Message::Heartbeat(Heartbeat {
+        9 => PaxosMessage::Heartbeat(Heartbeat {
             ballot: reader.ballot()?,
             chosen_upto: reader.slot()?,
             round: reader.try_get_u64()?,
             last_proposed: reader.slot()?,
             touches: reader.try_get_u64()?,
-            clock: Moment::from_micros(reader.try_get_u64()?),
+            clock: MonotonicTime::from_micros(reader.try_get_u64()?),
             verdict: take_digest(reader)?,
             released: reader.flag()?,
         }),
-        10 => Message::HeartbeatAck(HeartbeatAck {
+        10 => PaxosMessage::HeartbeatAck(HeartbeatAck {
             ballot: reader.ballot()?,
             round: reader.try_get_u64()?,
             applied_upto: reader.slot()?,
             known_upto: reader.slot()?,
             touches: reader.try_get_u64()?,
-            clock: Moment::from_micros(reader.try_get_u64()?),
+            clock: MonotonicTime::from_micros(reader.try_get_u64()?),
             digest: take_digest(reader)?,
             payload: reader.try_get_prefixed()?,
         }),
-        11 => Message::FetchChosen { from: reader.slot()? },
+        11 => PaxosMessage::FetchChosen { from: reader.slot()? },
         12 => {
             let first = reader.slot()?;
             let chosen_upto = reader.slot()?;
-            Message::Chosen { first, values: reader.list(usize::MAX, take_value)?, chosen_upto }
+            PaxosMessage::Chosen { first, values: reader.list(usize::MAX, take_value)?, chosen_upto }
         }
-        13 => Message::SnapOffer { slot: reader.slot()?, bytes: reader.try_get_u64()? },
-        14 => Message::SnapFetch { slot: reader.slot()?, offset: reader.try_get_u64()? },
-        15 => Message::SnapChunk {
+        13 => PaxosMessage::SnapOffer { slot: reader.slot()?, bytes: reader.try_get_u64()? },
+        14 => PaxosMessage::SnapFetch { slot: reader.slot()?, offset: reader.try_get_u64()? },
+        15 => PaxosMessage::SnapChunk {
             slot: reader.slot()?,
             offset: reader.try_get_u64()?,
             total: reader.try_get_u64()?,
             bytes: reader.try_get_prefixed()?,
         },
-        16 => Message::Forward { entries: take_entries(reader)? },
-        17 => Message::ReadIndex { id: reader.try_get_u64()? },
-        18 => Message::ReadIndexOk { id: reader.try_get_u64()?, slot: reader.slot()? },
-        19 => Message::ReadIndexNo { id: reader.try_get_u64()? },
-        20 => Message::TransferNow { ballot: reader.ballot()? },
+        16 => PaxosMessage::Forward { entries: take_entries(reader)? },
+        17 => PaxosMessage::ReadIndex { id: reader.try_get_u64()? },
+        18 => PaxosMessage::ReadIndexOk { id: reader.try_get_u64()?, slot: reader.slot()? },
+        19 => PaxosMessage::ReadIndexNo { id: reader.try_get_u64()? },
+        20 => PaxosMessage::TransferNow { ballot: reader.ballot()? },
         _ => return Err(CodecError::Range("the kind of a message")),
     })
 }
 
-fn take_digest(reader: &mut Bytes) -> Result<Digest, CodecError> {
-    Ok(Digest { slot: reader.slot()?, value: reader.try_get_u64()? })
+fn take_digest(reader: &mut Bytes) -> Result<StateDigest, CodecError> {
+    Ok(StateDigest { slot: reader.slot()?, value: reader.try_get_u64()? })
 }
 
 fn take_promise(reader: &mut Bytes) -> Result<Promise, CodecError> {
@@ -253,8 +253,8 @@ fn take_promise(reader: &mut Bytes) -> Result<Promise, CodecError> {
         items: reader.list(usize::MAX, |reader| {
             let slot = reader.slot()?;
             let report = match reader.try_get_u8()? {
-                1 => Report::Accepted { ballot: reader.ballot()?, value: take_value(reader)? },
-                2 => Report::Chosen { value: take_value(reader)? },
+                1 => SlotReport::Accepted { ballot: reader.ballot()?, value: take_value(reader)? },
+                2 => SlotReport::Chosen { value: take_value(reader)? },
                 _ => return Err(CodecError::Range("the kind of a report")),
             };
             Ok((slot, report))
@@ -273,22 +273,22 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn moment() -> impl Strategy<Value = Moment> {
-        any::<u64>().prop_map(Moment::from_micros)
+    fn moment() -> impl Strategy<Value = MonotonicTime> {
+        any::<u64>().prop_map(MonotonicTime::from_micros)
     }
 
-    fn report() -> impl Strategy<Value = Report> {
+    fn report() -> impl Strategy<Value = SlotReport> {
         prop_oneof![
-            (ballot(), value()).prop_map(|(ballot, value)| Report::Accepted { ballot, value }),
-            value().prop_map(|value| Report::Chosen { value }),
+            (ballot(), value()).prop_map(|(ballot, value)| SlotReport::Accepted { ballot, value }),
+            value().prop_map(|value| SlotReport::Chosen { value }),
         ]
     }
 
-    fn promise() -> impl Strategy<Value = Message> {
+    fn promise() -> impl Strategy<Value = PaxosMessage> {
         let items = prop::collection::vec((slot(), report()), 0..4);
         (ballot(), slot(), slot(), items, slot(), any::<(u64, u32, u32)>()).prop_map(
             |(ballot, from_slot, chosen_upto, items, certain_below, (response_id, part, parts))| {
-                Message::Promise(Promise {
+                PaxosMessage::Promise(Promise {
                     ballot,
                     from_slot,
                     chosen_upto,
@@ -302,14 +302,14 @@ mod tests {
         )
     }
 
-    fn digest() -> impl Strategy<Value = Digest> {
-        (slot(), any::<u64>()).prop_map(|(slot, value)| Digest { slot, value })
+    fn digest() -> impl Strategy<Value = StateDigest> {
+        (slot(), any::<u64>()).prop_map(|(slot, value)| StateDigest { slot, value })
     }
 
-    fn heartbeat() -> impl Strategy<Value = Message> {
+    fn heartbeat() -> impl Strategy<Value = PaxosMessage> {
         (ballot(), slot(), any::<(u64, u64, bool)>(), slot(), moment(), digest()).prop_map(
             |(ballot, chosen_upto, (round, touches, released), last_proposed, clock, verdict)| {
-                Message::Heartbeat(Heartbeat {
+                PaxosMessage::Heartbeat(Heartbeat {
                     ballot,
                     chosen_upto,
                     round,
@@ -323,61 +323,62 @@ mod tests {
         )
     }
 
-    fn acknowledgement() -> impl Strategy<Value = Message> {
+    fn acknowledgement() -> impl Strategy<Value = PaxosMessage> {
         (ballot(), any::<(u64, u64)>(), (slot(), slot()), bytes(), moment(), digest()).prop_map(
             |(ballot, (round, touches), (applied_upto, known_upto), payload, clock, digest)| {
                 let ack =
                     HeartbeatAck { ballot, round, applied_upto, known_upto, touches, payload, clock, digest };
-                Message::HeartbeatAck(ack)
+                PaxosMessage::HeartbeatAck(ack)
             },
         )
     }
 
-    fn values() -> impl Strategy<Value = Vec<super::super::Value>> {
+    fn values() -> impl Strategy<Value = Vec<super::super::SlotValue>> {
         prop::collection::vec(value(), 0..4)
     }
 
-    fn message() -> impl Strategy<Value = Message> {
+    fn message() -> impl Strategy<Value = PaxosMessage> {
         let range = (slot(), slot()).prop_map(|(first, last)| SlotRange { first, last });
         let lease = any::<u32>().prop_map(|micros| Duration::from_micros(micros.into()));
         prop_oneof![
-            (ballot(), slot()).prop_map(|(ballot, chosen_upto)| Message::Canvass { ballot, chosen_upto }),
-            ballot().prop_map(|ballot| Message::CanvassOk { ballot }),
+            (ballot(), slot())
+                .prop_map(|(ballot, chosen_upto)| PaxosMessage::Canvass { ballot, chosen_upto }),
+            ballot().prop_map(|ballot| PaxosMessage::CanvassOk { ballot }),
             (ballot(), ballot(), slot()).prop_map(|(ballot, promised, chosen_upto)| {
-                Message::CanvassNo { ballot, promised, chosen_upto }
+                PaxosMessage::CanvassNo { ballot, promised, chosen_upto }
             }),
-            (ballot(), slot(), ballot()).prop_map(|(ballot, from_slot, released)| Message::Prepare {
+            (ballot(), slot(), ballot()).prop_map(|(ballot, from_slot, released)| PaxosMessage::Prepare {
                 ballot,
                 from_slot,
                 released
             }),
             promise(),
             (ballot(), slot(), value(), slot()).prop_map(|(ballot, slot, value, chosen_upto)| {
-                Message::Accept { ballot, slot, value, chosen_upto }
+                PaxosMessage::Accept { ballot, slot, value, chosen_upto }
             }),
             (ballot(), prop::collection::vec(range, 0..4))
-                .prop_map(|(ballot, slots)| Message::Accepted { ballot, slots }),
+                .prop_map(|(ballot, slots)| PaxosMessage::Accepted { ballot, slots }),
             (ballot(), ballot(), lease, slot()).prop_map(|(ballot, promised, lease_left, chosen_upto)| {
-                Message::Reject { ballot, promised, lease_left, chosen_upto }
+                PaxosMessage::Reject { ballot, promised, lease_left, chosen_upto }
             }),
             heartbeat(),
             acknowledgement(),
-            slot().prop_map(|from| Message::FetchChosen { from }),
-            (slot(), values(), slot()).prop_map(|(first, values, chosen_upto)| Message::Chosen {
+            slot().prop_map(|from| PaxosMessage::FetchChosen { from }),
+            (slot(), values(), slot()).prop_map(|(first, values, chosen_upto)| PaxosMessage::Chosen {
                 first,
                 values,
                 chosen_upto
             }),
-            (slot(), any::<u64>()).prop_map(|(slot, bytes)| Message::SnapOffer { slot, bytes }),
-            (slot(), any::<u64>()).prop_map(|(slot, offset)| Message::SnapFetch { slot, offset }),
+            (slot(), any::<u64>()).prop_map(|(slot, bytes)| PaxosMessage::SnapOffer { slot, bytes }),
+            (slot(), any::<u64>()).prop_map(|(slot, offset)| PaxosMessage::SnapFetch { slot, offset }),
             (slot(), any::<(u64, u64)>(), bytes()).prop_map(|(slot, (offset, total), bytes)| {
-                Message::SnapChunk { slot, offset, total, bytes }
+                PaxosMessage::SnapChunk { slot, offset, total, bytes }
             }),
-            prop::collection::vec(bytes(), 0..4).prop_map(|entries| Message::Forward { entries }),
-            any::<u64>().prop_map(|id| Message::ReadIndex { id }),
-            (any::<u64>(), slot()).prop_map(|(id, slot)| Message::ReadIndexOk { id, slot }),
-            any::<u64>().prop_map(|id| Message::ReadIndexNo { id }),
-            ballot().prop_map(|ballot| Message::TransferNow { ballot }),
+            prop::collection::vec(bytes(), 0..4).prop_map(|entries| PaxosMessage::Forward { entries }),
+            any::<u64>().prop_map(|id| PaxosMessage::ReadIndex { id }),
+            (any::<u64>(), slot()).prop_map(|(id, slot)| PaxosMessage::ReadIndexOk { id, slot }),
+            any::<u64>().prop_map(|id| PaxosMessage::ReadIndexNo { id }),
+            ballot().prop_map(|ballot| PaxosMessage::TransferNow { ballot }),
         ]
     }
 

@@ -16,9 +16,11 @@ use loggos_protocol::coding::BufExt;
 use loggos_protocol::ids::Timestamp;
 
 use super::ballot::{Ballot, ServerId, Slot};
-use super::event::Record;
-use super::membership::{Config, ConfigHistory, MEMBERS_LIMIT, Member, Role, Standing, ZONE_LIMIT};
-use super::value::{Batch, Value};
+use super::event::LedgerRecord;
+use super::membership::{
+    ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole, MEMBERS_LIMIT, VoteProvenance, ZONE_LIMIT,
+};
+use super::value::{EntryBatch, SlotValue};
 
 pub use message::{decode_envelope, encode_envelope};
 
@@ -26,9 +28,9 @@ pub use message::{decode_envelope, encode_envelope};
 const VERSION: u8 = 2;
 /// The longest valid `host:port`.
 pub(crate) const ADDRESS_LIMIT: usize = 300;
-/// Separates a member's zone from its `Standing` in the encoding. Released versions reject an extra field in
-/// a member, but pass the zone on unchanged. So the standing is appended to the zone, after a control
-/// character, which no zone name contains.
+/// Separates a member's zone from its `VoteProvenance` in the encoding. Released versions reject an extra
+/// field in a member, but pass the zone on unchanged. So the standing is appended to the zone, after a
+/// control character, which no zone name contains.
 const STANDING_SEPARATOR: char = '\t';
 /// The most memberships that a decoded history may hold. A real history has far fewer: at most one per
 /// `alpha` slots of the retained log.
@@ -140,20 +142,20 @@ pub(crate) fn put_list<T>(
     }
 }
 
-pub fn put_value(out: &mut BytesMut, value: &Value) {
+pub fn put_value(out: &mut BytesMut, value: &SlotValue) {
     match value {
-        Value::Noop => out.put_u8(0),
-        Value::LeaderStart { ballot, time } => {
+        SlotValue::Noop => out.put_u8(0),
+        SlotValue::LeaderStart { ballot, time } => {
             out.put_u8(1);
             out.put_u64(ballot.raw());
             out.put_i64(time.raw());
         }
-        Value::Config { config, time } => {
+        SlotValue::Config { config, time } => {
             out.put_u8(2);
             put_config(out, config);
             out.put_i64(time.raw());
         }
-        Value::Batch(batch) => {
+        SlotValue::Batch(batch) => {
             out.put_u8(3);
             out.put_i64(batch.time.raw());
             put_list(out, batch.entries.iter(), |out, entry| put_bytes(out, entry));
@@ -161,14 +163,14 @@ pub fn put_value(out: &mut BytesMut, value: &Value) {
     }
 }
 
-fn take_value(reader: &mut Bytes) -> Result<Value, CodecError> {
+fn take_value(reader: &mut Bytes) -> Result<SlotValue, CodecError> {
     Ok(match reader.try_get_u8()? {
-        0 => Value::Noop,
-        1 => Value::LeaderStart { ballot: reader.ballot()?, time: take_time(reader)? },
-        2 => Value::Config { config: Arc::new(take_config(reader)?), time: take_time(reader)? },
+        0 => SlotValue::Noop,
+        1 => SlotValue::LeaderStart { ballot: reader.ballot()?, time: take_time(reader)? },
+        2 => SlotValue::Config { config: Arc::new(take_config(reader)?), time: take_time(reader)? },
         3 => {
             let time = take_time(reader)?;
-            Value::Batch(Arc::new(Batch { time, entries: take_entries(reader)? }))
+            SlotValue::Batch(Arc::new(EntryBatch { time, entries: take_entries(reader)? }))
         }
         _ => return Err(CodecError::Range("the kind of a value")),
     })
@@ -184,58 +186,58 @@ fn take_time(reader: &mut Bytes) -> Result<Timestamp, CodecError> {
     Ok(Timestamp::new(reader.try_get_i64()?))
 }
 
-pub(crate) fn put_config(out: &mut BytesMut, config: &Config) {
+pub(crate) fn put_config(out: &mut BytesMut, config: &EnsembleConfig) {
     out.put_u16(config.next_id.raw());
     put_list(out, config.members.iter(), put_member);
 }
 
-pub(crate) fn take_config(reader: &mut Bytes) -> Result<Config, CodecError> {
+pub(crate) fn take_config(reader: &mut Bytes) -> Result<EnsembleConfig, CodecError> {
     let next_id = reader.server()?;
     let members = reader.list(MEMBERS_LIMIT, take_member)?;
     if !members.windows(2).all(|pair| pair[0].id < pair[1].id) {
         return Err(CodecError::Range("the order of members"));
     }
-    Ok(Config { members, next_id })
+    Ok(EnsembleConfig { members, next_id })
 }
 
-pub(crate) fn put_role(out: &mut BytesMut, role: Role) {
+pub(crate) fn put_role(out: &mut BytesMut, role: EnsembleRole) {
     out.put_u8(match role {
-        Role::Voter => 0,
-        Role::Learner => 1,
-        Role::Witness => 2,
-        Role::Aspirant => 3,
+        EnsembleRole::Voter => 0,
+        EnsembleRole::Learner => 1,
+        EnsembleRole::Witness => 2,
+        EnsembleRole::Aspirant => 3,
     });
 }
 
-pub(crate) fn take_role(reader: &mut Bytes) -> Result<Role, CodecError> {
+pub(crate) fn take_role(reader: &mut Bytes) -> Result<EnsembleRole, CodecError> {
     match reader.try_get_u8()? {
-        0 => Ok(Role::Voter),
-        1 => Ok(Role::Learner),
-        2 => Ok(Role::Witness),
-        3 => Ok(Role::Aspirant),
+        0 => Ok(EnsembleRole::Voter),
+        1 => Ok(EnsembleRole::Learner),
+        2 => Ok(EnsembleRole::Witness),
+        3 => Ok(EnsembleRole::Aspirant),
         _ => Err(CodecError::Range("a role")),
     }
 }
 
-pub(crate) fn put_member(out: &mut BytesMut, member: &Member) {
+pub(crate) fn put_member(out: &mut BytesMut, member: &EnsembleMember) {
     out.put_u16(member.id.raw());
     put_role(out, member.role);
     put_bytes(out, member.peer.as_bytes());
     out.put_u16(member.bulk_port);
     put_bytes(out, member.client.as_bytes());
     let zone = match member.standing {
-        Standing::Ordinary => member.zone.clone(),
+        VoteProvenance::Ordinary => member.zone.clone(),
         // `Promoted` is encoded as replacing server 0, which doesn't exist. Older versions would drop an
         // unknown standing, but keep `replaces`.
-        Standing::Promoted => format!("{}{STANDING_SEPARATOR}replaces 0", member.zone),
-        Standing::Replaces(id) => format!("{}{STANDING_SEPARATOR}replaces {}", member.zone, id.raw()),
-        Standing::Dismissed => format!("{}{STANDING_SEPARATOR}dismissed", member.zone),
+        VoteProvenance::Promoted => format!("{}{STANDING_SEPARATOR}replaces 0", member.zone),
+        VoteProvenance::Replaces(id) => format!("{}{STANDING_SEPARATOR}replaces {}", member.zone, id.raw()),
+        VoteProvenance::Dismissed => format!("{}{STANDING_SEPARATOR}dismissed", member.zone),
     };
     put_bytes(out, zone.as_bytes());
     out.put_u64(member.token);
 }
 
-pub(crate) fn take_member(reader: &mut Bytes) -> Result<Member, CodecError> {
+pub(crate) fn take_member(reader: &mut Bytes) -> Result<EnsembleMember, CodecError> {
     let id = reader.server()?;
     let role = take_role(reader)?;
     let peer = reader.text()?;
@@ -247,53 +249,53 @@ pub(crate) fn take_member(reader: &mut Bytes) -> Result<Member, CodecError> {
     if zone.len() > ZONE_LIMIT {
         return Err(CodecError::Range("a zone's length"));
     }
-    Ok(Member { id, role, peer, bulk_port, client, zone, token, standing })
+    Ok(EnsembleMember { id, role, peer, bulk_port, client, zone, token, standing })
 }
 
-fn split_standing(text: &str) -> (String, Standing) {
+fn split_standing(text: &str) -> (String, VoteProvenance) {
     let (zone, standing) = text.split_once(STANDING_SEPARATOR).unwrap_or((text, ""));
     let standing = match standing.strip_prefix("replaces ").map(str::parse) {
-        Some(Ok(0)) => Standing::Promoted,
-        Some(Ok(id)) => Standing::Replaces(ServerId::new(id)),
-        _ if standing == "dismissed" => Standing::Dismissed,
-        _ => Standing::Ordinary,
+        Some(Ok(0)) => VoteProvenance::Promoted,
+        Some(Ok(id)) => VoteProvenance::Replaces(ServerId::new(id)),
+        _ if standing == "dismissed" => VoteProvenance::Dismissed,
+        _ => VoteProvenance::Ordinary,
     };
     (zone.to_owned(), standing)
 }
 
-pub fn encode_record(record: &Record) -> Bytes {
+pub fn encode_record(record: &LedgerRecord) -> Bytes {
     let mut out = BytesMut::with_capacity(32 + record.value().weight());
     out.put_u8(VERSION);
-    out.put_u8(if matches!(record, Record::Accepted { .. }) { 1 } else { 2 });
+    out.put_u8(if matches!(record, LedgerRecord::Accepted { .. }) { 1 } else { 2 });
     out.put_u64(record.slot().raw());
-    if let Record::Accepted { ballot, .. } = record {
+    if let LedgerRecord::Accepted { ballot, .. } = record {
         out.put_u64(ballot.raw());
     }
     put_value(&mut out, record.value());
     out.freeze()
 }
 
-pub fn decode_record(mut reader: Bytes) -> Result<Record, CodecError> {
+pub fn decode_record(mut reader: Bytes) -> Result<LedgerRecord, CodecError> {
     reader.version()?;
     let kind = reader.try_get_u8()?;
     let slot = reader.slot()?;
     let record = match kind {
-        1 => Record::Accepted { slot, ballot: reader.ballot()?, value: take_value(&mut reader)? },
-        2 => Record::Learned { slot, value: take_value(&mut reader)? },
+        1 => LedgerRecord::Accepted { slot, ballot: reader.ballot()?, value: take_value(&mut reader)? },
+        2 => LedgerRecord::Learned { slot, value: take_value(&mut reader)? },
         _ => return Err(CodecError::Range("the kind of a record")),
     };
     reader.end(record)
 }
 
 /// A membership as bytes, for the identity and the handshakes.
-pub fn encode_config(config: &Config) -> Bytes {
+pub fn encode_config(config: &EnsembleConfig) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(VERSION);
     put_config(&mut out, config);
     out.freeze()
 }
 
-pub fn decode_config(mut reader: Bytes) -> Result<Config, CodecError> {
+pub fn decode_config(mut reader: Bytes) -> Result<EnsembleConfig, CodecError> {
     reader.version()?;
     let config = take_config(&mut reader)?;
     reader.end(config)
@@ -338,11 +340,12 @@ pub(super) mod strategies {
         any::<u64>().prop_map(Ballot::from_raw)
     }
 
-    fn member() -> impl Strategy<Value = Member> {
-        let roles = [Role::Voter, Role::Learner, Role::Witness, Role::Aspirant];
+    fn member() -> impl Strategy<Value = EnsembleMember> {
+        let roles =
+            [EnsembleRole::Voter, EnsembleRole::Learner, EnsembleRole::Witness, EnsembleRole::Aspirant];
         let text = || "[a-z.]{0,9}";
         (0..roles.len(), "[a-z]{0,9}:[0-9]{1,5}", any::<u16>(), text(), text(), any::<u64>()).prop_map(
-            move |(role, peer, bulk_port, client, zone, token)| Member {
+            move |(role, peer, bulk_port, client, zone, token)| EnsembleMember {
                 id: ServerId::NONE,
                 role: roles[role],
                 peer,
@@ -351,43 +354,44 @@ pub(super) mod strategies {
                 zone,
                 token,
                 standing: [
-                    Standing::Ordinary,
-                    Standing::Promoted,
-                    Standing::Replaces(ServerId::new(bulk_port.max(1))),
-                    Standing::Dismissed,
+                    VoteProvenance::Ordinary,
+                    VoteProvenance::Promoted,
+                    VoteProvenance::Replaces(ServerId::new(bulk_port.max(1))),
+                    VoteProvenance::Dismissed,
                 ][(token % 4) as usize],
             },
         )
     }
 
-    pub fn config() -> impl Strategy<Value = Config> {
+    pub fn config() -> impl Strategy<Value = EnsembleConfig> {
         prop::collection::vec(member(), 0..5).prop_map(|mut members| {
             for (at, member) in members.iter_mut().enumerate() {
                 member.id = ServerId::new(at as u16 + 1);
             }
-            Config { next_id: ServerId::new(members.len() as u16 + 1), members }
+            EnsembleConfig { next_id: ServerId::new(members.len() as u16 + 1), members }
         })
     }
 
-    pub fn value() -> impl Strategy<Value = Value> {
+    pub fn value() -> impl Strategy<Value = SlotValue> {
         let time = || any::<i64>().prop_map(Timestamp::new);
         prop_oneof![
-            Just(Value::Noop),
-            (ballot(), time()).prop_map(|(ballot, time)| Value::LeaderStart { ballot, time }),
-            (config(), time()).prop_map(|(config, time)| Value::Config { config: Arc::new(config), time }),
+            Just(SlotValue::Noop),
+            (ballot(), time()).prop_map(|(ballot, time)| SlotValue::LeaderStart { ballot, time }),
+            (config(), time())
+                .prop_map(|(config, time)| SlotValue::Config { config: Arc::new(config), time }),
             (time(), prop::collection::vec(bytes(), 0..5))
-                .prop_map(|(time, entries)| Value::batch(time, entries)),
+                .prop_map(|(time, entries)| SlotValue::batch(time, entries)),
         ]
     }
 
-    pub fn record() -> impl Strategy<Value = Record> {
+    pub fn record() -> impl Strategy<Value = LedgerRecord> {
         prop_oneof![
-            (ballot(), slot(), value()).prop_map(|(ballot, slot, value)| Record::Accepted {
+            (ballot(), slot(), value()).prop_map(|(ballot, slot, value)| LedgerRecord::Accepted {
                 ballot,
                 slot,
                 value
             }),
-            (slot(), value()).prop_map(|(slot, value)| Record::Learned { slot, value }),
+            (slot(), value()).prop_map(|(slot, value)| LedgerRecord::Learned { slot, value }),
         ]
     }
 }

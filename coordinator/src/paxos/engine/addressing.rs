@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use crate::paxos::ballot::{Incarnation, ServerId, Slot};
-use crate::paxos::event::{Action, Actions, Identity};
-use crate::paxos::message::{Envelope, Message};
+use crate::paxos::event::{PaxosAction, PaxosActions, ServerIdentity};
+use crate::paxos::message::{Envelope, PaxosMessage};
 
 /// The result of checking an incoming envelope's ensemble, recipient and incarnations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Admission {
+pub(super) enum EnvelopeCheck {
     /// Not for this server, or from or to an earlier incarnation.
     Rejected,
     /// A request to an earlier incarnation of this server. The request is dropped, but its sender must learn
@@ -21,27 +21,27 @@ pub(super) enum Admission {
 
 /// Addresses outgoing envelopes and checks incoming envelopes, by tracking each peer's incarnation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Addressing {
-    identity: Identity,
+pub(super) struct EnvelopeAddressing {
+    identity: ServerIdentity,
     incarnations: BTreeMap<ServerId, Incarnation>,
     /// The slot of the latest membership applied here.
     pub config_slot: Slot,
 }
 
-impl Addressing {
+impl EnvelopeAddressing {
     /// Starts without knowing any peer's incarnation.
-    pub fn new(identity: Identity, config_slot: Slot) -> Self {
+    pub fn new(identity: ServerIdentity, config_slot: Slot) -> Self {
         Self { identity, incarnations: BTreeMap::new(), config_slot }
     }
 
     /// Checks an envelope, and records its sender's incarnation.
-    pub fn admit(&mut self, envelope: &Envelope) -> Admission {
+    pub fn admit(&mut self, envelope: &Envelope) -> EnvelopeCheck {
         let me = &self.identity;
         let is_for_me =
             envelope.ensemble == me.ensemble && envelope.to == me.server && envelope.from != me.server;
         let known = self.incarnations.get(&envelope.from).copied();
         if !is_for_me || known.is_some_and(|latest| envelope.from_incarnation < latest) {
-            return Admission::Rejected;
+            return EnvelopeCheck::Rejected;
         }
 
         // A reply must name this incarnation: ids such as those of reads begin anew at each start, so an old
@@ -50,19 +50,19 @@ impl Addressing {
         let is_for_any_incarnation = is_request && envelope.to_incarnation == Incarnation::UNKNOWN;
         if envelope.to_incarnation != me.incarnation && !is_for_any_incarnation {
             if is_request && envelope.to_incarnation < me.incarnation {
-                return Admission::StaleIncarnation;
+                return EnvelopeCheck::StaleIncarnation;
             }
-            return Admission::Rejected;
+            return EnvelopeCheck::Rejected;
         }
 
         self.incarnations.insert(envelope.from, envelope.from_incarnation);
         match known {
-            Some(latest) if latest < envelope.from_incarnation => Admission::NewIncarnation,
-            _ => Admission::Admitted,
+            Some(latest) if latest < envelope.from_incarnation => EnvelopeCheck::NewIncarnation,
+            _ => EnvelopeCheck::Admitted,
         }
     }
 
-    pub fn envelope(&self, to: ServerId, message: Message) -> Envelope {
+    pub fn envelope(&self, to: ServerId, message: PaxosMessage) -> Envelope {
         Envelope {
             ensemble: self.identity.ensemble,
             from: self.identity.server,
@@ -75,8 +75,8 @@ impl Addressing {
     }
 
     /// Sends a message without waiting for a disk write.
-    pub fn send(&self, actions: &mut Actions, to: ServerId, message: Message) {
-        actions.push(Action::Send(self.envelope(to, message)));
+    pub fn send(&self, actions: &mut PaxosActions, to: ServerId, message: PaxosMessage) {
+        actions.push(PaxosAction::Send(self.envelope(to, message)));
     }
 }
 
@@ -85,40 +85,47 @@ mod tests {
     use super::*;
     use crate::paxos::ballot::{Ballot, EnsembleId};
 
-    fn addressing(server: u16, incarnation: u64) -> Addressing {
-        let identity = Identity {
+    fn addressing(server: u16, incarnation: u64) -> EnvelopeAddressing {
+        let identity = ServerIdentity {
             ensemble: EnsembleId::new(5),
             server: ServerId::new(server),
             incarnation: Incarnation::new(incarnation),
         };
-        Addressing::new(identity, Slot::ZERO)
+        EnvelopeAddressing::new(identity, Slot::ZERO)
     }
 
     #[test]
     fn messages_from_and_to_earlier_incarnations_are_dropped() {
         let mut one = addressing(1, 4);
         let mut two = addressing(2, 9);
-        let request = || Message::FetchChosen { from: Slot::FIRST };
-        let response = || Message::CanvassOk { ballot: Ballot::NONE };
+        let request = || PaxosMessage::FetchChosen { from: Slot::FIRST };
+        let response = || PaxosMessage::CanvassOk { ballot: Ballot::NONE };
         let unaddressed = one.envelope(ServerId::new(2), request());
-        assert_eq!(two.admit(&unaddressed), Admission::Admitted);
+        assert_eq!(two.admit(&unaddressed), EnvelopeCheck::Admitted);
         assert_eq!(
             two.admit(&one.envelope(ServerId::new(2), response())),
-            Admission::Rejected,
+            EnvelopeCheck::Rejected,
             "a reply to no incarnation"
         );
         let reply = two.envelope(ServerId::new(1), response());
-        assert_eq!(one.admit(&reply), Admission::Admitted);
+        assert_eq!(one.admit(&reply), EnvelopeCheck::Admitted);
         let mut restarted = addressing(1, 5);
-        assert_eq!(restarted.admit(&reply), Admission::Rejected, "meant for the earlier incarnation");
+        assert_eq!(restarted.admit(&reply), EnvelopeCheck::Rejected, "meant for the earlier incarnation");
         let late = two.envelope(ServerId::new(1), request());
         assert_eq!(
             restarted.admit(&late),
-            Admission::StaleIncarnation,
+            EnvelopeCheck::StaleIncarnation,
             "its sender must hear of the new incarnation"
         );
-        assert_eq!(two.admit(&restarted.envelope(ServerId::new(2), request())), Admission::NewIncarnation);
-        assert_eq!(two.admit(&unaddressed), Admission::Rejected, "from the earlier incarnation");
-        assert_eq!(two.admit(&two.envelope(ServerId::new(2), request())), Admission::Rejected, "from itself");
+        assert_eq!(
+            two.admit(&restarted.envelope(ServerId::new(2), request())),
+            EnvelopeCheck::NewIncarnation
+        );
+        assert_eq!(two.admit(&unaddressed), EnvelopeCheck::Rejected, "from the earlier incarnation");
+        assert_eq!(
+            two.admit(&two.envelope(ServerId::new(2), request())),
+            EnvelopeCheck::Rejected,
+            "from itself"
+        );
     }
 }

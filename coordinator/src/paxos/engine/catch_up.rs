@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use super::{Engine, Outcome, Phase, Step};
+use super::{PaxosEngine, Phase, Step, StepResult};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::Record;
-use crate::paxos::membership::Role;
-use crate::paxos::message::Message;
-use crate::paxos::moment::Moment;
-use crate::paxos::value::Value;
+use crate::paxos::event::LedgerRecord;
+use crate::paxos::membership::EnsembleRole;
+use crate::paxos::message::PaxosMessage;
+use crate::paxos::moment::MonotonicTime;
+use crate::paxos::value::SlotValue;
 
 /// The approximate bytes of values in one response.
 const RESPONSE_BYTES: usize = 1 << 20;
-/// The fetch timeout, in multiples of `Options::resend`. After a timeout another server is tried.
+/// The fetch timeout, in multiples of `PaxosOptions::resend`. After a timeout another server is tried.
 const TIMEOUT_RESENDS: u32 = 4;
 /// A source that has begun a large response may pause for this long, as TCP does on a slow link with losses.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -21,17 +21,17 @@ const TRIES_LIMIT: u32 = 6;
 
 /// A fetch of chosen values that is in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Fetch {
+pub(super) struct CatchUpFetch {
     source: ServerId,
     /// The slot to catch up to: all slots up to here are known to be chosen.
     upto: Slot,
     /// A server known to have the values up to `upto`, to be asked next if `source` doesn't have them all.
     next_source: Option<ServerId>,
-    sent: Moment,
+    sent: MonotonicTime,
     tries: u32,
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Fetches the missing values up to `upto`, which are chosen and known to `source`.
     pub(super) fn fetch_chosen(&mut self, step: &mut Step<'_>, source: ServerId, upto: Slot) {
         if self.is_witness() || self.download.is_some() {
@@ -49,13 +49,13 @@ impl Engine {
         let is_far_behind = upto.since(self.learner.chosen_upto()) > self.options.alpha;
         let first = if is_far_behind { self.another_source(source, false) } else { source };
         let next_source = (first != source).then_some(source);
-        self.fetch = Some(Fetch { source: first, upto, next_source, sent: step.at(), tries: 0 });
+        self.fetch = Some(CatchUpFetch { source: first, upto, next_source, sent: step.at(), tries: 0 });
         self.send_fetch(step, first);
     }
 
     fn send_fetch(&self, step: &mut Step<'_>, source: ServerId) {
         let from = self.learner.chosen_upto().next();
-        self.addressing.send(step.actions, source, Message::FetchChosen { from });
+        self.addressing.send(step.actions, source, PaxosMessage::FetchChosen { from });
     }
 
     /// Picks a random member to fetch from, sparing the busy leader; `fallback` if there is none. A first
@@ -64,7 +64,7 @@ impl Engine {
     fn another_source(&mut self, fallback: ServerId, is_retry: bool) -> ServerId {
         let mut everyone = self.sources();
         everyone.retain(|id| if is_retry { *id != fallback } else { self.responsive.contains(id) });
-        let holds = |id: ServerId| self.reported_peers.role(id).is_none_or(Role::holds_state);
+        let holds = |id: ServerId| self.reported_peers.role(id).is_none_or(EnsembleRole::holds_state);
         let fits = |id: &ServerId| *id != self.identity.server && *id != self.view.leader && holds(*id);
         let others: Vec<ServerId> = everyone.into_iter().filter(fits).collect();
 
@@ -92,7 +92,7 @@ impl Engine {
     pub(super) fn probe(&self, step: &mut Step<'_>, server: ServerId) {
         // A witness needs no values, so it fetches beyond all of them.
         let from = if self.is_witness() { Slot::MAX } else { self.learner.chosen_upto().next() };
-        self.addressing.send(step.actions, server, Message::FetchChosen { from });
+        self.addressing.send(step.actions, server, PaxosMessage::FetchChosen { from });
     }
 
     /// Another server lacks values from `first` on.
@@ -108,7 +108,7 @@ impl Engine {
         }
 
         let values = self.learner.values_from(first, RESPONSE_BYTES);
-        self.addressing.send(step.actions, from, Message::Chosen { first, values, chosen_upto });
+        self.addressing.send(step.actions, from, PaxosMessage::Chosen { first, values, chosen_upto });
     }
 
     pub(super) fn on_chosen(
@@ -116,9 +116,9 @@ impl Engine {
         step: &mut Step<'_>,
         from: ServerId,
         first: Slot,
-        values: Vec<Value>,
+        values: Vec<SlotValue>,
         chosen_upto: Slot,
-    ) -> Outcome {
+    ) -> StepResult {
         if self.is_witness() {
             self.learn_memberships(step, first, &values);
             return Ok(());
@@ -143,14 +143,14 @@ impl Engine {
     ///
     /// Otherwise the leader's commit index would make followers treat their votes for its own value as
     /// chosen.
-    fn learn_elsewhere(&mut self, step: &mut Step<'_>, slot: Slot, value: Value) -> Outcome {
+    fn learn_elsewhere(&mut self, step: &mut Step<'_>, slot: Slot, value: SlotValue) -> StepResult {
         let is_new = slot > self.learner.chosen_upto() && self.learner.value(slot).is_none();
         // If this server has voted for the value, the vote's record suffices. That doesn't hold if a later
         // vote in the slot may have been lost here, because other servers may rely on the lost vote.
         let certain = slot < self.acceptor.certain_below();
         let voted = certain && self.acceptor.accepted(slot).is_some_and(|(_, known)| *known == value);
         if is_new && !voted {
-            self.outbox.record(Record::Learned { slot, value: value.clone() });
+            self.outbox.record(LedgerRecord::Learned { slot, value: value.clone() });
         }
 
         if let Phase::Leader(leading) = &mut self.state {
@@ -163,7 +163,7 @@ impl Engine {
     }
 
     /// A witness learns only memberships.
-    fn learn_memberships(&mut self, step: &mut Step<'_>, first: Slot, values: &[Value]) {
+    fn learn_memberships(&mut self, step: &mut Step<'_>, first: Slot, values: &[SlotValue]) {
         let mut slot = first;
         for value in values {
             if let Some(config) = value.config()
@@ -218,8 +218,8 @@ impl Engine {
 
     /// Until when more of a large response is expected. A retry before then would only compete with the
     /// response for the link.
-    pub(super) fn receiving_until(&self) -> Moment {
-        self.receiving.map_or(Moment::ZERO, |(_, until)| until)
+    pub(super) fn receiving_until(&self) -> MonotonicTime {
+        self.receiving.map_or(MonotonicTime::ZERO, |(_, until)| until)
     }
 
     /// Retries an overdue fetch: the response may be lost, or its sender dead.
@@ -243,8 +243,8 @@ impl Engine {
         self.fetch = Some(fetch);
     }
 
-    pub(super) fn fetch_deadline(&self) -> Moment {
-        self.fetch.as_ref().map_or(Moment::NEVER, |fetch| {
+    pub(super) fn fetch_deadline(&self) -> MonotonicTime {
+        self.fetch.as_ref().map_or(MonotonicTime::NEVER, |fetch| {
             fetch.sent.after(self.options.resend * TIMEOUT_RESENDS).max(self.receiving_until())
         })
     }

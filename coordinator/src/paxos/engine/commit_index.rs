@@ -2,15 +2,15 @@
 //!
 //! A separate announcement per slot would double the messages of a lone write, so the index travels with the
 //! next proposal or heartbeat. If no proposal follows, the index is sent at once to members whose clients are
-//! waiting, and after `Options::announce_after` to the other members.
+//! waiting, and after `PaxosOptions::announce_after` to the other members.
 
 use std::collections::BTreeMap;
 
-use super::{Engine, Phase, Step};
+use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
-use crate::paxos::event::Options;
-use crate::paxos::message::{Heartbeat, Message};
-use crate::paxos::moment::Moment;
+use crate::paxos::event::PaxosOptions;
+use crate::paxos::message::{Heartbeat, PaxosMessage};
+use crate::paxos::moment::MonotonicTime;
 
 /// After a member has forwarded a client's request, the member gets each new commit index at once, for this
 /// many heartbeat intervals.
@@ -18,11 +18,11 @@ const WAITING_ROUNDS: u32 = 20;
 
 /// The commit index as announced to each member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Announcements {
+pub(super) struct CommitAnnouncements {
     /// The index announced to all members, by a proposal or a round of heartbeats.
     announced: Slot,
     /// When a higher commit index must be sent in a heartbeat of its own, if no proposal carries it first.
-    due: Moment,
+    due: MonotonicTime,
     members: BTreeMap<ServerId, Recipient>,
 }
 
@@ -31,21 +31,21 @@ pub(super) struct Announcements {
 struct Recipient {
     announced: Slot,
     /// Until when the member's clients are assumed to be waiting for the commit index.
-    waits_until: Moment,
+    waits_until: MonotonicTime,
 }
 
-impl Announcements {
+impl CommitAnnouncements {
     pub fn new() -> Self {
-        Self { announced: Slot::ZERO, due: Moment::NEVER, members: BTreeMap::new() }
+        Self { announced: Slot::ZERO, due: MonotonicTime::NEVER, members: BTreeMap::new() }
     }
 
     /// When the next separate announcement is due.
-    pub fn due(&self) -> Moment {
+    pub fn due(&self) -> MonotonicTime {
         self.due
     }
 
     /// Records that clients of `server` wait for a slot.
-    pub fn wait(&mut self, server: ServerId, now: Moment, options: &Options) {
+    pub fn wait(&mut self, server: ServerId, now: MonotonicTime, options: &PaxosOptions) {
         self.members.entry(server).or_default().waits_until = now.after(options.heartbeat * WAITING_ROUNDS);
     }
 
@@ -57,11 +57,11 @@ impl Announcements {
     /// Records that messages to all members announce `upto`.
     pub fn sent_to_all(&mut self, upto: Slot) {
         self.announced = self.announced.max(upto);
-        self.due = Moment::NEVER;
+        self.due = MonotonicTime::NEVER;
     }
 
     /// The members that must be sent the commit index `upto` now.
-    fn recipients_due(&mut self, upto: Slot, now: Moment, options: &Options) -> Vec<ServerId> {
+    fn recipients_due(&mut self, upto: Slot, now: MonotonicTime, options: &PaxosOptions) -> Vec<ServerId> {
         let mut is_due = false;
         if self.announced < upto {
             self.due = self.due.min(now.after(options.announce_after));
@@ -76,7 +76,7 @@ impl Announcements {
     }
 }
 
-impl Engine {
+impl PaxosEngine {
     /// At the end of a step, announces the chosen slots that no proposal has announced.
     pub(super) fn announce(&mut self, step: &mut Step<'_>) {
         let chosen_upto = self.learner.chosen_upto();
@@ -145,6 +145,6 @@ impl Engine {
             clock: step.at(),
             verdict: self.verdict(),
         };
-        self.addressing.send(step.actions, member, Message::Heartbeat(heartbeat));
+        self.addressing.send(step.actions, member, PaxosMessage::Heartbeat(heartbeat));
     }
 }

@@ -3,21 +3,26 @@
 
 use std::collections::BTreeSet;
 
-use super::{Engine, Outcome, Step};
+use super::{PaxosEngine, Step, StepResult};
 use crate::paxos::ballot::ServerId;
-use crate::paxos::digests::Digest;
-use crate::paxos::event::{Action, Violation};
-use crate::paxos::membership::Role;
+use crate::paxos::digests::StateDigest;
+use crate::paxos::event::{PaxosAction, SafetyViolation};
+use crate::paxos::membership::EnsembleRole;
 
-impl Engine {
+impl PaxosEngine {
     /// The driver has computed this server's digest after a slot.
-    pub(super) fn on_digest(&mut self, step: &mut Step<'_>, digest: Digest) -> Outcome {
+    pub(super) fn on_digest(&mut self, step: &mut Step<'_>, digest: StateDigest) -> StepResult {
         self.digests.note(digest);
         self.on_digest_of(step, self.identity.server, digest)
     }
 
     /// Records a member's digest. Only a leader compares.
-    pub(super) fn on_digest_of(&mut self, step: &mut Step<'_>, from: ServerId, digest: Digest) -> Outcome {
+    pub(super) fn on_digest_of(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ServerId,
+        digest: StateDigest,
+    ) -> StepResult {
         self.digests.record(from, digest);
         if !self.is_leader() {
             return Ok(());
@@ -25,7 +30,7 @@ impl Engine {
 
         let full = self.full_voters();
         if let Some(slot) = self.digests.dispute(&full) {
-            step.act(Action::StatesDiffer { slot });
+            step.act(PaxosAction::StatesDiffer { slot });
         }
         self.on_verdict(self.digests.verdict(&full))
     }
@@ -33,21 +38,26 @@ impl Engine {
     /// Compares this server's digest with the majority's.
     ///
     /// # Errors
-    /// [`Violation::StateDiffers`] if the digests differ.
-    pub(super) fn on_verdict(&mut self, verdict: Digest) -> Outcome {
+    /// [`SafetyViolation::StateDiffers`] if the digests differ.
+    pub(super) fn on_verdict(&mut self, verdict: StateDigest) -> StepResult {
         if self.digests.contradicts(verdict) {
-            return Err(Violation::StateDiffers { slot: verdict.slot });
+            return Err(SafetyViolation::StateDiffers { slot: verdict.slot });
         }
         Ok(())
     }
 
     /// The majority's digest, which heartbeats carry.
-    pub(super) fn verdict(&self) -> Digest {
+    pub(super) fn verdict(&self) -> StateDigest {
         self.digests.verdict(&self.full_voters())
     }
 
     fn full_voters(&self) -> BTreeSet<ServerId> {
         let (_, latest) = self.configs.latest();
-        latest.members.iter().filter(|member| member.role == Role::Voter).map(|member| member.id).collect()
+        latest
+            .members
+            .iter()
+            .filter(|member| member.role == EnsembleRole::Voter)
+            .map(|member| member.id)
+            .collect()
     }
 }

@@ -6,15 +6,15 @@
 
 use std::time::Duration;
 
-use super::leader::Leadership;
-use super::{Engine, Phase, Step};
-use crate::paxos::acceptor::Prepared;
+use super::leader::PaxosLeaderState;
+use super::{PaxosEngine, Phase, Step};
+use crate::paxos::acceptor::PrepareDecision;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::{LeaderView, Ticket};
-use crate::paxos::message::{Message, Promise};
-use crate::paxos::moment::Moment;
-use crate::paxos::outbox::Held;
-use crate::paxos::quorum::Tally;
+use crate::paxos::event::{LeaderView, LedgerWriteId};
+use crate::paxos::message::{PaxosMessage, Promise};
+use crate::paxos::moment::MonotonicTime;
+use crate::paxos::outbox::HeldOutput;
+use crate::paxos::quorum::VoteTally;
 use crate::paxos::value_choice::Promises;
 
 /// The base of the random backoff, which doubles with each failed candidacy.
@@ -34,11 +34,11 @@ pub(super) struct Candidacy {
     promises: Promises,
     /// The ballot of the leader that is transferring its leadership to this candidate, or `Ballot::NONE`.
     released: Ballot,
-    resend_at: Moment,
-    until: Moment,
+    resend_at: MonotonicTime,
+    until: MonotonicTime,
 }
 
-impl Engine {
+impl PaxosEngine {
     /// The ballot at which this server leads, or is running for election; `None` on a follower.
     pub(super) fn own_ballot(&self) -> Option<Ballot> {
         match &self.state {
@@ -49,7 +49,7 @@ impl Engine {
         }
     }
 
-    pub(super) fn state_deadline(&self) -> Moment {
+    pub(super) fn state_deadline(&self) -> MonotonicTime {
         match &self.state {
             Phase::Follower | Phase::PreCandidate { .. } => self.election_at,
             Phase::Candidate(candidacy) => candidacy.resend_at.min(candidacy.until),
@@ -93,23 +93,23 @@ impl Engine {
 
     /// Handles the completion of the writes up to `ticket`. If a write was slow during an election, the other
     /// servers' disks may be slow too, so the election waits longer for their promises.
-    pub(super) fn persisted(&mut self, step: &Step<'_>, ticket: Ticket) {
+    pub(super) fn persisted(&mut self, step: &Step<'_>, ticket: LedgerWriteId) {
         let took = self.outbox.oldest().map_or(Duration::ZERO, |since| step.at().since(since));
         self.outbox.persisted(ticket);
 
         let is_slow = self.view.leader.is_none() && (self.options.resend..WRITE_TIME_MAX).contains(&took);
-        self.promises_due = if is_slow { step.at().after(took * 3) } else { Moment::ZERO };
+        self.promises_due = if is_slow { step.at().after(took * 3) } else { MonotonicTime::ZERO };
     }
 
     /// Extends the election's deadline if `promise`, which was just sent or received, has further parts.
-    pub(super) fn await_parts(&mut self, now: Moment, promise: &Promise) {
+    pub(super) fn await_parts(&mut self, now: MonotonicTime, promise: &Promise) {
         if promise.part.saturating_add(1) < promise.parts {
             self.promises_due = self.promises_due.max(now.after(PART_TIME_MAX));
         }
     }
 
     /// Whether an election is waiting for slow disks or links. Another election would only add to their load.
-    fn awaits_promises(&self, now: Moment) -> bool {
+    fn awaits_promises(&self, now: MonotonicTime) -> bool {
         let is_writing = self.outbox.oldest().is_some_and(|since| now < since.after(WRITE_TIME_MAX));
         self.view.leader.is_none() && (is_writing || now < self.promises_due)
     }
@@ -167,13 +167,13 @@ impl Engine {
             return;
         }
 
-        let mut pre_votes = Tally::new();
+        let mut pre_votes = VoteTally::new();
         pre_votes.add(self.identity.server);
         self.state = Phase::PreCandidate { ballot, pre_votes, since: step.at() };
 
         let chosen_upto = self.learner.chosen_upto();
         for voter in self.other_voters() {
-            self.addressing.send(step.actions, voter, Message::Canvass { ballot, chosen_upto });
+            self.addressing.send(step.actions, voter, PaxosMessage::Canvass { ballot, chosen_upto });
         }
         self.prepare_if_canvass_won(step);
     }
@@ -222,7 +222,7 @@ impl Engine {
         }
 
         let own_decision = self.acceptor.prepare(ballot);
-        if own_decision != Prepared::Promised {
+        if own_decision != PrepareDecision::Promised {
             self.state = Phase::Follower;
             return;
         }
@@ -233,11 +233,11 @@ impl Engine {
 
         let from = self.learner.chosen_upto().next();
         for voter in self.other_voters() {
-            let message = Message::Prepare { ballot, from_slot: from, released };
-            self.hold_promise(Held::Send(self.addressing.envelope(voter, message)));
+            let message = PaxosMessage::Prepare { ballot, from_slot: from, released };
+            self.hold_promise(HeldOutput::Send(self.addressing.envelope(voter, message)));
         }
         assert!(self.outbox.is_dirty(), "I9: a candidacy waits for the write of its own promise");
-        self.outbox.hold(Held::OwnPromise(ballot));
+        self.outbox.hold(HeldOutput::OwnPromise(ballot));
 
         let timeout = self.rng.span(self.options.election_min, self.options.election_max);
         self.state = Phase::Candidate(Candidacy {
@@ -276,7 +276,7 @@ impl Engine {
         for voter in others.into_iter().filter(|other| !promises.has(*other)) {
             let ballot = promises.ballot();
             let from_slot = promises.from();
-            let message = Message::Prepare { ballot, from_slot, released: candidacy.released };
+            let message = PaxosMessage::Prepare { ballot, from_slot, released: candidacy.released };
             self.addressing.send(step.actions, voter, message);
         }
     }
@@ -335,7 +335,7 @@ impl Engine {
 
         let by_transfer = !candidacy.released.is_none();
         let leading =
-            Leadership::new(candidacy.promises, by_transfer, step.at(), &self.options, self.mutations);
+            PaxosLeaderState::new(candidacy.promises, by_transfer, step.at(), &self.options, self.mutations);
         self.state = Phase::Leader(Box::new(leading));
         self.set_view(step, LeaderView { leader: self.identity.server, ballot, leading: false });
 

@@ -7,14 +7,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{Engine, Outcome, Step};
-use crate::paxos::acceptor::{Acceptance, Prepared};
+use super::{PaxosEngine, Step, StepResult};
+use crate::paxos::acceptor::{AcceptDecision, PrepareDecision};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::{Action, LeaderView, Record, Violation};
-use crate::paxos::message::{Heartbeat, HeartbeatAck, Message};
-use crate::paxos::mutation::Mutation;
-use crate::paxos::outbox::Held;
-use crate::paxos::value::Value;
+use crate::paxos::event::{LeaderView, LedgerRecord, PaxosAction, SafetyViolation};
+use crate::paxos::message::{Heartbeat, HeartbeatAck, PaxosMessage};
+use crate::paxos::mutation::PlantedBug;
+use crate::paxos::outbox::HeldOutput;
+use crate::paxos::value::SlotValue;
 
 /// How many slots beyond its chosen prefix a server votes in. A server that lags further catches up first.
 /// Not voting is always safe, and keeps the server's memory bounded.
@@ -25,16 +25,16 @@ const WITNESS_VOTES_LIMIT: usize = 1 << 20;
 /// full voter is back or replaced.
 const WITNESS_BYTES_LIMIT: usize = 256 << 20;
 
-impl Engine {
+impl PaxosEngine {
     /// Handles phase 2a: votes, or rejects.
     pub(super) fn on_accept(
         &mut self,
         step: &mut Step<'_>,
         ballot: Ballot,
         slot: Slot,
-        value: Value,
+        value: SlotValue,
         chosen_upto: Slot,
-    ) -> Outcome {
+    ) -> StepResult {
         self.see(ballot);
         let is_current = ballot >= self.acceptor.promised();
         if is_current {
@@ -72,7 +72,12 @@ impl Engine {
     ///
     /// # Errors
     /// One ballot carried two values: the process must stop.
-    pub(super) fn vote(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Result<bool, Violation> {
+    pub(super) fn vote(
+        &mut self,
+        ballot: Ballot,
+        slot: Slot,
+        value: &SlotValue,
+    ) -> Result<bool, SafetyViolation> {
         let outcome = if slot <= self.learner.chosen_upto() || self.learner.value(slot).is_some() {
             self.vote_for_chosen(ballot, slot, value)
         } else {
@@ -80,24 +85,24 @@ impl Engine {
         };
 
         match outcome {
-            Acceptance::Rejected => return Ok(false),
-            Acceptance::Duplicate => {}
-            Acceptance::Accepted { new_promise } => {
-                let planted = self.mutations.has(Mutation::AcceptBelowPromise);
+            AcceptDecision::Rejected => return Ok(false),
+            AcceptDecision::Duplicate => {}
+            AcceptDecision::Accepted { new_promise } => {
+                let planted = self.mutations.has(PlantedBug::AcceptBelowPromise);
                 assert!(ballot == self.acceptor.promised() || planted, "I2: a vote is cast at the promise");
-                if new_promise && !self.mutations.has(Mutation::PromiseInRecordOnly) {
+                if new_promise && !self.mutations.has(PlantedBug::PromiseInRecordOnly) {
                     // The promise is written separately, because it must survive corruption of the vote's
                     // record.
                     self.outbox.promise(ballot);
                 }
-                self.outbox.record(Record::Accepted { ballot, slot, value: value.clone() });
+                self.outbox.record(LedgerRecord::Accepted { ballot, slot, value: value.clone() });
             }
         }
 
         // The leader counts a vote as durable, so the vote waits for all writes so far. A duplicate waits
         // too, because its first record may still be on the way to the disk.
-        let held = Held::Vote { ballot, slot };
-        if self.mutations.has(Mutation::VoteNotDurable) {
+        let held = HeldOutput::Vote { ballot, slot };
+        if self.mutations.has(PlantedBug::VoteNotDurable) {
             self.outbox.release_early(held);
         } else {
             self.outbox.hold(held);
@@ -108,28 +113,28 @@ impl Engine {
     /// Votes in a slot whose value is known to be chosen. Such a vote needs no record, only the promise.
     ///
     /// The value is durable on the majority that chose it, where every later phase 1 finds it.
-    fn vote_for_chosen(&mut self, ballot: Ballot, slot: Slot, value: &Value) -> Acceptance {
+    fn vote_for_chosen(&mut self, ballot: Ballot, slot: Slot, value: &SlotValue) -> AcceptDecision {
         if ballot < self.acceptor.promised() {
-            return Acceptance::Rejected;
+            return AcceptDecision::Rejected;
         }
 
         // A different value was chosen at a later ballot, which this server never promised: it learned the
         // value from a peer's log. The proposer is merely outdated, since P2b doesn't constrain earlier
         // ballots.
         if self.learner.value(slot).is_some_and(|known| known != value) {
-            return Acceptance::Rejected;
+            return AcceptDecision::Rejected;
         }
 
-        if self.acceptor.prepare(ballot) == Prepared::Promised {
+        if self.acceptor.prepare(ballot) == PrepareDecision::Promised {
             self.outbox.promise(ballot);
         }
-        Acceptance::Duplicate
+        AcceptDecision::Duplicate
     }
 
     fn reject(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot) {
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
-        let reject = Message::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
+        let reject = PaxosMessage::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
         self.addressing.send(step.actions, to, reject);
     }
 
@@ -147,7 +152,7 @@ impl Engine {
     }
 
     /// Handles the commit index of the leader at `ballot`.
-    fn on_commit_index(&mut self, step: &mut Step<'_>, ballot: Ballot, chosen_upto: Slot) -> Outcome {
+    fn on_commit_index(&mut self, step: &mut Step<'_>, ballot: Ballot, chosen_upto: Slot) -> StepResult {
         if self.is_witness() {
             // For a witness, `chosen_upto` is not the leader's commit index, but the lowest index that any
             // full voter has stored.
@@ -168,7 +173,7 @@ impl Engine {
 
     /// Learns the announced slots in which this server voted at the announcing ballot. A vote at an older
     /// ballot may be for another value, so that slot must be fetched.
-    pub(super) fn confirm(&mut self, step: &mut Step<'_>) -> Outcome {
+    pub(super) fn confirm(&mut self, step: &mut Step<'_>) -> StepResult {
         let (ballot, upto) = self.announced;
         let mut slot = self.learner.chosen_upto().next();
         while slot <= upto {
@@ -191,7 +196,7 @@ impl Engine {
             self.acceptor.chosen(upto, &self.configs);
             // While both full voters respond, a witness has no votes to release.
             if self.acceptor.kept() != before {
-                step.act(Action::Release { upto });
+                step.act(PaxosAction::Release { upto });
             }
         }
     }
@@ -203,7 +208,7 @@ impl Engine {
         from: ServerId,
         heartbeat: Heartbeat,
         addressed: bool,
-    ) -> Outcome {
+    ) -> StepResult {
         let ballot = heartbeat.ballot;
         if ballot.owner() != from {
             return Ok(());
@@ -216,7 +221,7 @@ impl Engine {
         }
 
         self.follow(step, ballot);
-        let new_promise = self.acceptor.prepare(ballot) == Prepared::Promised;
+        let new_promise = self.acceptor.prepare(ballot) == PrepareDecision::Promised;
         if new_promise {
             // The lease granted below must survive a restart, and only the promise is stored (I15).
             self.outbox.promise(ballot);
@@ -251,7 +256,7 @@ impl Engine {
         if !is_repeated || new_promise {
             let ack = self.heartbeat_ack(step);
             if new_promise {
-                self.hold_promise(Held::Send(self.addressing.envelope(from, ack)));
+                self.hold_promise(HeldOutput::Send(self.addressing.envelope(from, ack)));
             } else {
                 self.addressing.send(step.actions, from, ack);
             }
@@ -268,11 +273,11 @@ impl Engine {
         }
     }
 
-    pub(super) fn heartbeat_ack(&self, step: &Step<'_>) -> Message {
+    pub(super) fn heartbeat_ack(&self, step: &Step<'_>) -> PaxosMessage {
         let (ballot, round) = self.acknowledged;
         let (touches, payload) = self.touches.unregistered_by(ballot).cloned().unwrap_or((0, Bytes::new()));
         let applied_upto = self.outbox.durable_upto(self.learner.chosen_upto());
-        Message::HeartbeatAck(HeartbeatAck {
+        PaxosMessage::HeartbeatAck(HeartbeatAck {
             ballot,
             round,
             applied_upto,

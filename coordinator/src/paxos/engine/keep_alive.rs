@@ -15,15 +15,15 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Engine, Phase, Step};
+use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::Action;
+use crate::paxos::event::PaxosAction;
 use crate::paxos::lease::LeaderLease;
 use crate::paxos::proposer::Proposer;
 
 /// This server's batches of session touches, until the leader has registered them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Touches {
+pub(super) struct LocalTouches {
     /// The newest batch that hasn't been registered by a leader yet.
     pending: Option<(u64, Bytes)>,
     /// A batch that a leader has registered, with the leader's ballot and the slot that must be applied here
@@ -33,7 +33,7 @@ pub(super) struct Touches {
     reported: u64,
 }
 
-impl Touches {
+impl LocalTouches {
     /// The batch that the leader at `ballot` hasn't registered yet.
     pub fn unregistered_by(&self, ballot: Ballot) -> Option<&(u64, Bytes)> {
         let is_registered =
@@ -44,33 +44,33 @@ impl Touches {
 
 /// A point in a leader's progress: a number of entries, and a heartbeat round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-struct Point {
+struct LeaderProgressPoint {
     entries: u64,
     round: u64,
 }
 
 /// A leader's record of one server's batches of touches.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-struct Batches {
+struct ServerTouchBatches {
     newest: u64,
     /// The next batch to register, and the leader's progress when the batch arrived. The batch is registered
     /// once the leader has passed that point.
-    next: Option<(u64, Point)>,
+    next: Option<(u64, LeaderProgressPoint)>,
     registered: u64,
 }
 
 /// A leader's record of the batches of touches from all servers, including itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct KeepAlives(BTreeMap<ServerId, Batches>);
+pub(super) struct TouchRegistry(BTreeMap<ServerId, ServerTouchBatches>);
 
-impl KeepAlives {
+impl TouchRegistry {
     /// Forgets the batches of a restarted server, which numbers its batches from 1 again.
     pub fn reset(&mut self, server: ServerId) {
         self.0.remove(&server);
     }
 
     /// Records a batch. False for a duplicate.
-    fn receive(&mut self, server: ServerId, batch: u64, now: Point) -> bool {
+    fn receive(&mut self, server: ServerId, batch: u64, now: LeaderProgressPoint) -> bool {
         let batches = self.0.entry(server).or_default();
         let is_new = batch > batches.newest;
         if is_new {
@@ -88,9 +88,14 @@ impl KeepAlives {
 
     /// Registers the waiting batch of `server` if the leader has passed the batch's arrival, and returns the
     /// last registered batch. `done` holds the entries that have slots, and the last confirmed round.
-    fn register(&mut self, server: ServerId, done: Option<Point>, now: Point) -> u64 {
+    fn register(
+        &mut self,
+        server: ServerId,
+        done: Option<LeaderProgressPoint>,
+        now: LeaderProgressPoint,
+    ) -> u64 {
         let Some(batches) = self.0.get_mut(&server) else { return 0 };
-        let is_past = |arrival: Point| {
+        let is_past = |arrival: LeaderProgressPoint| {
             done.is_some_and(|done| arrival.entries <= done.entries && arrival.round < done.round)
         };
         if let Some((batch, _)) = batches.next.take_if(|(_, arrival)| is_past(*arrival)) {
@@ -102,11 +107,11 @@ impl KeepAlives {
 }
 
 /// The leader's current point: the entries queued so far, and the latest heartbeat round begun.
-fn begun(proposer: &Proposer, leader_lease: &LeaderLease) -> Point {
-    Point { entries: proposer.enqueued(), round: leader_lease.round() }
+fn begun(proposer: &Proposer, leader_lease: &LeaderLease) -> LeaderProgressPoint {
+    LeaderProgressPoint { entries: proposer.enqueued(), round: leader_lease.round() }
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Sends a batch of touches to the leader at once, and again with every heartbeat acknowledgement until
     /// the batch is registered. The batch travels in an acknowledgement, which also grants the lease, and so
     /// needs a durable promise (I15).
@@ -143,7 +148,7 @@ impl Engine {
         let is_new =
             leading.keep_alives.receive(from, batch, begun(&leading.proposer, &leading.leader_lease));
         if is_new {
-            step.act(Action::Touched { from, payload });
+            step.act(PaxosAction::Touched { from, payload });
         }
         is_new
     }
@@ -158,7 +163,7 @@ impl Engine {
             let open = self.configs.open(self.learner.chosen_upto());
             // Under a lease no round is needed, so every round counts as confirmed.
             let round = if has_lease { u64::MAX } else { leading.leader_lease.confirmed_round(open) };
-            Some(Point { entries: leading.proposer.assigned(), round })
+            Some(LeaderProgressPoint { entries: leading.proposer.assigned(), round })
         } else {
             None
         };
@@ -200,7 +205,7 @@ impl Engine {
         if let Some((_, batch, _)) = self.touches.registered.take_if(|(_, _, slot)| *slot <= chosen_upto) {
             self.touches.reported = batch;
             self.touches.pending.take_if(|(pending, _)| *pending <= batch);
-            step.act(Action::TouchesRegistered { batch });
+            step.act(PaxosAction::TouchesRegistered { batch });
         }
     }
 }
@@ -209,27 +214,30 @@ impl Engine {
 mod tests {
     use super::*;
 
-    const fn at(entries: u64) -> Point {
-        Point { entries, round: 7 }
+    const fn at(entries: u64) -> LeaderProgressPoint {
+        LeaderProgressPoint { entries, round: 7 }
     }
 
-    const fn leased(entries: u64) -> Option<Point> {
-        Some(Point { entries, round: u64::MAX })
+    const fn leased(entries: u64) -> Option<LeaderProgressPoint> {
+        Some(LeaderProgressPoint { entries, round: u64::MAX })
     }
 
     #[test]
     fn without_a_lease_a_batch_waits_for_a_round_begun_after_it() {
         let server = ServerId::new(2);
-        let mut keep_alives = KeepAlives::default();
+        let mut keep_alives = TouchRegistry::default();
         keep_alives.receive(server, 1, at(0));
         assert_eq!(keep_alives.register(server, Some(at(0)), at(0)), 0);
-        assert_eq!(keep_alives.register(server, Some(Point { entries: 0, round: 8 }), at(0)), 1);
+        assert_eq!(
+            keep_alives.register(server, Some(LeaderProgressPoint { entries: 0, round: 8 }), at(0)),
+            1
+        );
     }
 
     #[test]
     fn a_batch_is_registered_after_all_entries_queued_before_it() {
         let server = ServerId::new(2);
-        let mut keep_alives = KeepAlives::default();
+        let mut keep_alives = TouchRegistry::default();
         assert!(keep_alives.receive(server, 1, at(10)));
         assert!(!keep_alives.receive(server, 1, at(10)), "a duplicate");
         assert_eq!(keep_alives.register(server, None, at(10)), 0);
@@ -240,7 +248,7 @@ mod tests {
     #[test]
     fn an_empty_queue_does_not_register_a_batch_early() {
         let server = ServerId::new(2);
-        let mut keep_alives = KeepAlives::default();
+        let mut keep_alives = TouchRegistry::default();
         keep_alives.receive(server, 1, at(0));
         assert_eq!(keep_alives.register(server, None, at(0)), 0);
         assert_eq!(keep_alives.register(server, leased(0), at(0)), 1);
@@ -249,7 +257,7 @@ mod tests {
     #[test]
     fn further_batches_do_not_delay_the_one_that_waits() {
         let server = ServerId::new(2);
-        let mut keep_alives = KeepAlives::default();
+        let mut keep_alives = TouchRegistry::default();
         for batch in 1..=20 {
             keep_alives.receive(server, batch, at(10 * batch));
         }

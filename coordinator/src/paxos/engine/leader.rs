@@ -7,29 +7,29 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::addressing::Addressing;
-use super::commit_index::Announcements;
-use super::keep_alive::KeepAlives;
-use super::read_barrier::Barriers;
-use super::reconfiguration::PendingChange;
+use super::addressing::EnvelopeAddressing;
+use super::commit_index::CommitAnnouncements;
+use super::keep_alive::TouchRegistry;
+use super::read_barrier::LeaderReadBarriers;
+use super::reconfiguration::PendingMembershipChange;
 use super::shared_votes::SharedVotes;
-use super::transfer::Transfer;
-use super::{Engine, Outcome, Phase, Step};
+use super::transfer::LeadershipTransfer;
+use super::{PaxosEngine, Phase, Step, StepResult};
 use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
-use crate::paxos::event::{Actions, LeaderView, Options};
+use crate::paxos::event::{LeaderView, PaxosActions, PaxosOptions};
 use crate::paxos::learner::Learner;
 use crate::paxos::lease::LeaderLease;
-use crate::paxos::membership::{Config, ConfigHistory, Role};
-use crate::paxos::message::{HeartbeatAck, Message};
-use crate::paxos::moment::Moment;
-use crate::paxos::mutation::Mutations;
-use crate::paxos::proposer::{Proposer, View};
-use crate::paxos::value::Value;
+use crate::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleRole};
+use crate::paxos::message::{HeartbeatAck, PaxosMessage};
+use crate::paxos::moment::MonotonicTime;
+use crate::paxos::mutation::PlantedBugs;
+use crate::paxos::proposer::{ProposalContext, Proposer};
+use crate::paxos::value::SlotValue;
 use crate::paxos::value_choice::Promises;
 
 /// The leader's record of another member's replication progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Progress {
+pub(super) struct MemberProgress {
     /// The member's chosen prefix, as far as it is durable there.
     pub applied: Slot,
     /// The prefix that the member would know to be chosen after a crash.
@@ -38,20 +38,20 @@ pub(super) struct Progress {
     pub lag: u64,
     /// The leader's chosen prefix at an earlier acknowledgement, and the deadline for the member to reach
     /// that slot.
-    goal: Option<(Slot, Moment)>,
+    goal: Option<(Slot, MonotonicTime)>,
     /// Whether the member reached its last `goal` in time. The lag alone can't show that the member keeps up,
     /// since under load a learner always lacks the newest slots.
     pub keeps_pace: bool,
     /// When the member first acknowledged a heartbeat of this leader.
-    pub first_heard: Moment,
+    pub first_heard: MonotonicTime,
     /// When the member last acknowledged a heartbeat.
-    pub heard: Moment,
+    pub heard: MonotonicTime,
     /// When the member last acknowledged a heartbeat while it was caught up.
-    pub caught_up_at: Option<Moment>,
+    pub caught_up_at: Option<MonotonicTime>,
 }
 
-impl Progress {
-    fn update(&mut self, ack: &HeartbeatAck, chosen_upto: Slot, now: Moment, options: &Options) {
+impl MemberProgress {
+    fn update(&mut self, ack: &HeartbeatAck, chosen_upto: Slot, now: MonotonicTime, options: &PaxosOptions) {
         self.applied = self.applied.max(ack.applied_upto);
         self.known = self.known.max(ack.known_upto);
         self.lag = chosen_upto.since(self.applied);
@@ -71,58 +71,58 @@ impl Progress {
 
 /// The state that a server has only while it leads at one ballot.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Leadership {
+pub(super) struct PaxosLeaderState {
     pub proposer: Proposer,
     pub leader_lease: LeaderLease,
     /// Whether this leader's `LeaderStart` is applied, so that the end of the chosen prefix is known and
     /// reads may be served.
     pub started: bool,
-    pub members: BTreeMap<ServerId, Progress>,
-    pub keep_alives: KeepAlives,
-    pub barriers: Barriers,
-    pub transfer: Option<Transfer>,
+    pub members: BTreeMap<ServerId, MemberProgress>,
+    pub keep_alives: TouchRegistry,
+    pub barriers: LeaderReadBarriers,
+    pub transfer: Option<LeadershipTransfer>,
     /// A slot that was chosen before the leader's own vote was durable, and when that was noticed. Used to
     /// detect that the leader's disk is slower than the others.
-    pub chosen_without: Option<(Slot, Moment)>,
-    pub change: Option<PendingChange>,
+    pub chosen_without: Option<(Slot, MonotonicTime)>,
+    pub change: Option<PendingMembershipChange>,
     /// When this leadership began.
-    pub since: Moment,
+    pub since: MonotonicTime,
     /// Whether this leadership began by a transfer, rather than after the former leader was silent for a
     /// lease.
     pub by_transfer: bool,
     /// When the next periodic heartbeat round is due. Rounds for reads don't postpone it, or steady reads
     /// would starve the periodic checks.
-    heartbeat_at: Moment,
-    pub announcements: Announcements,
+    heartbeat_at: MonotonicTime,
+    pub announcements: CommitAnnouncements,
     pub shared_votes: SharedVotes,
-    prepare_at: Moment,
+    prepare_at: MonotonicTime,
     /// When a majority last voted for a proposal of this leader.
-    chosen_at: Moment,
+    chosen_at: MonotonicTime,
 }
 
-impl Leadership {
+impl PaxosLeaderState {
     /// The state of a leader whose phase 1 has just succeeded.
     pub fn new(
         promises: Promises,
         by_transfer: bool,
-        now: Moment,
-        options: &Options,
-        mutations: Mutations,
+        now: MonotonicTime,
+        options: &PaxosOptions,
+        mutations: PlantedBugs,
     ) -> Self {
         Self {
             proposer: Proposer::new(promises.ballot(), promises, mutations),
             leader_lease: LeaderLease::new(now, mutations),
             started: false,
             members: BTreeMap::new(),
-            keep_alives: KeepAlives::default(),
-            barriers: Barriers::default(),
+            keep_alives: TouchRegistry::default(),
+            barriers: LeaderReadBarriers::default(),
             transfer: None,
             chosen_without: None,
             change: None,
             since: now,
             by_transfer,
             heartbeat_at: now.after(options.heartbeat),
-            announcements: Announcements::new(),
+            announcements: CommitAnnouncements::new(),
             shared_votes: SharedVotes::default(),
             prepare_at: now,
             chosen_at: now,
@@ -130,7 +130,12 @@ impl Leadership {
     }
 
     /// Until when this leader may rely on its lease.
-    pub fn lease_until(&self, configs: &ConfigHistory, learner: &Learner, options: &Options) -> Moment {
+    pub fn lease_until(
+        &self,
+        configs: &ConfigHistory,
+        learner: &Learner,
+        options: &PaxosOptions,
+    ) -> MonotonicTime {
         self.leader_lease.lease_until(configs.open(learner.chosen_upto()), options)
     }
 
@@ -141,13 +146,13 @@ impl Leadership {
         self.keep_alives.reset(server);
     }
 
-    pub fn deadline(&self, options: &Options) -> Moment {
-        let transfer = self.transfer.as_ref().map_or(Moment::NEVER, Transfer::until);
+    pub fn deadline(&self, options: &PaxosOptions) -> MonotonicTime {
+        let transfer = self.transfer.as_ref().map_or(MonotonicTime::NEVER, LeadershipTransfer::until);
         self.heartbeat_at.min(self.proposer.next_resend(options)).min(transfer).min(self.announcements.due())
     }
 
     /// Fails the reads and the membership change that were waiting for this leader.
-    pub fn abandon(self, actions: &mut Actions, addressing: &Addressing) {
+    pub fn abandon(self, actions: &mut PaxosActions, addressing: &EnvelopeAddressing) {
         self.barriers.abandon(actions, addressing);
         if let Some(change) = self.change {
             change.abandon(actions);
@@ -155,7 +160,7 @@ impl Leadership {
     }
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Queues entries on the leader, or forwards them to it.
     pub(super) fn propose(&mut self, step: &mut Step<'_>, entries: Vec<Bytes>) {
         if let Phase::Leader(leading) = &mut self.state {
@@ -174,7 +179,7 @@ impl Engine {
                 piece.len() == self.options.batch_entries || bytes + entry.len() > self.options.batch_bytes;
             if full && !piece.is_empty() {
                 let entries = std::mem::take(&mut piece);
-                self.addressing.send(step.actions, self.view.leader, Message::Forward { entries });
+                self.addressing.send(step.actions, self.view.leader, PaxosMessage::Forward { entries });
                 bytes = 0;
             }
             bytes += entry.len();
@@ -182,7 +187,7 @@ impl Engine {
         }
 
         if !piece.is_empty() {
-            self.addressing.send(step.actions, self.view.leader, Message::Forward { entries: piece });
+            self.addressing.send(step.actions, self.view.leader, PaxosMessage::Forward { entries: piece });
         }
     }
 
@@ -197,11 +202,11 @@ impl Engine {
     }
 
     /// Phase 2a: proposes as much as the window allows.
-    pub(super) fn fill_window(&mut self, step: &mut Step<'_>) -> Outcome {
+    pub(super) fn fill_window(&mut self, step: &mut Step<'_>) -> StepResult {
         loop {
             let push_upto = self.push_upto();
             let Phase::Leader(leading) = &mut self.state else { return Ok(()) };
-            let view = View {
+            let view = ProposalContext {
                 learner: &self.learner,
                 configs: &self.configs,
                 options: &self.options,
@@ -227,33 +232,42 @@ impl Engine {
         }
     }
 
-    fn send_accept(&mut self, step: &mut Step<'_>, to: ServerId, ballot: Ballot, slot: Slot, value: Value) {
+    fn send_accept(
+        &mut self,
+        step: &mut Step<'_>,
+        to: ServerId,
+        ballot: Ballot,
+        slot: Slot,
+        value: SlotValue,
+    ) {
         assert_eq!(ballot.owner(), self.identity.server, "I3: only its owner proposes at a ballot");
         assert_ne!(to, self.identity.server, "a leader votes without a message");
         if let Phase::Leader(leading) = &mut self.state {
             leading.announcements.sent_to(to, self.learner.chosen_upto());
         }
         let chosen_upto = self.chosen_for(to);
-        self.addressing.send(step.actions, to, Message::Accept { ballot, slot, value, chosen_upto });
+        self.addressing.send(step.actions, to, PaxosMessage::Accept { ballot, slot, value, chosen_upto });
     }
 
     /// The recipients of a proposal: the voters of the slot's membership. A witness is included only while a
     /// full voter isn't responding (Cheap Paxos' auxiliary acceptor).
-    fn acceptors_of(&self, slot: Slot, now: Moment) -> Vec<ServerId> {
+    fn acceptors_of(&self, slot: Slot, now: MonotonicTime) -> Vec<ServerId> {
         let config = self.configs.at(slot);
         let Phase::Leader(leading) = &self.state else { return Vec::new() };
         let timeout = self.options.heartbeat * 3;
         let responds =
             |id: ServerId| leading.members.get(&id).is_some_and(|member| member.heard.after(timeout) > now);
         let others = config.members.iter().filter(|member| member.id != self.identity.server);
-        let all_respond =
-            others.clone().filter(|member| member.role == Role::Voter).all(|member| responds(member.id));
+        let all_respond = others
+            .clone()
+            .filter(|member| member.role == EnsembleRole::Voter)
+            .all(|member| responds(member.id));
 
         others
             .filter(|member| match member.role {
-                Role::Voter => true,
-                Role::Witness => !all_respond,
-                Role::Learner | Role::Aspirant => false,
+                EnsembleRole::Voter => true,
+                EnsembleRole::Witness => !all_respond,
+                EnsembleRole::Learner | EnsembleRole::Aspirant => false,
             })
             .map(|member| member.id)
             .collect()
@@ -263,7 +277,7 @@ impl Engine {
     pub(super) fn chosen_for(&self, to: ServerId) -> Slot {
         let chosen_upto = self.learner.chosen_upto();
         let stateless =
-            |config: &std::sync::Arc<Config>| config.role(to).is_some_and(|role| !role.holds_state());
+            |config: &std::sync::Arc<EnsembleConfig>| config.role(to).is_some_and(|role| !role.holds_state());
         if self.configs.open(chosen_upto).any(stateless) { self.known_by_all() } else { chosen_upto }
     }
 
@@ -272,7 +286,8 @@ impl Engine {
     fn known_by_all(&self) -> Slot {
         let chosen_upto = self.learner.chosen_upto();
         let open = self.configs.open(chosen_upto);
-        let full = open.flat_map(|config| config.members.iter().filter(|member| member.role == Role::Voter));
+        let full =
+            open.flat_map(|config| config.members.iter().filter(|member| member.role == EnsembleRole::Voter));
         full.map(|member| self.known_by(member.id)).min().unwrap_or(Slot::ZERO)
     }
 
@@ -292,7 +307,7 @@ impl Engine {
         from: ServerId,
         ballot: Ballot,
         slots: &[SlotRange],
-    ) -> Outcome {
+    ) -> StepResult {
         let Phase::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.proposer.ballot() != ballot {
             return Ok(());
@@ -332,7 +347,7 @@ impl Engine {
     }
 
     /// Handles the leader's timers.
-    pub(super) fn tick_leader(&mut self, step: &mut Step<'_>) -> Outcome {
+    pub(super) fn tick_leader(&mut self, step: &mut Step<'_>) -> StepResult {
         let Phase::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.heartbeat_at <= step.at() {
             leading.heartbeat_at = step.at().after(self.options.heartbeat);
@@ -385,7 +400,7 @@ impl Engine {
         let from_slot = self.learner.chosen_upto().next();
         let helps = |voter: &ServerId| !proposer.promises().has(*voter) || proposer.was_uncertain(*voter);
         for voter in others.into_iter().filter(helps) {
-            let message = Message::Prepare { ballot, from_slot, released: Ballot::NONE };
+            let message = PaxosMessage::Prepare { ballot, from_slot, released: Ballot::NONE };
             self.addressing.send(step.actions, voter, message);
         }
 
@@ -405,7 +420,7 @@ impl Engine {
         from: ServerId,
         ack: HeartbeatAck,
         config_slot: Slot,
-    ) -> Outcome {
+    ) -> StepResult {
         let Phase::Leader(leading) = &mut self.state else { return Ok(()) };
         if leading.proposer.ballot() != ack.ballot {
             return Ok(());
@@ -419,8 +434,10 @@ impl Engine {
         let confirmed = confirmed_at(&leading.leader_lease);
         leading.leader_lease.sample_clock(from, ack.round, ack.clock, step.at(), &self.options);
 
-        let progress =
-            leading.members.entry(from).or_insert(Progress { first_heard: step.at(), ..Progress::default() });
+        let progress = leading
+            .members
+            .entry(from)
+            .or_insert(MemberProgress { first_heard: step.at(), ..MemberProgress::default() });
         progress.update(&ack, self.learner.chosen_upto(), step.at(), &self.options);
         self.silences.end(from);
         if confirmed > before {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use super::{Engine, Phase};
-use crate::paxos::membership::Member;
-use crate::paxos::moment::Moment;
+use super::{PaxosEngine, Phase};
+use crate::paxos::membership::EnsembleMember;
+use crate::paxos::moment::MonotonicTime;
 
 /// Whether a member responds to the leader and keeps up with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemberState {
+pub struct MemberSyncState {
     /// For how long the member has not responded to this leader or its predecessors.
     pub silent_for: Duration,
     /// The time since the member was last known to have caught up.
@@ -21,12 +21,12 @@ pub struct MemberState {
     pub in_sync: bool,
 }
 
-impl Engine {
+impl PaxosEngine {
     /// The state of `member`; `None` unless this server leads.
-    pub fn member_state(&self, member: &Member, now: Moment) -> Option<MemberState> {
+    pub fn member_state(&self, member: &EnsembleMember, now: MonotonicTime) -> Option<MemberSyncState> {
         let Phase::Leader(leading) = &self.state else { return None };
         if member.id == self.identity.server {
-            return Some(MemberState {
+            return Some(MemberSyncState {
                 silent_for: Duration::ZERO,
                 behind_for: Duration::ZERO,
                 lag: Some(0),
@@ -36,13 +36,13 @@ impl Engine {
 
         let Some(progress) = leading.members.get(&member.id) else {
             let silent_for = self.silences.of(member.id);
-            return Some(MemberState { silent_for, behind_for: silent_for, lag: None, in_sync: false });
+            return Some(MemberSyncState { silent_for, behind_for: silent_for, lag: None, in_sync: false });
         };
 
         let holds_state = member.role.holds_state();
         let caught_up_at = if holds_state { progress.caught_up_at } else { Some(progress.heard) };
         let behind_for = now.since(caught_up_at.unwrap_or(progress.first_heard));
-        Some(MemberState {
+        Some(MemberSyncState {
             silent_for: now.since(progress.heard),
             behind_for,
             lag: holds_state.then(|| self.learner.chosen_upto().since(progress.applied)),

@@ -51,49 +51,52 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use self::addressing::{Addressing, Admission};
-use self::catch_up::Fetch;
+use self::addressing::{EnvelopeAddressing, EnvelopeCheck};
+use self::catch_up::CatchUpFetch;
 use self::election::Candidacy;
-use self::keep_alive::Touches;
-use self::leader::Leadership;
-pub use self::member_state::MemberState;
-pub use self::promotion::NotPromoted;
+use self::keep_alive::LocalTouches;
+use self::leader::PaxosLeaderState;
+pub use self::member_state::MemberSyncState;
+pub use self::promotion::PromotionBlocker;
 use self::read_barrier::LocalReads;
-use self::repair::Repair;
+use self::repair::LedgerRepair;
 use self::restart::recover;
 use self::rng::Rng;
-use self::snapshot::{Chunk, Download, Stored};
+use self::snapshot::{PeerSnapshotChunk, SnapshotDownload, StoredSnapshots};
 use super::acceptor::Acceptor;
 use super::ballot::{Ballot, ServerId, Slot};
-use super::digests::Digests;
-use super::event::{Action, Actions, Event, Identity, LeaderView, Options, Recovered, Status, Violation};
+use super::digests::DigestTracker;
+use super::event::{
+    LeaderView, PaxosAction, PaxosActions, PaxosEvent, PaxosOptions, PaxosStatus, RecoveredPaxosState,
+    SafetyViolation, ServerIdentity,
+};
 use super::learner::Learner;
-use super::lease::Grant;
-use super::membership::{Config, ConfigHistory};
-use super::message::{Envelope, Message};
-use super::moment::{Moment, Now};
-use super::mutation::Mutations;
-use super::outbox::Outbox;
-use super::quorum::Tally;
+use super::lease::LeaseGrant;
+use super::membership::{ConfigHistory, EnsembleConfig};
+use super::message::{Envelope, PaxosMessage};
+use super::moment::{ClockReadings, MonotonicTime};
+use super::mutation::PlantedBugs;
+use super::outbox::DurabilityOutbox;
+use super::quorum::VoteTally;
 use super::round_trip::RoundTrip;
-use super::silences::Silences;
-use super::stalls::Stalls;
+use super::silences::MemberDowntime;
+use super::stalls::PauseMonitor;
 
 /// A step either succeeds or proves a safety violation.
-type Outcome = Result<(), Violation>;
+type StepResult = Result<(), SafetyViolation>;
 
 /// The context of a step: its time, and the list of its actions.
 struct Step<'a> {
-    now: Now,
-    actions: &'a mut Actions,
+    now: ClockReadings,
+    actions: &'a mut PaxosActions,
 }
 
 impl Step<'_> {
-    fn at(&self) -> Moment {
+    fn at(&self) -> MonotonicTime {
         self.now.at
     }
 
-    fn act(&mut self, action: Action) {
+    fn act(&mut self, action: PaxosAction) {
         self.actions.push(action);
     }
 }
@@ -108,34 +111,34 @@ enum Phase {
         /// The ballot that this server would prepare.
         ballot: Ballot,
         /// The servers that have granted their pre-vote.
-        pre_votes: Tally,
+        pre_votes: VoteTally,
         /// When the pre-vote request was sent.
-        since: Moment,
+        since: MonotonicTime,
     },
     /// Runs phase 1, and collects promises.
     Candidate(Candidacy),
     /// Leads, and proposes values in phase 2.
-    Leader(Box<Leadership>),
+    Leader(Box<PaxosLeaderState>),
 }
 
 /// One server's Multi-Paxos state machine: acceptor, learner, and proposer while it leads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Engine {
-    identity: Identity,
-    configured: Options,
+pub struct PaxosEngine {
+    identity: ServerIdentity,
+    configured: PaxosOptions,
     /// The options in effect: `configured`, with the timeouts stretched by the measured round trip.
-    options: Options,
+    options: PaxosOptions,
     round_trip: RoundTrip,
-    mutations: Mutations,
+    mutations: PlantedBugs,
     rng: Rng,
-    addressing: Addressing,
+    addressing: EnvelopeAddressing,
     acceptor: Acceptor,
     learner: Learner,
     configs: ConfigHistory,
-    /// See [`Recovered::entry`].
-    entry: Arc<Config>,
-    outbox: Outbox,
-    grant: Grant,
+    /// See [`RecoveredPaxosState::entry`].
+    entry: Arc<EnsembleConfig>,
+    outbox: DurabilityOutbox,
+    grant: LeaseGrant,
     state: Phase,
     view: LeaderView,
     /// The highest ballot seen anywhere.
@@ -146,10 +149,10 @@ pub struct Engine {
     /// are durable (see `shared_votes`).
     leader_votes: (Ballot, Slot),
     /// The election timer.
-    election_at: Moment,
+    election_at: MonotonicTime,
     /// Until when an election keeps waiting for promises that are large, or that come from disks as slow as
     /// this server's.
-    promises_due: Moment,
+    promises_due: MonotonicTime,
     /// Whether the election was already postponed once because this process was paused.
     stall_postponed: bool,
     /// Whether the election was postponed for another candidate, since this server last ran or heard a
@@ -157,20 +160,20 @@ pub struct Engine {
     deferred: bool,
     /// Candidacies that failed since a leader was last heard.
     failures: u32,
-    touches: Touches,
+    touches: LocalTouches,
     /// The ballot and round of the last acknowledged heartbeat.
     acknowledged: (Ballot, u64),
-    fetch: Option<Fetch>,
+    fetch: Option<CatchUpFetch>,
     /// The servers that have sent a message since a fetch from them last timed out.
     responsive: BTreeSet<ServerId>,
-    download: Option<Download>,
+    download: Option<SnapshotDownload>,
     /// The server that last sent a part of a large response, and until when more is expected.
-    receiving: Option<(ServerId, Moment)>,
-    stored: Stored,
-    repair: Option<Repair>,
-    digests: Digests,
-    stalls: Stalls,
-    silences: Silences,
+    receiving: Option<(ServerId, MonotonicTime)>,
+    stored: StoredSnapshots,
+    repair: Option<LedgerRepair>,
+    digests: DigestTracker,
+    stalls: PauseMonitor,
+    silences: MemberDowntime,
     reads: LocalReads,
     /// The number of promises sent. It serves as the response id, which keeps the parts of different promises
     /// apart.
@@ -178,21 +181,21 @@ pub struct Engine {
     /// This server's random offset of the snapshot thresholds, so that the servers don't take snapshots at
     /// the same time.
     snapshot_share: u64,
-    /// The content of the last `Action::Peers`.
-    reported_peers: Config,
-    /// Whether `Event::Start` was handled.
+    /// The content of the last `PaxosAction::Peers`.
+    reported_peers: EnsembleConfig,
+    /// Whether `PaxosEvent::Start` was handled.
     started: bool,
     /// Whether a safety violation has stopped the engine.
     stopped: bool,
 }
 
-impl Engine {
-    /// An engine with its recovered state. It does nothing before [`Event::Start`].
+impl PaxosEngine {
+    /// An engine with its recovered state. It does nothing before [`PaxosEvent::Start`].
     pub fn new(
-        identity: Identity,
-        recovered: Recovered,
-        options: Options,
-        mutations: Mutations,
+        identity: ServerIdentity,
+        recovered: RecoveredPaxosState,
+        options: PaxosOptions,
+        mutations: PlantedBugs,
         seed: u64,
     ) -> Self {
         let mut rng = Rng::new(seed);
@@ -204,36 +207,36 @@ impl Engine {
             mutations,
             snapshot_share,
             rng,
-            addressing: Addressing::new(identity, recovered.configs.latest().0),
+            addressing: EnvelopeAddressing::new(identity, recovered.configs.latest().0),
             seen: acceptor.promised(),
             acceptor,
             learner,
-            outbox: Outbox::default(),
-            grant: Grant::after_start(Ballot::NONE, Moment::ZERO, &options, mutations),
+            outbox: DurabilityOutbox::default(),
+            grant: LeaseGrant::after_start(Ballot::NONE, MonotonicTime::ZERO, &options, mutations),
             state: Phase::Follower,
             view: LeaderView::default(),
             announced: (Ballot::NONE, Slot::ZERO),
             leader_votes: (Ballot::NONE, Slot::ZERO),
-            election_at: Moment::NEVER,
+            election_at: MonotonicTime::NEVER,
             stall_postponed: false,
             deferred: false,
             failures: 0,
-            touches: Touches::default(),
+            touches: LocalTouches::default(),
             acknowledged: (Ballot::NONE, 0),
             fetch: None,
             responsive: BTreeSet::new(),
             download: None,
             receiving: None,
-            stored: Stored::new(recovered.snapshot),
+            stored: StoredSnapshots::new(recovered.snapshot),
             repair: None,
-            digests: Digests::default(),
-            stalls: Stalls::default(),
-            silences: Silences::default(),
+            digests: DigestTracker::default(),
+            stalls: PauseMonitor::default(),
+            silences: MemberDowntime::default(),
             reads: LocalReads::default(),
             promises_sent: 0,
-            reported_peers: Config::default(),
+            reported_peers: EnsembleConfig::default(),
             started: false,
-            promises_due: Moment::ZERO,
+            promises_due: MonotonicTime::ZERO,
             stopped: false,
             configs: recovered.configs,
             entry: recovered.entry,
@@ -243,9 +246,9 @@ impl Engine {
         }
     }
 
-    /// Handles one event. After [`Action::Stop`] nothing happens any more.
-    pub fn step(&mut self, now: Now, event: Event, actions: &mut Actions) {
-        if self.stopped || (!self.started && event != Event::Start) {
+    /// Handles one event. After [`PaxosAction::Stop`] nothing happens any more.
+    pub fn step(&mut self, now: ClockReadings, event: PaxosEvent, actions: &mut PaxosActions) {
+        if self.stopped || (!self.started && event != PaxosEvent::Start) {
             return;
         }
 
@@ -255,7 +258,7 @@ impl Engine {
         let outcome = self.handle(&mut step, event).and_then(|()| self.finish_step(&mut step));
         if let Err(violation) = outcome {
             self.stopped = true;
-            step.act(Action::Stop(violation));
+            step.act(PaxosAction::Stop(violation));
             return;
         }
 
@@ -293,20 +296,20 @@ impl Engine {
         }
     }
 
-    /// When the next [`Event::Tick`] is due.
-    pub fn next_deadline(&self) -> Moment {
+    /// When the next [`PaxosEvent::Tick`] is due.
+    pub fn next_deadline(&self) -> MonotonicTime {
         if self.stopped || !self.started {
-            return Moment::NEVER;
+            return MonotonicTime::NEVER;
         }
         [self.state_deadline(), self.fetch_deadline(), self.download_deadline(), self.read_index_deadline()]
             .into_iter()
             .min()
-            .unwrap_or(Moment::NEVER)
+            .unwrap_or(MonotonicTime::NEVER)
     }
 
     /// The engine's state for operators and tests.
-    pub fn status(&self) -> Status {
-        Status {
+    pub fn status(&self) -> PaxosStatus {
+        PaxosStatus {
             identity: self.identity,
             leader: self.view,
             promised: self.acceptor.promised(),
@@ -327,7 +330,7 @@ impl Engine {
     }
 
     /// Since when this server leads; `None` if it doesn't.
-    pub fn leads_since(&self) -> Option<Moment> {
+    pub fn leads_since(&self) -> Option<MonotonicTime> {
         match &self.state {
             Phase::Leader(leading) => Some(leading.since),
             _ => None,
@@ -335,14 +338,14 @@ impl Engine {
     }
 
     /// The highest slot that any server can know as chosen; `None` unless this one leads under a lease.
-    pub fn highest_possible_slot(&self, now: Moment) -> Option<Slot> {
+    pub fn highest_possible_slot(&self, now: MonotonicTime) -> Option<Slot> {
         let Phase::Leader(leading) = &self.state else { return None };
         let has_lease = leading.started && self.lease_until()? > now;
         has_lease.then(|| leading.proposer.last_proposed().max(self.learner.chosen_upto()))
     }
 
     /// Until when a leader may rely on its lease; `None` if this server doesn't lead.
-    pub fn lease_until(&self) -> Option<Moment> {
+    pub fn lease_until(&self) -> Option<MonotonicTime> {
         match &self.state {
             Phase::Leader(leading) => Some(leading.lease_until(&self.configs, &self.learner, &self.options)),
             _ => None,
@@ -360,7 +363,7 @@ impl Engine {
     }
 
     /// Records a round-trip sample: a request sent at `sent` got its response after `trips` round trips.
-    fn sample_round_trip(&mut self, sent: Moment, now: Moment, trips: u32) {
+    fn sample_round_trip(&mut self, sent: MonotonicTime, now: MonotonicTime, trips: u32) {
         let before = self.round_trip();
         self.round_trip.sample(sent, now, trips, &self.configured);
         if self.round_trip() != before {
@@ -372,44 +375,45 @@ impl Engine {
         &self.configs
     }
 
-    fn handle(&mut self, step: &mut Step<'_>, event: Event) -> Outcome {
+    fn handle(&mut self, step: &mut Step<'_>, event: PaxosEvent) -> StepResult {
         match event {
-            Event::Start => return self.start(step),
-            Event::Tick => return self.on_tick(step),
-            Event::Received(envelope) => return self.receive(step, envelope),
-            Event::Persisted(ticket) => self.persisted(step, ticket),
-            Event::Propose(entries) => self.propose(step, entries),
-            Event::Read(id) => self.read(step, id),
-            Event::Touches { batch, payload } => self.touch(step, batch, payload),
-            Event::Reconfigure { id, change } => self.reconfigure(step, id, &change),
-            Event::SnapshotStored { slot, bytes } => self.snapshot_stored(step, slot, bytes),
-            Event::SnapshotChunkStored { slot, offset } => self.chunk_stored(step, slot, offset),
-            Event::SnapshotReceived { slot, bytes, head } => {
+            PaxosEvent::Start => return self.start(step),
+            PaxosEvent::Tick => return self.on_tick(step),
+            PaxosEvent::Received(envelope) => return self.receive(step, envelope),
+            PaxosEvent::Persisted(ticket) => self.persisted(step, ticket),
+            PaxosEvent::Propose(entries) => self.propose(step, entries),
+            PaxosEvent::Read(id) => self.read(step, id),
+            PaxosEvent::Touches { batch, payload } => self.touch(step, batch, payload),
+            PaxosEvent::Reconfigure { id, change } => self.reconfigure(step, id, &change),
+            PaxosEvent::SnapshotStored { slot, bytes } => self.snapshot_stored(step, slot, bytes),
+            PaxosEvent::SnapshotChunkStored { slot, offset } => self.chunk_stored(step, slot, offset),
+            PaxosEvent::SnapshotReceived { slot, bytes, head } => {
                 return self.snapshot_received(step, slot, bytes, head);
             }
-            Event::SnapshotBroken { slot } => self.snapshot_broken(step, slot),
-            Event::SnapshotNotStored { .. } => {
+            PaxosEvent::SnapshotBroken { slot } => self.snapshot_broken(step, slot),
+            PaxosEvent::SnapshotNotStored { .. } => {
                 self.learner.snapshot_failed();
                 self.repair_snapshot_done(step, None);
             }
-            Event::CorruptionFound => self.start_repair(step),
-            Event::Digest(digest) => return self.on_digest(step, digest),
-            Event::Stalled(span) => self.stalled(step, span),
-            Event::Transfer(target) => self.transfer(step, target),
-            Event::Unreachable(server) => self.unreachable(step, server),
-            Event::Receiving(server) => self.on_receiving(step, server),
-            Event::Silences { ballot, silences } => self.on_silences(ballot, silences),
+            PaxosEvent::CorruptionFound => self.start_repair(step),
+            PaxosEvent::Digest(digest) => return self.on_digest(step, digest),
+            PaxosEvent::Stalled(span) => self.stalled(step, span),
+            PaxosEvent::Transfer(target) => self.transfer(step, target),
+            PaxosEvent::Unreachable(server) => self.unreachable(step, server),
+            PaxosEvent::Receiving(server) => self.on_receiving(step, server),
+            PaxosEvent::Silences { ballot, silences } => self.on_silences(ballot, silences),
         }
         Ok(())
     }
 
-    fn start(&mut self, step: &mut Step<'_>) -> Outcome {
+    fn start(&mut self, step: &mut Step<'_>) -> StepResult {
         if self.started {
             return Ok(());
         }
 
         self.started = true;
-        self.grant = Grant::after_start(self.acceptor.promised(), step.at(), &self.options, self.mutations);
+        self.grant =
+            LeaseGrant::after_start(self.acceptor.promised(), step.at(), &self.options, self.mutations);
         self.deliver(step)?;
         self.report_peers(step);
         self.await_leader(step);
@@ -423,7 +427,7 @@ impl Engine {
         Ok(())
     }
 
-    fn on_tick(&mut self, step: &mut Step<'_>) -> Outcome {
+    fn on_tick(&mut self, step: &mut Step<'_>) -> StepResult {
         match &self.state {
             Phase::Leader(_) => self.tick_leader(step)?,
             Phase::Follower | Phase::PreCandidate { .. } if self.election_at <= step.at() => {
@@ -439,17 +443,17 @@ impl Engine {
         Ok(())
     }
 
-    fn receive(&mut self, step: &mut Step<'_>, envelope: Envelope) -> Outcome {
+    fn receive(&mut self, step: &mut Step<'_>, envelope: Envelope) -> StepResult {
         let from = envelope.from;
         match self.addressing.admit(&envelope) {
-            Admission::Rejected => return Ok(()),
-            Admission::StaleIncarnation => {
+            EnvelopeCheck::Rejected => return Ok(()),
+            EnvelopeCheck::StaleIncarnation => {
                 // The sender may be a member that this server doesn't know yet, and so has never probed.
                 self.probe(step, from);
                 return Ok(());
             }
-            Admission::Admitted => {}
-            Admission::NewIncarnation => self.on_peer_restart(step, from),
+            EnvelopeCheck::Admitted => {}
+            EnvelopeCheck::NewIncarnation => self.on_peer_restart(step, from),
         }
 
         self.responsive.insert(from);
@@ -461,44 +465,44 @@ impl Engine {
 
         let addressed = envelope.to_incarnation == self.identity.incarnation;
         match envelope.message {
-            Message::Canvass { ballot, chosen_upto } => self.on_canvass(step, from, ballot, chosen_upto),
-            Message::CanvassOk { ballot } => self.on_canvass_ok(step, from, ballot),
-            Message::CanvassNo { promised, chosen_upto, .. } => {
+            PaxosMessage::Canvass { ballot, chosen_upto } => self.on_canvass(step, from, ballot, chosen_upto),
+            PaxosMessage::CanvassOk { ballot } => self.on_canvass_ok(step, from, ballot),
+            PaxosMessage::CanvassNo { promised, chosen_upto, .. } => {
                 self.on_canvass_no(step, from, promised, chosen_upto)
             }
-            Message::Prepare { ballot, from_slot, released } => {
+            PaxosMessage::Prepare { ballot, from_slot, released } => {
                 self.on_prepare(step, from, ballot, from_slot, released);
             }
-            Message::Promise(promise) => self.on_promise(step, from, promise),
-            Message::Accept { ballot, .. } if ballot.owner() != from => {}
-            Message::Accept { ballot, slot, value, chosen_upto } => {
+            PaxosMessage::Promise(promise) => self.on_promise(step, from, promise),
+            PaxosMessage::Accept { ballot, .. } if ballot.owner() != from => {}
+            PaxosMessage::Accept { ballot, slot, value, chosen_upto } => {
                 return self.on_accept(step, ballot, slot, value, chosen_upto);
             }
-            Message::Accepted { ballot, slots } if ballot.owner() == from => {
+            PaxosMessage::Accepted { ballot, slots } if ballot.owner() == from => {
                 self.on_shared_votes(ballot, &slots);
             }
-            Message::Accepted { ballot, slots } => return self.count_votes(step, from, ballot, &slots),
-            Message::Reject { ballot, promised, lease_left: _, chosen_upto } => {
+            PaxosMessage::Accepted { ballot, slots } => return self.count_votes(step, from, ballot, &slots),
+            PaxosMessage::Reject { ballot, promised, lease_left: _, chosen_upto } => {
                 self.on_reject(step, from, ballot, promised, chosen_upto);
             }
-            Message::Heartbeat(heartbeat) => return self.on_heartbeat(step, from, heartbeat, addressed),
-            Message::HeartbeatAck(ack) => {
+            PaxosMessage::Heartbeat(heartbeat) => return self.on_heartbeat(step, from, heartbeat, addressed),
+            PaxosMessage::HeartbeatAck(ack) => {
                 return self.on_heartbeat_ack(step, from, ack, envelope.config_slot);
             }
-            Message::FetchChosen { from: first } => self.on_fetch(step, from, first),
-            Message::Chosen { first, values, chosen_upto } => {
+            PaxosMessage::FetchChosen { from: first } => self.on_fetch(step, from, first),
+            PaxosMessage::Chosen { first, values, chosen_upto } => {
                 return self.on_chosen(step, from, first, values, chosen_upto);
             }
-            Message::SnapOffer { slot, .. } => self.on_snap_offer(step, from, slot),
-            Message::SnapFetch { slot, offset } => self.on_snap_fetch(step, from, slot, offset),
-            Message::SnapChunk { slot, offset, total, bytes } => {
-                self.on_snap_chunk(step, from, Chunk { slot, offset, total, bytes });
+            PaxosMessage::SnapOffer { slot, .. } => self.on_snap_offer(step, from, slot),
+            PaxosMessage::SnapFetch { slot, offset } => self.on_snap_fetch(step, from, slot, offset),
+            PaxosMessage::SnapChunk { slot, offset, total, bytes } => {
+                self.on_snap_chunk(step, from, PeerSnapshotChunk { slot, offset, total, bytes });
             }
-            Message::Forward { entries } => self.on_forward(step, from, entries),
-            Message::ReadIndex { id } => self.on_read_index(step, from, id),
-            Message::ReadIndexOk { id, slot } => self.on_read_index_ok(step, id, slot),
-            Message::ReadIndexNo { id } => self.on_read_index_no(step, id),
-            Message::TransferNow { ballot } => self.on_transfer_now(step, from, ballot),
+            PaxosMessage::Forward { entries } => self.on_forward(step, from, entries),
+            PaxosMessage::ReadIndex { id } => self.on_read_index(step, from, id),
+            PaxosMessage::ReadIndexOk { id, slot } => self.on_read_index_ok(step, id, slot),
+            PaxosMessage::ReadIndexNo { id } => self.on_read_index_no(step, id),
+            PaxosMessage::TransferNow { ballot } => self.on_transfer_now(step, from, ballot),
         }
         Ok(())
     }
@@ -540,6 +544,6 @@ impl Engine {
         if is_other_leadership {
             self.reject_reads(step);
         }
-        step.act(Action::Leader(view));
+        step.act(PaxosAction::Leader(view));
     }
 }

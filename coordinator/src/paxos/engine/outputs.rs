@@ -5,18 +5,18 @@
 
 use std::collections::BTreeMap;
 
-use super::{Engine, Outcome, Step};
+use super::{PaxosEngine, Step, StepResult};
 use crate::paxos::ballot::{Ballot, Slot, SlotRange};
-use crate::paxos::event::{Action, Violation};
-use crate::paxos::message::Message;
-use crate::paxos::mutation::Mutation;
-use crate::paxos::outbox::Held;
-use crate::paxos::value::Value;
+use crate::paxos::event::{PaxosAction, SafetyViolation};
+use crate::paxos::message::PaxosMessage;
+use crate::paxos::mutation::PlantedBug;
+use crate::paxos::outbox::HeldOutput;
+use crate::paxos::value::SlotValue;
 
-impl Engine {
+impl PaxosEngine {
     /// Proposes, issues the write and releases held outputs, until nothing more follows. Each iteration ends
     /// a write or a window, both of which are bounded.
-    pub(super) fn finish_step(&mut self, step: &mut Step<'_>) -> Outcome {
+    pub(super) fn finish_step(&mut self, step: &mut Step<'_>) -> StepResult {
         loop {
             self.fill_window(step)?;
             self.advance_repair(step);
@@ -25,9 +25,9 @@ impl Engine {
             let uncertain = self.acceptor.is_uncertain();
             if let Some(write) = self.outbox.flush(chosen_upto, uncertain, step.at()) {
                 let current = write.promise.is_none_or(|ballot| ballot == self.acceptor.promised());
-                let planted = self.mutations.has(Mutation::PromiseInRecordOnly);
+                let planted = self.mutations.has(PlantedBug::PromiseInRecordOnly);
                 assert!(current || planted, "I9: a write carries the latest promise");
-                step.act(Action::Persist(write));
+                step.act(PaxosAction::Persist(write));
             }
 
             let has_released = self.release(step)?;
@@ -43,15 +43,15 @@ impl Engine {
     }
 
     /// Releases the outputs whose writes are durable. Returns whether there were any.
-    fn release(&mut self, step: &mut Step<'_>) -> Result<bool, Violation> {
+    fn release(&mut self, step: &mut Step<'_>) -> Result<bool, SafetyViolation> {
         let mut votes: BTreeMap<Ballot, Vec<Slot>> = BTreeMap::new();
         let mut any = false;
         while let Some(held) = self.outbox.ready() {
             any = true;
             match held {
-                Held::Send(envelope) => step.act(Action::Send(envelope)),
-                Held::Vote { ballot, slot } => votes.entry(ballot).or_default().push(slot),
-                Held::OwnPromise(ballot) => self.own_promise(step, ballot),
+                HeldOutput::Send(envelope) => step.act(PaxosAction::Send(envelope)),
+                HeldOutput::Vote { ballot, slot } => votes.entry(ballot).or_default().push(slot),
+                HeldOutput::OwnPromise(ballot) => self.own_promise(step, ballot),
             }
         }
 
@@ -61,7 +61,7 @@ impl Engine {
             if ballot.owner() == self.identity.server {
                 self.count_votes(step, self.identity.server, ballot, &slots)?;
             } else {
-                self.addressing.send(step.actions, ballot.owner(), Message::Accepted { ballot, slots });
+                self.addressing.send(step.actions, ballot.owner(), PaxosMessage::Accepted { ballot, slots });
             }
         }
         Ok(any)
@@ -69,25 +69,25 @@ impl Engine {
 
     /// Applies the slots that have joined the chosen prefix, and continues the reads, touches and changes
     /// that waited for them.
-    pub(super) fn deliver(&mut self, step: &mut Step<'_>) -> Outcome {
+    pub(super) fn deliver(&mut self, step: &mut Step<'_>) -> StepResult {
         let before = self.learner.chosen_upto();
         // A pending membership may come into force here, which changes the peers too.
         let mut membership_changed = self.configs.pending(before);
         while let Some((slot, value)) = self.learner.advance() {
             assert!(slot > before, "I8: no slot is applied twice");
-            if let Value::Config { config, .. } = &value
+            if let SlotValue::Config { config, .. } = &value
                 && self.configs.admits(slot)
             {
                 self.configs.push(slot, config.clone());
                 self.addressing.config_slot = slot;
                 membership_changed = true;
             }
-            if let Value::LeaderStart { ballot, .. } = &value {
+            if let SlotValue::LeaderStart { ballot, .. } = &value {
                 // Record the ballot, so that the next candidacy exceeds it. A server that becomes the only
                 // voter may not have seen the ballot in any other way.
                 self.see(*ballot);
             }
-            step.act(Action::Apply { slot, value });
+            step.act(PaxosAction::Apply { slot, value });
         }
 
         let upto = self.learner.chosen_upto();

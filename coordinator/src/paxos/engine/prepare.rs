@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
-use super::{Engine, Step};
-use crate::paxos::acceptor::Prepared;
+use super::{PaxosEngine, Step};
+use crate::paxos::acceptor::PrepareDecision;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::message::{Message, Promise, Report};
-use crate::paxos::mutation::Mutation;
-use crate::paxos::outbox::Held;
+use crate::paxos::message::{PaxosMessage, Promise, SlotReport};
+use crate::paxos::mutation::PlantedBug;
+use crate::paxos::outbox::HeldOutput;
 
 /// About how many bytes of values go into one part of a promise.
 const PART_BYTES: usize = 512 * 1024;
@@ -21,7 +21,7 @@ const LONG_PROMISE_BYTES: usize = 64 * 1024;
 /// How many slots go into one part of a promise.
 const PART_ITEMS: usize = 4096;
 
-impl Engine {
+impl PaxosEngine {
     /// Handles a pre-vote request. It changes no promise, so a server that returns from a partition can't
     /// disturb a leader.
     pub(super) fn on_canvass(
@@ -38,9 +38,9 @@ impl Engine {
             && (self.is_witness() || chosen_upto.since(candidate_at) <= self.options.alpha);
         let response = if could_promise && is_caught_up && self.is_eligible_candidate(from) {
             self.defer(step);
-            Message::CanvassOk { ballot }
+            PaxosMessage::CanvassOk { ballot }
         } else {
-            Message::CanvassNo { ballot, promised, chosen_upto }
+            PaxosMessage::CanvassNo { ballot, promised, chosen_upto }
         };
         self.addressing.send(step.actions, from, response);
 
@@ -99,36 +99,37 @@ impl Engine {
             || (!self.is_witness() && chosen_upto.since(from_slot) > self.options.alpha);
         let is_blocked_by_lease = ballot > promised && lease_left > Duration::ZERO;
         if is_candidate_behind || is_blocked_by_lease {
-            let reject = Message::Reject { ballot, promised, lease_left, chosen_upto };
+            let reject = PaxosMessage::Reject { ballot, promised, lease_left, chosen_upto };
             self.addressing.send(step.actions, from, reject);
             return;
         }
 
         match self.acceptor.prepare(ballot) {
-            Prepared::Rejected => {
-                let reject = Message::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
+            PrepareDecision::Rejected => {
+                let reject =
+                    PaxosMessage::Reject { ballot, promised, lease_left: Duration::ZERO, chosen_upto };
                 self.addressing.send(step.actions, from, reject);
                 return;
             }
-            Prepared::Promised => {
+            PrepareDecision::Promised => {
                 self.outbox.promise(ballot);
                 self.yield_to(step, ballot);
             }
-            Prepared::Duplicate => {}
+            PrepareDecision::Duplicate => {}
         }
 
         assert_eq!(ballot, self.acceptor.promised(), "I1: only the current promise is reported");
         assert!(from_slot > self.learner.floor(), "I13: a released vote is never reported as none");
         for part in self.promise_parts(ballot, from_slot) {
             self.await_parts(step.at(), &part);
-            let envelope = self.addressing.envelope(from, Message::Promise(part));
-            self.hold_promise(Held::Send(envelope));
+            let envelope = self.addressing.envelope(from, PaxosMessage::Promise(part));
+            self.hold_promise(HeldOutput::Send(envelope));
         }
     }
 
     /// Holds an output until the promise is durable.
-    pub(super) fn hold_promise(&mut self, held: Held) {
-        if self.mutations.has(Mutation::PromiseNotDurable) {
+    pub(super) fn hold_promise(&mut self, held: HeldOutput) {
+        if self.mutations.has(PlantedBug::PromiseNotDurable) {
             self.outbox.release_early(held);
         } else {
             self.outbox.hold(held);
@@ -152,17 +153,17 @@ impl Engine {
         self.promises_sent += 1;
 
         let chosen_upto = self.learner.chosen_upto();
-        let mut items: Vec<(Slot, Report)> = Vec::new();
+        let mut items: Vec<(Slot, SlotReport)> = Vec::new();
         let mut slot = from.max(self.learner.floor().next());
         while slot <= chosen_upto {
             let value = self.learner.value(slot).expect("the log holds the prefix above its floor");
-            items.push((slot, Report::Chosen { value: value.clone() }));
+            items.push((slot, SlotReport::Chosen { value: value.clone() }));
             slot = slot.next();
         }
 
         let open = from.max(chosen_upto.next());
         let beyond = self.learner.beyond().filter(|(slot, _)| *slot >= open);
-        items.extend(beyond.map(|(slot, value)| (slot, Report::Chosen { value: value.clone() })));
+        items.extend(beyond.map(|(slot, value)| (slot, SlotReport::Chosen { value: value.clone() })));
         items.extend(self.acceptor.reports(open).filter(|(slot, _)| self.learner.value(*slot).is_none()));
         items.sort_by_key(|(slot, _)| *slot);
         debug_assert!(items.is_sorted_by(|a, b| a.0 < b.0), "a promise reports each slot once");
@@ -184,7 +185,7 @@ impl Engine {
 }
 
 /// Splits the items of a promise so that no part exceeds a frame; one empty part if there are none.
-fn into_parts(items: Vec<(Slot, Report)>) -> Vec<Vec<(Slot, Report)>> {
+fn into_parts(items: Vec<(Slot, SlotReport)>) -> Vec<Vec<(Slot, SlotReport)>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
     for item in items {
@@ -208,13 +209,13 @@ fn into_parts(items: Vec<(Slot, Report)>) -> Vec<Vec<(Slot, Report)>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::paxos::value::Value;
+    use crate::paxos::value::SlotValue;
 
     #[test]
     fn a_long_promise_is_split_into_parts_that_keep_everything() {
         let big = |n: u64| {
-            let value = Value::batch(Default::default(), vec![bytes::Bytes::from(vec![0; 200_000])]);
-            (Slot::new(n), Report::Chosen { value })
+            let value = SlotValue::batch(Default::default(), vec![bytes::Bytes::from(vec![0; 200_000])]);
+            (Slot::new(n), SlotReport::Chosen { value })
         };
         let parts = into_parts((1..=7).map(big).collect());
         assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), vec![0, 2, 2, 2, 1]);

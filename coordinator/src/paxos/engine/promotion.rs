@@ -8,16 +8,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::leader::Leadership;
-use super::{Engine, Phase, Step};
-use crate::paxos::automatic_changes::{Health, automatic_change, is_growth_harmful};
+use super::leader::PaxosLeaderState;
+use super::{PaxosEngine, Phase, Step};
+use crate::paxos::automatic_changes::{MembershipHealth, automatic_change, is_growth_harmful};
 use crate::paxos::ballot::{Ballot, ServerId};
-use crate::paxos::membership::{Change, ChangeError, Standing, apply_change};
-use crate::paxos::moment::Moment;
+use crate::paxos::membership::{ChangeError, MembershipChange, VoteProvenance, apply_change};
+use crate::paxos::moment::MonotonicTime;
 
 /// Why the leader does not give a member a vote.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NotPromoted {
+pub enum PromotionBlocker {
     #[error("it does not respond to the leader")]
     Silent,
     #[error("it is {slots} slots behind the leader")]
@@ -35,7 +35,7 @@ pub enum NotPromoted {
     Dismissed,
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Makes the automatic changes: growth from 1 to 3 to 5 voters, their spread over zones, and the
     /// replacement of a voter that is long dead or whose address a new server has taken.
     pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
@@ -48,7 +48,7 @@ impl Engine {
     }
 
     /// The members without a vote, each with the reason. Empty unless this server leads.
-    pub fn not_promoted(&self, now: Moment) -> BTreeMap<ServerId, NotPromoted> {
+    pub fn not_promoted(&self, now: MonotonicTime) -> BTreeMap<ServerId, PromotionBlocker> {
         let Phase::Leader(leading) = &self.state else { return BTreeMap::new() };
         let responding = self.members_within(now, u64::MAX);
         let caught_up = self.members_within(now, self.options.window);
@@ -57,24 +57,25 @@ impl Engine {
         let health = self.health_for_changes(leading, now);
         let due = health.as_ref().and_then(|health| automatic_change(latest, health));
         let is_withheld = health.as_ref().is_some_and(|health| is_growth_harmful(latest, health));
-        let promotes = |change: &Change, id| apply_change(latest, change).is_ok_and(|next| next.is_voter(id));
+        let promotes =
+            |change: &MembershipChange, id| apply_change(latest, change).is_ok_and(|next| next.is_voter(id));
 
         let reason = |id: ServerId| match &due {
-            _ if !responding.contains(&id) => Some(NotPromoted::Silent),
+            _ if !responding.contains(&id) => Some(PromotionBlocker::Silent),
             _ if !caught_up.contains(&id) => {
-                leading.members.get(&id).map(|member| NotPromoted::Lagging { slots: member.lag })
+                leading.members.get(&id).map(|member| PromotionBlocker::Lagging { slots: member.lag })
             }
             Some(change) if promotes(change, id) => {
-                self.check_change(now, change).err().map(NotPromoted::Rejected)
+                self.check_change(now, change).err().map(PromotionBlocker::Rejected)
             }
-            _ if is_withheld => Some(NotPromoted::ZoneWouldBeFatal),
-            _ => Some(NotPromoted::Spare),
+            _ if is_withheld => Some(PromotionBlocker::ZoneWouldBeFatal),
+            _ => Some(PromotionBlocker::Spare),
         };
 
         let spares = latest.members.iter().filter(|member| !member.role.votes());
         spares
             .filter_map(|member| match member.standing {
-                Standing::Dismissed => Some((member.id, NotPromoted::Dismissed)),
+                VoteProvenance::Dismissed => Some((member.id, PromotionBlocker::Dismissed)),
                 _ => Some((member.id, reason(member.id)?)),
             })
             .collect()
@@ -95,7 +96,7 @@ impl Engine {
     }
 
     /// The members' health as input for automatic changes; `None` if no automatic change is possible.
-    fn health_for_changes(&self, leading: &Leadership, now: Moment) -> Option<Health> {
+    fn health_for_changes(&self, leading: &PaxosLeaderState, now: MonotonicTime) -> Option<MembershipHealth> {
         let (_, latest) = self.configs.latest();
         // Without a spare, the only possible change is a demotion, and only zones can call for a demotion.
         let is_fixed = latest.members.iter().all(|member| member.role.votes() && member.zone.is_empty());
@@ -118,7 +119,7 @@ impl Engine {
         let everyone = latest.members.iter().map(|member| member.id);
         let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();
         let caught_up = self.members_within(now, self.options.window);
-        Some(Health {
+        Some(MembershipHealth {
             leader: self.identity.server,
             caught_up,
             dead,

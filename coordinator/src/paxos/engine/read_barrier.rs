@@ -16,13 +16,13 @@
 
 use std::collections::BTreeMap;
 
-use super::addressing::Addressing;
-use super::{Engine, Phase, Step};
+use super::addressing::EnvelopeAddressing;
+use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
-use crate::paxos::event::{Action, Actions, ReadId};
-use crate::paxos::message::{EXTENDS_GRANT, Message};
-use crate::paxos::moment::Moment;
-use crate::paxos::mutation::Mutation;
+use crate::paxos::event::{PaxosAction, PaxosActions, ReadId};
+use crate::paxos::message::{EXTENDS_GRANT, PaxosMessage};
+use crate::paxos::moment::MonotonicTime;
+use crate::paxos::mutation::PlantedBug;
 
 /// The most reads in one queue. Further ones are rejected.
 const READS_LIMIT: usize = 65_536;
@@ -31,22 +31,22 @@ const TRIES_LIMIT: u32 = 5;
 
 /// The origin of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Reader {
+enum ReadOrigin {
     Local(ReadId),
     Remote { server: ServerId, id: u64 },
 }
 
 /// The reads on a leader that wait for a heartbeat round to confirm their read index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Barriers {
-    waiting: Vec<Reader>,
+pub(super) struct LeaderReadBarriers {
+    waiting: Vec<ReadOrigin>,
     /// The round in flight, the read index when it began, and its readers.
-    in_flight: Option<(u64, Slot, Vec<Reader>)>,
+    in_flight: Option<(u64, Slot, Vec<ReadOrigin>)>,
 }
 
-impl Barriers {
+impl LeaderReadBarriers {
     /// Rejects all reads, because the leadership has ended.
-    pub fn abandon(self, actions: &mut Actions, addressing: &Addressing) {
+    pub fn abandon(self, actions: &mut PaxosActions, addressing: &EnvelopeAddressing) {
         let in_flight = self.in_flight.map(|(_, _, readers)| readers).unwrap_or_default();
         for reader in in_flight.into_iter().chain(self.waiting) {
             reject(reader, actions, addressing);
@@ -54,8 +54,8 @@ impl Barriers {
     }
 }
 
-/// The read barriers of this server's clients. On a leader, the reads wait in [`Barriers`] until they have
-/// their read index.
+/// The read barriers of this server's clients. On a leader, the reads wait in [`LeaderReadBarriers`] until
+/// they have their read index.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LocalReads {
     last: u64,
@@ -70,18 +70,18 @@ pub(super) struct LocalReads {
 struct ReadIndexRequest {
     id: u64,
     reads: Vec<ReadId>,
-    first_sent: Moment,
-    sent: Moment,
+    first_sent: MonotonicTime,
+    sent: MonotonicTime,
     tries: u32,
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Begins a read barrier for a client of this server.
     pub(super) fn read(&mut self, step: &mut Step<'_>, id: ReadId) {
         if self.is_leader() {
-            self.admit_reader(step, Reader::Local(id));
+            self.admit_reader(step, ReadOrigin::Local(id));
         } else if self.view.leader.is_none() || self.is_witness() || self.reads.waiting.len() >= READS_LIMIT {
-            step.act(Action::ReadRejected(id));
+            step.act(PaxosAction::ReadRejected(id));
         } else {
             self.reads.waiting.push(id);
             self.request_read_index(step);
@@ -90,8 +90,9 @@ impl Engine {
 
     /// Handles a follower's `ReadIndex` request.
     pub(super) fn on_read_index(&mut self, step: &mut Step<'_>, from: ServerId, id: u64) {
-        let reader = Reader::Remote { server: from, id };
-        let is_majority = self.is_majority_with(from) || self.mutations.has(Mutation::AnyMemberConfirmsRead);
+        let reader = ReadOrigin::Remote { server: from, id };
+        let is_majority =
+            self.is_majority_with(from) || self.mutations.has(PlantedBug::AnyMemberConfirmsRead);
         let is_confirmed = is_majority && id & EXTENDS_GRANT != 0;
         let read_index = self.read_index();
         let Phase::Leader(leading) = &mut self.state else {
@@ -123,24 +124,26 @@ impl Engine {
         }
 
         let chosen_upto = self.learner.chosen_upto();
-        if self.mutations.has(Mutation::ReadIndexOmitsSharedVotes) {
+        if self.mutations.has(PlantedBug::ReadIndexOmitsSharedVotes) {
             return Some(chosen_upto);
         }
         Some(leading.shared_votes.learnable_upto(chosen_upto))
     }
 
     /// Gives a reader its read index, which a majority has confirmed.
-    fn respond(&mut self, step: &mut Step<'_>, reader: Reader, slot: Slot) {
+    fn respond(&mut self, step: &mut Step<'_>, reader: ReadOrigin, slot: Slot) {
         match reader {
-            Reader::Local(id) if slot <= self.learner.chosen_upto() => step.act(Action::ReadReady(id)),
-            Reader::Local(id) => self.reads.indexed.entry(slot).or_default().push(id),
-            Reader::Remote { server, id } => {
-                self.addressing.send(step.actions, server, Message::ReadIndexOk { id, slot });
+            ReadOrigin::Local(id) if slot <= self.learner.chosen_upto() => {
+                step.act(PaxosAction::ReadReady(id))
+            }
+            ReadOrigin::Local(id) => self.reads.indexed.entry(slot).or_default().push(id),
+            ReadOrigin::Remote { server, id } => {
+                self.addressing.send(step.actions, server, PaxosMessage::ReadIndexOk { id, slot });
             }
         }
     }
 
-    fn admit_reader(&mut self, step: &mut Step<'_>, reader: Reader) {
+    fn admit_reader(&mut self, step: &mut Step<'_>, reader: ReadOrigin) {
         let Phase::Leader(leading) = &mut self.state else { return };
         if leading.barriers.waiting.len() >= READS_LIMIT {
             reject(reader, step.actions, &self.addressing);
@@ -200,7 +203,7 @@ impl Engine {
         let waiting = std::mem::take(&mut reads.waiting);
         reads.in_flight =
             Some(ReadIndexRequest { id, reads: waiting, first_sent: step.at(), sent: step.at(), tries: 0 });
-        self.addressing.send(step.actions, self.view.leader, Message::ReadIndex { id });
+        self.addressing.send(step.actions, self.view.leader, PaxosMessage::ReadIndex { id });
     }
 
     pub(super) fn on_read_index_ok(&mut self, step: &mut Step<'_>, id: u64, slot: Slot) {
@@ -221,7 +224,7 @@ impl Engine {
     pub(super) fn on_read_index_no(&mut self, step: &mut Step<'_>, id: u64) {
         let Some(request) = self.reads.in_flight.take_if(|request| request.id == id) else { return };
         for read in request.reads {
-            step.act(Action::ReadRejected(read));
+            step.act(PaxosAction::ReadRejected(read));
         }
         self.request_read_index(step);
     }
@@ -232,7 +235,7 @@ impl Engine {
             && *entry.key() <= upto
         {
             for read in entry.remove() {
-                step.act(Action::ReadReady(read));
+                step.act(PaxosAction::ReadReady(read));
             }
         }
     }
@@ -245,7 +248,7 @@ impl Engine {
         let in_flight = reads.in_flight.map(|request| request.reads).unwrap_or_default();
         let indexed = reads.indexed.into_values().flatten();
         for read in in_flight.into_iter().chain(reads.waiting).chain(indexed) {
-            step.act(Action::ReadRejected(read));
+            step.act(PaxosAction::ReadRejected(read));
         }
     }
 
@@ -264,18 +267,23 @@ impl Engine {
         if request.tries > TRIES_LIMIT {
             self.on_read_index_no(step, id);
         } else {
-            self.addressing.send(step.actions, leader, Message::ReadIndex { id });
+            self.addressing.send(step.actions, leader, PaxosMessage::ReadIndex { id });
         }
     }
 
-    pub(super) fn read_index_deadline(&self) -> Moment {
-        self.reads.in_flight.as_ref().map_or(Moment::NEVER, |request| request.sent.after(self.options.resend))
+    pub(super) fn read_index_deadline(&self) -> MonotonicTime {
+        self.reads
+            .in_flight
+            .as_ref()
+            .map_or(MonotonicTime::NEVER, |request| request.sent.after(self.options.resend))
     }
 }
 
-fn reject(reader: Reader, actions: &mut Actions, addressing: &Addressing) {
+fn reject(reader: ReadOrigin, actions: &mut PaxosActions, addressing: &EnvelopeAddressing) {
     match reader {
-        Reader::Local(id) => actions.push(Action::ReadRejected(id)),
-        Reader::Remote { server, id } => addressing.send(actions, server, Message::ReadIndexNo { id }),
+        ReadOrigin::Local(id) => actions.push(PaxosAction::ReadRejected(id)),
+        ReadOrigin::Remote { server, id } => {
+            addressing.send(actions, server, PaxosMessage::ReadIndexNo { id })
+        }
     }
 }

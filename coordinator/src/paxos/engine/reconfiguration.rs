@@ -12,50 +12,57 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::{Engine, Phase, Step};
+use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::displacement::{self, SILENCE_MIN};
-use crate::paxos::event::{Action, Actions, ChangeError, RequestId};
-use crate::paxos::membership::{Change, Config, Role, apply_change, has_live_majority};
-use crate::paxos::message::Message;
-use crate::paxos::moment::Moment;
-use crate::paxos::mutation::Mutation;
-use crate::paxos::value::Value;
+use crate::paxos::event::{ChangeError, MembershipChangeId, PaxosAction, PaxosActions};
+use crate::paxos::membership::{
+    EnsembleConfig, EnsembleRole, MembershipChange, apply_change, has_live_majority,
+};
+use crate::paxos::message::PaxosMessage;
+use crate::paxos::moment::MonotonicTime;
+use crate::paxos::mutation::PlantedBug;
+use crate::paxos::value::SlotValue;
 
 /// A membership change that this leader has begun.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct PendingChange {
+pub(super) struct PendingMembershipChange {
     /// The request; `None` for an automatic change.
-    id: Option<RequestId>,
-    config: Arc<Config>,
+    id: Option<MembershipChangeId>,
+    config: Arc<EnsembleConfig>,
     /// The slot of the latest no-op that makes the voters store their commit index; 0 before the first.
     flush_slot: Slot,
 }
 
-impl PendingChange {
+impl PendingMembershipChange {
     /// Reports an unknown outcome to the requester, because the leadership has ended.
-    pub fn abandon(self, actions: &mut Actions) {
+    pub fn abandon(self, actions: &mut PaxosActions) {
         if let Some(id) = self.id {
-            actions.push(Action::Reconfigured { id, outcome: Err(ChangeError::Unknown) });
+            actions.push(PaxosAction::Reconfigured { id, outcome: Err(ChangeError::Unknown) });
         }
     }
 }
 
-impl Engine {
-    pub(super) fn reconfigure(&mut self, step: &mut Step<'_>, id: RequestId, change: &Change) {
+impl PaxosEngine {
+    pub(super) fn reconfigure(
+        &mut self,
+        step: &mut Step<'_>,
+        id: MembershipChangeId,
+        change: &MembershipChange,
+    ) {
         match self.begin_change(step.at(), Some(id), change) {
             Ok(true) => {}
-            Ok(false) => step.act(Action::Reconfigured { id, outcome: Ok(()) }),
-            Err(error) => step.act(Action::Reconfigured { id, outcome: Err(error) }),
+            Ok(false) => step.act(PaxosAction::Reconfigured { id, outcome: Ok(()) }),
+            Err(error) => step.act(PaxosAction::Reconfigured { id, outcome: Err(error) }),
         }
     }
 
     /// Begins a change; false if there is nothing to change or to wait for.
     pub(super) fn begin_change(
         &mut self,
-        now: Moment,
-        id: Option<RequestId>,
-        change: &Change,
+        now: MonotonicTime,
+        id: Option<MembershipChangeId>,
+        change: &MembershipChange,
     ) -> Result<bool, ChangeError> {
         let next = self.check_change(now, change)?;
         if next.is_none() && (self.is_changing() || self.is_membership_durable(now)) {
@@ -80,19 +87,23 @@ impl Engine {
             // so wait until the change is durable.
             None => self.configs.latest().1.clone(),
         };
-        leading.change = Some(PendingChange { id, config, flush_slot: Slot::ZERO });
+        leading.change = Some(PendingMembershipChange { id, config, flush_slot: Slot::ZERO });
         Ok(true)
     }
 
     /// Checks that a change may begin now, and returns the resulting membership; `None` if nothing would
     /// change.
-    pub(super) fn check_change(&self, now: Moment, change: &Change) -> Result<Option<Config>, ChangeError> {
+    pub(super) fn check_change(
+        &self,
+        now: MonotonicTime,
+        change: &MembershipChange,
+    ) -> Result<Option<EnsembleConfig>, ChangeError> {
         if !matches!(&self.state, Phase::Leader(leading) if leading.started && leading.transfer.is_none()) {
             return Err(ChangeError::NotLeader { leader: self.view.leader });
         }
 
         let (_, latest) = self.configs.latest();
-        if let Change::Join { member } = change
+        if let MembershipChange::Join { member } = change
             && member.token != 0
             && latest.members.iter().any(|known| known.token == member.token)
         {
@@ -104,7 +115,7 @@ impl Engine {
         }
 
         let mut config = match change {
-            Change::Join { member } => {
+            MembershipChange::Join { member } => {
                 let silent = self.silences.witnessed_for(SILENCE_MIN.max(self.options.election_max));
                 displacement::admit(latest, member, &silent)?
             }
@@ -117,8 +128,8 @@ impl Engine {
             return Err(ChangeError::NoQuorum);
         }
 
-        if self.mutations.has(Mutation::ServerIdReused) {
-            config = Config::founding(config.members);
+        if self.mutations.has(PlantedBug::ServerIdReused) {
+            config = EnsembleConfig::founding(config.members);
         }
         Ok(Some(config))
     }
@@ -134,13 +145,13 @@ impl Engine {
 
     /// The members that respond to this leader, and keep pace or lag by at most alpha slots. Includes the
     /// leader.
-    pub fn live_members(&self, now: Moment) -> BTreeSet<ServerId> {
+    pub fn live_members(&self, now: MonotonicTime) -> BTreeSet<ServerId> {
         self.members_within(now, self.options.alpha)
     }
 
     /// The members that respond to this leader, and keep pace or lag by at most `lag` slots. Includes the
     /// leader.
-    pub fn members_within(&self, now: Moment, lag: u64) -> BTreeSet<ServerId> {
+    pub fn members_within(&self, now: MonotonicTime, lag: u64) -> BTreeSet<ServerId> {
         let Phase::Leader(leading) = &self.state else { return BTreeSet::new() };
         let (_, latest) = self.configs.latest();
         let stateless = |id: ServerId| latest.role(id).is_some_and(|role| !role.holds_state());
@@ -164,7 +175,7 @@ impl Engine {
 
     /// Whether the latest membership could elect a leader without the previous membership, even after a power
     /// cut.
-    fn is_membership_durable(&self, now: Moment) -> bool {
+    fn is_membership_durable(&self, now: MonotonicTime) -> bool {
         let (slot, latest) = self.configs.latest();
         if slot == Slot::ZERO {
             return true;
@@ -177,7 +188,7 @@ impl Engine {
         // every responding full voter knows the new membership.
         let responding = self.members_within(now, u64::MAX);
         if responding.iter().filter(|id| latest.may_lead(**id)).all(knows) {
-            counted.extend(responding.iter().filter(|id| latest.role(**id) == Some(Role::Witness)));
+            counted.extend(responding.iter().filter(|id| latest.role(**id) == Some(EnsembleRole::Witness)));
         }
         has_live_majority(latest, &counted)
     }
@@ -213,7 +224,7 @@ impl Engine {
                 return;
             }
             if let Some(id) = change.id {
-                step.act(Action::Reconfigured { id, outcome: Ok(()) });
+                step.act(PaxosAction::Reconfigured { id, outcome: Ok(()) });
             }
             leading.change = None;
         }
@@ -231,9 +242,9 @@ impl Engine {
     pub(super) fn inform_witness(&mut self, step: &mut Step<'_>, to: ServerId, config_slot: Slot) {
         let (slot, latest) = self.configs.latest();
         if slot > config_slot && latest.role(to).is_some_and(|role| !role.holds_state()) {
-            let values = vec![Value::Config { config: latest.clone(), time: step.now.wall }];
+            let values = vec![SlotValue::Config { config: latest.clone(), time: step.now.wall }];
             let chosen_upto = self.learner.chosen_upto();
-            self.addressing.send(step.actions, to, Message::Chosen { first: slot, values, chosen_upto });
+            self.addressing.send(step.actions, to, PaxosMessage::Chosen { first: slot, values, chosen_upto });
         }
     }
 
@@ -269,7 +280,7 @@ impl Engine {
         peers.members.dedup_by_key(|member| member.id);
         if peers != self.reported_peers {
             self.reported_peers = peers.clone();
-            step.act(Action::Peers(peers));
+            step.act(PaxosAction::Peers(peers));
         }
     }
 }

@@ -7,16 +7,16 @@
 
 use std::collections::VecDeque;
 
-use super::{Engine, Step};
+use super::{PaxosEngine, Step};
 use crate::paxos::ballot::Slot;
-use crate::paxos::event::{Action, Record, Ticket};
+use crate::paxos::event::{LedgerRecord, LedgerWriteId, PaxosAction};
 
 /// About how many bytes of values are written at once.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// A repair in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Repair {
+pub(super) struct LedgerRepair {
     /// The prefix that a snapshot must cover.
     covered: Slot,
     /// Slots whose votes and values are still to be written again.
@@ -25,10 +25,10 @@ pub(super) struct Repair {
     has_snapshot: bool,
     /// The write that holds the repair's latest records. Later writes are not awaited, because a busy server
     /// always has some in flight.
-    awaited: Ticket,
+    awaited: LedgerWriteId,
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Starts a repair. The driver has found corruption, so everything written so far is suspect.
     pub(super) fn start_repair(&mut self, step: &mut Step<'_>) {
         let covered = self.learner.chosen_upto();
@@ -39,8 +39,12 @@ impl Engine {
         slots.dedup();
 
         let has_snapshot = self.is_witness() || covered == Slot::ZERO;
-        self.repair =
-            Some(Repair { covered, slots: slots.into(), has_snapshot, awaited: self.outbox.last_ticket() });
+        self.repair = Some(LedgerRepair {
+            covered,
+            slots: slots.into(),
+            has_snapshot,
+            awaited: self.outbox.last_ticket(),
+        });
         self.request_repair_snapshot(step);
     }
 
@@ -79,10 +83,11 @@ impl Engine {
         {
             let accepted = self.acceptor.accepted(slot);
             let vote =
-                accepted.map(|(ballot, value)| Record::Accepted { ballot, slot, value: value.clone() });
+                accepted.map(|(ballot, value)| LedgerRecord::Accepted { ballot, slot, value: value.clone() });
             // The learned value is written after the vote, which may be for another value, because recovery
             // trusts the last record of a chosen slot.
-            let chosen = self.learner.value(slot).map(|value| Record::Learned { slot, value: value.clone() });
+            let chosen =
+                self.learner.value(slot).map(|value| LedgerRecord::Learned { slot, value: value.clone() });
             for record in vote.into_iter().chain(chosen) {
                 bytes += record.value().weight();
                 self.outbox.record(record);
@@ -95,9 +100,9 @@ impl Engine {
             return;
         }
 
-        let done = |repair: &mut Repair| repair.slots.is_empty() && repair.has_snapshot;
-        if let Some(Repair { covered, .. }) = self.repair.take_if(done) {
-            step.act(Action::Repaired { upto: covered });
+        let done = |repair: &mut LedgerRepair| repair.slots.is_empty() && repair.has_snapshot;
+        if let Some(LedgerRepair { covered, .. }) = self.repair.take_if(done) {
+            step.act(PaxosAction::Repaired { upto: covered });
         }
     }
 }

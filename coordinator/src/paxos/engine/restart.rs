@@ -9,20 +9,24 @@ use std::collections::BTreeMap;
 
 use crate::paxos::acceptor::Acceptor;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
-use crate::paxos::event::{Record, Recovered};
+use crate::paxos::event::{LedgerRecord, RecoveredPaxosState};
 use crate::paxos::learner::Learner;
-use crate::paxos::mutation::{Mutation, Mutations};
-use crate::paxos::value::Value;
+use crate::paxos::mutation::{PlantedBug, PlantedBugs};
+use crate::paxos::value::SlotValue;
 
 /// Rebuilds acceptor and learner from the records, the commit hint and the snapshot.
-pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutations) -> (Acceptor, Learner) {
+pub(super) fn recover(
+    server: ServerId,
+    recovered: &RecoveredPaxosState,
+    mutations: PlantedBugs,
+) -> (Acceptor, Learner) {
     // A vote that raises the promise also writes the promise separately, so `promised` covers every vote that
     // was sent. Only the planted bug omits that write, and must take the promise from the votes.
     let voted = recovered.records.iter().filter_map(|record| match record {
-        Record::Accepted { ballot, .. } => Some(*ballot),
-        Record::Learned { .. } => None,
+        LedgerRecord::Accepted { ballot, .. } => Some(*ballot),
+        LedgerRecord::Learned { .. } => None,
     });
-    let in_records = if mutations.has(Mutation::PromiseInRecordOnly) { voted.max() } else { None };
+    let in_records = if mutations.has(PlantedBug::PromiseInRecordOnly) { voted.max() } else { None };
     let mut acceptor = Acceptor::new(recovered.promised.max(in_records.unwrap_or_default()), mutations);
     let mut learner = Learner::new(recovered.snapshot);
 
@@ -30,10 +34,10 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
     // by a lost record.
     let hint =
         recovered.uncertain_above.map_or(recovered.chosen_upto, |above| recovered.chosen_upto.min(above));
-    let mut chosen: BTreeMap<Slot, Value> = BTreeMap::new();
+    let mut chosen: BTreeMap<Slot, SlotValue> = BTreeMap::new();
     for record in &recovered.records {
         match record {
-            Record::Accepted { ballot, slot, value } => {
+            LedgerRecord::Accepted { ballot, slot, value } => {
                 acceptor.recover(*ballot, *slot, value.clone());
                 if *slot <= hint {
                     // Up to the hint, a slot's last vote is for the chosen value, unless a later `Learned`
@@ -41,7 +45,7 @@ pub(super) fn recover(server: ServerId, recovered: &Recovered, mutations: Mutati
                     chosen.insert(*slot, value.clone());
                 }
             }
-            Record::Learned { slot, value } => {
+            LedgerRecord::Learned { slot, value } => {
                 chosen.insert(*slot, value.clone());
             }
         }

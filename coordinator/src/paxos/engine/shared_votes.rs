@@ -13,14 +13,14 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::{Engine, Outcome, Phase, Step};
+use super::{PaxosEngine, Phase, Step, StepResult};
 use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
-use crate::paxos::membership::Config;
-use crate::paxos::message::Message;
-use crate::paxos::moment::Moment;
-use crate::paxos::mutation::Mutation;
+use crate::paxos::membership::EnsembleConfig;
+use crate::paxos::message::PaxosMessage;
+use crate::paxos::moment::MonotonicTime;
+use crate::paxos::mutation::PlantedBug;
 use crate::paxos::proposer::Proposer;
-use crate::paxos::quorum::Tally;
+use crate::paxos::quorum::VoteTally;
 
 /// Tracks which of its own votes a leader has sent to followers. Empty while no follower's client waits.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -28,7 +28,7 @@ pub(super) struct SharedVotes {
     followers: BTreeMap<ServerId, WaitingFollower>,
     /// The slots up to which votes were shared beyond the leader's chosen prefix, each with the time of
     /// sharing; ascending.
-    ahead: VecDeque<(Slot, Moment)>,
+    ahead: VecDeque<(Slot, MonotonicTime)>,
 }
 
 /// A follower whose clients wait for a slot.
@@ -69,7 +69,7 @@ impl SharedVotes {
 
     /// The followers that wait for votes up to `limit`, each with the slot up to which votes must be sent.
     /// Marks those votes as shared.
-    fn take_due(&mut self, limit: Slot, chosen_upto: Slot, now: Moment) -> Vec<(ServerId, Slot)> {
+    fn take_due(&mut self, limit: Slot, chosen_upto: Slot, now: MonotonicTime) -> Vec<(ServerId, Slot)> {
         let mut due = Vec::new();
         for (follower, waiting) in &mut self.followers {
             let upto = waiting.awaited.min(limit);
@@ -88,7 +88,7 @@ impl SharedVotes {
     }
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Whether this server and `other` are a majority of every membership with an open slot.
     pub(super) fn is_majority_with(&self, other: ServerId) -> bool {
         let mut open = self.configs.open(self.learner.chosen_upto());
@@ -97,7 +97,7 @@ impl Engine {
 
     /// The leader has just queued entries of `follower`, whose clients wait for their slots.
     pub(super) fn await_forwarded(&mut self, follower: ServerId) {
-        let is_useful = self.is_majority_with(follower) || self.mutations.has(Mutation::AnyPairChooses);
+        let is_useful = self.is_majority_with(follower) || self.mutations.has(PlantedBug::AnyPairChooses);
         if is_useful && let Phase::Leader(leading) = &mut self.state {
             let waiting = leading.shared_votes.followers.entry(follower).or_default();
             waiting.queued_entry = Some(leading.proposer.enqueued());
@@ -124,13 +124,13 @@ impl Engine {
         let limit = durable_upto.min(known_upto);
         for (follower, last) in leading.shared_votes.take_due(limit, chosen_upto, step.at()) {
             let slots = vec![SlotRange { first: chosen_upto.next(), last }];
-            self.addressing.send(step.actions, follower, Message::Accepted { ballot, slots });
+            self.addressing.send(step.actions, follower, PaxosMessage::Accepted { ballot, slots });
         }
     }
 
     /// For how long a follower may have known a chosen slot that this leader has not applied; zero on a
     /// follower. The leader's state has every write that was acknowledged longer ago than this.
-    pub fn lag_behind_followers(&self, now: Moment) -> Duration {
+    pub fn lag_behind_followers(&self, now: MonotonicTime) -> Duration {
         let Phase::Leader(leading) = &self.state else { return Duration::ZERO };
         leading.shared_votes.ahead.front().map_or(Duration::ZERO, |(_, since)| now.since(*since))
     }
@@ -148,7 +148,7 @@ impl Engine {
     /// Clients' writes are acknowledged as a result. That is safe, because both votes are durable and at the
     /// same ballot, and the two servers are a majority of the slot's voters. So every later phase 1 finds the
     /// value, even if the leader has been deposed by now.
-    pub(super) fn learn_from_shared_votes(&mut self, step: &mut Step<'_>) -> Outcome {
+    pub(super) fn learn_from_shared_votes(&mut self, step: &mut Step<'_>) -> StepResult {
         let (ballot, upto) = self.leader_votes;
         if ballot != self.view.ballot || self.is_witness() {
             return Ok(());
@@ -161,9 +161,9 @@ impl Engine {
             let Some(value) = self.acceptor.confirmed_by(slot, ballot) else { break };
 
             let is_durable =
-                !self.outbox.holds_vote(slot) || self.mutations.has(Mutation::OwnVoteCountsEarly);
+                !self.outbox.holds_vote(slot) || self.mutations.has(PlantedBug::OwnVoteCountsEarly);
             let is_majority =
-                are_majority(pair, self.configs.at(slot)) || self.mutations.has(Mutation::AnyPairChooses);
+                are_majority(pair, self.configs.at(slot)) || self.mutations.has(PlantedBug::AnyPairChooses);
             if !is_durable || !is_majority {
                 break;
             }
@@ -175,8 +175,8 @@ impl Engine {
     }
 }
 
-fn are_majority(pair: [ServerId; 2], config: &Config) -> bool {
-    let mut tally = Tally::new();
+fn are_majority(pair: [ServerId; 2], config: &EnsembleConfig) -> bool {
+    let mut tally = VoteTally::new();
     for server in pair {
         tally.add(server);
     }

@@ -5,28 +5,28 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
-use super::{Engine, Outcome, Step};
+use super::{PaxosEngine, Step, StepResult};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::codec::{decode_history, encode_history};
-use crate::paxos::event::{Action, SnapshotMeta};
-use crate::paxos::message::Message;
-use crate::paxos::moment::Moment;
+use crate::paxos::event::{PaxosAction, SnapshotMeta};
+use crate::paxos::message::PaxosMessage;
+use crate::paxos::moment::MonotonicTime;
 
 /// How many snapshots are kept available to peers. A peer may still be fetching a snapshot when the next is
 /// stored.
 const OFFERED: usize = 3;
-/// The timeout of a chunk, in multiples of `Options::resend`.
+/// The timeout of a chunk, in multiples of `PaxosOptions::resend`.
 const TIMEOUT_RESENDS: u32 = 4;
 /// How often a chunk is retried before the download is abandoned.
 const TRIES_LIMIT: u32 = 10;
 
 /// The snapshots on this server's disk that peers may fetch, the newest last.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-pub(super) struct Stored {
+pub(super) struct StoredSnapshots {
     snapshots: VecDeque<SnapshotMeta>,
 }
 
-impl Stored {
+impl StoredSnapshots {
     /// Starts with the snapshot that was loaded, if any.
     pub fn new(loaded: Option<SnapshotMeta>) -> Self {
         Self { snapshots: loaded.into_iter().collect() }
@@ -53,31 +53,31 @@ impl Stored {
 
 /// A snapshot being received.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Download {
+pub(super) struct SnapshotDownload {
     source: ServerId,
     slot: Slot,
     offset: u64,
-    sent: Moment,
+    sent: MonotonicTime,
     tries: u32,
     /// Whether a received chunk is being written to disk.
     storing: bool,
 }
 
 /// The bytes at `offset` in the snapshot of `slot`, which has `total` bytes.
-pub(super) struct Chunk {
+pub(super) struct PeerSnapshotChunk {
     pub slot: Slot,
     pub offset: u64,
     pub total: u64,
     pub bytes: Bytes,
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Requests a snapshot of the current state.
     pub(super) fn take_snapshot(&mut self, step: &mut Step<'_>) {
         let slot = self.learner.chosen_upto();
         let mut configs = self.configs.clone();
         configs.prune_below(slot);
-        step.act(Action::TakeSnapshot { slot, head: encode_history(&configs) });
+        step.act(PaxosAction::TakeSnapshot { slot, head: encode_history(&configs) });
     }
 
     /// A snapshot is durable and verified. Releases the log that it covers, except a tail for servers that
@@ -91,7 +91,7 @@ impl Engine {
         if let Some(upto) = self.learner.snapshot_stored(meta, &self.options) {
             assert!(upto <= slot, "I17: only slots that a snapshot covers are released");
             self.configs.prune_below(upto);
-            step.act(Action::Release { upto });
+            step.act(PaxosAction::Release { upto });
         }
         self.repair_snapshot_done(step, Some(slot));
     }
@@ -99,7 +99,7 @@ impl Engine {
     /// Offers the newest snapshot to a server that needs slots which have left the log.
     pub(super) fn offer_snapshot(&mut self, step: &mut Step<'_>, to: ServerId) {
         if let Some(SnapshotMeta { slot, bytes }) = self.stored.newest() {
-            self.addressing.send(step.actions, to, Message::SnapOffer { slot, bytes });
+            self.addressing.send(step.actions, to, PaxosMessage::SnapOffer { slot, bytes });
         }
     }
 
@@ -114,29 +114,35 @@ impl Engine {
         }
 
         self.fetch = None;
-        self.download =
-            Some(Download { source: from, slot, offset: 0, sent: step.at(), tries: 0, storing: false });
+        self.download = Some(SnapshotDownload {
+            source: from,
+            slot,
+            offset: 0,
+            sent: step.at(),
+            tries: 0,
+            storing: false,
+        });
         self.request_chunk(step);
     }
 
     fn request_chunk(&self, step: &mut Step<'_>) {
-        if let Some(Download { source, slot, offset, .. }) = self.download {
-            self.addressing.send(step.actions, source, Message::SnapFetch { slot, offset });
+        if let Some(SnapshotDownload { source, slot, offset, .. }) = self.download {
+            self.addressing.send(step.actions, source, PaxosMessage::SnapFetch { slot, offset });
         }
     }
 
     pub(super) fn on_snap_fetch(&mut self, step: &mut Step<'_>, from: ServerId, slot: Slot, offset: u64) {
         match self.stored.find(slot) {
             Some(meta) => {
-                let chunk = Message::SnapChunk { slot, offset, total: meta.bytes, bytes: Bytes::new() };
-                step.act(Action::SendSnapshotChunk { envelope: self.addressing.envelope(from, chunk) });
+                let chunk = PaxosMessage::SnapChunk { slot, offset, total: meta.bytes, bytes: Bytes::new() };
+                step.act(PaxosAction::SendSnapshotChunk { envelope: self.addressing.envelope(from, chunk) });
             }
             None => self.offer_snapshot(step, from),
         }
     }
 
-    pub(super) fn on_snap_chunk(&mut self, step: &mut Step<'_>, from: ServerId, chunk: Chunk) {
-        let Chunk { slot, offset, total, bytes } = chunk;
+    pub(super) fn on_snap_chunk(&mut self, step: &mut Step<'_>, from: ServerId, chunk: PeerSnapshotChunk) {
+        let PeerSnapshotChunk { slot, offset, total, bytes } = chunk;
         let awaited = self.download.as_mut().filter(|download| {
             (download.source, download.slot, download.offset) == (from, slot, offset) && !download.storing
         });
@@ -148,7 +154,7 @@ impl Engine {
         }
 
         download.storing = true;
-        step.act(Action::StoreSnapshotChunk { slot, offset, total, bytes });
+        step.act(PaxosAction::StoreSnapshotChunk { slot, offset, total, bytes });
     }
 
     pub(super) fn chunk_stored(&mut self, step: &mut Step<'_>, slot: Slot, offset: u64) {
@@ -181,7 +187,7 @@ impl Engine {
         slot: Slot,
         bytes: u64,
         head: Bytes,
-    ) -> Outcome {
+    ) -> StepResult {
         let leads = self.is_leader();
         self.download = None;
         if leads || slot <= self.learner.chosen_upto() {
@@ -198,11 +204,11 @@ impl Engine {
         let meta = SnapshotMeta { slot, bytes };
         self.learner.restored(meta);
         self.acceptor.chosen(slot, &self.configs);
-        self.stored = Stored::new(Some(meta));
+        self.stored = StoredSnapshots::new(Some(meta));
         self.repair_snapshot_done(step, Some(slot));
 
-        step.act(Action::Restore { slot });
-        step.act(Action::Release { upto: slot });
+        step.act(PaxosAction::Restore { slot });
+        step.act(PaxosAction::Release { upto: slot });
         self.release_reads(step, slot);
         self.deliver(step)?;
         self.report_peers(step);
@@ -225,12 +231,12 @@ impl Engine {
         }
     }
 
-    pub(super) fn download_deadline(&self) -> Moment {
+    pub(super) fn download_deadline(&self) -> MonotonicTime {
         match &self.download {
             Some(download) if !download.storing => {
                 download.sent.after(self.options.resend * TIMEOUT_RESENDS).max(self.receiving_until())
             }
-            _ => Moment::NEVER,
+            _ => MonotonicTime::NEVER,
         }
     }
 }

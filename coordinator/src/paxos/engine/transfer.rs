@@ -4,27 +4,27 @@
 //! was proposed, and sends it `TransferNow`. The target's prepare names the released ballot, so that
 //! acceptors need not wait for the old lease to end.
 
-use super::{Engine, Phase, Step};
+use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId};
-use crate::paxos::message::Message;
-use crate::paxos::moment::Moment;
+use crate::paxos::message::PaxosMessage;
+use crate::paxos::moment::MonotonicTime;
 
 /// A transfer in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Transfer {
+pub(super) struct LeadershipTransfer {
     target: ServerId,
-    until: Moment,
+    until: MonotonicTime,
     /// When `TransferNow` may be sent next.
-    send_at: Moment,
+    send_at: MonotonicTime,
 }
 
-impl Transfer {
-    pub fn until(&self) -> Moment {
+impl LeadershipTransfer {
+    pub fn until(&self) -> MonotonicTime {
         self.until
     }
 }
 
-impl Engine {
+impl PaxosEngine {
     /// Transfers the leadership to `target`, or to the most up-to-date member. Does nothing on a follower, or
     /// if no member is eligible.
     pub(super) fn transfer(&mut self, step: &mut Step<'_>, target: Option<ServerId>) {
@@ -37,16 +37,16 @@ impl Engine {
 
         leading.leader_lease.give_up();
         let until = step.at().after(self.options.election_max * 2);
-        leading.transfer = Some(Transfer { target, until, send_at: step.at() });
+        leading.transfer = Some(LeadershipTransfer { target, until, send_at: step.at() });
         self.begin_round(step);
         self.advance_transfer(step);
     }
 
     /// The full voter that has responded recently and applied the most.
-    fn best_successor(&self, now: Moment) -> Option<ServerId> {
+    fn best_successor(&self, now: MonotonicTime) -> Option<ServerId> {
         let Phase::Leader(leading) = &self.state else { return None };
         let (_, config) = self.configs.latest();
-        let lately = |heard: Moment| heard.after(self.options.election_min) > now;
+        let lately = |heard: MonotonicTime| heard.after(self.options.election_min) > now;
         let fit = leading.members.iter().filter(|(id, member)| config.may_lead(**id) && lately(member.heard));
         fit.max_by_key(|(id, member)| (member.applied, std::cmp::Reverse(**id))).map(|(id, _)| *id)
     }
@@ -66,7 +66,7 @@ impl Engine {
         if ready && transfer.send_at <= step.at() {
             transfer.send_at = step.at().after(self.options.resend);
             let target = transfer.target;
-            self.addressing.send(step.actions, target, Message::TransferNow { ballot });
+            self.addressing.send(step.actions, target, PaxosMessage::TransferNow { ballot });
         }
     }
 

@@ -18,8 +18,8 @@ use tokio::sync::Notify;
 
 use super::handshake::{PeerRequest, PeerResponse};
 use super::send_request;
-pub(crate) use rules::Announcement;
-use rules::{Action, Grant};
+pub(crate) use rules::SecurityAnnouncement;
+use rules::{ExchangeAction, SecretGrant};
 
 /// The first pause between rounds. It doubles while nothing changes.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
@@ -44,7 +44,7 @@ struct Rounds {
     /// The checksum of the addresses that the current round polls. Secrets are accepted from no other
     /// address.
     polled: u32,
-    grants: Vec<Grant>,
+    grants: Vec<SecretGrant>,
     /// Whether every listed server had a secret in the last round.
     is_complete: bool,
     /// The data of the tree's policy node.
@@ -100,7 +100,7 @@ impl SecretExchange {
 
     /// This server's announcement, for another server that has requested it. Such a request also makes a
     /// server in mode `local` join the exchange.
-    pub fn announce(&self, needs_secret: bool) -> Option<Announcement> {
+    pub fn announce(&self, needs_secret: bool) -> Option<SecurityAnnouncement> {
         let is_first = self.key.get().is_none() && self.key.set(LegacyExchangeKey::generate()).is_ok();
         if is_first || needs_secret {
             self.wake.notify_one();
@@ -108,10 +108,10 @@ impl SecretExchange {
         self.announcement()
     }
 
-    fn announcement(&self) -> Option<Announcement> {
+    fn announcement(&self) -> Option<SecurityAnnouncement> {
         let state = self.state.lock();
         let policy = self.trust.policy();
-        Some(Announcement {
+        Some(SecurityAnnouncement {
             key: self.key.get()?.public().to_vec(),
             hpke_key: Some(self.trust.exchange_key().public().to_vec()),
             is_supplied: self.trust.origin() == SecretOrigin::Supplied,
@@ -152,7 +152,7 @@ impl SecretExchange {
             let after = self.announcement();
             pause = if before == after { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
             // A witness has no tree, so it polls for the policy.
-            let must_poll = |own: Announcement| {
+            let must_poll = |own: SecurityAnnouncement| {
                 own.is_witness
                     || !own.is_member
                     || !self.state.lock().is_complete
@@ -178,13 +178,13 @@ impl SecretExchange {
 
         let listed = poll(&list, &own).await;
         self.state.lock().is_complete =
-            listed.iter().all(|other| other.as_ref().is_some_and(Announcement::has_secret));
+            listed.iter().all(|other| other.as_ref().is_some_and(SecurityAnnouncement::has_secret));
 
         let mut grants = Vec::new();
         for action in rules::decide(&own, self.trust.origin(), &listed) {
             match action {
-                Action::Generate => self.change(Trust::generate_secret).await?,
-                Action::Accept { from, grant } => {
+                ExchangeAction::Generate => self.change(Trust::generate_secret).await?,
+                ExchangeAction::Accept { from, grant } => {
                     let plain = if grant.is_hpke {
                         self.trust.exchange_key().open(&grant.sealed)
                     } else {
@@ -192,15 +192,17 @@ impl SecretExchange {
                     };
                     self.apply(plain.and_then(|plain| Policy::decode(&plain))).await?;
                 }
-                Action::Grant { to } => {
+                ExchangeAction::Grant { to } => {
                     if let Some(policy) = self.policy(to.is_witness)
                         && let Some(grant) = seal_grant(key, to, &policy)
                     {
                         grants.push(grant);
                     }
                 }
-                Action::FetchPolicy(position) => self.fetch_policy(&list.addresses[position]).await?,
-                Action::Raise(peer_tls) => self.change(move |trust| trust.raise_peer_tls(peer_tls)).await?,
+                ExchangeAction::FetchPolicy(position) => self.fetch_policy(&list.addresses[position]).await?,
+                ExchangeAction::Raise(peer_tls) => {
+                    self.change(move |trust| trust.raise_peer_tls(peer_tls)).await?
+                }
             }
         }
         self.state.lock().grants = grants;
@@ -278,16 +280,16 @@ impl SecretExchange {
 }
 
 /// Encrypts a policy with the newest version of the exchange that its recipient knows.
-fn seal_grant(own: &LegacyExchangeKey, to: &Announcement, policy: &Policy) -> Option<Grant> {
+fn seal_grant(own: &LegacyExchangeKey, to: &SecurityAnnouncement, policy: &Policy) -> Option<SecretGrant> {
     let sealed = match &to.hpke_key {
         Some(key) => ExchangeKey::seal(key, &policy.encode()),
         None => own.seal(&to.key, &policy.encode()),
     };
-    Some(Grant { recipient: to.key.clone(), sealed: sealed?, is_hpke: to.hpke_key.is_some() })
+    Some(SecretGrant { recipient: to.key.clone(), sealed: sealed?, is_hpke: to.hpke_key.is_some() })
 }
 
 /// Describes a difference between two servers' security settings that only the operator can resolve.
-fn mismatch(own: &Announcement, other: &Announcement) -> Option<&'static str> {
+fn mismatch(own: &SecurityAnnouncement, other: &SecurityAnnouncement) -> Option<&'static str> {
     if own.has_secret() && other.has_secret() && !own.shares_secret(other) {
         Some(
             "has another cluster secret; copy the file `secret` from a working server's data directory to the one that differs, and restart it",
@@ -301,7 +303,7 @@ fn mismatch(own: &Announcement, other: &Announcement) -> Option<&'static str> {
     }
 }
 
-async fn poll(list: &ServerList, own: &Announcement) -> Vec<Option<Announcement>> {
+async fn poll(list: &ServerList, own: &SecurityAnnouncement) -> Vec<Option<SecurityAnnouncement>> {
     let start = |(position, address): (usize, &String)| {
         let address = address.clone();
         let own = own.clone();
@@ -322,7 +324,7 @@ async fn poll(list: &ServerList, own: &Announcement) -> Vec<Option<Announcement>
 ///
 /// An announcement holds no secret in the clear: a *grant* in it is the policy, encrypted for one listed
 /// server.
-pub(crate) async fn announcement_of(address: &str, needs_secret: bool) -> io::Result<Announcement> {
+pub(crate) async fn announcement_of(address: &str, needs_secret: bool) -> io::Result<SecurityAnnouncement> {
     let data = request_data(&Trust::default(), address, &PeerRequest::Announcement { needs_secret }).await?;
     Ok(serde_json::from_slice(&data)?)
 }
@@ -349,7 +351,7 @@ mod tests {
             "key": old.public(), "secret_ids": [], "epoch": 0, "is_required": false, "is_local": false, "peer_tls": "off",
             "is_member": true, "is_witness": false, "list": 0, "grants": [{"recipient": [1], "sealed": [2]}],
         });
-        let mut to: Announcement = serde_json::from_value(released).unwrap();
+        let mut to: SecurityAnnouncement = serde_json::from_value(released).unwrap();
         assert!(!to.grants[0].is_hpke);
         let policy = Policy { epoch: 1, mode: Mode::Open, secret: ClusterSecret::generate() };
         let grant = seal_grant(&sender, &to, &policy).unwrap();

@@ -1,8 +1,8 @@
 //! The rules by which the servers of an ensemble come to share one secret, and switch to mutual TLS. Pure.
 //!
-//! Each server publishes an [`Announcement`], and in each round fetches the announcements of all listed
-//! addresses. A server acts only on these responses, so a host that can merely connect to it can neither
-//! obtain nor plant a secret.
+//! Each server publishes a [`SecurityAnnouncement`], and in each round fetches the announcements of all
+//! listed addresses. A server acts only on these responses, so a host that can merely connect to it can
+//! neither obtain nor plant a secret.
 //!
 //! 1. When all servers respond, agree on the list and have no secret, the first full server generates a
 //!    secret.
@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 /// A server's public security state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Announcement {
+pub(crate) struct SecurityAnnouncement {
     /// The public key of this process for the first version of the exchange. It also identifies the process.
     pub key: Vec<u8>,
     /// The server's public key for the second version; `None` if it knows only the first.
@@ -38,12 +38,12 @@ pub(crate) struct Announcement {
     pub is_witness: bool,
     /// A checksum of the addresses that the server polls.
     pub list: u32,
-    pub grants: Vec<Grant>,
+    pub grants: Vec<SecretGrant>,
 }
 
 /// The policy with its secret, encrypted for one server.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Grant {
+pub(crate) struct SecretGrant {
     pub recipient: Vec<u8>,
     pub sealed: Vec<u8>,
     /// Whether the grant is encrypted for the recipient's `hpke_key`.
@@ -53,21 +53,21 @@ pub(crate) struct Grant {
 
 /// A step in a round of the secret exchange. A failed step ends the round.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Action<'a> {
+pub(super) enum ExchangeAction<'a> {
     Generate,
     Accept {
-        from: &'a Announcement,
-        grant: &'a Grant,
+        from: &'a SecurityAnnouncement,
+        grant: &'a SecretGrant,
     },
     Grant {
-        to: &'a Announcement,
+        to: &'a SecurityAnnouncement,
     },
     /// Fetch the policy over TLS from the server at this position of the list.
     FetchPolicy(usize),
     Raise(PeerTls),
 }
 
-impl Announcement {
+impl SecurityAnnouncement {
     pub fn has_secret(&self) -> bool {
         !self.secret_ids.is_empty()
     }
@@ -79,44 +79,46 @@ impl Announcement {
 
 /// The steps that a server must take, given each listed address's announcement (`None` without a response).
 pub(super) fn decide<'a>(
-    own: &Announcement,
+    own: &SecurityAnnouncement,
     origin: SecretOrigin,
-    listed: &'a [Option<Announcement>],
-) -> Vec<Action<'a>> {
+    listed: &'a [Option<SecurityAnnouncement>],
+) -> Vec<ExchangeAction<'a>> {
     let responses = || listed.iter().flatten();
     if !own.has_secret() {
         for from in responses() {
             if let Some(grant) = from.grants.iter().find(|grant| grant.recipient == own.key) {
-                return vec![Action::Accept { from, grant }];
+                return vec![ExchangeAction::Accept { from, grant }];
             }
         }
         if must_generate(own, listed) {
-            return vec![Action::Generate];
+            return vec![ExchangeAction::Generate];
         }
         return Vec::new();
     }
 
     let mut actions = Vec::new();
-    let is_ahead =
-        |other: &Option<Announcement>| other.as_ref().is_some_and(|other| has_newer_policy(own, other));
+    let is_ahead = |other: &Option<SecurityAnnouncement>| {
+        other.as_ref().is_some_and(|other| has_newer_policy(own, other))
+    };
     if let Some(position) = listed.iter().position(is_ahead) {
-        actions.push(Action::FetchPolicy(position));
+        actions.push(ExchangeAction::FetchPolicy(position));
     } else if may_grant(own, origin, listed) {
-        actions.extend(responses().filter(|other| !other.has_secret()).map(|to| Action::Grant { to }));
+        actions
+            .extend(responses().filter(|other| !other.has_secret()).map(|to| ExchangeAction::Grant { to }));
     }
 
     let peer_tls = safe_peer_tls(own, listed);
     if peer_tls > own.peer_tls {
-        actions.push(Action::Raise(peer_tls));
+        actions.push(ExchangeAction::Raise(peer_tls));
     }
     actions
 }
 
 /// Whether every address has responded, polls the same list, and meets the condition.
 fn all(
-    own: &Announcement,
-    listed: &[Option<Announcement>],
-    condition: impl Fn(&Announcement) -> bool,
+    own: &SecurityAnnouncement,
+    listed: &[Option<SecurityAnnouncement>],
+    condition: impl Fn(&SecurityAnnouncement) -> bool,
 ) -> bool {
     listed.iter().flatten().any(|other| other.key == own.key)
         && listed
@@ -126,7 +128,7 @@ fn all(
 
 /// Whether this server must generate the secret. A secured ensemble needs its secret before it forms. An open
 /// ensemble forms first, since it may include older versions.
-fn must_generate(own: &Announcement, listed: &[Option<Announcement>]) -> bool {
+fn must_generate(own: &SecurityAnnouncement, listed: &[Option<SecurityAnnouncement>]) -> bool {
     let first = listed.iter().flatten().find(|other| !other.is_witness);
     first.is_some_and(|first| first.key == own.key)
         && listed.iter().flatten().any(|other| !other.is_local)
@@ -137,7 +139,11 @@ fn must_generate(own: &Announcement, listed: &[Option<Announcement>]) -> bool {
 
 /// Whether this server may send its secret to listed servers. A secured ensemble that has formed never does:
 /// a host that takes over a member's address would take over the cluster.
-fn may_grant(own: &Announcement, origin: SecretOrigin, listed: &[Option<Announcement>]) -> bool {
+fn may_grant(
+    own: &SecurityAnnouncement,
+    origin: SecretOrigin,
+    listed: &[Option<SecurityAnnouncement>],
+) -> bool {
     match origin {
         _ if own.is_witness => false,
         SecretOrigin::Supplied => false,
@@ -148,16 +154,16 @@ fn may_grant(own: &Announcement, origin: SecretOrigin, listed: &[Option<Announce
 
 /// Whether `other` has a policy that this server must adopt. At equal epochs, the ensemble's policy overrides
 /// a newcomer's flags, and among members the stricter mode wins.
-fn has_newer_policy(own: &Announcement, other: &Announcement) -> bool {
+fn has_newer_policy(own: &SecurityAnnouncement, other: &SecurityAnnouncement) -> bool {
     let wins_tie = other.is_required != own.is_required && (other.is_required || !own.is_member);
     let is_newer = other.epoch > own.epoch || (other.epoch == own.epoch && wins_tie);
     is_newer && other.is_member && !other.is_witness && other.shares_secret(own)
 }
 
 /// The strictest peer TLS setting that disconnects no listed server.
-fn safe_peer_tls(own: &Announcement, listed: &[Option<Announcement>]) -> PeerTls {
+fn safe_peer_tls(own: &SecurityAnnouncement, listed: &[Option<SecurityAnnouncement>]) -> PeerTls {
     let is_comparable =
-        |other: &Announcement| other.shares_secret(own) && other.is_required == own.is_required;
+        |other: &SecurityAnnouncement| other.shares_secret(own) && other.is_required == own.is_required;
     let reached =
         listed.iter().flatten().filter(|other| is_comparable(other)).map(|other| other.peer_tls).max();
     let agreed = if all(own, listed, |other| is_comparable(other) && other.peer_tls >= PeerTls::Outgoing) {

@@ -6,7 +6,7 @@ use loggos_trust::{PeerTls, SecretOrigin};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use super::rules::{Action, Announcement, Grant, decide};
+use super::rules::{ExchangeAction, SecretGrant, SecurityAnnouncement, decide};
 
 const STEPS: usize = 600;
 
@@ -16,11 +16,11 @@ fn seeds() -> Seeds {
 
 #[derive(Default)]
 struct Server {
-    own: Announcement,
+    own: SecurityAnnouncement,
     origin: SecretOrigin,
     is_old_version: bool,
     /// The responses that the server has received in its current round.
-    responses: Vec<Option<Announcement>>,
+    responses: Vec<Option<SecurityAnnouncement>>,
 }
 
 struct Ensemble {
@@ -37,11 +37,11 @@ impl Ensemble {
         let witness = rng.random_range(0..6);
         let mut ensemble = Self { seed, rng, servers: Vec::new(), generated: 0 };
         for at in 0..count {
-            let own = Announcement {
+            let own = SecurityAnnouncement {
                 is_required,
                 is_member: !is_required,
                 is_witness: at == witness,
-                ..Announcement::default()
+                ..SecurityAnnouncement::default()
             };
             ensemble.servers.push(Server { own, is_old_version: !is_required, ..Server::default() });
             ensemble.replace_disk(at);
@@ -89,22 +89,24 @@ impl Ensemble {
         for action in decide(own, *origin, &responses) {
             match action {
                 _ if self.rng.random_bool(faults) => return self.restart(at),
-                Action::Generate => {
+                ExchangeAction::Generate => {
                     assert!(!own.is_witness, "seed {}: a witness has the whole secret", self.seed);
                     self.generated += 1;
                     own.secret_ids = vec![self.generated.to_string()];
                     *origin = SecretOrigin::Generated;
                 }
-                Action::Accept { from, grant } => {
+                ExchangeAction::Accept { from, grant } => {
                     assert!(grant.recipient == own.key && !from.is_witness, "seed {}", self.seed);
                     own.secret_ids = from.secret_ids.clone();
                     *origin = SecretOrigin::Received;
                 }
-                Action::Grant { to } => {
-                    own.grants.push(Grant { recipient: to.key.clone(), sealed: Vec::new(), is_hpke: true })
-                }
-                Action::Raise(peer_tls) => own.peer_tls = peer_tls,
-                Action::FetchPolicy(_) => panic!("seed {}: the policy hasn't changed", self.seed),
+                ExchangeAction::Grant { to } => own.grants.push(SecretGrant {
+                    recipient: to.key.clone(),
+                    sealed: Vec::new(),
+                    is_hpke: true,
+                }),
+                ExchangeAction::Raise(peer_tls) => own.peer_tls = peer_tls,
+                ExchangeAction::FetchPolicy(_) => panic!("seed {}: the policy hasn't changed", self.seed),
             }
         }
         own.is_member |= can_form;

@@ -7,14 +7,16 @@ use std::time::Duration;
 pub use bytes::Bytes;
 pub use loggos_coordinator::paxos::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot, SlotRange};
 use loggos_coordinator::paxos::codec::encode_history;
-pub use loggos_coordinator::paxos::digests::Digest;
-use loggos_coordinator::paxos::engine::Engine;
+pub use loggos_coordinator::paxos::digests::StateDigest;
+use loggos_coordinator::paxos::engine::PaxosEngine;
 pub use loggos_coordinator::paxos::event::*;
-pub use loggos_coordinator::paxos::membership::{Change, Config, ConfigHistory, Member, Role};
+pub use loggos_coordinator::paxos::membership::{
+    ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole, MembershipChange,
+};
 pub use loggos_coordinator::paxos::message::*;
-use loggos_coordinator::paxos::moment::{Moment, Now};
-use loggos_coordinator::paxos::mutation::Mutations;
-pub use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
+use loggos_coordinator::paxos::mutation::PlantedBugs;
+pub use loggos_coordinator::paxos::value::SlotValue;
 use loggos_protocol::ids::Timestamp;
 
 /// The wall clock is fixed.
@@ -30,30 +32,31 @@ const INCARNATION: Incarnation = Incarnation::new(1);
 
 /// An engine and its monotonic clock.
 pub struct Server {
-    pub engine: Engine,
-    pub now: Moment,
+    pub engine: PaxosEngine,
+    pub now: MonotonicTime,
 }
 
 impl Server {
-    /// Before `Event::Start`.
-    pub fn with(disk: Recovered) -> Self {
-        let identity = Identity { ensemble: ENSEMBLE, server: id(1), incarnation: INCARNATION };
+    /// Before `PaxosEvent::Start`.
+    pub fn with(disk: RecoveredPaxosState) -> Self {
+        let identity = ServerIdentity { ensemble: ENSEMBLE, server: id(1), incarnation: INCARNATION };
         // A fixed election timeout keeps the tests independent of the seed.
-        let election_min = Options::default().election_max;
+        let election_min = PaxosOptions::default().election_max;
         // The third applied entry makes a snapshot due at the earliest, the sixth at the latest.
-        let options = Options { snapshot_entries: 6, keep_slots: 0, election_min, ..Options::default() };
+        let options =
+            PaxosOptions { snapshot_entries: 6, keep_slots: 0, election_min, ..PaxosOptions::default() };
         Self {
-            engine: Engine::new(identity, disk, options, Mutations::NONE, 1),
-            now: Moment::from_millis(1000),
+            engine: PaxosEngine::new(identity, disk, options, PlantedBugs::NONE, 1),
+            now: MonotonicTime::from_millis(1000),
         }
     }
 
     /// Started, and aware of its peers' incarnations.
     pub fn leaderless() -> Self {
         let mut server = Self::with(empty_disk(3));
-        server.step(Event::Start);
+        server.step(PaxosEvent::Start);
         for peer in [2, 3] {
-            server.receive(peer, Message::FetchChosen { from: slot(1) });
+            server.receive(peer, PaxosMessage::FetchChosen { from: slot(1) });
         }
         server
     }
@@ -61,7 +64,7 @@ impl Server {
     /// Follows server 2; ticket 1 is durable.
     pub fn follower() -> Self {
         let mut server = Self::leaderless();
-        server.receive(2, Message::Heartbeat(server.heartbeat(THEIRS, 1, 0, 0)));
+        server.receive(2, PaxosMessage::Heartbeat(server.heartbeat(THEIRS, 1, 0, 0)));
         server.persisted(1);
         server
     }
@@ -70,7 +73,7 @@ impl Server {
     pub fn candidate() -> Self {
         let mut server = Self::leaderless();
         server.tick();
-        server.receive(2, Message::CanvassOk { ballot: OURS });
+        server.receive(2, PaxosMessage::CanvassOk { ballot: OURS });
         server
     }
 
@@ -89,7 +92,7 @@ impl Server {
     /// The same with a lease from server 2.
     pub fn leader() -> Self {
         let mut server = Self::new_leader();
-        server.receive(2, Message::HeartbeatAck(server.ack(OURS, 1, 1)));
+        server.receive(2, PaxosMessage::HeartbeatAck(server.ack(OURS, 1, 1)));
         server
     }
 
@@ -104,29 +107,30 @@ impl Server {
     /// A follower that is storing the first chunk of the offered snapshot.
     pub fn downloading() -> Self {
         let mut server = Self::follower();
-        server.receive(2, Message::SnapOffer { slot: OFFERED, bytes: 8 });
-        server.receive(2, Message::SnapChunk { slot: OFFERED, offset: 0, total: 8, bytes: "half".into() });
+        server.receive(2, PaxosMessage::SnapOffer { slot: OFFERED, bytes: 8 });
+        server
+            .receive(2, PaxosMessage::SnapChunk { slot: OFFERED, offset: 0, total: 8, bytes: "half".into() });
         server
     }
 
-    pub fn step(&mut self, event: Event) -> Vec<Action> {
-        let mut actions = Actions::new();
-        self.engine.step(Now { at: self.now, wall: WALL }, event, &mut actions);
+    pub fn step(&mut self, event: PaxosEvent) -> Vec<PaxosAction> {
+        let mut actions = PaxosActions::new();
+        self.engine.step(ClockReadings { at: self.now, wall: WALL }, event, &mut actions);
         actions.take()
     }
 
-    pub fn receive(&mut self, from: u16, message: Message) -> Vec<Action> {
-        self.step(Event::Received(envelope(from, 1, message)))
+    pub fn receive(&mut self, from: u16, message: PaxosMessage) -> Vec<PaxosAction> {
+        self.step(PaxosEvent::Received(envelope(from, 1, message)))
     }
 
-    pub fn persisted(&mut self, ticket: u64) -> Vec<Action> {
-        self.step(Event::Persisted(Ticket(ticket)))
+    pub fn persisted(&mut self, ticket: u64) -> Vec<PaxosAction> {
+        self.step(PaxosEvent::Persisted(LedgerWriteId(ticket)))
     }
 
     /// Moves the clock to the next deadline, and ticks.
-    pub fn tick(&mut self) -> Vec<Action> {
+    pub fn tick(&mut self) -> Vec<PaxosAction> {
         self.now = self.now.max(self.engine.next_deadline());
-        self.step(Event::Tick)
+        self.step(PaxosEvent::Tick)
     }
 
     pub fn advance(&mut self, millis: u64) {
@@ -142,7 +146,7 @@ impl Server {
             touches: 0,
             released: false,
             clock: self.now,
-            verdict: Digest::default(),
+            verdict: StateDigest::default(),
         }
     }
 
@@ -155,7 +159,7 @@ impl Server {
             touches: 0,
             payload: Bytes::new(),
             clock: self.now,
-            digest: Digest::default(),
+            digest: StateDigest::default(),
         }
     }
 }
@@ -168,22 +172,31 @@ pub const fn slot(raw: u64) -> Slot {
     Slot::new(raw)
 }
 
-pub fn member(raw: u16, role: Role) -> Member {
+pub fn member(raw: u16, role: EnsembleRole) -> EnsembleMember {
     let (peer, client, zone) = Default::default();
-    Member { id: id(raw), role, peer, bulk_port: 0, client, zone, token: 0, standing: Default::default() }
+    EnsembleMember {
+        id: id(raw),
+        role,
+        peer,
+        bulk_port: 0,
+        client,
+        zone,
+        token: 0,
+        standing: Default::default(),
+    }
 }
 
-pub fn config(voters: u16) -> Config {
-    Config::founding((1..=voters).map(|raw| member(raw, Role::Voter)).collect())
+pub fn config(voters: u16) -> EnsembleConfig {
+    EnsembleConfig::founding((1..=voters).map(|raw| member(raw, EnsembleRole::Voter)).collect())
 }
 
-pub fn empty_disk(voters: u16) -> Recovered {
-    Recovered {
+pub fn empty_disk(voters: u16) -> RecoveredPaxosState {
+    RecoveredPaxosState {
         promised: Ballot::NONE,
         records: vec![],
         chosen_upto: Slot::ZERO,
         snapshot: None,
-        configs: ConfigHistory::founding(config(voters), Options::default().alpha),
+        configs: ConfigHistory::founding(config(voters), PaxosOptions::default().alpha),
         entry: Arc::new(config(voters)),
         uncertain_above: None,
     }
@@ -193,16 +206,16 @@ pub fn snapshot_head() -> Bytes {
     encode_history(&empty_disk(3).configs)
 }
 
-pub fn batch(entry: &'static str) -> Value {
-    Value::batch(WALL, vec![entry.into()])
+pub fn batch(entry: &'static str) -> SlotValue {
+    SlotValue::batch(WALL, vec![entry.into()])
 }
 
 /// Enough entries to make a snapshot due.
-pub fn large_batch() -> Value {
-    Value::batch(WALL, vec!["x".into(); 6])
+pub fn large_batch() -> SlotValue {
+    SlotValue::batch(WALL, vec!["x".into(); 6])
 }
 
-pub fn envelope(from: u16, to: u16, message: Message) -> Envelope {
+pub fn envelope(from: u16, to: u16, message: PaxosMessage) -> Envelope {
     Envelope {
         ensemble: ENSEMBLE,
         from: id(from),
@@ -214,12 +227,12 @@ pub fn envelope(from: u16, to: u16, message: Message) -> Envelope {
     }
 }
 
-pub fn prepare(ballot: Ballot) -> Message {
-    Message::Prepare { ballot, from_slot: slot(1), released: Ballot::NONE }
+pub fn prepare(ballot: Ballot) -> PaxosMessage {
+    PaxosMessage::Prepare { ballot, from_slot: slot(1), released: Ballot::NONE }
 }
 
-pub fn promise(ballot: Ballot, items: Vec<(Slot, Report)>) -> Message {
-    Message::Promise(Promise {
+pub fn promise(ballot: Ballot, items: Vec<(Slot, SlotReport)>) -> PaxosMessage {
+    PaxosMessage::Promise(Promise {
         ballot,
         from_slot: slot(1),
         chosen_upto: Slot::ZERO,
@@ -231,33 +244,33 @@ pub fn promise(ballot: Ballot, items: Vec<(Slot, Report)>) -> Message {
     })
 }
 
-pub fn accept(ballot: Ballot, at: u64, value: Value, chosen: u64) -> Message {
-    Message::Accept { ballot, slot: slot(at), value, chosen_upto: slot(chosen) }
+pub fn accept(ballot: Ballot, at: u64, value: SlotValue, chosen: u64) -> PaxosMessage {
+    PaxosMessage::Accept { ballot, slot: slot(at), value, chosen_upto: slot(chosen) }
 }
 
-pub fn accepted(ballot: Ballot, at: u64) -> Message {
-    Message::Accepted { ballot, slots: SlotRange::collect([slot(at)]) }
+pub fn accepted(ballot: Ballot, at: u64) -> PaxosMessage {
+    PaxosMessage::Accepted { ballot, slots: SlotRange::collect([slot(at)]) }
 }
 
-pub fn chosen(at: u64, value: Value) -> Message {
-    Message::Chosen { first: slot(at), values: vec![value], chosen_upto: slot(at) }
+pub fn chosen(at: u64, value: SlotValue) -> PaxosMessage {
+    PaxosMessage::Chosen { first: slot(at), values: vec![value], chosen_upto: slot(at) }
 }
 
-pub fn vote(ballot: Ballot, at: u64, value: Value) -> Record {
-    Record::Accepted { ballot, slot: slot(at), value }
+pub fn vote(ballot: Ballot, at: u64, value: SlotValue) -> LedgerRecord {
+    LedgerRecord::Accepted { ballot, slot: slot(at), value }
 }
 
-pub fn send(to: u16, message: Message) -> Action {
-    Action::Send(envelope(1, to, message))
+pub fn send(to: u16, message: PaxosMessage) -> PaxosAction {
+    PaxosAction::Send(envelope(1, to, message))
 }
 
-pub fn broadcast(message: Message) -> Vec<Action> {
+pub fn broadcast(message: PaxosMessage) -> Vec<PaxosAction> {
     vec![send(2, message.clone()), send(3, message)]
 }
 
-pub fn persist(ticket: u64, promise: Option<Ballot>, records: Vec<Record>, chosen: u64) -> Action {
-    Action::Persist(Write {
-        ticket: Ticket(ticket),
+pub fn persist(ticket: u64, promise: Option<Ballot>, records: Vec<LedgerRecord>, chosen: u64) -> PaxosAction {
+    PaxosAction::Persist(PaxosWrite {
+        ticket: LedgerWriteId(ticket),
         promise,
         records,
         chosen_upto: slot(chosen),
@@ -265,27 +278,27 @@ pub fn persist(ticket: u64, promise: Option<Ballot>, records: Vec<Record>, chose
     })
 }
 
-pub fn apply(at: u64, value: Value) -> Action {
-    Action::Apply { slot: slot(at), value }
+pub fn apply(at: u64, value: SlotValue) -> PaxosAction {
+    PaxosAction::Apply { slot: slot(at), value }
 }
 
 /// The owner of `ballot` leads; `Ballot::NONE` means no leader.
-pub fn leader_is(ballot: Ballot) -> Action {
-    Action::Leader(LeaderView { leader: ballot.owner(), ballot, leading: false })
+pub fn leader_is(ballot: Ballot) -> PaxosAction {
+    PaxosAction::Leader(LeaderView { leader: ballot.owner(), ballot, leading: false })
 }
 
-pub fn take_snapshot(at: u64) -> Action {
-    Action::TakeSnapshot { slot: slot(at), head: snapshot_head() }
+pub fn take_snapshot(at: u64) -> PaxosAction {
+    PaxosAction::TakeSnapshot { slot: slot(at), head: snapshot_head() }
 }
 
 /// The actions with which [`Server::follower`] gives up on its leader.
-pub fn election() -> Vec<Action> {
-    let canvass = Message::Canvass { ballot: Ballot::of(2, id(1)), chosen_upto: Slot::ZERO };
+pub fn election() -> Vec<PaxosAction> {
+    let canvass = PaxosMessage::Canvass { ballot: Ballot::of(2, id(1)), chosen_upto: Slot::ZERO };
     [vec![leader_is(Ballot::NONE)], broadcast(canvass)].concat()
 }
 
 /// The actions with which [`Server::leader`] proposes its next value.
-pub fn proposal(value: Value) -> Vec<Action> {
+pub fn proposal(value: SlotValue) -> Vec<PaxosAction> {
     [broadcast(accept(OURS, 2, value.clone(), 1)), vec![persist(3, None, vec![vote(OURS, 2, value)], 1)]]
         .concat()
 }

@@ -1,4 +1,4 @@
-//! `Event::Persisted`: releases the messages that waited for the disk.
+//! `PaxosEvent::Persisted`: releases the messages that waited for the disk.
 
 use super::fixture::*;
 
@@ -21,7 +21,7 @@ fn each_vote_leaves_with_its_own_ticket() {
 #[test]
 fn the_vote_of_the_leader_counts_only_when_durable() {
     let mut server = Server::leader();
-    server.step(Event::Propose(vec!["a".into()]));
+    server.step(PaxosEvent::Propose(vec!["a".into()]));
     assert_eq!(server.receive(2, accepted(OURS, 2)), []);
     assert_eq!(server.persisted(3), [apply(2, batch("a"))]);
 }

@@ -1,4 +1,4 @@
-//! `Event::Received`: messages of peers.
+//! `PaxosEvent::Received`: messages of peers.
 
 use std::time::Duration;
 
@@ -8,40 +8,43 @@ use super::fixture::*;
 
 const HIGHER: Ballot = Ballot::of(2, id(3));
 
-fn reject(ballot: Ballot, promised: Ballot, lease_left: Duration) -> Message {
-    Message::Reject { ballot, promised, lease_left, chosen_upto: Slot::ZERO }
+fn reject(ballot: Ballot, promised: Ballot, lease_left: Duration) -> PaxosMessage {
+    PaxosMessage::Reject { ballot, promised, lease_left, chosen_upto: Slot::ZERO }
 }
 
 #[test]
 fn a_message_of_another_ensemble_is_ignored() {
     let mut server = Server::leaderless();
     let foreign = Envelope { ensemble: EnsembleId::new(8), ..envelope(2, 1, prepare(THEIRS)) };
-    assert_eq!(server.step(Event::Received(foreign)), []);
+    assert_eq!(server.step(PaxosEvent::Received(foreign)), []);
 }
 
 #[test]
 fn a_pre_vote_is_granted_only_after_the_lease() {
     let mut server = Server::follower();
-    let canvass = Message::Canvass { ballot: HIGHER, chosen_upto: Slot::ZERO };
-    let no = Message::CanvassNo { ballot: HIGHER, promised: THEIRS, chosen_upto: Slot::ZERO };
+    let canvass = PaxosMessage::Canvass { ballot: HIGHER, chosen_upto: Slot::ZERO };
+    let no = PaxosMessage::CanvassNo { ballot: HIGHER, promised: THEIRS, chosen_upto: Slot::ZERO };
     assert_eq!(server.receive(3, canvass.clone()), [send(3, no)]);
     server.advance(300);
-    assert_eq!(server.receive(3, canvass), [send(3, Message::CanvassOk { ballot: HIGHER })]);
+    assert_eq!(server.receive(3, canvass), [send(3, PaxosMessage::CanvassOk { ballot: HIGHER })]);
 }
 
 #[test]
 fn a_majority_of_pre_votes_persists_the_own_promise() {
     let mut server = Server::leaderless();
     server.tick();
-    assert_eq!(server.receive(2, Message::CanvassOk { ballot: OURS }), [persist(1, Some(OURS), vec![], 0)]);
+    assert_eq!(
+        server.receive(2, PaxosMessage::CanvassOk { ballot: OURS }),
+        [persist(1, Some(OURS), vec![], 0)]
+    );
 }
 
 #[test]
 fn a_pre_vote_rejected_by_a_peer_that_is_ahead_starts_a_catch_up() {
     let mut server = Server::leaderless();
     server.tick();
-    let no = Message::CanvassNo { ballot: OURS, promised: THEIRS, chosen_upto: slot(5) };
-    assert_eq!(server.receive(2, no), [send(2, Message::FetchChosen { from: slot(1) })]);
+    let no = PaxosMessage::CanvassNo { ballot: OURS, promised: THEIRS, chosen_upto: slot(5) };
+    assert_eq!(server.receive(2, no), [send(2, PaxosMessage::FetchChosen { from: slot(1) })]);
 }
 
 #[test]
@@ -49,7 +52,7 @@ fn a_prepare_is_rejected_during_a_lease() {
     let mut server = Server::follower();
     assert_eq!(
         server.receive(3, prepare(HIGHER)),
-        [send(3, reject(HIGHER, THEIRS, Options::default().lease))]
+        [send(3, reject(HIGHER, THEIRS, PaxosOptions::default().lease))]
     );
 }
 
@@ -63,7 +66,7 @@ fn a_promise_reports_earlier_votes() {
         server.receive(3, prepare(HIGHER)),
         [leader_is(Ballot::NONE), persist(3, Some(HIGHER), vec![], 0)]
     );
-    let report = Report::Accepted { ballot: THEIRS, value: batch("a") };
+    let report = SlotReport::Accepted { ballot: THEIRS, value: batch("a") };
     assert_eq!(server.persisted(3), [send(3, promise(HIGHER, vec![(slot(1), report)]))]);
 }
 
@@ -71,13 +74,14 @@ fn a_promise_reports_earlier_votes() {
 fn a_new_leader_fills_gaps_and_proposes_reported_values_before_its_own() {
     let mut server = Server::candidate();
     server.persisted(1);
-    let report = Report::Accepted { ballot: Ballot::of(0, id(3)), value: batch("old") };
-    let start = Value::LeaderStart { ballot: OURS, time: WALL };
-    let votes = vec![vote(OURS, 1, Value::Noop), vote(OURS, 2, batch("old")), vote(OURS, 3, start.clone())];
+    let report = SlotReport::Accepted { ballot: Ballot::of(0, id(3)), value: batch("old") };
+    let start = SlotValue::LeaderStart { ballot: OURS, time: WALL };
+    let votes =
+        vec![vote(OURS, 1, SlotValue::Noop), vote(OURS, 2, batch("old")), vote(OURS, 3, start.clone())];
     let expected = [
         vec![leader_is(OURS)],
-        broadcast(Message::Heartbeat(server.heartbeat(OURS, 1, 0, 0))),
-        broadcast(accept(OURS, 1, Value::Noop, 0)),
+        broadcast(PaxosMessage::Heartbeat(server.heartbeat(OURS, 1, 0, 0))),
+        broadcast(accept(OURS, 1, SlotValue::Noop, 0)),
         broadcast(accept(OURS, 2, batch("old"), 0)),
         broadcast(accept(OURS, 3, start, 0)),
         vec![persist(2, None, votes, 0)],
@@ -106,15 +110,15 @@ fn an_accept_below_the_promise_is_rejected() {
 fn two_values_at_one_ballot_stop_the_engine() {
     let mut server = Server::follower();
     server.receive(2, accept(THEIRS, 1, batch("a"), 0));
-    let violation = Violation::TwoValues { ballot: THEIRS, slot: slot(1) };
-    assert_eq!(server.receive(2, accept(THEIRS, 1, batch("b"), 0)), [Action::Stop(violation)]);
+    let violation = SafetyViolation::TwoValues { ballot: THEIRS, slot: slot(1) };
+    assert_eq!(server.receive(2, accept(THEIRS, 1, batch("b"), 0)), [PaxosAction::Stop(violation)]);
     assert_eq!(server.persisted(2), []);
 }
 
 #[test]
 fn a_majority_of_votes_applies_the_value_once() {
     let mut server = Server::leader();
-    server.step(Event::Propose(vec!["a".into()]));
+    server.step(PaxosEvent::Propose(vec!["a".into()]));
     server.persisted(3);
     assert_eq!(server.receive(2, accepted(OURS, 2)), [apply(2, batch("a"))]);
     assert_eq!(server.receive(3, accepted(OURS, 2)), []);
@@ -131,9 +135,9 @@ fn the_commit_index_applies_a_vote_of_the_same_ballot() {
     let mut server = Server::follower();
     server.receive(2, accept(THEIRS, 1, batch("a"), 0));
     server.persisted(2);
-    let ack = send(2, Message::HeartbeatAck(server.ack(THEIRS, 2, 1)));
+    let ack = send(2, PaxosMessage::HeartbeatAck(server.ack(THEIRS, 2, 1)));
     assert_eq!(
-        server.receive(2, Message::Heartbeat(server.heartbeat(THEIRS, 2, 1, 1))),
+        server.receive(2, PaxosMessage::Heartbeat(server.heartbeat(THEIRS, 2, 1, 1))),
         [apply(1, batch("a")), ack]
     );
 }
@@ -142,9 +146,9 @@ fn the_commit_index_applies_a_vote_of_the_same_ballot() {
 fn the_commit_index_of_another_ballot_fetches_the_value() {
     let mut server = Server::follower();
     server.receive(2, accept(THEIRS, 1, batch("a"), 0));
-    let fetch = send(3, Message::FetchChosen { from: slot(1) });
+    let fetch = send(3, PaxosMessage::FetchChosen { from: slot(1) });
     assert_eq!(
-        server.receive(3, Message::Heartbeat(server.heartbeat(HIGHER, 1, 1, 1))),
+        server.receive(3, PaxosMessage::Heartbeat(server.heartbeat(HIGHER, 1, 1, 1))),
         [leader_is(HIGHER), fetch, persist(3, Some(HIGHER), vec![], 0)]
     );
 }
@@ -152,9 +156,12 @@ fn the_commit_index_of_another_ballot_fetches_the_value() {
 #[test]
 fn a_fetched_value_is_applied_stored_and_served() {
     let mut server = Server::follower();
-    let write = persist(2, None, vec![Record::Learned { slot: slot(1), value: batch("a") }], 1);
+    let write = persist(2, None, vec![LedgerRecord::Learned { slot: slot(1), value: batch("a") }], 1);
     assert_eq!(server.receive(2, chosen(1, batch("a"))), [apply(1, batch("a")), write]);
-    assert_eq!(server.receive(3, Message::FetchChosen { from: slot(1) }), [send(3, chosen(1, batch("a")))]);
+    assert_eq!(
+        server.receive(3, PaxosMessage::FetchChosen { from: slot(1) }),
+        [send(3, chosen(1, batch("a")))]
+    );
 }
 
 #[test]
@@ -162,18 +169,18 @@ fn an_offered_snapshot_is_fetched_and_stored() {
     let mut server = Server::follower();
     let (slot, offset, total) = (OFFERED, 0, 8);
     assert_eq!(
-        server.receive(2, Message::SnapOffer { slot, bytes: total }),
-        [send(2, Message::SnapFetch { slot, offset })]
+        server.receive(2, PaxosMessage::SnapOffer { slot, bytes: total }),
+        [send(2, PaxosMessage::SnapFetch { slot, offset })]
     );
     assert_eq!(
-        server.receive(2, Message::SnapChunk { slot, offset, total, bytes: "half".into() }),
-        [Action::StoreSnapshotChunk { slot, offset, total, bytes: "half".into() }]
+        server.receive(2, PaxosMessage::SnapChunk { slot, offset, total, bytes: "half".into() }),
+        [PaxosAction::StoreSnapshotChunk { slot, offset, total, bytes: "half".into() }]
     );
 }
 
 #[test]
 fn only_a_leader_takes_forwarded_entries() {
-    let forward = Message::Forward { entries: vec!["a".into()] };
+    let forward = PaxosMessage::Forward { entries: vec!["a".into()] };
     assert_eq!(Server::follower().receive(3, forward.clone()), []);
     assert_eq!(Server::leader().receive(3, forward), proposal(batch("a")));
 }
@@ -181,21 +188,21 @@ fn only_a_leader_takes_forwarded_entries() {
 #[test]
 fn only_a_leader_gives_a_read_index() {
     let id = EXTENDS_GRANT | 4;
-    let request = Message::ReadIndex { id };
-    assert_eq!(Server::follower().receive(3, request.clone()), [send(3, Message::ReadIndexNo { id })]);
+    let request = PaxosMessage::ReadIndex { id };
+    assert_eq!(Server::follower().receive(3, request.clone()), [send(3, PaxosMessage::ReadIndexNo { id })]);
 
-    let response = Message::ReadIndexOk { id, slot: slot(1) };
+    let response = PaxosMessage::ReadIndexOk { id, slot: slot(1) };
     assert_eq!(Server::leader().receive(3, request), [send(3, response)]);
 }
 
 #[test]
 fn a_follower_of_a_released_version_gets_its_read_index_after_a_round() {
     let mut server = Server::leader();
-    let round = broadcast(Message::Heartbeat(server.heartbeat(OURS, 2, 1, 1)));
-    assert_eq!(server.receive(3, Message::ReadIndex { id: 4 }), round);
+    let round = broadcast(PaxosMessage::Heartbeat(server.heartbeat(OURS, 2, 1, 1)));
+    assert_eq!(server.receive(3, PaxosMessage::ReadIndex { id: 4 }), round);
 
-    let actions = server.receive(2, Message::HeartbeatAck(server.ack(OURS, 2, 1)));
-    assert_eq!(actions, [send(3, Message::ReadIndexOk { id: 4, slot: slot(1) })]);
+    let actions = server.receive(2, PaxosMessage::HeartbeatAck(server.ack(OURS, 2, 1)));
+    assert_eq!(actions, [send(3, PaxosMessage::ReadIndexOk { id: 4, slot: slot(1) })]);
 }
 
 #[test]
@@ -210,7 +217,7 @@ fn the_vote_of_the_leader_applies_a_durable_vote_of_the_same_ballot() {
 fn the_vote_of_a_leader_at_another_ballot_applies_nothing() {
     let mut server = Server::follower();
     server.receive(2, accept(THEIRS, 1, batch("a"), 0));
-    server.receive(3, Message::Heartbeat(server.heartbeat(HIGHER, 1, 0, 1)));
+    server.receive(3, PaxosMessage::Heartbeat(server.heartbeat(HIGHER, 1, 0, 1)));
     server.persisted(3);
     assert_eq!(server.receive(3, accepted(HIGHER, 1)), []);
 }
@@ -220,11 +227,11 @@ fn the_target_of_a_transfer_skips_pre_vote_and_lease() {
     let mut server = Server::follower();
     let ballot = Ballot::of(2, id(1));
     assert_eq!(
-        server.receive(2, Message::TransferNow { ballot: THEIRS }),
+        server.receive(2, PaxosMessage::TransferNow { ballot: THEIRS }),
         [leader_is(Ballot::NONE), persist(2, Some(ballot), vec![], 0)]
     );
     assert_eq!(
         server.persisted(2),
-        broadcast(Message::Prepare { ballot, from_slot: slot(1), released: THEIRS })
+        broadcast(PaxosMessage::Prepare { ballot, from_slot: slot(1), released: THEIRS })
     );
 }

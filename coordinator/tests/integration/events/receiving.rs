@@ -1,24 +1,24 @@
-//! `Event::Receiving`: a part of a large response has arrived.
+//! `PaxosEvent::Receiving`: a part of a large response has arrived.
 
 use super::fixture::*;
 
 /// Lets 250 ms pass under a live leader, and returns the requests for chunks that are sent then.
-fn wait(server: &mut Server, round: u64) -> Vec<Action> {
+fn wait(server: &mut Server, round: u64) -> Vec<PaxosAction> {
     server.advance(250);
-    server.receive(2, Message::Heartbeat(server.heartbeat(THEIRS, round, 0, 0)));
-    server.step(Event::Tick)
+    server.receive(2, PaxosMessage::Heartbeat(server.heartbeat(THEIRS, round, 0, 0)));
+    server.step(PaxosEvent::Tick)
 }
 
-fn next_chunk() -> Action {
-    send(2, Message::SnapFetch { slot: OFFERED, offset: 4 })
+fn next_chunk() -> PaxosAction {
+    send(2, PaxosMessage::SnapFetch { slot: OFFERED, offset: 4 })
 }
 
 #[test]
 fn a_chunk_is_requested_again_only_after_silence() {
     let mut server = Server::downloading();
-    server.step(Event::SnapshotChunkStored { slot: OFFERED, offset: 4 });
+    server.step(PaxosEvent::SnapshotChunkStored { slot: OFFERED, offset: 4 });
     for round in 2..100 {
-        assert_eq!(server.step(Event::Receiving(id(2))), []);
+        assert_eq!(server.step(PaxosEvent::Receiving(id(2))), []);
         assert_eq!(wait(&mut server, round), []);
     }
 
@@ -32,9 +32,9 @@ fn a_chunk_is_requested_again_only_after_silence() {
 #[test]
 fn a_source_that_has_died_gets_no_more_time() {
     let mut server = Server::downloading();
-    server.step(Event::SnapshotChunkStored { slot: OFFERED, offset: 4 });
-    server.step(Event::Receiving(id(2)));
-    server.step(Event::Unreachable(id(2)));
+    server.step(PaxosEvent::SnapshotChunkStored { slot: OFFERED, offset: 4 });
+    server.step(PaxosEvent::Receiving(id(2)));
+    server.step(PaxosEvent::Unreachable(id(2)));
 
     assert_eq!(wait(&mut server, 2), []);
     assert_eq!(wait(&mut server, 3), [next_chunk()]);

@@ -1,28 +1,35 @@
-//! `Event::Reconfigure`: membership changes.
+//! `PaxosEvent::Reconfigure`: membership changes.
 
 use super::fixture::*;
 
-fn join() -> Event {
-    Event::Reconfigure { id: RequestId(1), change: Change::Join { member: member(0, Role::Voter) } }
+fn join() -> PaxosEvent {
+    PaxosEvent::Reconfigure {
+        id: MembershipChangeId(1),
+        change: MembershipChange::Join { member: member(0, EnsembleRole::Voter) },
+    }
 }
 
-fn outcome_action(outcome: Result<(), ChangeError>) -> [Action; 1] {
-    [Action::Reconfigured { id: RequestId(1), outcome }]
+fn outcome_action(outcome: Result<(), ChangeError>) -> [PaxosAction; 1] {
+    [PaxosAction::Reconfigured { id: MembershipChangeId(1), outcome }]
 }
 
 #[test]
 fn a_leader_proposes_one_change_at_a_time() {
     let mut server = Server::leader();
-    let config = Config::founding([config(3).members, vec![member(4, Role::Learner)]].concat());
-    assert_eq!(server.step(join()), proposal(Value::Config { config: config.into(), time: WALL }));
+    let config =
+        EnsembleConfig::founding([config(3).members, vec![member(4, EnsembleRole::Learner)]].concat());
+    assert_eq!(server.step(join()), proposal(SlotValue::Config { config: config.into(), time: WALL }));
     assert_eq!(server.step(join()), outcome_action(Err(ChangeError::InProgress)));
 }
 
 #[test]
 fn a_change_without_effect_succeeds_at_once() {
     let mut server = Server::leader();
-    let change = Change::Voters(config(3).voters());
-    assert_eq!(server.step(Event::Reconfigure { id: RequestId(1), change }), outcome_action(Ok(())));
+    let change = MembershipChange::Voters(config(3).voters());
+    assert_eq!(
+        server.step(PaxosEvent::Reconfigure { id: MembershipChangeId(1), change }),
+        outcome_action(Ok(()))
+    );
 }
 
 #[test]

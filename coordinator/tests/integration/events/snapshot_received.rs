@@ -1,9 +1,9 @@
-//! `Event::SnapshotReceived`: a peer's snapshot is complete.
+//! `PaxosEvent::SnapshotReceived`: a peer's snapshot is complete.
 
 use super::fixture::*;
 
-fn received(head: Bytes) -> Event {
-    Event::SnapshotReceived { slot: OFFERED, bytes: 8, head }
+fn received(head: Bytes) -> PaxosEvent {
+    PaxosEvent::SnapshotReceived { slot: OFFERED, bytes: 8, head }
 }
 
 #[test]
@@ -11,7 +11,7 @@ fn a_snapshot_is_installed_once() {
     let mut server = Server::downloading();
     assert_eq!(
         server.step(received(snapshot_head())),
-        [Action::Restore { slot: OFFERED }, Action::Release { upto: OFFERED }]
+        [PaxosAction::Restore { slot: OFFERED }, PaxosAction::Release { upto: OFFERED }]
     );
     assert_eq!(server.step(received(snapshot_head())), []);
 }

@@ -1,11 +1,11 @@
-//! `Event::Tick`: timeouts.
+//! `PaxosEvent::Tick`: timeouts.
 
 use super::fixture::*;
 
 #[test]
 fn an_early_tick_does_nothing() {
     let mut server = Server::follower();
-    assert_eq!(server.step(Event::Tick), []);
+    assert_eq!(server.step(PaxosEvent::Tick), []);
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn a_candidate_repeats_its_prepare_only_after_its_promise_is_durable() {
 #[test]
 fn a_leader_sends_heartbeats() {
     let mut server = Server::leader();
-    assert_eq!(server.tick(), broadcast(Message::Heartbeat(server.heartbeat(OURS, 2, 1, 1))));
+    assert_eq!(server.tick(), broadcast(PaxosMessage::Heartbeat(server.heartbeat(OURS, 2, 1, 1))));
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions, ServerMode};
+use loggos_coordinator::{CoordinationServer, CoordinatorHandle, CoordinatorOptions, ServerMode};
 use loggos_harness::free_address;
 use tempfile::TempDir;
 
@@ -34,7 +34,7 @@ impl Ensemble {
             options
         });
         let options: Vec<CoordinatorOptions> = options.collect();
-        let starting = options.iter().cloned().map(Coordinator::start);
+        let starting = options.iter().cloned().map(CoordinationServer::start);
         let handles = futures::future::join_all(starting).await;
         let handles = handles.into_iter().map(|handle| Some(handle.expect("a server starts"))).collect();
         Self { dir, options, handles }
@@ -59,7 +59,8 @@ impl Ensemble {
 
     /// Starts it again.
     pub async fn start(&mut self, at: usize) {
-        self.handles[at] = Some(Coordinator::start(self.options[at].clone()).await.expect("it starts again"));
+        self.handles[at] =
+            Some(CoordinationServer::start(self.options[at].clone()).await.expect("it starts again"));
     }
 
     /// The id of a running server.

@@ -11,16 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use loggos_coordinator::paxos::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot};
 use loggos_coordinator::paxos::codec::decode_history;
-use loggos_coordinator::paxos::engine::Engine;
+use loggos_coordinator::paxos::engine::PaxosEngine;
 use loggos_coordinator::paxos::event::{
-    Action, Actions, Event, Identity, LeaderView, Options, ReadId, Record, Recovered, SnapshotMeta, Status,
-    Write,
+    LeaderView, LedgerRecord, PaxosAction, PaxosActions, PaxosEvent, PaxosOptions, PaxosStatus, PaxosWrite,
+    ReadId, RecoveredPaxosState, ServerIdentity, SnapshotMeta,
 };
-use loggos_coordinator::paxos::membership::{Config, ConfigHistory, Member, Role};
-use loggos_coordinator::paxos::message::{Envelope, Message};
-use loggos_coordinator::paxos::moment::{Moment, Now};
-use loggos_coordinator::paxos::mutation::Mutations;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole};
+use loggos_coordinator::paxos::message::{Envelope, PaxosMessage};
+use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
+use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::value::SlotValue;
 use loggos_protocol::ids::Timestamp;
 
 /// A message takes this long, unless a test says otherwise.
@@ -31,20 +31,20 @@ const WRITE: Duration = Duration::from_micros(200);
 const EVENTS_LIMIT: usize = 2_000_000;
 
 /// The values applied up to a slot, and the engine's snapshot head.
-pub type Snapshot = (Slot, Vec<(Slot, Value)>, Bytes);
+pub type Snapshot = (Slot, Vec<(Slot, SlotValue)>, Bytes);
 
 /// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub struct Disk {
     pub promised: Ballot,
-    pub records: Vec<Record>,
+    pub records: Vec<LedgerRecord>,
     pub chosen_upto: Slot,
     pub snapshot: Option<Snapshot>,
     pub uncertain_above: Option<Slot>,
 }
 
 impl Disk {
-    fn take(&mut self, write: Write) {
+    fn take(&mut self, write: PaxosWrite) {
         self.promised = self.promised.max(write.promise.unwrap_or_default());
         self.records.extend(write.records);
         self.chosen_upto = self.chosen_upto.max(write.chosen_upto);
@@ -56,20 +56,20 @@ impl Disk {
 
 /// One server.
 pub struct Node {
-    pub engine: Option<Engine>,
+    pub engine: Option<PaxosEngine>,
     pub disk: Disk,
     pub incarnation: u64,
     /// Applied in this incarnation, after the snapshot that it started from.
-    pub applied: Vec<(Slot, Value)>,
+    pub applied: Vec<(Slot, SlotValue)>,
     pub view: LeaderView,
     pub reads: BTreeMap<ReadId, bool>,
     /// The engine's other actions.
-    pub other_actions: Vec<Action>,
+    pub other_actions: Vec<PaxosAction>,
     /// With whom it is connected.
     pub peers: BTreeSet<ServerId>,
     /// Its writes don't finish.
     pub stalled: bool,
-    writes: Vec<Write>,
+    writes: Vec<PaxosWrite>,
     receiving: Vec<u8>,
     founding: ConfigHistory,
     /// The offset of its clock from the true time.
@@ -80,16 +80,16 @@ pub struct Node {
 enum Due {
     Deliver(Envelope),
     Written(ServerId, u64),
-    Feed(ServerId, u64, Event),
+    Feed(ServerId, u64, PaxosEvent),
 }
 
 /// The servers and all between them.
 pub struct Ensemble {
-    pub options: Options,
-    pub mutations: Mutations,
-    pub at: Moment,
+    pub options: PaxosOptions,
+    pub mutations: PlantedBugs,
+    pub at: MonotonicTime,
     pub nodes: BTreeMap<ServerId, Node>,
-    queue: BTreeMap<(Moment, u64), Due>,
+    queue: BTreeMap<(MonotonicTime, u64), Due>,
     sequence: u64,
     /// How long a message takes.
     pub delay: Duration,
@@ -106,15 +106,15 @@ pub struct Ensemble {
     /// Kinds of messages that are lost.
     pub lost: BTreeSet<&'static str>,
     /// Every message delivered, in order.
-    pub trace: Vec<(Moment, Envelope)>,
+    pub trace: Vec<(MonotonicTime, Envelope)>,
 }
 
 pub fn id(n: u16) -> ServerId {
     ServerId::new(n)
 }
 
-pub fn member(n: u16, role: Role) -> Member {
-    Member {
+pub fn member(n: u16, role: EnsembleRole) -> EnsembleMember {
+    EnsembleMember {
         id: id(n),
         role,
         peer: format!("host{n}:2888"),
@@ -134,18 +134,18 @@ impl Ensemble {
     /// Servers 1 to `voters`, started.
     pub fn of(voters: u16) -> Self {
         Self::with(
-            (1..=voters).map(|n| member(n, Role::Voter)).collect(),
-            Options::default(),
-            Mutations::NONE,
+            (1..=voters).map(|n| member(n, EnsembleRole::Voter)).collect(),
+            PaxosOptions::default(),
+            PlantedBugs::NONE,
         )
     }
 
     /// These members, started.
-    pub fn with(members: Vec<Member>, options: Options, mutations: Mutations) -> Self {
+    pub fn with(members: Vec<EnsembleMember>, options: PaxosOptions, mutations: PlantedBugs) -> Self {
         let mut ensemble = Self {
             options,
             mutations,
-            at: Moment::from_millis(1000),
+            at: MonotonicTime::from_millis(1000),
             nodes: BTreeMap::new(),
             queue: BTreeMap::new(),
             sequence: 0,
@@ -158,7 +158,8 @@ impl Ensemble {
             lost: BTreeSet::new(),
             trace: Vec::new(),
         };
-        let founding = ConfigHistory::founding(Config::founding(members.clone()), ensemble.options.alpha);
+        let founding =
+            ConfigHistory::founding(EnsembleConfig::founding(members.clone()), ensemble.options.alpha);
         for member in members {
             ensemble.add(member.id, founding.clone());
             ensemble.start(member.id);
@@ -195,7 +196,7 @@ impl Ensemble {
             Some((_, _, bytes)) => decode_history(bytes.clone(), options.alpha).unwrap(),
             None => node.founding.clone(),
         };
-        let recovered = Recovered {
+        let recovered = RecoveredPaxosState {
             promised: node.disk.promised,
             records: node.disk.records.clone(),
             chosen_upto: node.disk.chosen_upto,
@@ -206,7 +207,7 @@ impl Ensemble {
             entry: Arc::clone(node.founding.latest().1),
             uncertain_above: node.disk.uncertain_above,
         };
-        let identity = Identity {
+        let identity = ServerIdentity {
             ensemble: EnsembleId::new(7),
             server,
             incarnation: Incarnation::new(node.incarnation),
@@ -216,8 +217,8 @@ impl Ensemble {
         node.writes.clear();
         node.receiving.clear();
         let seed = u64::from(server.raw()) * 1000 + node.incarnation;
-        node.engine = Some(Engine::new(identity, recovered, options, mutations, seed));
-        self.feed(server, Event::Start);
+        node.engine = Some(PaxosEngine::new(identity, recovered, options, mutations, seed));
+        self.feed(server, PaxosEvent::Start);
     }
 
     /// Pulls the plug: what was not durable is gone.
@@ -241,12 +242,12 @@ impl Ensemble {
         self.lost.clear();
     }
 
-    pub fn feed(&mut self, server: ServerId, event: Event) {
+    pub fn feed(&mut self, server: ServerId, event: PaxosEvent) {
         let node = self.nodes.get_mut(&server).unwrap();
         let Some(engine) = &mut node.engine else { return };
         let at = self.at.after(node.clock_ahead);
-        let now = Now { at, wall: Timestamp::new((at.as_micros() / 1000) as i64) };
-        let mut actions = Actions::new();
+        let now = ClockReadings { at, wall: Timestamp::new((at.as_micros() / 1000) as i64) };
+        let mut actions = PaxosActions::new();
         engine.step(now, event, &mut actions);
         for action in actions.take() {
             self.perform(server, action);
@@ -263,8 +264,8 @@ impl Ensemble {
         calls(one, other) || calls(other, one)
     }
 
-    fn perform(&mut self, server: ServerId, action: Action) {
-        if let Action::Send(envelope) = &action
+    fn perform(&mut self, server: ServerId, action: PaxosAction) {
+        if let PaxosAction::Send(envelope) = &action
             && self.peers_only
             && !self.are_linked(server, envelope.to)
         {
@@ -274,39 +275,41 @@ impl Ensemble {
         let node = self.nodes.get_mut(&server).unwrap();
         let incarnation = node.incarnation;
         match action {
-            Action::Persist(write) => {
+            PaxosAction::Persist(write) => {
                 node.writes.push(write);
                 self.later(self.write_time, Due::Written(server, incarnation));
             }
-            Action::Send(envelope) if envelope.message.is_bulk() => {
+            PaxosAction::Send(envelope) if envelope.message.is_bulk() => {
                 self.later(self.delay + self.bulk_delay, Due::Deliver(envelope));
             }
-            Action::Send(envelope) => self.later(self.delay, Due::Deliver(envelope)),
-            Action::Peers(config) => {
+            PaxosAction::Send(envelope) => self.later(self.delay, Due::Deliver(envelope)),
+            PaxosAction::Peers(config) => {
                 node.peers = config.members.iter().map(|member| member.id).collect();
-                node.other_actions.push(Action::Peers(config));
+                node.other_actions.push(PaxosAction::Peers(config));
             }
-            Action::Apply { slot, value } => node.applied.push((slot, value)),
-            Action::Leader(view) => node.view = view,
-            Action::ReadReady(read) => assert!(node.reads.insert(read, true).is_none(), "two responses"),
-            Action::ReadRejected(read) => assert!(node.reads.insert(read, false).is_none(), "two responses"),
-            Action::TakeSnapshot { slot, head } => {
+            PaxosAction::Apply { slot, value } => node.applied.push((slot, value)),
+            PaxosAction::Leader(view) => node.view = view,
+            PaxosAction::ReadReady(read) => assert!(node.reads.insert(read, true).is_none(), "two responses"),
+            PaxosAction::ReadRejected(read) => {
+                assert!(node.reads.insert(read, false).is_none(), "two responses")
+            }
+            PaxosAction::TakeSnapshot { slot, head } => {
                 assert_eq!(node.applied.last().unwrap().0, slot);
                 let bytes = size(&node.applied);
                 node.disk.snapshot = Some((slot, node.applied.clone(), head));
-                self.later(WRITE, Due::Feed(server, incarnation, Event::SnapshotStored { slot, bytes }));
+                self.later(WRITE, Due::Feed(server, incarnation, PaxosEvent::SnapshotStored { slot, bytes }));
             }
-            Action::Release { upto } => node.disk.records.retain(|record| record.slot() > upto),
-            Action::SendSnapshotChunk { mut envelope } => {
-                if let Message::SnapChunk { offset, bytes, .. } = &mut envelope.message {
+            PaxosAction::Release { upto } => node.disk.records.retain(|record| record.slot() > upto),
+            PaxosAction::SendSnapshotChunk { mut envelope } => {
+                if let PaxosMessage::SnapChunk { offset, bytes, .. } = &mut envelope.message {
                     // Chunks of one byte say only how much there is; the state travels by reference below.
                     *bytes = Bytes::from(vec![0; (*offset < 3) as usize]);
                 }
                 self.later(self.delay, Due::Deliver(envelope));
             }
-            Action::StoreSnapshotChunk { slot, offset, .. } => {
+            PaxosAction::StoreSnapshotChunk { slot, offset, .. } => {
                 let event = if offset < 2 {
-                    Event::SnapshotChunkStored { slot, offset: offset + 1 }
+                    PaxosEvent::SnapshotChunkStored { slot, offset: offset + 1 }
                 } else {
                     let whole = self.nodes.values().find_map(|other| match &other.disk.snapshot {
                         Some(snapshot) if snapshot.0 == slot => Some(snapshot.clone()),
@@ -315,21 +318,21 @@ impl Ensemble {
                     let (slot, state, head) = whole.unwrap();
                     let bytes = size(&state);
                     self.nodes.get_mut(&server).unwrap().disk.snapshot = Some((slot, state, head.clone()));
-                    Event::SnapshotReceived { slot, bytes, head }
+                    PaxosEvent::SnapshotReceived { slot, bytes, head }
                 };
                 self.later(WRITE, Due::Feed(server, incarnation, event));
             }
-            Action::Restore { slot } => {
+            PaxosAction::Restore { slot } => {
                 let (stored, state, _) = node.disk.snapshot.clone().unwrap();
                 assert_eq!(stored, slot);
                 node.applied = state;
-                node.other_actions.push(Action::Restore { slot });
+                node.other_actions.push(PaxosAction::Restore { slot });
             }
-            Action::Stop(violation) if self.may_stop => {
+            PaxosAction::Stop(violation) if self.may_stop => {
                 node.engine = None;
-                node.other_actions.push(Action::Stop(violation));
+                node.other_actions.push(PaxosAction::Stop(violation));
             }
-            Action::Stop(violation) => panic!("server {server} stopped: {violation}"),
+            PaxosAction::Stop(violation) => panic!("server {server} stopped: {violation}"),
             other => node.other_actions.push(other),
         }
     }
@@ -339,15 +342,17 @@ impl Ensemble {
         let end = self.at.after(span);
         for _ in 0..EVENTS_LIMIT {
             let deadline = |node: &Node| {
-                let own = node.engine.as_ref().map_or(Moment::NEVER, Engine::next_deadline);
-                if own == Moment::NEVER {
+                let own = node.engine.as_ref().map_or(MonotonicTime::NEVER, PaxosEngine::next_deadline);
+                if own == MonotonicTime::NEVER {
                     own
                 } else {
-                    Moment::from_micros(own.as_micros().saturating_sub(node.clock_ahead.as_micros() as u64))
+                    MonotonicTime::from_micros(
+                        own.as_micros().saturating_sub(node.clock_ahead.as_micros() as u64),
+                    )
                 }
             };
             let tick = self.nodes.iter().map(|(server, node)| (deadline(node), *server)).min();
-            let due = self.queue.keys().next().map(|(at, _)| *at).unwrap_or(Moment::NEVER);
+            let due = self.queue.keys().next().map(|(at, _)| *at).unwrap_or(MonotonicTime::NEVER);
             let (tick_at, server) = tick.unwrap();
             let next = tick_at.min(due);
             if next > end {
@@ -359,7 +364,7 @@ impl Ensemble {
                 let (_, due) = self.queue.pop_first().unwrap();
                 self.happen(due);
             } else {
-                self.feed(server, Event::Tick);
+                self.feed(server, PaxosEvent::Tick);
             }
         }
         panic!("it does not come to rest");
@@ -372,7 +377,7 @@ impl Ensemble {
                     || self.lost.contains(envelope.message.name());
                 if !lost && self.nodes.get(&envelope.to).is_some_and(|node| node.engine.is_some()) {
                     self.trace.push((self.at, envelope.clone()));
-                    self.feed(envelope.to, Event::Received(envelope));
+                    self.feed(envelope.to, PaxosEvent::Received(envelope));
                 }
             }
             Due::Written(server, incarnation) => {
@@ -385,7 +390,7 @@ impl Ensemble {
                     let write = node.writes.remove(0);
                     let ticket = write.ticket;
                     node.disk.take(write);
-                    self.feed(server, Event::Persisted(ticket));
+                    self.feed(server, PaxosEvent::Persisted(ticket));
                 }
             }
             Due::Feed(server, incarnation, event) => {
@@ -433,23 +438,23 @@ impl Ensemble {
         let leader = self.elect();
         if leader != server {
             self.run(Duration::from_millis(200));
-            self.feed(leader, Event::Transfer(Some(server)));
+            self.feed(leader, PaxosEvent::Transfer(Some(server)));
             self.until("the expected leader", |ensemble| ensemble.leader() == Some(server));
         }
     }
 
     pub fn propose(&mut self, server: ServerId, text: &str) {
-        self.feed(server, Event::Propose(vec![entry(text)]));
+        self.feed(server, PaxosEvent::Propose(vec![entry(text)]));
     }
 
-    pub fn status(&self, server: ServerId) -> Status {
+    pub fn status(&self, server: ServerId) -> PaxosStatus {
         self.nodes[&server].engine.as_ref().unwrap().status()
     }
 
     /// The entries that `server` has applied, in order.
     pub fn entries(&self, server: ServerId) -> Vec<String> {
         let batches = self.nodes[&server].applied.iter().filter_map(|(_, value)| match value {
-            Value::Batch(batch) => Some(batch.entries.iter()),
+            SlotValue::Batch(batch) => Some(batch.entries.iter()),
             _ => None,
         });
         batches.flatten().map(|entry| String::from_utf8(entry.to_vec()).unwrap()).collect()
@@ -469,6 +474,6 @@ impl Ensemble {
     }
 }
 
-fn size(state: &[(Slot, Value)]) -> u64 {
+fn size(state: &[(Slot, SlotValue)]) -> u64 {
     state.len() as u64
 }

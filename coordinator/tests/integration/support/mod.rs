@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use loggos_coordinator::{Coordinator, CoordinatorHandle, CoordinatorOptions};
+use loggos_coordinator::{CoordinationServer, CoordinatorHandle, CoordinatorOptions};
 use loggos_harness::free_address;
 use tempfile::TempDir;
 use zookeeper_client::{Acls, Client, CreateMode, CreateOptions};
@@ -47,7 +47,7 @@ impl Server {
         let dir = tempfile::tempdir().expect("a directory");
         let mut options = options(&dir, free_address());
         change(&mut options);
-        let handle = Coordinator::start(options).await.expect("a server starts");
+        let handle = CoordinationServer::start(options).await.expect("a server starts");
         let address = handle.client_addr().to_string();
         Self { own: Some((handle, dir)), address, subtree: "/own".to_owned() }
     }
@@ -120,7 +120,7 @@ fn options(dir: &TempDir, client_listen: SocketAddr) -> CoordinatorOptions {
 }
 
 async fn start(dir: &TempDir, client_listen: SocketAddr) -> CoordinatorHandle {
-    Coordinator::start(options(dir, client_listen)).await.expect("a server starts")
+    CoordinationServer::start(options(dir, client_listen)).await.expect("a server starts")
 }
 
 /// Fails when `future` takes too long.

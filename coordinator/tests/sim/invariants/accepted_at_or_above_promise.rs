@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::event::{Action, Record};
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosAction};
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -30,9 +30,9 @@ impl Invariant for Rule {
         match seen {
             Observation::Stepped { server, before, actions, .. } => {
                 for action in *actions {
-                    let Action::Persist(write) = action else { continue };
+                    let PaxosAction::Persist(write) = action else { continue };
                     for record in &write.records {
-                        let Record::Accepted { ballot, slot, .. } = record else { continue };
+                        let LedgerRecord::Accepted { ballot, slot, .. } = record else { continue };
                         let again = self.kept.contains(&(*server, *slot, *ballot));
                         ensure(again || *ballot >= before.promised, || {
                             let promised = before.promised;
@@ -51,8 +51,8 @@ impl Invariant for Rule {
                 let promise = self.durable.entry(*server).or_default();
                 *promise = (*promise).max(write.promise.unwrap_or_default());
                 let votes = write.records.iter().filter_map(|record| match record {
-                    Record::Accepted { ballot, slot, .. } => Some((*ballot, *slot)),
-                    Record::Learned { .. } => None,
+                    LedgerRecord::Accepted { ballot, slot, .. } => Some((*ballot, *slot)),
+                    LedgerRecord::Learned { .. } => None,
                 });
                 for (ballot, slot) in votes {
                     self.kept.insert((*server, slot, ballot));

@@ -8,8 +8,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::event::{Action, Event, Record};
-use loggos_coordinator::paxos::message::{Message, Report};
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosAction, PaxosEvent};
+use loggos_coordinator::paxos::message::{PaxosMessage, SlotReport};
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -34,30 +34,30 @@ pub struct Rule {
 }
 
 impl History {
-    fn keep(&mut self, record: &Record) {
+    fn keep(&mut self, record: &LedgerRecord) {
         match record {
-            Record::Accepted { slot, ballot, .. } => {
+            LedgerRecord::Accepted { slot, ballot, .. } => {
                 self.votes.entry(*slot).or_default().insert(*ballot);
             }
-            Record::Learned { slot, .. } => {
+            LedgerRecord::Learned { slot, .. } => {
                 self.learned.insert(*slot);
             }
         }
     }
 
-    fn hear(&mut self, message: &Message) {
+    fn hear(&mut self, message: &PaxosMessage) {
         match message {
-            Message::Heartbeat(beat) => self.announce(beat.ballot, beat.chosen_upto),
-            Message::Accept { ballot, chosen_upto, .. } => self.announce(*ballot, *chosen_upto),
-            Message::Accepted { ballot, slots } => {
+            PaxosMessage::Heartbeat(beat) => self.announce(beat.ballot, beat.chosen_upto),
+            PaxosMessage::Accept { ballot, chosen_upto, .. } => self.announce(*ballot, *chosen_upto),
+            PaxosMessage::Accepted { ballot, slots } => {
                 slots.iter().for_each(|range| self.announce(*ballot, range.last));
             }
-            Message::Chosen { first, values, .. } => {
+            PaxosMessage::Chosen { first, values, .. } => {
                 self.learned.extend((0..values.len() as u64).map(|n| first.plus(n)));
             }
-            Message::Promise(promise) => {
+            PaxosMessage::Promise(promise) => {
                 let known =
-                    promise.items.iter().filter(|(_, report)| matches!(report, Report::Chosen { .. }));
+                    promise.items.iter().filter(|(_, report)| matches!(report, SlotReport::Chosen { .. }));
                 self.learned.extend(known.map(|(slot, _)| *slot));
             }
             _ => {}
@@ -95,16 +95,16 @@ impl Invariant for Rule {
             }
             Observation::Stepped { server, event, actions, .. } => {
                 let history = self.histories.entry(*server).or_default();
-                if let Event::Received(envelope) = event {
+                if let PaxosEvent::Received(envelope) = event {
                     history.hear(&envelope.message);
                 }
                 let records = actions.iter().filter_map(|action| match action {
-                    Action::Persist(write) => Some(&write.records),
+                    PaxosAction::Persist(write) => Some(&write.records),
                     _ => None,
                 });
                 records.flatten().for_each(|record| history.keep(record));
                 for action in *actions {
-                    let Action::Apply { slot, .. } = action else { continue };
+                    let PaxosAction::Apply { slot, .. } = action else { continue };
                     ensure(history.may_apply(*server, *slot), || {
                         let votes = history.votes.get(slot);
                         Violation::UnconfirmedSlot { server: *server, slot: *slot, votes: votes.cloned() }

@@ -3,8 +3,8 @@
 //! Source: Alagappan et al., "Protocol-Aware Recovery for Consensus-Based Storage" (FAST 2018): a corrupt
 //! record is never a negative vote.
 
-use loggos_coordinator::paxos::event::Action;
-use loggos_coordinator::paxos::message::Message;
+use loggos_coordinator::paxos::event::PaxosAction;
+use loggos_coordinator::paxos::message::PaxosMessage;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -25,8 +25,8 @@ impl Invariant for Rule {
             return Ok(());
         }
         for action in *actions {
-            let Action::Send(envelope) = action else { continue };
-            let Message::Promise(promise) = &envelope.message else { continue };
+            let PaxosAction::Send(envelope) = action else { continue };
+            let PaxosMessage::Promise(promise) = &envelope.message else { continue };
             let hidden = disk.lost.iter().find(|(slot, _)| {
                 *slot >= promise.from_slot && *slot > after.chosen_upto && *slot < promise.certain_below
             });

@@ -8,8 +8,8 @@
 use std::collections::BTreeMap;
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::event::{Action, Record, Recovered};
-use loggos_coordinator::paxos::message::Message;
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosAction, RecoveredPaxosState};
+use loggos_coordinator::paxos::message::PaxosMessage;
 
 use super::{Invariant, ensure};
 use crate::disk::Disk;
@@ -34,14 +34,14 @@ impl Rule {
         &mut self,
         facts: &Facts,
         server: ServerId,
-        message: &Message,
+        message: &PaxosMessage,
         disk: &Disk,
     ) -> Result<(), Violation> {
         let sent = self.sent.entry(server).or_default();
         match message {
-            Message::Prepare { ballot, .. } => promised(server, *ballot, disk, sent),
-            Message::Promise(promise) => promised(server, promise.ballot, disk, sent),
-            Message::Accepted { ballot, slots } => {
+            PaxosMessage::Prepare { ballot, .. } => promised(server, *ballot, disk, sent),
+            PaxosMessage::Promise(promise) => promised(server, promise.ballot, disk, sent),
+            PaxosMessage::Accepted { ballot, slots } => {
                 promised(server, *ballot, disk, sent)?;
                 for range in slots {
                     let mut slot = range.first;
@@ -67,7 +67,12 @@ impl Rule {
         }
     }
 
-    fn starts(&mut self, server: ServerId, recovered: &Recovered, released: Slot) -> Result<(), Violation> {
+    fn starts(
+        &mut self,
+        server: ServerId,
+        recovered: &RecoveredPaxosState,
+        released: Slot,
+    ) -> Result<(), Violation> {
         let Some(sent) = self.sent.get_mut(&server) else { return Ok(()) };
         ensure(recovered.promised >= sent.promise, || Violation::PromiseLost {
             server,
@@ -84,8 +89,8 @@ impl Rule {
         let mut kept: BTreeMap<Slot, Ballot> = BTreeMap::new();
         for record in &recovered.records {
             let (slot, ballot) = match record {
-                Record::Accepted { slot, ballot, .. } => (*slot, *ballot),
-                Record::Learned { slot, .. } => (*slot, Ballot::from_raw(u64::MAX)),
+                LedgerRecord::Accepted { slot, ballot, .. } => (*slot, *ballot),
+                LedgerRecord::Learned { slot, .. } => (*slot, Ballot::from_raw(u64::MAX)),
             };
             let known = kept.entry(slot).or_default();
             *known = (*known).max(ballot);
@@ -113,7 +118,7 @@ impl Invariant for Rule {
         match seen {
             Observation::Stepped { server, actions, disk, .. } => {
                 actions.iter().try_for_each(|action| match action {
-                    Action::Send(envelope) => self.on_send(facts, *server, &envelope.message, disk),
+                    PaxosAction::Send(envelope) => self.on_send(facts, *server, &envelope.message, disk),
                     _ => Ok(()),
                 })
             }

@@ -10,13 +10,13 @@ use loggos_protocol::ids::Zxid;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
-use crate::replica::Fence;
+use crate::replica::ConnectionFence;
 use crate::violation::Violation;
 
 /// Watches that a connection set: which path, as of which zxid.
 #[derive(Default)]
 pub struct Rule {
-    open: BTreeMap<(Fence, String), Zxid>,
+    open: BTreeMap<(ConnectionFence, String), Zxid>,
 }
 
 impl Invariant for Rule {

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_coordinator::paxos::ballot::ServerId;
-use loggos_coordinator::paxos::membership::{Config, Member};
+use loggos_coordinator::paxos::membership::{EnsembleConfig, EnsembleMember};
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -15,7 +15,7 @@ use crate::violation::Violation;
 /// All past members, and the servers that vote with an empty disk.
 #[derive(Default)]
 pub struct Rule {
-    members: BTreeMap<ServerId, Member>,
+    members: BTreeMap<ServerId, EnsembleMember>,
     left: BTreeSet<ServerId>,
     spoke: BTreeSet<ServerId>,
     /// Memberships looked at.
@@ -23,7 +23,7 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn next(&mut self, before: &Config, config: &Config) -> Result<(), Violation> {
+    fn next(&mut self, before: &EnsembleConfig, config: &EnsembleConfig) -> Result<(), Violation> {
         ensure(config.next_id >= before.next_id, || Violation::NextIdDecreased { config: config.clone() })?;
         for member in &before.members {
             self.members.entry(member.id).or_insert_with(|| member.clone());

@@ -3,7 +3,7 @@
 //! Source: P2a, "if a proposal with value v is chosen, then every higher-numbered proposal accepted by any
 //! acceptor has value v".
 
-use loggos_coordinator::paxos::event::Record;
+use loggos_coordinator::paxos::event::LedgerRecord;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -22,7 +22,7 @@ impl Invariant for Rule {
         match seen {
             Observation::Durable { server, write } => {
                 for record in &write.records {
-                    let Record::Accepted { ballot, slot, value } = record else { continue };
+                    let LedgerRecord::Accepted { ballot, slot, value } = record else { continue };
                     let Some(decided) = facts.chosen.get(slot) else { continue };
                     ensure(*ballot <= decided.ballot || *value == decided.value, || {
                         Violation::VoteAgainstChosen {

@@ -5,7 +5,7 @@
 //! all others still hold.
 
 use loggos_coordinator::paxos::ballot::Ballot;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::value::SlotValue;
 
 use super::Invariant;
 use crate::facts::{Facts, Observation};
@@ -33,7 +33,7 @@ impl Invariant for Rule {
 
     fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         match seen {
-            Observation::Chosen { value: Value::LeaderStart { ballot, .. }, .. } => {
+            Observation::Chosen { value: SlotValue::LeaderStart { ballot, .. }, .. } => {
                 self.started = self.started.max(*ballot);
             }
             Observation::Stepped { .. } => {}

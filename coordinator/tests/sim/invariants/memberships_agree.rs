@@ -6,9 +6,9 @@
 //! consensus algorithm be specified by the state after execution of the ith state machine command".
 
 use loggos_coordinator::paxos::ballot::Slot;
-use loggos_coordinator::paxos::event::Action;
-use loggos_coordinator::paxos::membership::Role;
-use loggos_coordinator::paxos::message::Message;
+use loggos_coordinator::paxos::event::PaxosAction;
+use loggos_coordinator::paxos::membership::EnsembleRole;
+use loggos_coordinator::paxos::message::PaxosMessage;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -27,8 +27,8 @@ impl Invariant for Rule {
         match seen {
             Observation::Stepped { server, before, actions, after, .. } => {
                 for action in *actions {
-                    let Action::Send(envelope) = action else { continue };
-                    let Message::Accept { slot, .. } = &envelope.message else { continue };
+                    let PaxosAction::Send(envelope) = action else { continue };
+                    let PaxosMessage::Accept { slot, .. } = &envelope.message else { continue };
                     ensure(slot.since(after.chosen_upto) <= facts.alpha, || Violation::BeyondAlpha {
                         server: *server,
                         chosen_upto: after.chosen_upto,
@@ -38,7 +38,7 @@ impl Invariant for Rule {
                 let next = after.chosen_upto.next();
                 let oldest_known = facts.configs.entries()[0].0;
                 // A witness holds no state and hears of memberships apart from it; it proposes nothing.
-                let witness = facts.configs.latest().1.role(*server) == Some(Role::Witness);
+                let witness = facts.configs.latest().1.role(*server) == Some(EnsembleRole::Witness);
                 if witness
                     || before.chosen_upto == after.chosen_upto
                     || after.chosen_upto > facts.prefix

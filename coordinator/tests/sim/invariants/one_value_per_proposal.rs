@@ -4,9 +4,9 @@
 //! and a slot, and the ballot's one owner must remember, crashes included, what it proposed.
 
 use loggos_coordinator::paxos::ballot::{Ballot, Slot};
-use loggos_coordinator::paxos::event::{Action, Record};
-use loggos_coordinator::paxos::message::Message;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosAction};
+use loggos_coordinator::paxos::message::PaxosMessage;
+use loggos_coordinator::paxos::value::SlotValue;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -16,7 +16,7 @@ use crate::violation::Violation;
 #[derive(Default)]
 pub struct Rule;
 
-fn same(facts: &Facts, slot: Slot, ballot: Ballot, value: &Value) -> Result<(), Violation> {
+fn same(facts: &Facts, slot: Slot, ballot: Ballot, value: &SlotValue) -> Result<(), Violation> {
     ensure(facts.proposals.get(&(slot, ballot)).is_none_or(|first| first == value), || {
         let first = facts.proposals.get(&(slot, ballot));
         Violation::TwoValues { ballot, slot, first: first.cloned(), value: value.clone() }
@@ -32,14 +32,14 @@ impl Invariant for Rule {
         let Observation::Stepped { actions, .. } = seen else { return Ok(()) };
         for action in *actions {
             match action {
-                Action::Send(envelope) => {
-                    if let Message::Accept { ballot, slot, value, .. } = &envelope.message {
+                PaxosAction::Send(envelope) => {
+                    if let PaxosMessage::Accept { ballot, slot, value, .. } = &envelope.message {
                         same(facts, *slot, *ballot, value)?;
                     }
                 }
-                Action::Persist(write) => {
+                PaxosAction::Persist(write) => {
                     for record in &write.records {
-                        if let Record::Accepted { ballot, slot, value } = record {
+                        if let LedgerRecord::Accepted { ballot, slot, value } = record {
                             same(facts, *slot, *ballot, value)?;
                         }
                     }

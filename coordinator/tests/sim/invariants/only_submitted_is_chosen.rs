@@ -3,7 +3,7 @@
 //!
 //! Source: "Paxos Made Simple" 1, "only a value that has been proposed may be chosen".
 
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::value::SlotValue;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -21,16 +21,16 @@ impl Invariant for Rule {
     fn check(&mut self, facts: &Facts, seen: &Observation<'_>) -> Result<(), Violation> {
         let Observation::Chosen { slot, ballot, value } = seen else { return Ok(()) };
         match value {
-            Value::Batch(batch) => batch.entries.iter().try_for_each(|entry| {
+            SlotValue::Batch(batch) => batch.entries.iter().try_for_each(|entry| {
                 ensure(facts.submitted.contains(entry), || Violation::NeverSubmitted {
                     slot: *slot,
                     entry: entry.clone(),
                 })
             }),
-            Value::LeaderStart { ballot: start, .. } => ensure(start <= ballot, || {
+            SlotValue::LeaderStart { ballot: start, .. } => ensure(start <= ballot, || {
                 Violation::StartOfLaterLeader { slot: *slot, ballot: *ballot, start: *start }
             }),
-            Value::Noop | Value::Config { .. } => Ok(()),
+            SlotValue::Noop | SlotValue::Config { .. } => Ok(()),
         }
     }
 }

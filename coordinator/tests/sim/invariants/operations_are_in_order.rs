@@ -6,20 +6,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_coordinator::paxos::ballot::Slot;
-use loggos_coordinator::tree::Command;
+use loggos_coordinator::tree::TreeCommand;
 use loggos_protocol::ids::SessionId;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
-use crate::replica::{Effect, Fence};
+use crate::replica::{ConnectionFence, Effect};
 use crate::violation::Violation;
 
 /// The progress of each attachment; each slot is checked once.
 #[derive(Default)]
 pub struct Rule {
     upto: Slot,
-    attachments: BTreeMap<SessionId, (Fence, u64)>,
-    used: BTreeSet<(SessionId, Fence)>,
+    attachments: BTreeMap<SessionId, (ConnectionFence, u64)>,
+    used: BTreeSet<(SessionId, ConnectionFence)>,
     ended: BTreeSet<SessionId>,
 }
 
@@ -27,7 +27,7 @@ impl Rule {
     fn applied(&mut self, slot: Slot, effect: &Effect) -> Result<(), Violation> {
         let applied = &effect.applied;
         match &effect.command {
-            Some(Command::CreateSession { fence, .. } | Command::Attach { fence, .. }) => {
+            Some(TreeCommand::CreateSession { fence, .. } | TreeCommand::Attach { fence, .. }) => {
                 let Some(session) = applied.session().filter(|_| !applied.skipped) else { return Ok(()) };
                 let same = self.attachments.get(&session).is_some_and(|(known, _)| known == fence);
                 if !same {
@@ -40,7 +40,7 @@ impl Rule {
                     self.attachments.insert(session, (*fence, 1));
                 }
             }
-            Some(Command::Write { session, stamp, .. } | Command::Close { session, stamp })
+            Some(TreeCommand::Write { session, stamp, .. } | TreeCommand::Close { session, stamp })
                 if !applied.skipped =>
             {
                 ensure(!self.ended.contains(session), || Violation::WriteAfterEnd {

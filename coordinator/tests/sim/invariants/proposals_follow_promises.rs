@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
-use loggos_coordinator::paxos::event::{Action, Record};
-use loggos_coordinator::paxos::message::Message;
+use loggos_coordinator::paxos::event::{LedgerRecord, PaxosAction};
+use loggos_coordinator::paxos::message::PaxosMessage;
 use loggos_coordinator::paxos::quorum::majority;
-use loggos_coordinator::paxos::value::Value;
+use loggos_coordinator::paxos::value::SlotValue;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -26,7 +26,13 @@ pub struct Rule {
 }
 
 impl Rule {
-    fn issue(&mut self, facts: &Facts, slot: Slot, ballot: Ballot, value: &Value) -> Result<(), Violation> {
+    fn issue(
+        &mut self,
+        facts: &Facts,
+        slot: Slot,
+        ballot: Ballot,
+        value: &SlotValue,
+    ) -> Result<(), Violation> {
         if !self.issued.insert((slot, ballot)) || facts.chosen.get(&slot).is_some_and(|d| d.value == *value) {
             return Ok(());
         }
@@ -74,14 +80,14 @@ impl Invariant for Rule {
         let Observation::Stepped { server, actions, .. } = seen else { return Ok(()) };
         for action in *actions {
             match action {
-                Action::Send(envelope) => {
-                    if let Message::Accept { ballot, slot, value, .. } = &envelope.message {
+                PaxosAction::Send(envelope) => {
+                    if let PaxosMessage::Accept { ballot, slot, value, .. } = &envelope.message {
                         self.issue(facts, *slot, *ballot, value)?;
                     }
                 }
-                Action::Persist(write) => {
+                PaxosAction::Persist(write) => {
                     for record in &write.records {
-                        if let Record::Accepted { ballot, slot, value } = record
+                        if let LedgerRecord::Accepted { ballot, slot, value } = record
                             && ballot.owner() == *server
                         {
                             self.issue(facts, *slot, *ballot, value)?;

@@ -7,9 +7,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_coordinator::paxos::ballot::{Ballot, Incarnation, ServerId};
-use loggos_coordinator::paxos::event::{Action, Event};
-use loggos_coordinator::paxos::message::{Envelope, Message};
-use loggos_coordinator::paxos::moment::Moment;
+use loggos_coordinator::paxos::event::{PaxosAction, PaxosEvent};
+use loggos_coordinator::paxos::message::{Envelope, PaxosMessage};
+use loggos_coordinator::paxos::moment::MonotonicTime;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -20,7 +20,7 @@ struct History {
     /// The promise at the start; none once a lease granted by the earlier incarnation can't be in use any
     /// more.
     promised: Ballot,
-    since: Moment,
+    since: MonotonicTime,
     /// Leaders: leases bar other candidates alone.
     excused: BTreeSet<Ballot>,
     /// The last known incarnation of the promised leader.
@@ -31,13 +31,13 @@ impl History {
     fn hear(&mut self, envelope: &Envelope) {
         let over = match &envelope.message {
             // The lease can't be regained at that ballot.
-            Message::Prepare { released, .. } => *released == self.promised,
+            PaxosMessage::Prepare { released, .. } => *released == self.promised,
             // A leader at a higher ballot has the promises of a majority, which has waited.
-            Message::Accept { ballot, .. } => {
+            PaxosMessage::Accept { ballot, .. } => {
                 self.excused.insert(*ballot);
                 *ballot > self.promised
             }
-            Message::Heartbeat(beat) => {
+            PaxosMessage::Heartbeat(beat) => {
                 self.excused.insert(beat.ballot);
                 beat.ballot > self.promised || (beat.ballot == self.promised && beat.released)
             }
@@ -56,10 +56,10 @@ impl History {
 }
 
 /// The ballot at which the sender of this leads.
-const fn leads_at(message: &Message) -> Option<Ballot> {
+const fn leads_at(message: &PaxosMessage) -> Option<Ballot> {
     match message {
-        Message::Accept { ballot, .. } => Some(*ballot),
-        Message::Heartbeat(beat) => Some(beat.ballot),
+        PaxosMessage::Accept { ballot, .. } => Some(*ballot),
+        PaxosMessage::Heartbeat(beat) => Some(beat.ballot),
         _ => None,
     }
 }
@@ -85,16 +85,16 @@ impl Invariant for Rule {
             }
             Observation::Stepped { server, event, actions, at, .. } => {
                 let Some(history) = self.histories.get_mut(server) else { return Ok(()) };
-                if let Event::Received(envelope) = event {
+                if let PaxosEvent::Received(envelope) = event {
                     history.hear(envelope);
                 }
                 for action in *actions {
-                    let Action::Send(envelope) = action else { continue };
+                    let PaxosAction::Send(envelope) = action else { continue };
                     // It leads itself by now: a majority has waited for that lease, too.
                     if leads_at(&envelope.message).is_some_and(|ballot| ballot > history.promised) {
                         history.promised = Ballot::NONE;
                     }
-                    let Message::Promise(promise) = &envelope.message else { continue };
+                    let PaxosMessage::Promise(promise) = &envelope.message else { continue };
                     let foreign =
                         !history.promised.is_none() && promise.ballot.owner() != history.promised.owner();
                     let excused =

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use loggos_coordinator::paxos::ballot::Slot;
-use loggos_coordinator::tree::{Command, Outcome, Part, Write};
+use loggos_coordinator::tree::{CommandResult, MultiOpResult, TreeCommand, TreeWrite};
 use loggos_protocol::ids::Zxid;
 
 use super::{Invariant, ensure};
@@ -20,19 +20,20 @@ pub struct Rule {
 }
 
 /// The paths of the sequential nodes that a write made.
-fn made(command: &Command, outcome: &Outcome) -> Vec<String> {
-    let sequential = |write: &Write| matches!(write, Write::Create { kind, .. } if kind.is_sequential());
-    let Command::Write { write, .. } = command else { return vec![] };
+fn made(command: &TreeCommand, outcome: &CommandResult) -> Vec<String> {
+    let sequential =
+        |write: &TreeWrite| matches!(write, TreeWrite::Create { kind, .. } if kind.is_sequential());
+    let TreeCommand::Write { write, .. } = command else { return vec![] };
     match (write, outcome) {
-        (Write::Multi(writes), Outcome::Parts(parts)) => writes
+        (TreeWrite::Multi(writes), CommandResult::Parts(parts)) => writes
             .iter()
             .zip(parts)
             .filter_map(|(write, part)| match part {
-                Part::Created { path, .. } if sequential(write) => Some(path.clone()),
+                MultiOpResult::Created { path, .. } if sequential(write) => Some(path.clone()),
                 _ => None,
             })
             .collect(),
-        (write, Outcome::Created { path, .. }) if sequential(write) => vec![path.clone()],
+        (write, CommandResult::Created { path, .. }) if sequential(write) => vec![path.clone()],
         _ => vec![],
     }
 }

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use loggos_coordinator::paxos::ballot::Slot;
-use loggos_coordinator::tree::{Command, Tree};
+use loggos_coordinator::tree::{Tree, TreeCommand};
 use loggos_protocol::ids::SessionId;
 
 use super::{Invariant, ensure};
@@ -37,7 +37,7 @@ fn owned(tree: &Tree, path: &str, live: &BTreeSet<SessionId>) -> Result<(), Viol
 }
 
 fn in_time(facts: &Facts, effect: &Effect) -> Result<(), Violation> {
-    let Some(Command::Expire { session, .. }) = &effect.command else { return Ok(()) };
+    let Some(TreeCommand::Expire { session, .. }) = &effect.command else { return Ok(()) };
     let took_effect = !effect.applied.skipped && effect.applied.outcome.is_ok();
     let safe_until = facts.safe_until.get(session).copied().unwrap_or(0);
     ensure(!took_effect || !facts.clocks_bounded || facts.now >= safe_until, || {

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
-use loggos_coordinator::paxos::event::Action;
+use loggos_coordinator::paxos::event::PaxosAction;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};
@@ -42,7 +42,7 @@ impl Invariant for Rule {
             Observation::Restored { server, slot, replica } => self.compare(*server, *slot, replica),
             Observation::Stepped { server, actions, disk, .. } => {
                 actions.iter().try_for_each(|action| match action {
-                    Action::Release { upto } => {
+                    PaxosAction::Release { upto } => {
                         let covered = disk.snapshot().map_or(Slot::ZERO, |(meta, _)| meta.slot);
                         // A witness holds no state, and releases what every full voter holds.
                         let role = facts.configs.at(*upto).role(*server);

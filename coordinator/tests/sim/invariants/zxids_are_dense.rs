@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use loggos_coordinator::paxos::ballot::ServerId;
-use loggos_coordinator::tree::{Command, Outcome, Part};
+use loggos_coordinator::tree::{CommandResult, MultiOpResult, TreeCommand};
 use loggos_protocol::ids::Zxid;
 use loggos_protocol::zookeeper::Stat;
 
@@ -26,17 +26,17 @@ fn newest(stat: &Stat) -> Zxid {
     stat.czxid.max(stat.mzxid).max(stat.pzxid)
 }
 
-fn stats(outcome: &Outcome) -> Vec<Zxid> {
+fn stats(outcome: &CommandResult) -> Vec<Zxid> {
     match outcome {
-        Outcome::Created { stat, .. } | Outcome::Changed(stat) => vec![newest(stat)],
-        Outcome::Parts(parts) => parts
+        CommandResult::Created { stat, .. } | CommandResult::Changed(stat) => vec![newest(stat)],
+        CommandResult::Parts(parts) => parts
             .iter()
             .filter_map(|part| match part {
-                Part::Created { stat, .. } | Part::Changed(stat) => Some(newest(stat)),
-                Part::Deleted | Part::Checked | Part::Failed(_) => None,
+                MultiOpResult::Created { stat, .. } | MultiOpResult::Changed(stat) => Some(newest(stat)),
+                MultiOpResult::Deleted | MultiOpResult::Checked | MultiOpResult::Failed(_) => None,
             })
             .collect(),
-        Outcome::Session(_) | Outcome::Done => vec![],
+        CommandResult::Session(_) | CommandResult::Done => vec![],
     }
 }
 
@@ -44,7 +44,7 @@ impl Rule {
     fn applied(&mut self, server: ServerId, effects: &[Effect]) -> Result<(), Violation> {
         for effect in effects {
             let applied = &effect.applied;
-            let moves_only = matches!(effect.command, Some(Command::Attach { .. } | Command::Noop));
+            let moves_only = matches!(effect.command, Some(TreeCommand::Attach { .. } | TreeCommand::Noop));
             let counted = !applied.skipped && !moves_only;
             let known =
                 self.servers.entry(server).or_insert(Zxid::new(applied.zxid.raw() - i64::from(counted)));

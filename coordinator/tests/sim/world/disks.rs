@@ -5,8 +5,8 @@
 //! Snapshots and their chunks fail, and nothing is released, because recording that needs a new file too.
 
 use loggos_coordinator::paxos::ballot::{Incarnation, ServerId, Slot};
-use loggos_coordinator::paxos::event::Event;
-use loggos_coordinator::paxos::message::{Envelope, Message};
+use loggos_coordinator::paxos::event::PaxosEvent;
+use loggos_coordinator::paxos::message::{Envelope, PaxosMessage};
 use rand::RngExt;
 
 use super::{Chunk, SimEvent, Step, World};
@@ -56,7 +56,7 @@ impl World {
         }
         self.begin_group(id);
         match last {
-            Some(ticket) => self.run_server(id, Event::Persisted(ticket)),
+            Some(ticket) => self.run_server(id, PaxosEvent::Persisted(ticket)),
             None => Ok(()),
         }
     }
@@ -74,16 +74,16 @@ impl World {
         };
         if server.is_full(now) {
             self.judge.coverage.count(Seen::SnapshotWithoutSpace);
-            return self.run_server(id, Event::SnapshotNotStored { slot });
+            return self.run_server(id, PaxosEvent::SnapshotNotStored { slot });
         }
         let bytes = blob.encode().len() as u64;
         server.disk.write_snapshot(slot, blob);
         self.judge.coverage.count(Seen::SnapshotTaken);
-        self.run_server(id, Event::SnapshotStored { slot, bytes })
+        self.run_server(id, PaxosEvent::SnapshotStored { slot, bytes })
     }
 
     pub(super) fn send_chunk(&mut self, id: ServerId, mut envelope: Envelope) {
-        let Message::SnapChunk { slot, offset, total, bytes } = &mut envelope.message else { return };
+        let PaxosMessage::SnapChunk { slot, offset, total, bytes } = &mut envelope.message else { return };
         let Some(blob) = self.servers.get(&id).and_then(|server| server.disk.snapshot_at(*slot)) else {
             *bytes = bytes::Bytes::new();
             return self.send(envelope);
@@ -103,12 +103,12 @@ impl World {
         let slot = chunk.slot;
         if server.is_full(now) {
             self.judge.coverage.count(Seen::PieceWithoutSpace);
-            return self.run_server(id, Event::SnapshotBroken { slot });
+            return self.run_server(id, PaxosEvent::SnapshotBroken { slot });
         }
         let event = match server.disk.receive(slot, chunk.offset, chunk.total, &chunk.bytes) {
             // A download is so short that crashes at random times hardly ever meet one.
             Err(_) if self.failing && slot.raw().is_multiple_of(16) => return self.crash(id),
-            Err(offset) => Event::SnapshotChunkStored { slot, offset },
+            Err(offset) => PaxosEvent::SnapshotChunkStored { slot, offset },
             Ok(mut whole) => {
                 if self.failing && self.rng.random_bool(0.05) {
                     let at = self.rng.random_range(0..whole.len());
@@ -117,12 +117,12 @@ impl World {
                 match Blob::decode(&whole) {
                     None => {
                         self.judge.coverage.count(Seen::SnapshotBroken);
-                        Event::SnapshotBroken { slot }
+                        PaxosEvent::SnapshotBroken { slot }
                     }
                     Some(blob) => {
                         let head = blob.head.clone();
                         server.disk.write_snapshot(slot, blob);
-                        Event::SnapshotReceived { slot, bytes: whole.len() as u64, head }
+                        PaxosEvent::SnapshotReceived { slot, bytes: whole.len() as u64, head }
                     }
                 }
             }

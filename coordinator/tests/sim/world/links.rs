@@ -1,9 +1,11 @@
 //! Messages between servers, and between servers and clients.
 
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
-use loggos_coordinator::paxos::event::{ChangeError, Event, RequestId};
-use loggos_coordinator::paxos::membership::{Config, Member, Role, has_live_majority};
-use loggos_coordinator::paxos::message::{Envelope, Message};
+use loggos_coordinator::paxos::event::{ChangeError, MembershipChangeId, PaxosEvent};
+use loggos_coordinator::paxos::membership::{
+    EnsembleConfig, EnsembleMember, EnsembleRole, has_live_majority,
+};
+use loggos_coordinator::paxos::message::{Envelope, PaxosMessage};
 use rand::RngExt;
 
 use super::{CLIENT_DELAY, HOST_TICK, SimEvent, Step, World};
@@ -11,7 +13,7 @@ use crate::coverage::Seen;
 use crate::facts::Observation;
 use crate::host::{ToClient, ToServer};
 use crate::invariants::Broken;
-use crate::replica::{ClientId, Fence};
+use crate::replica::{ClientId, ConnectionFence};
 
 impl World {
     pub(super) fn send(&mut self, envelope: Envelope) {
@@ -29,7 +31,7 @@ impl World {
     fn transmit(&mut self, envelope: Envelope, wait: u64) {
         let now = self.now();
         let link = (envelope.from, envelope.to);
-        if matches!(envelope.message, Message::Accept { .. }) {
+        if matches!(envelope.message, PaxosMessage::Accept { .. }) {
             self.network.propose(link, now, &mut self.rng, &mut self.judge.coverage);
         }
         let delays = self.network.delays(link, now, &mut self.rng, &mut self.judge.coverage);
@@ -49,7 +51,7 @@ impl World {
         let Some(server) = self.servers.get_mut(&to).filter(|server| server.process.is_some()) else {
             // The sender sometimes gets a connection error.
             if self.network.passes(to, from, self.judge.facts.now) && self.rng.random_bool(0.2) {
-                return self.run_server_if_awake(from, Event::Unreachable(to));
+                return self.run_server_if_awake(from, PaxosEvent::Unreachable(to));
             }
             return Ok(());
         };
@@ -57,11 +59,11 @@ impl World {
         if last > number {
             self.judge.coverage.count(Seen::Overtaking);
         }
-        self.run_server(to, Event::Received(envelope))
+        self.run_server(to, PaxosEvent::Received(envelope))
     }
 
     /// Feeds an event unless the process is paused.
-    pub fn run_server_if_awake(&mut self, id: ServerId, event: Event) -> Step {
+    pub fn run_server_if_awake(&mut self, id: ServerId, event: PaxosEvent) -> Step {
         let awake =
             self.servers.get(&id).is_some_and(|server| server.process.is_some() && server.paused.is_none());
         if awake { self.run_server(id, event) } else { Ok(()) }
@@ -70,7 +72,9 @@ impl World {
     /// The members that serve clients.
     pub(super) fn serving(&self) -> Vec<ServerId> {
         let config = self.judge.facts.configs.latest().1;
-        let holds = |member: &&Member| member.role != Role::Witness && self.servers.contains_key(&member.id);
+        let holds = |member: &&EnsembleMember| {
+            member.role != EnsembleRole::Witness && self.servers.contains_key(&member.id)
+        };
         config.members.iter().filter(holds).map(|member| member.id).collect()
     }
 
@@ -95,7 +99,12 @@ impl World {
         self.run_host(id)
     }
 
-    pub(super) fn client_receives(&mut self, client: ClientId, fence: Fence, message: ToClient) -> Step {
+    pub(super) fn client_receives(
+        &mut self,
+        client: ClientId,
+        fence: ConnectionFence,
+        message: ToClient,
+    ) -> Step {
         let now = self.now();
         let received = self.workload.receive(client, fence, message, now, &mut self.judge.coverage);
         let received =
@@ -117,17 +126,20 @@ impl World {
         let silences = process.engine.silences();
         for &member in silences.keys() {
             if member != id && self.network.passes(id, member, self.now()) {
-                self.run_server_if_awake(member, Event::Silences { ballot, silences: silences.clone() })?;
+                self.run_server_if_awake(
+                    member,
+                    PaxosEvent::Silences { ballot, silences: silences.clone() },
+                )?;
             }
         }
         Ok(())
     }
 
     /// A change to `config`, chosen in `slot`, was reported as done. The disks of its majority must say so.
-    pub(super) fn check_change_is_durable(&self, slot: Slot, config: &Config) -> Step {
+    pub(super) fn check_change_is_durable(&self, slot: Slot, config: &EnsembleConfig) -> Step {
         let governs_from = self.judge.facts.configs.governs_from(slot);
         let knows = |id: &ServerId| {
-            config.role(*id) == Some(Role::Witness)
+            config.role(*id) == Some(EnsembleRole::Witness)
                 || self.servers.get(id).is_some_and(|server| server.disk.known_upto() >= governs_from)
         };
         let knowing = config.voters().into_iter().filter(knows).collect();
@@ -141,7 +153,7 @@ impl World {
     }
 
     /// The outcome of a membership change.
-    pub(super) fn reconfigured(&mut self, id: RequestId, outcome: Result<(), ChangeError>) {
+    pub(super) fn reconfigured(&mut self, id: MembershipChangeId, outcome: Result<(), ChangeError>) {
         self.judge.say(|| format!("request {id:?}: {outcome:?}"));
         if self.operator.on_outcome(id, &outcome) {
             self.judge.coverage.count(Seen::ChangeRejected);

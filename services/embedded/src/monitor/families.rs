@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use loggos_broker::client_metrics::Values;
+use loggos_broker::client_metrics::ClientMetricValues;
 use loggos_broker::facts::{TopicTotals, Totals};
-use loggos_broker::share_delivery::{Shares, counters};
+use loggos_broker::share_delivery::{SharePartitionManager, counters};
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::{share, stuck};
 use loggos_protocol::facts::{ClientFacts, ShareFacts};
@@ -89,7 +89,7 @@ pub fn add_clients(out: &mut Exposition, clients: &[ClientFacts]) {
     }
 }
 
-pub fn add_pushed(out: &mut Exposition, clients: &BTreeMap<String, Values>) {
+pub fn add_pushed(out: &mut Exposition, clients: &BTreeMap<String, ClientMetricValues>) {
     let values = clients.iter().flat_map(|(id, values)| values.iter().map(move |value| (id, value)));
     for (id, (metric, value)) in values.take(PUSHED_MAX) {
         out.add(&CLIENT_METRIC, &[("client_id", id), ("metric", metric)], value);
@@ -120,7 +120,7 @@ pub fn add_groups(out: &mut Exposition, groups: &mut [Group]) {
 }
 
 /// What has become of share groups' records. A count of 0 is there too, so that an alert sees it increase.
-pub fn add_share_totals(out: &mut Exposition, shares: &Shares) {
+pub fn add_share_totals(out: &mut Exposition, shares: &SharePartitionManager) {
     for (group, topics) in shares.totals() {
         for (topic, tally) in topics {
             for (metric, count) in counters(&tally) {

@@ -7,8 +7,8 @@ use std::collections::BTreeSet;
 use loggos_coordinator::EnsembleHealth;
 use loggos_coordinator::paxos::automatic_changes::SAFE_VOTERS_MIN;
 use loggos_coordinator::paxos::ballot::ServerId;
-use loggos_coordinator::paxos::membership::Role;
-use loggos_coordinator::paxos::voters::{Candidate, choose_voters};
+use loggos_coordinator::paxos::membership::EnsembleRole;
+use loggos_coordinator::paxos::voters::{VoterCandidate, choose_voters};
 use loggos_protocol::ids::BrokerId;
 use serde::Deserialize;
 
@@ -27,7 +27,7 @@ pub struct Membership {
 #[derive(Debug, Deserialize)]
 pub struct Member {
     pub server: u16,
-    pub role: Role,
+    pub role: EnsembleRole,
     pub leader: bool,
     pub zone: String,
     pub broker: Option<BrokerId>,
@@ -78,8 +78,8 @@ impl Membership {
         self.health.as_ref().and_then(|health| health.member(member.server)).is_some_and(|one| one.in_sync)
     }
 
-    fn candidate<'a>(&self, member: &'a Member, retiring: &BTreeSet<BrokerId>) -> Candidate<'a> {
-        Candidate {
+    fn candidate<'a>(&self, member: &'a Member, retiring: &BTreeSet<BrokerId>) -> VoterCandidate<'a> {
+        VoterCandidate {
             id: ServerId::new(member.server),
             role: member.role,
             zone: &member.zone,
@@ -100,7 +100,7 @@ impl Membership {
 
         let others = self.members.iter().filter(|member| member.server != leaving.server);
         let eligible = others.filter(|member| member.votes() || !member.dismissed);
-        let (voters, mut spares): (Vec<Candidate<'_>>, Vec<Candidate<'_>>) =
+        let (voters, mut spares): (Vec<VoterCandidate<'_>>, Vec<VoterCandidate<'_>>) =
             eligible.map(|member| self.candidate(member, retiring)).partition(|one| one.role.votes());
         spares.retain(|spare| !spare.is_out_of_sync && !spare.is_retiring);
 
@@ -134,12 +134,12 @@ mod tests {
     use loggos_coordinator::MemberHealth;
     use proptest::prelude::*;
 
-    use super::Role::{Aspirant, Learner, Voter, Witness};
+    use super::EnsembleRole::{Aspirant, Learner, Voter, Witness};
     use super::*;
 
     /// Servers from 1 on, each with the broker of the same id. Server 2 leads.
-    fn membership(roles: &[Role], silent: &[u16]) -> Membership {
-        let member = |(server, role): (u16, &Role)| Member {
+    fn membership(roles: &[EnsembleRole], silent: &[u16]) -> Membership {
+        let member = |(server, role): (u16, &EnsembleRole)| Member {
             server,
             role: *role,
             leader: server == 2,
@@ -166,7 +166,7 @@ mod tests {
         }
     }
 
-    fn first_leaves(roles: &[Role], silent: &[u16]) -> Result<Handover, Refusal> {
+    fn first_leaves(roles: &[EnsembleRole], silent: &[u16]) -> Result<Handover, Refusal> {
         let membership = membership(roles, silent);
         membership.plan(&membership.members[0], &BTreeSet::new())
     }
@@ -197,7 +197,7 @@ mod tests {
 
     #[test]
     fn the_remaining_votes_are_spread_over_zones() {
-        let first_leaves_zones = |roles: &[Role], zones: &str| {
+        let first_leaves_zones = |roles: &[EnsembleRole], zones: &str| {
             let mut membership = membership(roles, &[]);
             for (member, zone) in membership.members.iter_mut().zip(zones.chars()) {
                 member.zone = zone.to_string();

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use loggos_log::import::ImportError;
+use loggos_log::import::LogImportError;
 use loggos_protocol::ids::{BrokerId, LeaderEpoch};
 use loggos_runtime::exit::Failure;
 
@@ -63,7 +63,7 @@ pub enum Error {
     #[error("the registry's node {0} would exceed 1 MiB")]
     TooLarge(String),
     #[error(transparent)]
-    Log(#[from] ImportError),
+    Log(#[from] LogImportError),
     #[error(transparent)]
     ZooKeeper(#[from] ReadError),
     #[error(transparent)]

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use loggos_log::import::Imported;
+use loggos_log::import::ImportedLog;
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_protocol::internal::SCHEMAS_TOPIC;
 use loggos_runtime::terminal;
@@ -15,7 +15,7 @@ use super::target::Written;
 pub fn print(data_dir: &Path, plan: &Plan, me: BrokerId, written: &Written) -> io::Result<()> {
     let Written { logs, registry, findings, .. } = written;
     let mebibytes =
-        |bytes: fn(&Imported) -> u64| logs.iter().map(bytes).sum::<u64>() as f64 / f64::from(1 << 20);
+        |bytes: fn(&ImportedLog) -> u64| logs.iter().map(bytes).sum::<u64>() as f64 / f64::from(1 << 20);
     let linked = mebibytes(|log| log.linked_bytes);
     let copied = mebibytes(|log| log.copied_bytes);
     let configs = plan.metadata.client_configs.values().flat_map(|configs| configs.keys());

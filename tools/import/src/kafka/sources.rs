@@ -5,7 +5,7 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use loggos_log::import::{self, Batches, KafkaPartition};
+use loggos_log::import::{self, KafkaBatches, KafkaPartition};
 use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::internal::METADATA_TOPIC;
 use loggos_storage::disk::FsDisk;
@@ -189,12 +189,12 @@ fn kraft_metadata(dir: &Path) -> Result<Metadata, Error> {
     let mut replay = kraft::Replay::default();
     if let Some((end, epoch, file)) = newest_snapshot(dir).map_err(Error::io(dir))? {
         replay = kraft::Replay::of_snapshot(end, epoch);
-        for batch in Batches::of_file(&FsDisk, &file)? {
+        for batch in KafkaBatches::of_file(&FsDisk, &file)? {
             replay.snapshot_batch(&batch?).map_err(Error::decode(&file))?;
         }
     }
 
-    for batch in Batches::of_dir(&FsDisk, dir, replay.end())? {
+    for batch in KafkaBatches::of_dir(&FsDisk, dir, replay.end())? {
         replay.log_batch(&batch?).map_err(Error::decode(dir))?;
     }
 
@@ -245,7 +245,7 @@ fn coordinator_states(partitions: &[KafkaPartition]) -> Result<Vec<Option<Coordi
 fn coordinator_state(partition: &KafkaPartition) -> Result<CoordinatorState, Error> {
     let mut state = CoordinatorState::default();
     let mut offsets = offsets::Replay::default();
-    for batch in Batches::of_dir(&FsDisk, &partition.dir, partition.log_start)? {
+    for batch in KafkaBatches::of_dir(&FsDisk, &partition.dir, partition.log_start)? {
         let batch = batch?;
         state.last_batch = Some((batch.header.leader_epoch, batch.header.base_offset));
         let replayed = match partition.topic.as_str() {

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 
 use loggos_config::keys::topic::retention_ms;
 use loggos_config::{BrokerConfig, ConfigSources, Configs, TopicConfig};
-use loggos_log::import::{self, Batches, Import, Imported, KafkaPartition};
+use loggos_log::import::{self, ImportedLog, KafkaBatches, KafkaPartition, LogDirImport};
 use loggos_protocol::ids::{BrokerId, TopicId};
 use loggos_protocol::registry::path;
 use loggos_runtime::options::now;
@@ -32,7 +32,7 @@ const RESERVED_BROKER_IDS: i32 = 1000;
 /// What was written.
 pub struct Written {
     pub layout: Layout,
-    pub logs: Vec<Imported>,
+    pub logs: Vec<ImportedLog>,
     pub registry: Registry,
     pub findings: Findings,
 }
@@ -57,7 +57,7 @@ pub fn write(
     let fingerprint = Fingerprint::of(&sources.log_dirs).map_err(Error::io(data_dir))?;
     let staging = Staging::begin(data_dir, &sources.dirs)?;
 
-    let import = Import {
+    let import = LogDirImport {
         broker_id: me,
         cluster_id: plan.cluster_id.clone(),
         directory_id: None,
@@ -115,8 +115,8 @@ pub fn write(
 fn write_logs(
     layout: &Layout,
     staging: &Staging,
-    whole: &Import,
-) -> Result<(Vec<Imported>, Vec<Part<'static>>), Error> {
+    whole: &LogDirImport,
+) -> Result<(Vec<ImportedLog>, Vec<Part<'static>>), Error> {
     let Layout { data_dir, log_dirs } = layout;
     let manifest =
         Manifest { began_ms: whole.now.raw(), data_dir: data_dir.clone(), log_dirs: log_dirs.clone() };
@@ -124,13 +124,13 @@ fn write_logs(
     let staged = staging.path().join(LOG_DIR);
     let bar = progress::partitions(homes.len() as u64);
 
-    let mut logs = BTreeMap::<usize, Imported>::new();
+    let mut logs = BTreeMap::<usize, ImportedLog>::new();
     let mut parts = Vec::new();
     for (index, dir) in log_dirs.iter().enumerate() {
         let positions = Vec::from_iter((0..homes.len()).filter(|at| homes[*at] == index));
         let partitions = positions.iter().map(|at| whole.partitions[*at].clone()).collect();
         let directory_id = (log_dirs.len() > 1).then(|| format!("import-{}-{index}", manifest.began_ms));
-        let share = Import { partitions, directory_id, cluster_id: whole.cluster_id.clone(), ..*whole };
+        let share = LogDirImport { partitions, directory_id, cluster_id: whole.cluster_id.clone(), ..*whole };
         let done_before = logs.len();
         let advance = |done: usize| bar.set_position((done_before + done) as u64);
 
@@ -202,7 +202,7 @@ fn topic_config(plan: &Plan, source: &KafkaPartition, broker: &BrokerConfig) -> 
 }
 
 /// The topics whose oldest segment proves a static retention above the default, which would delete it.
-fn old_topics(plan: &Plan, import: &Import) -> Vec<String> {
+fn old_topics(plan: &Plan, import: &LogDirImport) -> Vec<String> {
     let broker = dynamic_configs(plan, import.broker_id);
     let mut old = BTreeSet::new();
     if retention_ms.synonyms.iter().any(|key| broker.sources().is_set(key)) {
@@ -242,7 +242,7 @@ fn oldest_segment_time(source: &KafkaPartition) -> Option<i64> {
         Some(i64::from_be_bytes(time)).filter(|time| *time > 0)
     };
     indexed().or_else(|| {
-        let first = Batches::of_dir(&FsDisk, &source.dir, source.log_start).ok()?.next()?.ok()?;
+        let first = KafkaBatches::of_dir(&FsDisk, &source.dir, source.log_start).ok()?.next()?.ok()?;
         Some(first.header.max_timestamp.raw())
     })
 }

@@ -7,7 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use loggos_coordinator::tree::{CONFIG, ImportError, ImportedNode, ImportedSession, Lifetime, Tree};
+use loggos_coordinator::tree::{
+    CONFIG, ImportedNode, ImportedNodeKind, ImportedSession, Tree, TreeImportError,
+};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::Acl;
 
@@ -37,7 +39,7 @@ pub(super) enum Change {
         path: String,
         data: Option<Bytes>,
         acl: Vec<Acl>,
-        lifetime: Lifetime,
+        lifetime: ImportedNodeKind,
         parent_creates: i32,
     },
     Delete {
@@ -163,14 +165,15 @@ impl Database {
     /// Adds or replaces a node, and leaves its parent as it is.
     pub(super) fn insert(&mut self, path: String, node: ImportedNode) {
         self.remove(&path);
-        if let Lifetime::Ephemeral(session) = node.lifetime {
+        if let ImportedNodeKind::Ephemeral(session) = node.lifetime {
             self.ephemerals.insert((session, path.clone()));
         }
         self.nodes.insert(path, node);
     }
 
     fn remove(&mut self, path: &str) {
-        if let Some(Lifetime::Ephemeral(session)) = self.nodes.remove(path).map(|node| node.lifetime) {
+        if let Some(ImportedNodeKind::Ephemeral(session)) = self.nodes.remove(path).map(|node| node.lifetime)
+        {
             self.ephemerals.remove(&(session, path.to_owned()));
         }
     }
@@ -238,7 +241,7 @@ impl Database {
     ///
     /// Clients may have seen that epoch's first zxid, although no transaction has it. The imports of an
     /// ensemble's servers keep the order in which ZooKeeper's election would prefer them.
-    pub(super) fn into_tree(self, epoch: u32) -> Result<Tree, ImportError> {
+    pub(super) fn into_tree(self, epoch: u32) -> Result<Tree, TreeImportError> {
         let zxid = self.zxid.raw().max(i64::from(epoch) << 32).saturating_add(1 << 32);
         let sessions = self.sessions.into_iter().map(|(id, timeout_ms)| ImportedSession {
             id,
@@ -250,22 +253,22 @@ impl Database {
 }
 
 /// Decodes the stored `ephemeralOwner`.
-pub(super) const fn lifetime_of(owner: i64) -> Lifetime {
+pub(super) const fn lifetime_of(owner: i64) -> ImportedNodeKind {
     match owner {
-        0 => Lifetime::Persistent,
-        CONTAINER => Lifetime::Container,
+        0 => ImportedNodeKind::Persistent,
+        CONTAINER => ImportedNodeKind::Container,
         // ZooKeeper 3.5.3 marked TTL nodes as it does containers.
-        _ if matches!(owner & !TTL_MASK, TTL | CONTAINER) => Lifetime::Ttl(owner & TTL_MASK),
-        _ => Lifetime::Ephemeral(SessionId::new(owner)),
+        _ if matches!(owner & !TTL_MASK, TTL | CONTAINER) => ImportedNodeKind::Ttl(owner & TTL_MASK),
+        _ => ImportedNodeKind::Ephemeral(SessionId::new(owner)),
     }
 }
 
-pub(super) const fn owner_of(lifetime: Lifetime) -> i64 {
+pub(super) const fn owner_of(lifetime: ImportedNodeKind) -> i64 {
     match lifetime {
-        Lifetime::Persistent => 0,
-        Lifetime::Ephemeral(session) => session.raw(),
-        Lifetime::Container => CONTAINER,
-        Lifetime::Ttl(ttl_ms) => TTL | ttl_ms,
+        ImportedNodeKind::Persistent => 0,
+        ImportedNodeKind::Ephemeral(session) => session.raw(),
+        ImportedNodeKind::Container => CONTAINER,
+        ImportedNodeKind::Ttl(ttl_ms) => TTL | ttl_ms,
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use loggos_coordinator::tree::{ImportedNode, Lifetime};
+use loggos_coordinator::tree::{ImportedNode, ImportedNodeKind};
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::op;
 use loggos_protocol::zookeeper::jute::Writer;
@@ -70,7 +70,7 @@ impl Server {
         let acl = acl("ip", &format!("10.0.0.{}", data[0]));
         let parent = path.rsplit_once('/').map(|(parent, _)| if parent.is_empty() { "/" } else { parent });
         let parent = database.node(parent.expect("a slash"));
-        let parent = parent.filter(|node| !matches!(node.lifetime, Lifetime::Ephemeral(_)));
+        let parent = parent.filter(|node| !matches!(node.lifetime, ImportedNodeKind::Ephemeral(_)));
         let mut fields = BytesMut::new();
         let mut out = Writer::new(&mut fields);
         let kind = match (database.node(path), parent, choice) {
@@ -79,8 +79,10 @@ impl Server {
                 op::CREATE_SESSION
             }
             (_, _, 0) => {
-                let own =
-                    database.nodes.iter().filter(|(_, node)| node.lifetime == Lifetime::Ephemeral(session));
+                let own = database
+                    .nodes
+                    .iter()
+                    .filter(|(_, node)| node.lifetime == ImportedNodeKind::Ephemeral(session));
                 out.strings(&own.map(|(path, _)| path.clone()).collect::<Vec<_>>());
                 op::CLOSE_SESSION
             }
@@ -402,9 +404,12 @@ fn acls_that_cannot_be_checked_admit_nobody() {
 #[test]
 fn a_session_of_server_255_is_no_ttl() {
     let session = SessionId::new(0xff00_1234_5678_0001_u64.cast_signed());
-    for lifetime in
-        [Lifetime::Persistent, Lifetime::Container, Lifetime::Ttl(1), Lifetime::Ephemeral(session)]
-    {
+    for lifetime in [
+        ImportedNodeKind::Persistent,
+        ImportedNodeKind::Container,
+        ImportedNodeKind::Ttl(1),
+        ImportedNodeKind::Ephemeral(session),
+    ] {
         assert_eq!(lifetime_of(owner_of(lifetime)), lifetime);
     }
 }

@@ -6,7 +6,7 @@
 //! ```
 
 use bytes::Bytes;
-use loggos_coordinator::tree::Lifetime;
+use loggos_coordinator::tree::ImportedNodeKind;
 use loggos_protocol::ids::{SessionId, Zxid};
 use loggos_protocol::zookeeper::code::op;
 use loggos_protocol::zookeeper::jute::Reader;
@@ -134,10 +134,10 @@ fn decode_change(kind: i32, session: SessionId, reader: &mut Reader) -> Result<O
             // ZooKeeper 3.3 didn't log the parent's counter.
             let parent_creates = if reader.remaining() == 0 { -1 } else { reader.int()? };
             let lifetime = match kind {
-                op::CREATE_CONTAINER => Lifetime::Container,
-                op::CREATE_TTL => Lifetime::Ttl(reader.long()?),
-                _ if is_ephemeral => Lifetime::Ephemeral(session),
-                _ => Lifetime::Persistent,
+                op::CREATE_CONTAINER => ImportedNodeKind::Container,
+                op::CREATE_TTL => ImportedNodeKind::Ttl(reader.long()?),
+                _ if is_ephemeral => ImportedNodeKind::Ephemeral(session),
+                _ => ImportedNodeKind::Persistent,
             };
             Change::Create { path, data, acl, lifetime, parent_creates }
         }

@@ -9,17 +9,17 @@ use tokio::time::Instant;
 use super::{TopicPartition, not_elected, not_handed_over, unknown};
 use crate::controller::LogDirsSource;
 use crate::controller::active::STATES_MAX;
-use crate::controller::election::{self, NotElected};
+use crate::controller::election::{self, ElectionError};
 use crate::controller::log_ends::{LogEnds, REPORT_TIMEOUT};
-use crate::controller::states::{Due, clean_successor, new_state};
-use crate::controller::unclean::{Contest, Trigger};
+use crate::controller::states::{ElectionWrite, clean_successor, new_state};
+use crate::controller::unclean::{UncleanElection, UncleanElectionTrigger};
 use crate::controller::{Admin, AdminError};
-use crate::metadata::{PartitionView, TopicView, View};
+use crate::metadata::{ClusterView, PartitionView, TopicView};
 
 /// What a requested election still needs.
 enum Election {
     /// A partition state must be written, which names the winner as the leader or as the leader's successor.
-    Due(Due),
+    Due(ElectionWrite),
     /// A handover to the winner is already announced, and only has to finish.
     UnderWay(Handover),
 }
@@ -57,7 +57,8 @@ impl Admin {
             // Half of the request's time is left for the writes.
             let now = Instant::now();
             let timeout = REPORT_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
-            LogEnds::request(peers, &self.metadata, &all, Trigger::Request, now + timeout).await
+            LogEnds::request(peers, &self.metadata, &all, UncleanElectionTrigger::Request, now + timeout)
+                .await
         } else {
             (view, LogEnds::default())
         };
@@ -73,7 +74,7 @@ impl Admin {
             }
         };
 
-        let mut due: Vec<(TopicPartition, Due)> = Vec::new();
+        let mut due: Vec<(TopicPartition, ElectionWrite)> = Vec::new();
         let mut handovers: Vec<(TopicPartition, Handover)> = Vec::new();
         let mut results = Vec::new();
         for topic_partition in all {
@@ -103,7 +104,7 @@ impl Admin {
                     Err(error) => Err(error.into()),
                 };
 
-            for (at, (topic_partition, Due { state: new, .. })) in chunk.iter().enumerate() {
+            for (at, (topic_partition, ElectionWrite { state: new, .. })) in chunk.iter().enumerate() {
                 let written = match &fates {
                     Ok(fates) if fates[at] == Fate::Written => Ok(()),
                     Ok(_) => Err(overtaken()),
@@ -138,7 +139,7 @@ impl Admin {
         Handover { successor, version }: Handover,
         deadline: Instant,
     ) -> Result<(), AdminError> {
-        let has_ended = |view: &View| {
+        let has_ended = |view: &ClusterView| {
             find(view, topic_partition).is_none_or(|partition| {
                 partition.state_version > Some(version) && partition.successor != Some(successor)
             })
@@ -152,18 +153,18 @@ impl Admin {
         } else if partition.isr.contains(&successor) {
             Err(overtaken())
         } else {
-            Err(not_elected(NotElected::PreferredNotAvailable, partition))
+            Err(not_elected(ElectionError::PreferredNotAvailable, partition))
         }
     }
 }
 
-fn find<'a>(view: &'a View, (name, id): &TopicPartition) -> Option<&'a PartitionView> {
+fn find<'a>(view: &'a ClusterView, (name, id): &TopicPartition) -> Option<&'a PartitionView> {
     view.topics.get(name)?.partitions.get(id)
 }
 
 /// Looks up a partition and its topic. A topic that is being deleted counts as unknown.
 fn find_in_use<'a>(
-    view: &'a View,
+    view: &'a ClusterView,
     (name, id): &TopicPartition,
 ) -> Result<(&'a TopicView, &'a PartitionView), AdminError> {
     if view.deletions.contains(name) {
@@ -176,7 +177,7 @@ fn find_in_use<'a>(
 
 /// Elects a leader for a partition that has no live leader, by a clean election if possible.
 fn unclean_election(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
@@ -184,16 +185,16 @@ fn unclean_election(
     fence: &Fence,
 ) -> Result<Election, AdminError> {
     if view.is_online(partition.leader, topic.id, id) {
-        return Err(not_elected(NotElected::NotNeeded, partition));
+        return Err(not_elected(ElectionError::NotNeeded, partition));
     }
 
     if let Some((elected, checks)) = clean_successor(view, topic, id, partition) {
         let state = new_state(view, topic, id, elected, fence.epoch).ok_or_else(unknown)?;
-        return Ok(Election::Due(Due { state, checks }));
+        return Ok(Election::Due(ElectionWrite { state, checks }));
     }
 
-    let contest = Contest::of(view, topic, id, Trigger::Request);
-    let contest = contest.ok_or_else(|| not_elected(NotElected::NoneEligible, partition))?;
+    let contest = UncleanElection::of(view, topic, id, UncleanElectionTrigger::Request);
+    let contest = contest.ok_or_else(|| not_elected(ElectionError::NoneEligible, partition))?;
     if let Some(broker) = ends.recovering(view, &contest) {
         let message =
             format!("Broker {broker} is still recovering its log, which may be the longest. Try again.");
@@ -204,7 +205,7 @@ fn unclean_election(
 }
 
 fn preferred_election(
-    view: &View,
+    view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
@@ -219,7 +220,7 @@ fn preferred_election(
         Some(successor) if partition.successor == Some(successor) => {
             Ok(Election::UnderWay(Handover { successor, version: new.version }))
         }
-        _ => Ok(Election::Due(Due { state: new, checks: Vec::new() })),
+        _ => Ok(Election::Due(ElectionWrite { state: new, checks: Vec::new() })),
     }
 }
 

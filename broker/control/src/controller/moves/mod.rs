@@ -15,21 +15,21 @@ use loggos_registry::{Assignment, Fate, NewState, RegistryError};
 use tokio::time::Instant;
 
 use super::active::STATES_MAX;
-use super::election::{Elected, NotElected};
-use super::reassignment::{self, Step, TopicSteps};
+use super::election::{ElectionError, LeaderAndIsr};
+use super::reassignment::{self, ReassignmentStep, TopicSteps};
 use super::states::new_state;
 use super::tiering::check_tier_store;
 use super::{Admin, AdminError, RETRY_PAUSE, check_assignment_size, check_not_retiring};
-use crate::metadata::{PartitionView, TopicView, View};
+use crate::metadata::{ClusterView, PartitionView, TopicView};
 
 pub type TopicPartition = (TopicName, PartitionId);
 
 /// A reassignment's target replicas; `None` cancels the one in progress.
-pub type Target = Option<Vec<BrokerId>>;
+pub type ReassignmentTarget = Option<Vec<BrokerId>>;
 
 /// Loggos's own options of a reassignment request. Kafka's tools send none of them.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Terms {
+pub struct ReassignmentOptions {
     /// Whether to pin the partitions against the balancer. With `None`, a partition is pinned if the request
     /// changes its replicas.
     pub pin: Option<Pin>,
@@ -40,7 +40,7 @@ pub struct Terms {
     pub sets_factor: bool,
 }
 
-impl Terms {
+impl ReassignmentOptions {
     /// Whether the registry has a partition's reassignment with these options, and not as a move of the
     /// balancer.
     fn are_stored_for(self, topic: &TopicView, id: PartitionId) -> bool {
@@ -59,11 +59,11 @@ impl Admin {
     pub async fn reassign(
         &self,
         name: &TopicName,
-        targets: &BTreeMap<PartitionId, Target>,
-        terms: Terms,
+        targets: &BTreeMap<PartitionId, ReassignmentTarget>,
+        terms: ReassignmentOptions,
         deadline: Instant,
     ) -> BTreeMap<PartitionId, Result<(), AdminError>> {
-        let mut attempted: BTreeMap<PartitionId, Step> = BTreeMap::new();
+        let mut attempted: BTreeMap<PartitionId, ReassignmentStep> = BTreeMap::new();
         let mut final_error: Option<AdminError> = None;
         loop {
             let view = self.metadata.view();
@@ -129,12 +129,12 @@ impl Admin {
     /// Announces the handovers of `steps`, and waits for a later view. The caller retries a failure.
     async fn hand_over(
         &self,
-        view: &View,
+        view: &ClusterView,
         name: &TopicName,
-        steps: BTreeMap<PartitionId, Step>,
+        steps: BTreeMap<PartitionId, ReassignmentStep>,
         deadline: Instant,
     ) {
-        let elections: Vec<(TopicPartition, Elected)> =
+        let elections: Vec<(TopicPartition, LeaderAndIsr)> =
             steps.into_iter().filter_map(|(id, step)| Some(((name.clone(), id), step.state?))).collect();
         if !elections.is_empty()
             && let Err(error) = self.write_elections(view, elections).await
@@ -158,7 +158,7 @@ impl Admin {
     async fn wait_to_retry(
         &self,
         error: RegistryError,
-        used: &View,
+        used: &ClusterView,
         deadline: Instant,
     ) -> Result<(), AdminError> {
         let error = match error {
@@ -181,7 +181,7 @@ impl Admin {
     /// Writes reassignment steps of a topic, unless the topic has changed since `view`.
     pub(crate) async fn write_steps(
         &self,
-        view: &View,
+        view: &ClusterView,
         topic: &TopicView,
         TopicSteps { steps, notes }: &TopicSteps,
     ) -> Result<(), RegistryError> {
@@ -202,11 +202,11 @@ impl Admin {
     #[boxed]
     pub async fn write_elections(
         &self,
-        view: &View,
-        elections: Vec<(TopicPartition, Elected)>,
+        view: &ClusterView,
+        elections: Vec<(TopicPartition, LeaderAndIsr)>,
     ) -> Result<Vec<NewState>, AdminError> {
         let fence = self.registry.current_fence().await?;
-        let state = |((name, id), elected): (TopicPartition, Elected)| {
+        let state = |((name, id), elected): (TopicPartition, LeaderAndIsr)| {
             new_state(view, view.topics.get(&name)?, id, elected, fence.epoch)
         };
         let due: Vec<NewState> = elections.into_iter().filter_map(state).collect();
@@ -228,10 +228,10 @@ impl Admin {
 }
 
 fn steps_of(
-    view: &View,
+    view: &ClusterView,
     name: &TopicName,
-    targets: &BTreeMap<PartitionId, Target>,
-) -> (BTreeMap<PartitionId, Step>, BTreeMap<PartitionId, Result<(), AdminError>>) {
+    targets: &BTreeMap<PartitionId, ReassignmentTarget>,
+) -> (BTreeMap<PartitionId, ReassignmentStep>, BTreeMap<PartitionId, Result<(), AdminError>>) {
     let topic = if view.deletions.contains(name) { None } else { view.topics.get(name) };
     let mut steps = BTreeMap::new();
     let mut rejected = BTreeMap::new();
@@ -241,7 +241,7 @@ fn steps_of(
             None => Err(unknown()),
             Some(partition) => match target {
                 None => reassignment::cancel(partition, is_alive).map_err(|reason| match reason {
-                    NotElected::NotNeeded => AdminError::new(
+                    ElectionError::NotNeeded => AdminError::new(
                         ErrorCode::NO_REASSIGNMENT_IN_PROGRESS,
                         "No partition reassignment is in progress.",
                     ),
@@ -271,9 +271,9 @@ fn steps_of(
 /// Adds to a user's reassignment steps the notes that the balancer needs: pins and the throttle.
 fn with_notes(
     topic: &TopicView,
-    steps: BTreeMap<PartitionId, Step>,
-    targets: &BTreeMap<PartitionId, Target>,
-    terms: Terms,
+    steps: BTreeMap<PartitionId, ReassignmentStep>,
+    targets: &BTreeMap<PartitionId, ReassignmentTarget>,
+    terms: ReassignmentOptions,
 ) -> TopicSteps {
     let mut notes = topic.placement.clone();
     notes.throttle = terms.throttle.or(notes.throttle);
@@ -299,7 +299,10 @@ fn with_notes(
     TopicSteps { steps, notes }
 }
 
-fn check_size_after(topic: &TopicView, steps: &BTreeMap<PartitionId, Step>) -> Result<(), AdminError> {
+fn check_size_after(
+    topic: &TopicView,
+    steps: &BTreeMap<PartitionId, ReassignmentStep>,
+) -> Result<(), AdminError> {
     let lists = topic.partitions.iter().flat_map(|(id, known)| {
         let lists = match steps.get(id).map(|step| &step.assignment) {
             Some(next) => [&next.replicas, &next.adding, &next.removing],
@@ -310,7 +313,11 @@ fn check_size_after(topic: &TopicView, steps: &BTreeMap<PartitionId, Step>) -> R
     check_assignment_size(lists, ErrorCode::INVALID_REPLICA_ASSIGNMENT)
 }
 
-fn check_target(view: &View, partition: &PartitionView, target: &[BrokerId]) -> Result<(), AdminError> {
+fn check_target(
+    view: &ClusterView,
+    partition: &PartitionView,
+    target: &[BrokerId],
+) -> Result<(), AdminError> {
     let invalid = |message: String| AdminError::new(ErrorCode::INVALID_REPLICA_ASSIGNMENT, message);
     let distinct: std::collections::BTreeSet<_> = target.iter().collect();
     if target.is_empty() || distinct.len() != target.len() {
@@ -334,17 +341,17 @@ fn not_handed_over() -> AdminError {
     AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The leader has not handed the partition over yet.")
 }
 
-fn not_elected(reason: NotElected, partition: &PartitionView) -> AdminError {
+fn not_elected(reason: ElectionError, partition: &PartitionView) -> AdminError {
     match reason {
-        NotElected::NotNeeded => AdminError::new(
+        ElectionError::NotNeeded => AdminError::new(
             ErrorCode::ELECTION_NOT_NEEDED,
             format!("Leader election not needed: broker {} leads.", partition.leader),
         ),
-        NotElected::PreferredNotAvailable => AdminError::new(
+        ElectionError::PreferredNotAvailable => AdminError::new(
             ErrorCode::PREFERRED_LEADER_NOT_AVAILABLE,
             "The preferred leader is not alive, not in sync, or in maintenance.",
         ),
-        NotElected::NoneEligible => AdminError::new(
+        ElectionError::NoneEligible => AdminError::new(
             ErrorCode::ELIGIBLE_LEADERS_NOT_AVAILABLE,
             "No replica that could lead is alive and in sync.",
         ),

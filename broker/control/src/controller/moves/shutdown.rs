@@ -16,7 +16,7 @@ use crate::controller::active::{CHANGES_MAX, STATES_MAX, shows};
 use crate::controller::election;
 use crate::controller::states::{departure, new_state};
 use crate::controller::{ATTEMPTS, Admin, AdminError, RETRY_PAUSE, VIEW_TIMEOUT};
-use crate::metadata::{PartitionView, View};
+use crate::metadata::{ClusterView, PartitionView};
 
 impl Admin {
     /// Transfers this broker's leaderships, and returns how many were transferred. Each batch of new states
@@ -114,7 +114,7 @@ impl Admin {
     /// The new states of the selected partitions that another broker can lead.
     fn departures(
         &self,
-        view: &View,
+        view: &ClusterView,
         fence: &Fence,
         is_caught_up: impl Fn(TopicId, PartitionId, BrokerId) -> bool,
         is_selected: impl Fn(&TopicPartition, &PartitionView) -> bool,

@@ -21,7 +21,7 @@ struct LaggingBroker {
     admin: Admin,
     topic: NewTopic,
     current: Metadata,
-    publish: watch::Sender<Arc<View>>,
+    publish: watch::Sender<Arc<ClusterView>>,
 }
 
 impl LaggingBroker {
@@ -43,12 +43,12 @@ impl LaggingBroker {
     /// Publishes the first view whose topic meets `condition`, with both brokers alive.
     async fn catch_up(&self, condition: impl Fn(&TopicView) -> bool) {
         let found = self.current.wait_for(TIMEOUT, |view| condition(&view.topics[&self.topic.name])).await;
-        let mut view = View::clone(&found.expect("the change arrives"));
+        let mut view = ClusterView::clone(&found.expect("the change arrives"));
         view.brokers = [OLD, NEW].into_iter().map(|id| (id, broker_with(&[]))).collect();
         self.publish.send_replace(Arc::new(view));
     }
 
-    fn targets(&self, target: &Target) -> BTreeMap<PartitionId, Target> {
+    fn targets(&self, target: &ReassignmentTarget) -> BTreeMap<PartitionId, ReassignmentTarget> {
         self.topic.replicas.keys().map(|id| (*id, target.clone())).collect()
     }
 }
@@ -74,9 +74,10 @@ fn all_are_moving(topic: &TopicView) -> bool {
 
 #[tokio::test]
 async fn a_move_that_another_writer_began_first_still_gets_its_pin_and_throttle() {
-    for terms in
-        [Terms::default(), Terms { pin: Some(Pin::Keep), throttle: Some(1 << 20), sets_factor: false }]
-    {
+    for terms in [
+        ReassignmentOptions::default(),
+        ReassignmentOptions { pin: Some(Pin::Keep), throttle: Some(1 << 20), sets_factor: false },
+    ] {
         let dir = tempfile::tempdir().expect("a directory");
         let (coordinator, ours, theirs) = two_sessions(&dir).await;
         let broker = LaggingBroker::start(ours, 1).await;
@@ -109,7 +110,7 @@ async fn a_request_for_the_present_replicas_pins_only_if_it_says_so() {
 
         let name = &broker.topic.name;
         let targets = broker.targets(&Some(vec![OLD]));
-        let terms = Terms { pin, ..Terms::default() };
+        let terms = ReassignmentOptions { pin, ..ReassignmentOptions::default() };
         let results = broker.admin.reassign(name, &targets, terms, Instant::now() + TIMEOUT).await;
 
         let partition = PartitionId::new(0);
@@ -122,7 +123,7 @@ async fn a_request_for_the_present_replicas_pins_only_if_it_says_so() {
 
 #[test]
 fn only_the_brokers_that_a_reassignment_adds_must_be_live() {
-    let view = View { brokers: [(NEW, broker_with(&[]))].into(), ..View::default() };
+    let view = ClusterView { brokers: [(NEW, broker_with(&[]))].into(), ..ClusterView::default() };
     let partition = PartitionView { replicas: vec![OLD], ..PartitionView::default() };
 
     assert_eq!(check_target(&view, &partition, &[OLD, NEW]), Ok(()));
@@ -143,7 +144,8 @@ async fn a_wide_cancellation_that_conflicts_midway_succeeds_for_every_partition(
 
     let name = &broker.topic.name;
     let targets = broker.targets(&None);
-    let request = broker.admin.reassign(name, &targets, Terms::default(), Instant::now() + TIMEOUT);
+    let request =
+        broker.admin.reassign(name, &targets, ReassignmentOptions::default(), Instant::now() + TIMEOUT);
     let (results, ()) = tokio::join!(request, broker.catch_up(|topic| !all_are_moving(topic)));
 
     assert_eq!(results, targets.keys().map(|id| (*id, Ok(()))).collect());

@@ -8,17 +8,25 @@ use loggos_protocol::ids::{Generation, MemberId};
 use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::member::Member;
-use super::state::{ClassicState, Phase};
-use crate::group::event::{Action, Join, Joined, MemberInfo, Reply, RequestId, Sync};
-use crate::group::record::{CONSUMER, Change};
+use super::member::ClassicMember;
+use super::state::{ClassicPhase, ClassicState};
+use crate::group::event::{
+    GroupAction, GroupReply, GroupRequestId, JoinGroupParams, JoinGroupResult, MemberInfo, SyncGroupParams,
+};
+use crate::group::record::{CONSUMER, GroupRecordChange};
 
 /// How long a rebalance waits for a client that has received `MEMBER_ID_REQUIRED`. The client rejoins with
 /// its new id within a round trip, or has discarded the id. The id itself stays valid for a whole session.
 const PENDING_WAIT: Duration = Duration::from_secs(3);
 
 impl ClassicState {
-    pub fn join(&mut self, now: Instant, join: Join, request: RequestId, actions: &mut Vec<Action>) {
+    pub fn join(
+        &mut self,
+        now: Instant,
+        join: JoinGroupParams,
+        request: GroupRequestId,
+        actions: &mut Vec<GroupAction>,
+    ) {
         let timeout = join.info.session_timeout;
         if timeout < self.limits.session_min || timeout > self.limits.session_max {
             reject(request, ErrorCode::INVALID_SESSION_TIMEOUT, join.member, actions);
@@ -36,7 +44,13 @@ impl ClassicState {
     }
 
     /// A member without an id replaces a static member, gets `MEMBER_ID_REQUIRED`, or is added.
-    fn join_new(&mut self, now: Instant, join: Join, request: RequestId, actions: &mut Vec<Action>) {
+    fn join_new(
+        &mut self,
+        now: Instant,
+        join: JoinGroupParams,
+        request: GroupRequestId,
+        actions: &mut Vec<GroupAction>,
+    ) {
         let current_id =
             join.info.instance.as_ref().and_then(|instance| self.static_members.get(instance).cloned());
         if let Some(old) = current_id {
@@ -63,9 +77,9 @@ impl ClassicState {
         &mut self,
         now: Instant,
         id: MemberId,
-        join: Join,
-        request: RequestId,
-        actions: &mut Vec<Action>,
+        join: JoinGroupParams,
+        request: GroupRequestId,
+        actions: &mut Vec<GroupAction>,
     ) {
         // Only dynamic members get a pending member id. Accepting such an id together with an instance id
         // would let the client steal a static member's instance id.
@@ -86,8 +100,12 @@ impl ClassicState {
         // If the member's protocols are unchanged, assume that the last response was lost, and repeat it. But
         // a leader that rejoins a stable group wants a new assignment.
         match self.phase {
-            Phase::CompletingRebalance if unchanged => self.repeat_join(now, &id, request, false, actions),
-            Phase::Stable if unchanged && !is_leader => self.repeat_join(now, &id, request, false, actions),
+            ClassicPhase::CompletingRebalance if unchanged => {
+                self.repeat_join(now, &id, request, false, actions)
+            }
+            ClassicPhase::Stable if unchanged && !is_leader => {
+                self.repeat_join(now, &id, request, false, actions)
+            }
             _ => self.rejoin(now, &id, join, request, actions),
         }
     }
@@ -96,11 +114,11 @@ impl ClassicState {
         &mut self,
         now: Instant,
         id: MemberId,
-        join: Join,
-        request: RequestId,
-        actions: &mut Vec<Action>,
+        join: JoinGroupParams,
+        request: GroupRequestId,
+        actions: &mut Vec<GroupAction>,
     ) {
-        let mut member = Member::new(id.clone(), join.info, now);
+        let mut member = ClassicMember::new(id.clone(), join.info, now);
         member.joining = Some(request);
         if let Some(instance) = &member.info.instance {
             self.static_members.insert(instance.clone(), id.clone());
@@ -118,17 +136,17 @@ impl ClassicState {
         &mut self,
         now: Instant,
         id: &MemberId,
-        join: Join,
-        request: RequestId,
-        actions: &mut Vec<Action>,
+        join: JoinGroupParams,
+        request: GroupRequestId,
+        actions: &mut Vec<GroupAction>,
     ) {
         self.dirty.insert(id.clone());
         if let Some(member) = self.members.get_mut(id) {
             if let Some(earlier) = member.joining.replace(request) {
                 // The member has retried, so its earlier request fails.
-                actions.push(Action::Reply(
+                actions.push(GroupAction::Reply(
                     earlier,
-                    Reply::NotJoined(ErrorCode::REBALANCE_IN_PROGRESS, Some(id.clone())),
+                    GroupReply::NotJoined(ErrorCode::REBALANCE_IN_PROGRESS, Some(id.clone())),
                 ));
             }
             // The request may omit the instance id. Keep the id, since `static_members` still lists the
@@ -147,19 +165,19 @@ impl ClassicState {
         &mut self,
         now: Instant,
         old: MemberId,
-        join: Join,
-        request: RequestId,
-        actions: &mut Vec<Action>,
+        join: JoinGroupParams,
+        request: GroupRequestId,
+        actions: &mut Vec<GroupAction>,
     ) {
         let Some(mut member) = self.members.remove(&old) else { return };
         if let Some(earlier) = member.joining.take() {
-            actions.push(Action::Reply(
+            actions.push(GroupAction::Reply(
                 earlier,
-                Reply::NotJoined(ErrorCode::FENCED_INSTANCE_ID, Some(old.clone())),
+                GroupReply::NotJoined(ErrorCode::FENCED_INSTANCE_ID, Some(old.clone())),
             ));
         }
         if let Some(earlier) = member.syncing.take() {
-            actions.push(Action::Reply(earlier, Reply::NotSynced(ErrorCode::FENCED_INSTANCE_ID)));
+            actions.push(GroupAction::Reply(earlier, GroupReply::NotSynced(ErrorCode::FENCED_INSTANCE_ID)));
         }
 
         let id = join.new_member_id.clone();
@@ -183,8 +201,8 @@ impl ClassicState {
         self.members.insert(id.clone(), member);
         self.dirty.extend([old.clone(), id.clone()]);
 
-        if self.phase == Phase::Stable && unchanged && self.protocol == Some(self.choose_protocol()) {
-            actions.push(Action::Persist(self.change()));
+        if self.phase == ClassicPhase::Stable && unchanged && self.protocol == Some(self.choose_protocol()) {
+            actions.push(GroupAction::Persist(self.change()));
             // A client that can't skip the assignment must not see itself as the leader.
             let skip_assignment = was_leader && join.supports_skipping_assignment;
             self.repeat_join(now, &id, request, skip_assignment, actions);
@@ -207,13 +225,13 @@ impl ClassicState {
         &mut self,
         now: Instant,
         id: &MemberId,
-        request: RequestId,
+        request: GroupRequestId,
         skip_assignment: bool,
-        actions: &mut Vec<Action>,
+        actions: &mut Vec<GroupAction>,
     ) {
         self.touch(now, id);
         let mut joined = self.joined(id);
-        let leads_again = self.phase == Phase::CompletingRebalance || skip_assignment;
+        let leads_again = self.phase == ClassicPhase::CompletingRebalance || skip_assignment;
         if self.leader.as_ref() == Some(id) && !leads_again {
             // An old client that sees itself as the leader would assign again.
             joined.leader = MemberId::from("");
@@ -221,11 +239,11 @@ impl ClassicState {
         }
 
         joined.skip_assignment = skip_assignment;
-        actions.push(Action::Reply(request, Reply::Joined(joined)));
+        actions.push(GroupAction::Reply(request, GroupReply::Joined(joined)));
     }
 
-    pub(crate) fn begin_rebalance(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        if self.phase == Phase::PreparingRebalance {
+    pub(crate) fn begin_rebalance(&mut self, now: Instant, actions: &mut Vec<GroupAction>) {
+        if self.phase == ClassicPhase::PreparingRebalance {
             if let Some(limit) = self.initial_limit {
                 // A new member extends the initial delay, so that members that start together share one
                 // rebalance.
@@ -237,19 +255,22 @@ impl ClassicState {
         for member in self.members.values_mut() {
             member.synced = false;
             if let Some(request) = member.syncing.take() {
-                actions.push(Action::Reply(request, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
+                actions.push(GroupAction::Reply(
+                    request,
+                    GroupReply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS),
+                ));
             }
         }
 
         let timeout = self.rebalance_timeout();
-        if self.phase == Phase::Empty && !self.limits.initial_delay.is_zero() {
+        if self.phase == ClassicPhase::Empty && !self.limits.initial_delay.is_zero() {
             self.initial_limit = Some(now + timeout);
             self.phase_deadline = Some(now + self.limits.initial_delay.min(timeout));
         } else {
             self.initial_limit = None;
             self.phase_deadline = Some(now + timeout);
         }
-        self.phase = Phase::PreparingRebalance;
+        self.phase = ClassicPhase::PreparingRebalance;
     }
 
     /// The longest rebalance timeout of any member.
@@ -257,19 +278,19 @@ impl ClassicState {
         self.members.values().map(|member| member.info.rebalance_timeout).max().unwrap_or_default()
     }
 
-    pub(crate) fn complete_join_if_ready(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(crate) fn complete_join_if_ready(&mut self, now: Instant, actions: &mut Vec<GroupAction>) {
         let waits =
             self.initial_limit.is_some() || (!self.pending.is_empty() && self.pending_deadline.is_some());
         let all_joined = self.members.values().all(|member| member.joining.is_some());
-        if self.phase == Phase::PreparingRebalance && all_joined && !waits {
+        if self.phase == ClassicPhase::PreparingRebalance && all_joined && !waits {
             self.complete_join(now, actions);
         }
     }
 
     /// Handles the timeout of a rebalance phase, by removing the members that are late.
-    pub(crate) fn end_phase(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(crate) fn end_phase(&mut self, now: Instant, actions: &mut Vec<GroupAction>) {
         match self.phase {
-            Phase::PreparingRebalance => {
+            ClassicPhase::PreparingRebalance => {
                 self.initial_limit = None;
                 let absent =
                     self.members.values().filter(|member| member.joining.is_none() && !member.is_static());
@@ -285,7 +306,7 @@ impl ClassicState {
                     self.phase_deadline = Some(now + self.rebalance_timeout());
                 }
             }
-            Phase::CompletingRebalance => {
+            ClassicPhase::CompletingRebalance => {
                 let unsynced =
                     self.members.values().filter(|member| !member.synced && member.syncing.is_none());
                 let unsynced: Vec<MemberId> = unsynced.map(|member| member.id.clone()).collect();
@@ -296,12 +317,12 @@ impl ClassicState {
                 self.phase_deadline = None;
                 self.after_removal(now, actions);
             }
-            Phase::Empty | Phase::Stable => self.phase_deadline = None,
+            ClassicPhase::Empty | ClassicPhase::Stable => self.phase_deadline = None,
         }
     }
 
     /// Starts a generation of the members that have joined, and of static members whose sessions are alive.
-    fn complete_join(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn complete_join(&mut self, now: Instant, actions: &mut Vec<GroupAction>) {
         self.generation = Generation::new(self.generation.raw().wrapping_add(1).max(1));
         self.phase_deadline = None;
         self.initial_limit = None;
@@ -321,11 +342,11 @@ impl ClassicState {
         }
 
         self.protocol = Some(self.choose_protocol());
-        self.phase = Phase::CompletingRebalance;
+        self.phase = ClassicPhase::CompletingRebalance;
         self.phase_deadline = Some(now + self.rebalance_timeout());
 
         // Persist before responding, so that the next coordinator never reuses the generation id.
-        actions.push(Action::Persist(Change { head: self.head(), members: BTreeMap::new() }));
+        actions.push(GroupAction::Persist(GroupRecordChange { head: self.head(), members: BTreeMap::new() }));
 
         let ids: Vec<MemberId> = self.members.keys().cloned().collect();
         for id in ids {
@@ -334,39 +355,39 @@ impl ClassicState {
             member.synced = false;
             if let Some(request) = member.joining.take() {
                 member.touch(now);
-                actions.push(Action::Reply(request, Reply::Joined(joined)));
+                actions.push(GroupAction::Reply(request, GroupReply::Joined(joined)));
             }
         }
     }
 
-    fn become_empty(&mut self, actions: &mut Vec<Action>) {
-        self.phase = Phase::Empty;
+    fn become_empty(&mut self, actions: &mut Vec<GroupAction>) {
+        self.phase = ClassicPhase::Empty;
         self.protocol = None;
         self.has_user_data = false;
         self.leader = None;
-        actions.push(Action::Persist(self.change()));
+        actions.push(GroupAction::Persist(self.change()));
     }
 
     /// After members were removed: starts a rebalance, or completes the rebalance that waited for them.
-    pub(crate) fn after_removal(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    pub(crate) fn after_removal(&mut self, now: Instant, actions: &mut Vec<GroupAction>) {
         match self.phase {
-            Phase::Stable | Phase::CompletingRebalance => {
+            ClassicPhase::Stable | ClassicPhase::CompletingRebalance => {
                 self.begin_rebalance(now, actions);
                 self.complete_join_if_ready(now, actions);
             }
-            Phase::PreparingRebalance => self.complete_join_if_ready(now, actions),
-            Phase::Empty => {}
+            ClassicPhase::PreparingRebalance => self.complete_join_if_ready(now, actions),
+            ClassicPhase::Empty => {}
         }
     }
 
     /// Whether a joining member shares the protocol type and at least one protocol with all other members.
-    fn supports_protocols(&self, join: &Join) -> bool {
+    fn supports_protocols(&self, join: &JoinGroupParams) -> bool {
         let offered = &join.info.protocols;
         if join.protocol_type.is_empty() || offered.is_empty() {
             return false;
         }
 
-        let others: Vec<&Member> =
+        let others: Vec<&ClassicMember> =
             self.members.values().filter(|member| Some(&member.id) != join.member.as_ref()).collect();
         if others.is_empty() {
             return true;
@@ -400,11 +421,11 @@ impl ClassicState {
         best.cloned().expect("a member that shares no protocol is rejected")
     }
 
-    fn joined(&self, id: &MemberId) -> Joined {
+    fn joined(&self, id: &MemberId) -> JoinGroupResult {
         let leader = self.leader.clone().unwrap_or_else(|| MemberId::from(""));
         let protocol = self.protocol.clone().unwrap_or_default();
         let members = if &leader == id {
-            let each = |member: &Member| {
+            let each = |member: &ClassicMember| {
                 (member.id.clone(), member.info.instance.clone(), member.metadata(&protocol))
             };
             self.members.values().map(each).collect()
@@ -412,7 +433,7 @@ impl ClassicState {
             Vec::new()
         };
 
-        Joined {
+        JoinGroupResult {
             generation: self.generation,
             member: id.clone(),
             leader,
@@ -423,33 +444,44 @@ impl ClassicState {
         }
     }
 
-    pub fn sync(&mut self, now: Instant, sync: Sync, request: RequestId, actions: &mut Vec<Action>) {
+    pub fn sync(
+        &mut self,
+        now: Instant,
+        sync: SyncGroupParams,
+        request: GroupRequestId,
+        actions: &mut Vec<GroupAction>,
+    ) {
         let code = match self.check(&sync.caller) {
             ErrorCode::NONE if !self.matches_protocol(&sync) => ErrorCode::INCONSISTENT_GROUP_PROTOCOL,
-            ErrorCode::NONE if self.phase == Phase::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
-            ErrorCode::NONE if self.phase == Phase::Empty => ErrorCode::UNKNOWN_MEMBER_ID,
+            ErrorCode::NONE if self.phase == ClassicPhase::PreparingRebalance => {
+                ErrorCode::REBALANCE_IN_PROGRESS
+            }
+            ErrorCode::NONE if self.phase == ClassicPhase::Empty => ErrorCode::UNKNOWN_MEMBER_ID,
             code => code,
         };
         if code != ErrorCode::NONE {
-            actions.push(Action::Reply(request, Reply::NotSynced(code)));
+            actions.push(GroupAction::Reply(request, GroupReply::NotSynced(code)));
             return;
         }
 
         let id = sync.caller.member.clone();
         self.touch(now, &id);
-        if self.phase == Phase::Stable {
+        if self.phase == ClassicPhase::Stable {
             if let Some(member) = self.members.get_mut(&id) {
                 member.synced = true;
             }
             let reply = self.synced(&id);
-            actions.push(Action::Reply(request, reply));
+            actions.push(GroupAction::Reply(request, reply));
             return;
         }
 
         if let Some(member) = self.members.get_mut(&id) {
             member.synced = true;
             if let Some(earlier) = member.syncing.replace(request) {
-                actions.push(Action::Reply(earlier, Reply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS)));
+                actions.push(GroupAction::Reply(
+                    earlier,
+                    GroupReply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS),
+                ));
             }
         }
 
@@ -459,7 +491,7 @@ impl ClassicState {
     }
 
     /// Persists the leader's assignment, then responds to the waiting members.
-    fn assign(&mut self, now: Instant, sync: Sync, actions: &mut Vec<Action>) {
+    fn assign(&mut self, now: Instant, sync: SyncGroupParams, actions: &mut Vec<GroupAction>) {
         for member in self.members.values_mut() {
             member.assignment.clear();
         }
@@ -469,14 +501,14 @@ impl ClassicState {
                 member.assignment = assignment;
             }
         }
-        self.has_user_data = self.members.values().any(Member::has_user_data);
+        self.has_user_data = self.members.values().any(ClassicMember::has_user_data);
         self.withhold_if_paused();
 
-        self.phase = Phase::Stable;
+        self.phase = ClassicPhase::Stable;
         self.phase_deadline = None;
-        actions.push(Action::Persist(self.change()));
+        actions.push(GroupAction::Persist(self.change()));
 
-        let mut syncing: Vec<(MemberId, RequestId)> = Vec::new();
+        let mut syncing: Vec<(MemberId, GroupRequestId)> = Vec::new();
         for member in self.members.values_mut() {
             if let Some(request) = member.syncing.take() {
                 member.touch(now);
@@ -485,20 +517,20 @@ impl ClassicState {
         }
         for (id, request) in syncing {
             let reply = self.synced(&id);
-            actions.push(Action::Reply(request, reply));
+            actions.push(GroupAction::Reply(request, reply));
         }
     }
 
-    fn synced(&self, id: &MemberId) -> Reply {
+    fn synced(&self, id: &MemberId) -> GroupReply {
         let assignment = self.members.get(id).map(|member| member.assignment.clone()).unwrap_or_default();
-        Reply::Synced(
+        GroupReply::Synced(
             self.protocol_type.clone().unwrap_or_default(),
             self.protocol.clone().unwrap_or_default(),
             assignment,
         )
     }
 
-    fn matches_protocol(&self, sync: &Sync) -> bool {
+    fn matches_protocol(&self, sync: &SyncGroupParams) -> bool {
         let same = |mine: &Option<String>, theirs: &Option<String>| theirs.is_none() || mine == theirs;
         same(&self.protocol_type, &sync.protocol.0) && same(&self.protocol, &sync.protocol.1)
     }
@@ -508,6 +540,11 @@ fn same_protocols(before: &MemberInfo, now: &MemberInfo) -> bool {
     before.protocols == now.protocols
 }
 
-fn reject(request: RequestId, code: ErrorCode, member: Option<MemberId>, actions: &mut Vec<Action>) {
-    actions.push(Action::Reply(request, Reply::NotJoined(code, member)));
+fn reject(
+    request: GroupRequestId,
+    code: ErrorCode,
+    member: Option<MemberId>,
+    actions: &mut Vec<GroupAction>,
+) {
+    actions.push(GroupAction::Reply(request, GroupReply::NotJoined(code, member)));
 }

@@ -2,8 +2,8 @@
 //! It follows KIP-62, KIP-134, KIP-345, KIP-394, KIP-559, KIP-814, and the responses of Kafka's coordinator
 //! in each state. Pure.
 //!
-//! An action after an [`Action::Persist`] is performed only once the record is in the registry, so a member
-//! never has an assignment that the next coordinator doesn't know.
+//! An action after a [`GroupAction::Persist`] is performed only once the record is in the registry, so a
+//! member never has an assignment that the next coordinator doesn't know.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
@@ -13,14 +13,16 @@ use loggos_protocol::kafka::consumer_protocol;
 use loggos_protocol::kafka::error_code::ErrorCode;
 use loggos_protocol::kafka::group_names::GroupState;
 
-use super::member::Member;
-use crate::group::config::Limits;
-use crate::group::event::{Action, Caller, Event, MemberIdentity, MemberInfo, Reply, RequestId, unknown};
-use crate::group::record::{CONSUMER, Change, HeadRecord, Kind, MemberRecord, PauseStage};
+use super::member::ClassicMember;
+use crate::group::config::ClassicLimits;
+use crate::group::event::{
+    CallingMember, GroupAction, GroupEvent, GroupReply, GroupRequestId, MemberIdentity, MemberInfo, unknown,
+};
+use crate::group::record::{CONSUMER, GroupRecordChange, HeadRecord, Kind, MemberRecord, PauseStage};
 
 /// The state of a classic group, as in Kafka's `ClassicGroupState`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Phase {
+pub enum ClassicPhase {
     /// The group has no members, but may still have committed offsets.
     Empty,
     /// Waiting for members to join.
@@ -31,7 +33,7 @@ pub enum Phase {
     Stable,
 }
 
-impl Phase {
+impl ClassicPhase {
     /// The state's name as Kafka's tools show it.
     pub fn name(self) -> &'static str {
         match self {
@@ -45,13 +47,13 @@ impl Phase {
 
 #[derive(Clone, Debug)]
 pub struct ClassicState {
-    pub limits: Limits,
-    pub phase: Phase,
+    pub limits: ClassicLimits,
+    pub phase: ClassicPhase,
     pub generation: Generation,
     pub protocol_type: Option<String>,
     pub protocol: Option<String>,
     pub leader: Option<MemberId>,
-    pub members: BTreeMap<MemberId, Member>,
+    pub members: BTreeMap<MemberId, ClassicMember>,
     /// Member ids by instance id.
     pub(crate) static_members: BTreeMap<String, MemberId>,
     /// Member ids that were handed out but haven't joined yet (KIP-394), each with its expiry time.
@@ -74,10 +76,10 @@ pub struct ClassicState {
 }
 
 impl ClassicState {
-    pub fn new(limits: Limits) -> Self {
+    pub fn new(limits: ClassicLimits) -> Self {
         Self {
             limits,
-            phase: Phase::Empty,
+            phase: ClassicPhase::Empty,
             generation: Generation::new(0),
             protocol_type: None,
             protocol: None,
@@ -97,7 +99,12 @@ impl ClassicState {
 
     /// Restores a group from its stored records; every session starts afresh. An interrupted rebalance
     /// continues with a newer generation, which voids the responses of the interrupted generation.
-    pub fn restore(limits: Limits, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
+    pub fn restore(
+        limits: ClassicLimits,
+        head: HeadRecord,
+        members: Vec<MemberRecord>,
+        now: Instant,
+    ) -> Self {
         let mut state = Self::new(limits);
         state.generation = head.generation;
         state.protocol_type = Some(head.protocol_type).filter(|kind| !kind.is_empty());
@@ -114,7 +121,7 @@ impl ClassicState {
             }
 
             let assignment = record.assignment.clone();
-            let mut member = Member::new(record.id.clone(), MemberInfo::from_record(record), now);
+            let mut member = ClassicMember::new(record.id.clone(), MemberInfo::from_record(record), now);
             member.assignment = assignment;
             member.synced = true;
             if let Some(instance) = &member.info.instance {
@@ -124,34 +131,37 @@ impl ClassicState {
         }
 
         // A group coordinator of release 0.6.0 didn't store the flag, so check the assignments too.
-        state.has_user_data = head.has_user_data || state.members.values().any(Member::has_user_data);
+        state.has_user_data = head.has_user_data || state.members.values().any(ClassicMember::has_user_data);
         state.leader = state.leader.take().filter(|id| state.members.contains_key(id));
         state.phase = match (state.members.is_empty(), head.rebalancing || state.protocol.is_none()) {
-            (true, _) => Phase::Empty,
-            (false, false) => Phase::Stable,
+            (true, _) => ClassicPhase::Empty,
+            (false, false) => ClassicPhase::Stable,
             (false, true) => {
                 state.phase_deadline = Some(now + state.rebalance_timeout());
-                Phase::PreparingRebalance
+                ClassicPhase::PreparingRebalance
             }
         };
         state
     }
 
     /// Handles one event, and appends the resulting actions.
-    pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
+    pub fn step(&mut self, now: Instant, event: GroupEvent, actions: &mut Vec<GroupAction>) {
         match event {
-            Event::Join(join, request) => self.join(now, join, request, actions),
-            Event::Sync(sync, request) => self.sync(now, sync, request, actions),
-            Event::Heartbeat(caller, request) => {
+            GroupEvent::Join(join, request) => self.join(now, join, request, actions),
+            GroupEvent::Sync(sync, request) => self.sync(now, sync, request, actions),
+            GroupEvent::Heartbeat(caller, request) => {
                 let code = self.heartbeat(now, &caller);
-                actions.push(Action::Reply(request, Reply::Heartbeat(code)));
+                actions.push(GroupAction::Reply(request, GroupReply::Heartbeat(code)));
             }
-            Event::Leave(identities, request) => self.leave(now, identities, request, actions),
-            Event::Tick => self.tick(now, actions),
+            GroupEvent::Leave(identities, request) => self.leave(now, identities, request, actions),
+            GroupEvent::Tick => self.tick(now, actions),
             // Classic members detect topic changes themselves, through Metadata requests.
-            Event::Topics(_) => {}
-            Event::ConsumerHeartbeat(beat, request) => {
-                actions.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(unknown(&beat.member)))));
+            GroupEvent::Topics(_) => {}
+            GroupEvent::ConsumerHeartbeat(beat, request) => {
+                actions.push(GroupAction::Reply(
+                    request,
+                    GroupReply::ConsumerHeartbeat(Err(unknown(&beat.member))),
+                ));
             }
             event => actions.extend(event.rejected("classic")),
         }
@@ -170,7 +180,7 @@ impl ClassicState {
             .min()
     }
 
-    pub fn phase(&self) -> Phase {
+    pub fn phase(&self) -> ClassicPhase {
         self.phase
     }
 
@@ -188,19 +198,21 @@ impl ClassicState {
         self.protocol.as_deref()
     }
 
-    pub fn members(&self) -> impl Iterator<Item = &Member> {
+    pub fn members(&self) -> impl Iterator<Item = &ClassicMember> {
         self.members.values()
     }
 
     /// Validates the member and generation of an offset commit. A negative generation means a standalone
     /// consumer, which may commit while the group is empty.
-    pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
-        if caller.generation.raw() < 0 && self.phase == Phase::Empty {
+    pub fn may_commit(&mut self, now: Instant, caller: &CallingMember) -> ErrorCode {
+        if caller.generation.raw() < 0 && self.phase == ClassicPhase::Empty {
             return ErrorCode::NONE;
         }
 
         match self.check(caller) {
-            ErrorCode::NONE if self.phase == Phase::CompletingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
+            ErrorCode::NONE if self.phase == ClassicPhase::CompletingRebalance => {
+                ErrorCode::REBALANCE_IN_PROGRESS
+            }
             ErrorCode::NONE => {
                 self.touch(now, &caller.member);
                 ErrorCode::NONE
@@ -235,7 +247,8 @@ impl ClassicState {
 
     pub fn head(&self) -> HeadRecord {
         let mut head = HeadRecord::new(Kind::Classic, self.generation);
-        head.rebalancing = matches!(self.phase, Phase::PreparingRebalance | Phase::CompletingRebalance);
+        head.rebalancing =
+            matches!(self.phase, ClassicPhase::PreparingRebalance | ClassicPhase::CompletingRebalance);
         head.protocol_type = self.protocol_type.clone().unwrap_or_default();
         head.protocol.clone_from(&self.protocol);
         head.leader.clone_from(&self.leader);
@@ -245,24 +258,24 @@ impl ClassicState {
     }
 
     /// The change to persist with a generation's assignments, or when the group becomes empty.
-    pub fn change(&mut self) -> Change {
+    pub fn change(&mut self) -> GroupRecordChange {
         let dirty = std::mem::take(&mut self.dirty);
         let members = dirty.into_iter().map(|id| {
             let record = self.members.get(&id).map(MemberRecord::of);
             (id, record)
         });
         let members = members.collect();
-        Change { head: self.head(), members }
+        GroupRecordChange { head: self.head(), members }
     }
 
-    fn heartbeat(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
+    fn heartbeat(&mut self, now: Instant, caller: &CallingMember) -> ErrorCode {
         match self.check(caller) {
             ErrorCode::NONE => {
                 self.touch(now, &caller.member);
                 match self.phase {
-                    Phase::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
-                    Phase::CompletingRebalance | Phase::Stable => ErrorCode::NONE,
-                    Phase::Empty => ErrorCode::UNKNOWN_MEMBER_ID,
+                    ClassicPhase::PreparingRebalance => ErrorCode::REBALANCE_IN_PROGRESS,
+                    ClassicPhase::CompletingRebalance | ClassicPhase::Stable => ErrorCode::NONE,
+                    ClassicPhase::Empty => ErrorCode::UNKNOWN_MEMBER_ID,
                 }
             }
             code => code,
@@ -270,7 +283,7 @@ impl ClassicState {
     }
 
     /// Validates the caller's member id, instance id and generation.
-    pub fn check(&self, caller: &Caller) -> ErrorCode {
+    pub fn check(&self, caller: &CallingMember) -> ErrorCode {
         match self.check_member(&caller.member, caller.instance.as_deref()) {
             ErrorCode::NONE if caller.generation != self.generation => ErrorCode::ILLEGAL_GENERATION,
             code => code,
@@ -299,8 +312,8 @@ impl ClassicState {
         &mut self,
         now: Instant,
         identities: Vec<MemberIdentity>,
-        request: RequestId,
-        actions: &mut Vec<Action>,
+        request: GroupRequestId,
+        actions: &mut Vec<GroupAction>,
     ) {
         let mut results = Vec::with_capacity(identities.len());
         let mut changed = false;
@@ -310,13 +323,13 @@ impl ClassicState {
             results.push((identity, code));
         }
 
-        actions.push(Action::Reply(request, Reply::Left(results)));
+        actions.push(GroupAction::Reply(request, GroupReply::Left(results)));
         if changed {
             self.after_removal(now, actions);
         }
     }
 
-    fn leave_one(&mut self, identity: &MemberIdentity, actions: &mut Vec<Action>) -> ErrorCode {
+    fn leave_one(&mut self, identity: &MemberIdentity, actions: &mut Vec<GroupAction>) -> ErrorCode {
         let id = match identity.resolve(&self.static_members) {
             Ok(id) => id,
             Err(code) => return code,
@@ -328,7 +341,7 @@ impl ClassicState {
         if self.remove(&id, actions) { ErrorCode::NONE } else { ErrorCode::UNKNOWN_MEMBER_ID }
     }
 
-    fn tick(&mut self, now: Instant, actions: &mut Vec<Action>) {
+    fn tick(&mut self, now: Instant, actions: &mut Vec<GroupAction>) {
         self.pending.retain(|_, deadline| *deadline > now);
         self.pending_deadline.take_if(|deadline| *deadline <= now);
 
@@ -352,7 +365,7 @@ impl ClassicState {
     }
 
     /// Removes a member, and fails its waiting requests.
-    pub fn remove(&mut self, id: &MemberId, actions: &mut Vec<Action>) -> bool {
+    pub fn remove(&mut self, id: &MemberId, actions: &mut Vec<GroupAction>) -> bool {
         let Some(member) = self.members.remove(id) else { return false };
         self.dirty.insert(id.clone());
         if let Some(instance) = &member.info.instance {
@@ -360,10 +373,11 @@ impl ClassicState {
         }
 
         if let Some(request) = member.joining {
-            actions.push(Action::Reply(request, Reply::NotJoined(ErrorCode::UNKNOWN_MEMBER_ID, None)));
+            actions
+                .push(GroupAction::Reply(request, GroupReply::NotJoined(ErrorCode::UNKNOWN_MEMBER_ID, None)));
         }
         if let Some(request) = member.syncing {
-            actions.push(Action::Reply(request, Reply::NotSynced(ErrorCode::UNKNOWN_MEMBER_ID)));
+            actions.push(GroupAction::Reply(request, GroupReply::NotSynced(ErrorCode::UNKNOWN_MEMBER_ID)));
         }
 
         if self.leader.as_ref() == Some(id) {
@@ -377,17 +391,17 @@ impl ClassicState {
         for (instance, id) in &self.static_members {
             assert!(self.members.contains_key(id), "instance id {instance} has no member");
         }
-        if self.phase == Phase::Empty {
+        if self.phase == ClassicPhase::Empty {
             assert!(self.members.is_empty(), "an empty group has members");
         }
-        if matches!(self.phase, Phase::Stable | Phase::CompletingRebalance) {
+        if matches!(self.phase, ClassicPhase::Stable | ClassicPhase::CompletingRebalance) {
             assert!(self.protocol.is_some(), "a generation without a protocol");
             assert!(
                 self.members.values().all(|member| member.joining.is_none()),
                 "a join outlived its rebalance"
             );
         }
-        if self.phase == Phase::Stable {
+        if self.phase == ClassicPhase::Stable {
             assert!(
                 self.members.values().all(|member| member.syncing.is_none()),
                 "a sync outlived its generation"

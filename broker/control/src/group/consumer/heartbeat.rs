@@ -7,12 +7,12 @@ use std::time::Instant;
 use loggos_protocol::ids::MemberId;
 use loggos_protocol::kafka::error_code::ErrorCode;
 
-use super::member::{ConsumerMember, Profile, Progress};
+use super::member::{ConsumerMember, ConsumerMemberState, MemberProfile};
 use super::state::{ConsumerState, matching};
-use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
+use crate::group::assignor::{Assignor, TopicIdPartition, TopicIdPartitionSet};
 use crate::group::event::{
-    Action, ConsumerHeartbeat, HeartbeatReply, JOINING, LEAVING, LEAVING_STATIC, MemberInfo, Rejection,
-    Reply, RequestId, fenced, next_epoch, unknown,
+    ConsumerHeartbeat, GroupAction, GroupRejection, GroupReply, GroupRequestId, HeartbeatReply, JOINING,
+    LEAVING, LEAVING_STATIC, MemberInfo, fenced, next_epoch, unknown,
 };
 use crate::group::record::{CONSUMER, PauseStage};
 use crate::group::static_members::{check_instance, predecessor};
@@ -23,8 +23,8 @@ impl ConsumerState {
         &mut self,
         now: Instant,
         beat: ConsumerHeartbeat,
-        request: RequestId,
-        replies: &mut Vec<Action>,
+        request: GroupRequestId,
+        replies: &mut Vec<GroupAction>,
     ) {
         let outcome = if beat.epoch == LEAVING || beat.epoch == LEAVING_STATIC {
             self.leave(now, &beat)
@@ -46,20 +46,26 @@ impl ConsumerState {
             }
         };
 
-        replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
+        replies.push(GroupAction::Reply(request, GroupReply::ConsumerHeartbeat(outcome)));
     }
 
     /// Delays a new member's response, so that members that join together share one assignment.
-    fn delay_response(&mut self, now: Instant, id: MemberId, request: RequestId, replies: &mut Vec<Action>) {
+    fn delay_response(
+        &mut self,
+        now: Instant,
+        id: MemberId,
+        request: GroupRequestId,
+        replies: &mut Vec<GroupAction>,
+    ) {
         if let Some(earlier) = self.new_members.add(now, id, request) {
             let error =
                 (ErrorCode::COORDINATOR_LOAD_IN_PROGRESS, "The member has sent another request.".to_owned());
-            replies.push(Action::Reply(earlier, Reply::ConsumerHeartbeat(Err(error))));
+            replies.push(GroupAction::Reply(earlier, GroupReply::ConsumerHeartbeat(Err(error))));
         }
     }
 
     /// Assigns partitions to the waiting new members and responds to them, once their delay has passed.
-    pub(crate) fn admit_new_members(&mut self, now: Instant, replies: &mut Vec<Action>) {
+    pub(crate) fn admit_new_members(&mut self, now: Instant, replies: &mut Vec<GroupAction>) {
         let Some(new_members) = self.new_members.take_due(now) else { return };
         let present = Vec::from_iter(new_members.keys().filter(|id| self.members.contains_key(*id)).cloned());
         self.members.dirty.extend(present);
@@ -71,25 +77,25 @@ impl ConsumerState {
         for (id, request) in new_members {
             let is_active = self.members.contains_key(&id);
             let outcome = if is_active {
-                Ok(self.respond(now, &id, Some(&PartitionSet::new()), true))
+                Ok(self.respond(now, &id, Some(&TopicIdPartitionSet::new()), true))
             } else {
                 // The member has left while its response was delayed.
                 Err(unknown(&id))
             };
-            replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(outcome)));
+            replies.push(GroupAction::Reply(request, GroupReply::ConsumerHeartbeat(outcome)));
         }
     }
 
     /// Fails the delayed heartbeats, before the group becomes a classic group. Their senders have left or
     /// have changed their protocol, and a classic group would never respond.
-    pub(crate) fn reject_new_members(&mut self, replies: &mut Vec<Action>) {
+    pub(crate) fn reject_new_members(&mut self, replies: &mut Vec<GroupAction>) {
         for (id, request) in self.new_members.take_all() {
-            replies.push(Action::Reply(request, Reply::ConsumerHeartbeat(Err(unknown(&id)))));
+            replies.push(GroupAction::Reply(request, GroupReply::ConsumerHeartbeat(Err(unknown(&id)))));
         }
     }
 
     /// Applies a heartbeat. Returns whether its sender is a new member that awaits an assignment.
-    fn apply_heartbeat(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<bool, Rejection> {
+    fn apply_heartbeat(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<bool, GroupRejection> {
         let assignor = match &beat.assignor {
             Some(name) => Some(Assignor::from_name(name).ok_or_else(|| {
                 let message =
@@ -124,7 +130,7 @@ impl ConsumerState {
         &mut self,
         now: Instant,
         id: &MemberId,
-        owned: Option<&PartitionSet>,
+        owned: Option<&TopicIdPartitionSet>,
         is_full: bool,
     ) -> HeartbeatReply {
         let before = self.members.get(id).map(|member| member.assigned.clone()).unwrap_or_default();
@@ -135,7 +141,8 @@ impl ConsumerState {
         // librdkafka resends a timed-out heartbeat unchanged, and not as a full heartbeat. So repeat the
         // assignment: a member that has missed its revocation would block a pause until its rebalance
         // timeout.
-        let holds_up_pause = self.pause == PauseStage::Withholding && member.progress == Progress::Revoking;
+        let holds_up_pause =
+            self.pause == PauseStage::Withholding && member.progress == ConsumerMemberState::Revoking;
         let sends_assignment = is_full || holds_up_pause || member.assigned != before;
 
         // A new target assignment is pending. Shorten the interval, or an owner would learn of its revocation
@@ -154,7 +161,7 @@ impl ConsumerState {
     }
 
     /// Validates the sender of a heartbeat, and adds a joining sender to the group.
-    fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<(), Rejection> {
+    fn identify(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<(), GroupRejection> {
         let joins = beat.epoch == JOINING;
         let instance = beat.instance.as_deref();
         let is_present = |old: &MemberId| {
@@ -181,7 +188,7 @@ impl ConsumerState {
             }
 
             let member = ConsumerMember::new(beat.member.clone(), self.profile(beat), now);
-            self.insert_member(member, PartitionSet::new());
+            self.insert_member(member, TopicIdPartitionSet::new());
             self.members.dirty.insert(beat.member.clone());
             return Ok(());
         };
@@ -190,10 +197,10 @@ impl ConsumerState {
             // A member that rejoins under its old id has released all its partitions.
             if member.epoch != JOINING && member.epoch != LEAVING_STATIC {
                 let owned: Vec<TopicIdPartition> = member.holds().copied().collect();
-                member.assigned = PartitionSet::new();
-                member.revoking = PartitionSet::new();
+                member.assigned = TopicIdPartitionSet::new();
+                member.revoking = TopicIdPartitionSet::new();
                 member.epoch = JOINING;
-                member.progress = Progress::Stable;
+                member.progress = ConsumerMemberState::Stable;
                 member.revoke_deadline = None;
                 self.members.dirty.insert(beat.member.clone());
                 for topic_partition in owned {
@@ -213,14 +220,14 @@ impl ConsumerState {
         Err(fenced(CONSUMER, beat.epoch, member.epoch))
     }
 
-    fn profile(&self, beat: &ConsumerHeartbeat) -> Profile {
+    fn profile(&self, beat: &ConsumerHeartbeat) -> MemberProfile {
         let info = MemberInfo {
             instance: beat.instance.clone(),
             session_timeout: self.limits.session,
             ..MemberInfo::new(&beat.client_id, &beat.client_host, beat.at)
         };
         // `update_profile` applies the other fields afterwards, and so notices the new subscription.
-        Profile::new(&info, None, BTreeSet::new())
+        MemberProfile::new(&info, None, BTreeSet::new())
     }
 
     /// Moves a static member's assignment to its new member id.
@@ -271,7 +278,7 @@ impl ConsumerState {
             return false;
         }
 
-        let matched = |profile: &Profile| {
+        let matched = |profile: &MemberProfile| {
             self.patterns.get(profile.regex.as_ref()?).filter(|topics| !topics.is_empty())
         };
         let affects_target = profile.names != before.names
@@ -295,7 +302,7 @@ impl ConsumerState {
         before != member.authorized && before.as_ref().or(matched) != member.authorized.as_ref().or(matched)
     }
 
-    fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, Rejection> {
+    fn leave(&mut self, now: Instant, beat: &ConsumerHeartbeat) -> Result<HeartbeatReply, GroupRejection> {
         let id = beat.member.clone();
         check_instance(&self.static_members, &id, beat.instance.as_deref())?;
         let Some(member) = self.members.get_mut(&id) else { return Err(unknown(&beat.member)) };
@@ -317,7 +324,7 @@ impl ConsumerState {
     }
 
     /// Compiles a subscription regex, and caches the topics that it matches.
-    fn compile_pattern(&mut self, pattern: &str) -> Result<(), Rejection> {
+    fn compile_pattern(&mut self, pattern: &str) -> Result<(), GroupRejection> {
         if !self.patterns.contains_key(pattern) {
             let found = matching(pattern, &self.topics)
                 .map_err(|error| (ErrorCode::INVALID_REGULAR_EXPRESSION, error.to_string()))?;

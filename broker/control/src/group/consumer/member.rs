@@ -7,13 +7,13 @@ use std::time::Instant;
 
 use loggos_protocol::ids::{MemberId, TopicId, TopicName};
 
-use crate::group::assignor::{Assignor, PartitionSet, TopicIdPartition};
-use crate::group::event::{JOINING, MemberInfo, Protocol};
-use crate::group::roster::Expiring;
+use crate::group::assignor::{Assignor, TopicIdPartition, TopicIdPartitionSet};
+use crate::group::event::{JOINING, MemberInfo, MemberProtocol};
+use crate::group::roster::ExpiringMember;
 
 /// A member's reconciliation state, as Kafka's `MemberState`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Progress {
+pub enum ConsumerMemberState {
     /// The member owns exactly its target assignment.
     #[default]
     Stable,
@@ -25,17 +25,18 @@ pub enum Progress {
 
 /// The extra state of a consumer group's member that still speaks the classic protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ClassicSide {
+pub struct ClassicMemberMetadata {
     /// The assignment strategies and subscriptions from the member's JoinGroup.
-    pub protocols: Vec<Protocol>,
+    pub protocols: Vec<MemberProtocol>,
     /// When the member is removed unless it has sent SyncGroup.
     pub sync_deadline: Option<Instant>,
 }
 
 /// A member's client details, timeouts and subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Profile {
-    /// The client's details. Their `protocols` are empty, because [`ClassicSide`] stores the protocols.
+pub struct MemberProfile {
+    /// The client's details. Their `protocols` are empty, because [`ClassicMemberMetadata`] stores the
+    /// protocols.
     pub info: MemberInfo,
     pub rack: Option<String>,
     pub names: BTreeSet<TopicName>,
@@ -43,7 +44,7 @@ pub struct Profile {
     pub assignor: Option<Assignor>,
 }
 
-impl Profile {
+impl MemberProfile {
     /// A profile without a regex or an assignor.
     pub fn new(info: &MemberInfo, rack: Option<String>, names: BTreeSet<TopicName>) -> Self {
         let info = MemberInfo { protocols: Vec::new(), ..info.clone() };
@@ -51,7 +52,7 @@ impl Profile {
     }
 
     /// This member's details in terms of the classic protocol.
-    pub fn info_with(&self, protocols: Vec<Protocol>) -> MemberInfo {
+    pub fn info_with(&self, protocols: Vec<MemberProtocol>) -> MemberInfo {
         MemberInfo { protocols, ..self.info.clone() }
     }
 }
@@ -59,15 +60,15 @@ impl Profile {
 #[derive(Clone, Debug)]
 pub struct ConsumerMember {
     pub id: MemberId,
-    pub profile: Profile,
+    pub profile: MemberProfile,
     pub epoch: i32,
     /// The previous epoch, which is accepted if a response was lost.
     pub previous_epoch: i32,
-    pub progress: Progress,
+    pub progress: ConsumerMemberState,
     /// The partitions that the member owns and may keep.
-    pub assigned: PartitionSet,
+    pub assigned: TopicIdPartitionSet,
     /// The partitions that the member must revoke.
-    pub revoking: PartitionSet,
+    pub revoking: TopicIdPartitionSet,
     /// The partitions that the member has owned continuously since an earlier epoch, each with that epoch.
     /// Not persisted: after a coordinator change, all partitions count as owned since `epoch`.
     owned_since: BTreeMap<TopicIdPartition, i32>,
@@ -75,13 +76,13 @@ pub struct ConsumerMember {
     /// When the member is removed unless it has given up the partitions in `revoking`.
     pub revoke_deadline: Option<Instant>,
     /// Set for a member that speaks the classic protocol.
-    pub classic: Option<ClassicSide>,
+    pub classic: Option<ClassicMemberMetadata>,
     /// If ACLs apply: the topics matching the member's regex that the member was authorized to describe at
     /// its last heartbeat. Not persisted.
     pub(super) authorized: Option<BTreeSet<TopicId>>,
 }
 
-impl Expiring for ConsumerMember {
+impl ExpiringMember for ConsumerMember {
     fn first_deadline(&self) -> Instant {
         let sync = self.classic.as_ref().and_then(|classic| classic.sync_deadline);
         [self.revoke_deadline, sync].into_iter().flatten().fold(self.deadline, Instant::min)
@@ -89,16 +90,16 @@ impl Expiring for ConsumerMember {
 }
 
 impl ConsumerMember {
-    pub fn new(id: MemberId, profile: Profile, now: Instant) -> Self {
+    pub fn new(id: MemberId, profile: MemberProfile, now: Instant) -> Self {
         let deadline = now + profile.info.session_timeout;
         Self {
             id,
             profile,
             epoch: JOINING,
             previous_epoch: JOINING,
-            progress: Progress::Stable,
-            assigned: PartitionSet::new(),
-            revoking: PartitionSet::new(),
+            progress: ConsumerMemberState::Stable,
+            assigned: TopicIdPartitionSet::new(),
+            revoking: TopicIdPartitionSet::new(),
             owned_since: BTreeMap::new(),
             deadline,
             revoke_deadline: None,
@@ -124,8 +125,8 @@ impl ConsumerMember {
     }
 
     /// Releases and returns the partitions under revocation, because the member's process has ended.
-    pub fn stop_revoking(&mut self) -> PartitionSet {
-        self.progress = Progress::Stable;
+    pub fn stop_revoking(&mut self) -> TopicIdPartitionSet {
+        self.progress = ConsumerMemberState::Stable;
         self.revoke_deadline = None;
         std::mem::take(&mut self.revoking)
     }
@@ -142,20 +143,20 @@ impl ConsumerMember {
         &mut self,
         now: Instant,
         epoch: i32,
-        target: &PartitionSet,
-        owned: Option<&PartitionSet>,
+        target: &TopicIdPartitionSet,
+        owned: Option<&TopicIdPartitionSet>,
         owners: &BTreeMap<TopicIdPartition, MemberId>,
     ) -> bool {
         match self.progress {
-            Progress::Stable if self.epoch == epoch => return false,
-            Progress::Revoking if owned.is_none_or(|owned| !owned.is_disjoint(&self.revoking)) => {
+            ConsumerMemberState::Stable if self.epoch == epoch => return false,
+            ConsumerMemberState::Revoking if owned.is_none_or(|owned| !owned.is_disjoint(&self.revoking)) => {
                 return false;
             }
             _ => {}
         }
 
         let before = (self.epoch, self.progress, self.assigned.clone(), self.revoking.clone());
-        let revoke: PartitionSet = self.assigned.difference(target).copied().collect();
+        let revoke: TopicIdPartitionSet = self.assigned.difference(target).copied().collect();
         self.assigned.retain(|topic_partition| target.contains(topic_partition));
         self.revoking.clear();
 
@@ -166,13 +167,13 @@ impl ConsumerMember {
             self.owned_since.retain(|topic_partition, _| {
                 self.assigned.contains(topic_partition) || self.revoking.contains(topic_partition)
             });
-            self.progress = Progress::Revoking;
+            self.progress = ConsumerMemberState::Revoking;
             self.revoke_deadline.get_or_insert(now + self.profile.info.rebalance_timeout);
         } else {
             let is_owned_by_other = |topic_partition: &TopicIdPartition| {
                 owners.get(topic_partition).is_some_and(|owner| *owner != self.id)
             };
-            let (busy, free): (PartitionSet, PartitionSet) =
+            let (busy, free): (TopicIdPartitionSet, TopicIdPartitionSet) =
                 target.iter().copied().partition(is_owned_by_other);
 
             let since = |topic_partition: &TopicIdPartition| {
@@ -185,7 +186,8 @@ impl ConsumerMember {
             };
 
             self.assigned = free;
-            self.progress = if busy.is_empty() { Progress::Stable } else { Progress::Unreleased };
+            self.progress =
+                if busy.is_empty() { ConsumerMemberState::Stable } else { ConsumerMemberState::Unreleased };
             if self.epoch != epoch {
                 self.previous_epoch = self.epoch;
                 self.epoch = epoch;

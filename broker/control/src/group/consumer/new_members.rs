@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::ids::MemberId;
 
-use crate::group::event::RequestId;
+use crate::group::event::GroupRequestId;
 
 /// The new members get their responses once no further member has joined for this long.
 const QUIET_PERIOD: Duration = Duration::from_millis(20);
@@ -17,7 +17,7 @@ const MAX_WAIT: Duration = Duration::from_millis(500);
 /// Members that have joined and wait for their response.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewMembers {
-    waiting: BTreeMap<MemberId, RequestId>,
+    waiting: BTreeMap<MemberId, GroupRequestId>,
     /// When the responses are due, and the latest time to which further joins can postpone them.
     due: Option<(Instant, Instant)>,
 }
@@ -33,19 +33,19 @@ impl NewMembers {
     }
 
     /// Takes all waiting members, if their responses are due.
-    pub fn take_due(&mut self, now: Instant) -> Option<BTreeMap<MemberId, RequestId>> {
+    pub fn take_due(&mut self, now: Instant) -> Option<BTreeMap<MemberId, GroupRequestId>> {
         if self.due()? > now {
             return None;
         }
         Some(self.take_all())
     }
 
-    pub fn take_all(&mut self) -> BTreeMap<MemberId, RequestId> {
+    pub fn take_all(&mut self) -> BTreeMap<MemberId, GroupRequestId> {
         std::mem::take(self).waiting
     }
 
     /// Adds a waiting member. Returns the member's earlier request, if `request` replaces one.
-    pub fn add(&mut self, now: Instant, member: MemberId, request: RequestId) -> Option<RequestId> {
+    pub fn add(&mut self, now: Instant, member: MemberId, request: GroupRequestId) -> Option<GroupRequestId> {
         let latest = self.due.map_or(now + MAX_WAIT, |(_, latest)| latest);
         self.due = Some(((now + QUIET_PERIOD).min(latest), latest));
         self.waiting.insert(member, request)

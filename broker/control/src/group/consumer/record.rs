@@ -6,13 +6,13 @@ use std::time::Instant;
 
 use loggos_protocol::ids::{Generation, TopicId, TopicName};
 
-use super::member::{ClassicSide, ConsumerMember, Profile, Progress};
+use super::member::{ClassicMemberMetadata, ConsumerMember, ConsumerMemberState, MemberProfile};
 use super::state::ConsumerState;
-use crate::group::assignor::{Assignor, PartitionSet};
+use crate::group::assignor::{Assignor, TopicIdPartitionSet};
 use crate::group::config::GroupConfig;
 use crate::group::event::MemberInfo;
 use crate::group::record::{
-    CONSUMER, Change, ConsumerPart, HeadRecord, Kind, MemberRecord, StoredPartitions,
+    CONSUMER, ConsumerPart, GroupRecordChange, HeadRecord, Kind, MemberRecord, StoredPartitions,
 };
 
 /// The group's own registry record, without its members.
@@ -25,13 +25,13 @@ pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
 }
 
 /// Takes the changes that must be persisted.
-pub fn change(state: &mut ConsumerState) -> Change {
+pub fn change(state: &mut ConsumerState) -> GroupRecordChange {
     let head = head(state);
     state.members.take_change(head, |id, member| record(member, state.target.get(id)))
 }
 
 /// The stored form of a member.
-fn record(member: &ConsumerMember, target: Option<&PartitionSet>) -> MemberRecord {
+fn record(member: &ConsumerMember, target: Option<&TopicIdPartitionSet>) -> MemberRecord {
     let profile = &member.profile;
     let pattern = if profile.regex.is_some() { "white_list" } else { "static" };
     let classic = member.classic.as_ref();
@@ -71,7 +71,8 @@ pub(crate) fn restore(
         let id = stored.id.clone();
         let info = MemberInfo::from_record(stored);
         let assignor = part.assignor.as_deref().and_then(Assignor::from_name);
-        let profile = Profile { regex: part.regex, assignor, ..Profile::new(&info, part.rack, names) };
+        let profile =
+            MemberProfile { regex: part.regex, assignor, ..MemberProfile::new(&info, part.rack, names) };
 
         let mut member = ConsumerMember::new(id, profile, now);
         member.epoch = part.epoch;
@@ -90,15 +91,15 @@ pub(crate) fn restore(
 
         let target = from_stored(&part.target);
         member.progress = match (member.revoking.is_empty(), member.assigned == target) {
-            (false, _) => Progress::Revoking,
-            (true, false) if member.epoch == epoch => Progress::Unreleased,
-            (true, _) => Progress::Stable,
+            (false, _) => ConsumerMemberState::Revoking,
+            (true, false) if member.epoch == epoch => ConsumerMemberState::Unreleased,
+            (true, _) => ConsumerMemberState::Stable,
         };
-        if member.progress == Progress::Revoking {
+        if member.progress == ConsumerMemberState::Revoking {
             member.revoke_deadline = Some(now + member.profile.info.rebalance_timeout);
         }
         if part.classic {
-            member.classic = Some(ClassicSide { protocols: info.protocols, sync_deadline: None });
+            member.classic = Some(ClassicMemberMetadata { protocols: info.protocols, sync_deadline: None });
         }
 
         state.insert_member(member, target);
@@ -109,7 +110,7 @@ pub(crate) fn restore(
     state
 }
 
-pub(crate) fn to_stored(partitions: &PartitionSet) -> StoredPartitions {
+pub(crate) fn to_stored(partitions: &TopicIdPartitionSet) -> StoredPartitions {
     let mut found = StoredPartitions::new();
     for (topic, partition) in partitions {
         found.entry(topic.to_string()).or_default().push(*partition);
@@ -117,7 +118,7 @@ pub(crate) fn to_stored(partitions: &PartitionSet) -> StoredPartitions {
     found
 }
 
-pub(crate) fn from_stored(stored: &StoredPartitions) -> PartitionSet {
+pub(crate) fn from_stored(stored: &StoredPartitions) -> TopicIdPartitionSet {
     let known = stored.iter().filter_map(|(topic, partitions)| Some((TopicId::parse(topic)?, partitions)));
     known.flat_map(|(id, partitions)| partitions.iter().map(move |partition| (id, *partition))).collect()
 }

@@ -13,13 +13,13 @@ use loggos_protocol::kafka::error_code::ErrorCode;
 use loggos_protocol::kafka::group_names::GroupState;
 use regex::RegexBuilder;
 
-use super::member::{ConsumerMember, Progress};
+use super::member::{ConsumerMember, ConsumerMemberState};
 use super::new_members::NewMembers;
-use crate::group::assignor::{Assignor, PartitionSet, Subscriber, TopicIdPartition, Topics};
+use crate::group::assignor::{AssignableTopics, Assignor, Subscriber, TopicIdPartition, TopicIdPartitionSet};
 use crate::group::config::ConsumerLimits;
-use crate::group::event::{Caller, INITIAL_EPOCH, next_epoch};
+use crate::group::event::{CallingMember, INITIAL_EPOCH, next_epoch};
 use crate::group::record::PauseStage;
-use crate::group::roster::Roster;
+use crate::group::roster::MemberTable;
 use crate::group::static_members::{check_instance, release_instance};
 
 /// The most memory that a compiled subscription regex may take, in bytes.
@@ -29,7 +29,7 @@ const REGEX_BYTES: usize = 1 << 20;
 pub struct ConsumerState {
     pub limits: ConsumerLimits,
     pub epoch: i32,
-    pub members: Roster<ConsumerMember>,
+    pub members: MemberTable<ConsumerMember>,
     /// Member ids by instance id.
     pub(crate) static_members: BTreeMap<String, MemberId>,
     /// The group epoch for which `target` was computed. It catches up with the group epoch lazily, at a
@@ -38,10 +38,10 @@ pub struct ConsumerState {
     pub(crate) assignment_interval: Duration,
     /// When `target` was computed; `None` if the next assignment must not wait for the assignment interval.
     assigned_at: Option<Instant>,
-    pub target: BTreeMap<MemberId, PartitionSet>,
+    pub target: BTreeMap<MemberId, TopicIdPartitionSet>,
     /// Each partition's current owner. A member stays the owner until it confirms the revocation.
     pub(crate) owners: BTreeMap<TopicIdPartition, MemberId>,
-    pub topics: Arc<Topics>,
+    pub topics: Arc<AssignableTopics>,
     /// The members' subscription regexes, each with the topics that it currently matches.
     pub patterns: BTreeMap<String, BTreeSet<TopicId>>,
     pub(crate) new_members: NewMembers,
@@ -49,11 +49,11 @@ pub struct ConsumerState {
 }
 
 impl ConsumerState {
-    pub fn new(limits: ConsumerLimits, epoch: i32, topics: Arc<Topics>) -> Self {
+    pub fn new(limits: ConsumerLimits, epoch: i32, topics: Arc<AssignableTopics>) -> Self {
         Self {
             limits,
             epoch: epoch.max(INITIAL_EPOCH),
-            members: Roster::default(),
+            members: MemberTable::default(),
             static_members: BTreeMap::new(),
             assignment_epoch: epoch.max(INITIAL_EPOCH),
             assignment_interval: Duration::ZERO,
@@ -68,7 +68,7 @@ impl ConsumerState {
     }
 
     /// Inserts a member with its target assignment.
-    pub(crate) fn insert_member(&mut self, member: ConsumerMember, target: PartitionSet) {
+    pub(crate) fn insert_member(&mut self, member: ConsumerMember, target: TopicIdPartitionSet) {
         if let Some(instance) = &member.profile.info.instance {
             self.static_members.insert(instance.clone(), member.id.clone());
         }
@@ -89,8 +89,9 @@ impl ConsumerState {
 
     /// The state's name as Kafka's tools show it.
     pub fn phase(&self) -> &'static str {
-        let is_reconciled =
-            |member: &ConsumerMember| member.epoch == self.epoch && member.progress == Progress::Stable;
+        let is_reconciled = |member: &ConsumerMember| {
+            member.epoch == self.epoch && member.progress == ConsumerMemberState::Stable
+        };
         match (self.members.is_empty(), self.members.values().all(is_reconciled)) {
             (true, _) => GroupState::Empty.name(),
             _ if self.assignment_epoch != self.epoch => GroupState::Assigning.name(),
@@ -166,7 +167,7 @@ impl ConsumerState {
         }
     }
 
-    fn set_target(&mut self, target: BTreeMap<MemberId, PartitionSet>) {
+    fn set_target(&mut self, target: BTreeMap<MemberId, TopicIdPartitionSet>) {
         self.assignment_epoch = self.epoch;
         for (id, assignment) in &target {
             if self.target.get(id) != Some(assignment) {
@@ -176,9 +177,9 @@ impl ConsumerState {
         self.target = target;
     }
 
-    fn compute_target(&self) -> BTreeMap<MemberId, PartitionSet> {
+    fn compute_target(&self) -> BTreeMap<MemberId, TopicIdPartitionSet> {
         if self.pause == PauseStage::Withholding {
-            return self.members.keys().map(|id| (id.clone(), PartitionSet::new())).collect();
+            return self.members.keys().map(|id| (id.clone(), TopicIdPartitionSet::new())).collect();
         }
 
         let subscribers: Vec<Subscriber> = self
@@ -208,7 +209,7 @@ impl ConsumerState {
     }
 
     /// Handles topics that were created, deleted or given more partitions, by updating the target assignment.
-    pub(crate) fn set_topics(&mut self, topics: Arc<Topics>) {
+    pub(crate) fn set_topics(&mut self, topics: Arc<AssignableTopics>) {
         let changed = topics.changed_since(&self.topics);
         if changed.is_empty() {
             return;
@@ -239,10 +240,10 @@ impl ConsumerState {
     }
 
     /// Moves a member towards its target assignment.
-    pub fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&PartitionSet>) {
+    pub fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&TopicIdPartitionSet>) {
         self.assign_if_due(now);
 
-        let empty = PartitionSet::new();
+        let empty = TopicIdPartitionSet::new();
         let target = self.target.get(id).unwrap_or(&empty);
         let Some(member) = self.members.get_mut(id) else { return };
         let owned_before: Vec<TopicIdPartition> = member.holds().copied().collect();
@@ -276,7 +277,7 @@ impl ConsumerState {
 
     /// Validates the member epoch of an offset commit. A negative epoch means a standalone consumer, which
     /// may commit while the group is empty.
-    pub fn may_commit(&mut self, now: Instant, caller: &Caller) -> ErrorCode {
+    pub fn may_commit(&mut self, now: Instant, caller: &CallingMember) -> ErrorCode {
         if caller.generation.raw() < 0 && self.members.is_empty() {
             return ErrorCode::NONE;
         }
@@ -311,7 +312,10 @@ pub struct InvalidPattern {
 }
 
 /// The topics whose whole names match.
-pub(crate) fn matching(pattern: &str, topics: &Topics) -> Result<BTreeSet<TopicId>, InvalidPattern> {
+pub(crate) fn matching(
+    pattern: &str,
+    topics: &AssignableTopics,
+) -> Result<BTreeSet<TopicId>, InvalidPattern> {
     let regex = whole_name_regex(pattern)?;
     Ok(topics.names().filter(|(name, _)| regex.is_match(name.as_str())).map(|(_, id)| id).collect())
 }

@@ -13,23 +13,23 @@ use loggos_registry::GroupFence;
 use parking_lot::Mutex;
 
 use crate::group::TopicNamePartition;
-use crate::group::holdings::{Holding, User};
-use crate::metadata::View;
+use crate::group::holdings::{GroupCreator, GroupUsage};
+use crate::metadata::ClusterView;
 
 /// A commit that repeats the stored offset is written only if the stored record is older than this age.
 const REFRESH_AFTER_MS: i64 = 60 * 60 * 1000;
 
 /// A group's offset records, by topic partition.
-pub type Offsets = BTreeMap<TopicNamePartition, OffsetRecord>;
+pub type OffsetsByPartition = BTreeMap<TopicNamePartition, OffsetRecord>;
 
 /// Whether the offset's topic exists, and has not been recreated since the commit.
-pub(crate) fn is_current(view: &View, partition: &TopicNamePartition, record: &OffsetRecord) -> bool {
+pub(crate) fn is_current(view: &ClusterView, partition: &TopicNamePartition, record: &OffsetRecord) -> bool {
     view.topics.get(&partition.0).is_some_and(|topic| record.is_of(topic.id))
 }
 
 /// One group's cached offsets, with the node version that fences their writes.
 #[derive(Debug)]
-pub struct Committed {
+pub struct OffsetCache {
     /// The version of the group's registry node. Offset writes require this version, which fences a replaced
     /// group coordinator.
     pub fence: GroupFence,
@@ -44,9 +44,9 @@ pub struct Committed {
 
 #[derive(Debug, Default)]
 struct Cache {
-    offsets: Offsets,
+    offsets: OffsetsByPartition,
     /// Counts `offsets` towards this broker's limit of committed offsets.
-    holding: Holding,
+    holding: GroupUsage,
     /// When each offset last changed, and how fast it advances. A record's own timestamp can't tell, because
     /// a repeated commit of the same offset renews the timestamp.
     progress: BTreeMap<TopicNamePartition, (Commit, Pace)>,
@@ -66,7 +66,7 @@ impl Cache {
 
 /// A guard that counts one offset as in flight until it is dropped.
 #[derive(Debug)]
-pub(crate) struct InFlightGuard(Arc<Committed>);
+pub(crate) struct InFlightGuard(Arc<OffsetCache>);
 
 impl Cache {
     fn commit(&self, partition: &TopicNamePartition, record: &OffsetRecord) -> Commit {
@@ -94,7 +94,7 @@ impl Cache {
 }
 
 impl InFlightGuard {
-    pub fn new(committed: &Arc<Committed>) -> Self {
+    pub fn new(committed: &Arc<OffsetCache>) -> Self {
         committed.in_flight.fetch_add(1, Ordering::AcqRel);
         Self(Arc::clone(committed))
     }
@@ -113,19 +113,19 @@ impl Drop for InFlightGuard {
 }
 
 impl std::ops::Deref for InFlightGuard {
-    type Target = Committed;
+    type Target = OffsetCache;
 
-    fn deref(&self) -> &Committed {
+    fn deref(&self) -> &OffsetCache {
         &self.0
     }
 }
 
-impl Committed {
+impl OffsetCache {
     pub(crate) fn new(
         fence: GroupFence,
-        offsets: Offsets,
+        offsets: OffsetsByPartition,
         topics: BTreeSet<TopicName>,
-        mut holding: Holding,
+        mut holding: GroupUsage,
     ) -> Self {
         holding.add(offsets.len());
         Self {
@@ -138,17 +138,17 @@ impl Committed {
     }
 
     /// Attributes the group's offsets to `user`, for the limit of committed offsets.
-    pub(crate) fn set_creator(&self, user: &User) {
+    pub(crate) fn set_creator(&self, user: &GroupCreator) {
         self.cache.lock().holding.set_user(user);
     }
 
     /// The offset records that are durable in the registry.
-    pub fn offsets(&self) -> Offsets {
+    pub fn offsets(&self) -> OffsetsByPartition {
         self.cache.lock().offsets.clone()
     }
 
     /// The durable records of these partitions.
-    pub(crate) fn offsets_of(&self, partitions: &[TopicNamePartition]) -> Offsets {
+    pub(crate) fn offsets_of(&self, partitions: &[TopicNamePartition]) -> OffsetsByPartition {
         let cache = self.cache.lock();
         let found = partitions.iter().filter_map(|partition| cache.offsets.get_key_value(partition));
         found.map(|(partition, record)| (partition.clone(), record.clone())).collect()
@@ -185,7 +185,7 @@ impl Committed {
     }
 
     /// Drops those of `offsets` that are committed already, and need no write.
-    pub(crate) fn drop_unchanged(&self, offsets: &mut Offsets) {
+    pub(crate) fn drop_unchanged(&self, offsets: &mut OffsetsByPartition) {
         // While commits are in flight, the stored offset may not be the latest.
         if !self.is_idle() {
             return;
@@ -242,7 +242,10 @@ impl Committed {
     }
 
     /// The offset records that these partitions will have once all accepted changes are written.
-    pub(crate) fn latest_of<'a>(&self, partitions: impl Iterator<Item = &'a TopicNamePartition>) -> Offsets {
+    pub(crate) fn latest_of<'a>(
+        &self,
+        partitions: impl Iterator<Item = &'a TopicNamePartition>,
+    ) -> OffsetsByPartition {
         let cache = self.cache.lock();
         partitions
             .filter_map(|partition| Some((partition.clone(), cache.latest(partition)?.clone())))
@@ -259,7 +262,7 @@ impl Committed {
     }
 
     /// Whether any of `offsets` is lower than the last accepted offset of its partition.
-    pub(crate) fn would_rewind(&self, offsets: &Offsets) -> bool {
+    pub(crate) fn would_rewind(&self, offsets: &OffsetsByPartition) -> bool {
         let cache = self.cache.lock();
         offsets.iter().any(|(partition, record)| {
             cache.latest(partition).is_some_and(|latest| latest.last_accepted() > record.offset)

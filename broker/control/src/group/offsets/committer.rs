@@ -16,8 +16,8 @@ use loggos_registry::{CommitPart, GroupStore, RegistryError, RoundFailure};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
-use super::committed::{Committed, InFlightGuard};
-use super::round::{Commits, Part, Ticket};
+use super::committed::{InFlightGuard, OffsetCache};
+use super::round::{OffsetCommitQueue, OffsetCommitTicket, QueuedOffset};
 use crate::group::TopicNamePartition;
 use crate::group::errors::code_of;
 
@@ -29,18 +29,18 @@ loggos_metrics::declare! {
 }
 
 /// Queues the offset commits of all groups, and writes them to the registry in rounds.
-pub(crate) struct Committer {
+pub(crate) struct OffsetCommitter {
     store: GroupStore,
-    commits: Mutex<Commits<InFlightGuard, Responder>>,
+    commits: Mutex<OffsetCommitQueue<InFlightGuard, Responder>>,
     wake: Notify,
     /// The number of queued offsets that have been written or have failed.
     finished: watch::Sender<u64>,
 }
 
-type InFlight = Part<InFlightGuard>;
+type InFlight = QueuedOffset<InFlightGuard>;
 type Responder = oneshot::Sender<Result<(), ErrorCode>>;
 
-impl Committer {
+impl OffsetCommitter {
     pub fn new(store: GroupStore) -> Self {
         Self { store, commits: Mutex::default(), wake: Notify::new(), finished: watch::Sender::new(0) }
     }
@@ -49,7 +49,7 @@ impl Committer {
     pub(crate) fn submit(
         &self,
         group: &GroupId,
-        committed: &Arc<Committed>,
+        committed: &Arc<OffsetCache>,
         changes: impl ExactSizeIterator<Item = (TopicNamePartition, Option<OffsetRecord>)>,
     ) -> Result<oneshot::Receiver<Result<(), ErrorCode>>, ErrorCode> {
         let (sender, receiver) = oneshot::channel();
@@ -175,7 +175,7 @@ impl Committer {
 
     async fn on_written(&self, parts: Vec<InFlight>) {
         let mut written = Vec::with_capacity(parts.len());
-        for Part { group, partition, value, committed, tickets } in parts {
+        for QueuedOffset { group, partition, value, committed, tickets } in parts {
             if committed.written(&partition, value) {
                 match self.store.drop_offsets_topic(&group, &partition.0).await {
                     Ok(()) => committed.dropped(&partition.0),
@@ -203,7 +203,7 @@ impl Committer {
         }
     }
 
-    fn respond(&self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) {
+    fn respond(&self, tickets: &[OffsetCommitTicket], outcome: Result<(), ErrorCode>) {
         let completed = self.commits.lock().complete(tickets, outcome);
         for responder in completed {
             // The request that waited for the commit may have been cancelled.

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::group::holdings::User;
+use crate::group::holdings::GroupCreator;
 
 /// The user and the connection that sent an offset commit.
 #[derive(Clone, Debug, Default)]
-pub struct Client {
-    pub user: User,
+pub struct CommittingClient {
+    pub user: GroupCreator,
     pub connection: ClientConnection,
 }
 

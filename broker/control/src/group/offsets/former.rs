@@ -13,7 +13,7 @@ const ENTRIES_PER_LINE: usize = 200;
 
 /// Why a group's offsets were replaced or removed.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Cause {
+pub(crate) enum OffsetChangeCause {
     Reset,
     /// A commit that names no member and is not marked as a reset. Kafka's tools and standalone consumers
     /// send such commits.
@@ -25,7 +25,7 @@ pub(crate) enum Cause {
 /// Logs the committed offsets among `records`.
 pub(crate) fn log_records(
     group: &GroupId,
-    cause: Cause,
+    cause: OffsetChangeCause,
     records: impl IntoIterator<Item = (TopicNamePartition, OffsetRecord)>,
 ) {
     let committed = records.into_iter().filter(|(_, record)| record.offset.raw() >= 0);
@@ -35,14 +35,14 @@ pub(crate) fn log_records(
 /// Logs a group's former offsets. All lines of one call have the same `at` field.
 pub(crate) fn log_offsets(
     group: &GroupId,
-    cause: Cause,
+    cause: OffsetChangeCause,
     offsets: impl Iterator<Item = (TopicNamePartition, Offset)>,
 ) {
     let cause = match cause {
-        Cause::Reset => "reset",
-        Cause::OutsideCommit => "commit from outside",
-        Cause::Deletion => "deletion",
-        Cause::Expiry => "expiry",
+        OffsetChangeCause::Reset => "reset",
+        OffsetChangeCause::OutsideCommit => "commit from outside",
+        OffsetChangeCause::Deletion => "deletion",
+        OffsetChangeCause::Expiry => "expiry",
     };
     let at = clock::now().raw();
     let entries = offsets.map(|((topic, partition), offset)| format!("{topic},{partition},{offset}"));

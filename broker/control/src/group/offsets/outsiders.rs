@@ -11,12 +11,12 @@ const CONNECTIONS_MAX: usize = 64;
 /// The connections that have committed for a group without being members. Kept in memory only, and cleared
 /// when a member joins.
 #[derive(Debug, Default)]
-pub(crate) struct Outsiders {
+pub(crate) struct StandaloneConsumers {
     connections: Vec<ClientConnection>,
     last_commit: Option<Instant>,
 }
 
-impl Outsiders {
+impl StandaloneConsumers {
     /// Records a commit. Returns whether the commit is known to be the first on its connection.
     pub(crate) fn note_commit(&mut self, connection: &ClientConnection, now: Instant) -> bool {
         self.last_commit = Some(now);

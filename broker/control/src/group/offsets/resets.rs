@@ -21,11 +21,11 @@ const OLD_POSITIONS_MAX: usize = 8;
 /// A group's partitions whose offsets were reset during a pause. Kept in memory only, so a group coordinator
 /// that takes a paused group over assumes that every partition was reset.
 #[derive(Debug, Default)]
-pub(crate) struct Resets(BTreeMap<TopicNamePartition, PartitionReset>);
+pub(crate) struct PausedOffsetResets(BTreeMap<TopicNamePartition, PartitionReset>);
 
 /// Whether the partition's next owner has fetched the offset that the reset has set.
 #[derive(Debug, PartialEq, Eq)]
-enum Uptake {
+enum ResetFetchState {
     /// No owner has fetched the offset yet.
     Awaited {
         /// When a commit of an owner was first dropped. The timeout starts here and not at the assignment,
@@ -42,7 +42,7 @@ enum Uptake {
 
 #[derive(Debug)]
 struct PartitionReset {
-    uptake: Uptake,
+    uptake: ResetFetchState,
     /// The offset that the reset has replaced.
     former: Option<Offset>,
     /// The offsets of dropped commits, and those that earlier resets have replaced. The newest is last.
@@ -62,7 +62,7 @@ struct OldPosition {
 
 /// How the member that sends a commit relates to the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Sender {
+pub(crate) enum CommitSender {
     /// The member still has the empty assignment that a pause gave it.
     Withheld,
     Owner,
@@ -73,8 +73,9 @@ pub(crate) enum Sender {
 /// A member's non-transactional commit for one partition that already has a committed offset.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberCommit {
-    /// `Owner` and `OtherMember` differ only while the partition [awaits a fetch](Resets::awaits_fetch).
-    pub sender: Sender,
+    /// `Owner` and `OtherMember` differ only while the partition [awaits a
+    /// fetch](PausedOffsetResets::awaits_fetch).
+    pub sender: CommitSender,
     pub offset: Offset,
     pub stored: Offset,
     pub at: Instant,
@@ -110,8 +111,8 @@ impl PartitionReset {
         if commit.offset > commit.stored {
             self.dropped_advance = Some(commit.offset);
         }
-        if commit.sender == Sender::Owner
-            && let Uptake::Awaited { first_dropped_at } = &mut self.uptake
+        if commit.sender == CommitSender::Owner
+            && let ResetFetchState::Awaited { first_dropped_at } = &mut self.uptake
         {
             first_dropped_at.get_or_insert(commit.at);
         }
@@ -127,20 +128,22 @@ impl PartitionReset {
     }
 
     fn awaits_fetch(&self) -> bool {
-        matches!(self.uptake, Uptake::Awaited { .. })
+        matches!(self.uptake, ResetFetchState::Awaited { .. })
     }
 
     /// Whether the commit is the owner's, and the time for fetching the new offset is over.
     fn is_ignored_by(&self, commit: MemberCommit) -> bool {
-        let Uptake::Awaited { first_dropped_at: Some(first_dropped_at) } = self.uptake else { return false };
-        commit.sender == Sender::Owner && commit.at >= first_dropped_at + UPTAKE_TIMEOUT
+        let ResetFetchState::Awaited { first_dropped_at: Some(first_dropped_at) } = self.uptake else {
+            return false;
+        };
+        commit.sender == CommitSender::Owner && commit.at >= first_dropped_at + UPTAKE_TIMEOUT
     }
 
     fn is_undone_by(&self, commit: MemberCommit) -> bool {
         if commit.offset == commit.stored {
             return false;
         }
-        if commit.sender == Sender::Withheld {
+        if commit.sender == CommitSender::Withheld {
             return true;
         }
         if self.awaits_fetch() && !self.is_ignored_by(commit) {
@@ -153,23 +156,25 @@ impl PartitionReset {
             // storing a position that the application repeats in a loop would skip the replay at the next
             // restart. If the repeated position is the replay's true end, dropping it only leaves lag until
             // the next record.
-            Uptake::Fetched if is_advance => self.is_repeated(commit.offset),
+            ResetFetchState::Fetched if is_advance => self.is_repeated(commit.offset),
             // After a reset forwards, an application repeats its old position until it receives a record.
-            Uptake::Fetched => self.is_outdated(commit.offset),
+            ResetFetchState::Fetched => self.is_outdated(commit.offset),
             // An owner that stores its own positions has kept reading, so its dropped commits are not stale.
-            Uptake::Awaited { .. } | Uptake::Ignored => !is_advance && self.former == Some(commit.offset),
+            ResetFetchState::Awaited { .. } | ResetFetchState::Ignored => {
+                !is_advance && self.former == Some(commit.offset)
+            }
         }
     }
 }
 
-impl Resets {
+impl PausedOffsetResets {
     pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Records a partition's reset. `former` is the offset that the reset replaces, if known.
     pub(crate) fn note_reset(&mut self, partition: TopicNamePartition, former: Option<Offset>) {
-        let uptake = Uptake::Awaited { first_dropped_at: None };
+        let uptake = ResetFetchState::Awaited { first_dropped_at: None };
         let mut reset = PartitionReset {
             uptake,
             former,
@@ -191,7 +196,7 @@ impl Resets {
     /// Notes that a partition's owner has fetched its offset.
     pub(crate) fn note_fetch(&mut self, partition: &TopicNamePartition) {
         if let Some(reset) = self.0.get_mut(partition) {
-            reset.uptake = Uptake::Fetched;
+            reset.uptake = ResetFetchState::Fetched;
             reset.dropped_advance = None;
         }
     }
@@ -217,7 +222,7 @@ impl Resets {
         }
 
         if reset.is_ignored_by(commit) {
-            reset.uptake = Uptake::Ignored;
+            reset.uptake = ResetFetchState::Ignored;
         }
 
         if commit.offset != commit.stored {
@@ -235,7 +240,9 @@ impl Resets {
     /// empty assignment.
     pub(crate) fn forget_if_settled(&mut self, partition: &TopicNamePartition) {
         let is_settled = |reset: &PartitionReset| {
-            reset.uptake == Uptake::Fetched && reset.former.is_none() && reset.old_positions.is_empty()
+            reset.uptake == ResetFetchState::Fetched
+                && reset.former.is_none()
+                && reset.old_positions.is_empty()
         };
         if self.0.get(partition).is_some_and(is_settled) {
             self.0.remove(partition);
@@ -245,7 +252,7 @@ impl Resets {
     /// Forgets the resets that the partitions' owners have overridden. Such resets are kept until the next
     /// pause begins, because the reset command warns of every [unfetched](Self::unfetched) reset.
     pub(crate) fn forget_overridden(&mut self) {
-        self.0.retain(|_, reset| reset.uptake != Uptake::Ignored || reset.former.is_some());
+        self.0.retain(|_, reset| reset.uptake != ResetFetchState::Ignored || reset.former.is_some());
     }
 
     /// The partitions whose committed offsets don't advance because commits are dropped, each with the last
@@ -262,7 +269,10 @@ impl Resets {
 
     /// The partitions whose new offsets no owner has fetched.
     pub(crate) fn unfetched(&self) -> impl Iterator<Item = &TopicNamePartition> {
-        self.0.iter().filter(|(_, reset)| reset.uptake != Uptake::Fetched).map(|(partition, _)| partition)
+        self.0
+            .iter()
+            .filter(|(_, reset)| reset.uptake != ResetFetchState::Fetched)
+            .map(|(partition, _)| partition)
     }
 }
 
@@ -273,12 +283,12 @@ mod tests {
     use loggos_protocol::ids::{PartitionId, TopicName};
     use proptest::prelude::*;
 
-    use super::Sender::{OtherMember, Owner, Withheld};
+    use super::CommitSender::{OtherMember, Owner, Withheld};
     use super::*;
 
     /// A test fixture: one partition's resets and stored offset.
     struct Partition {
-        resets: Resets,
+        resets: PausedOffsetResets,
         stored: i64,
         now: Instant,
     }
@@ -289,7 +299,7 @@ mod tests {
 
     impl Partition {
         fn at_10() -> Self {
-            Self { resets: Resets::default(), stored: 10, now: Instant::now() }
+            Self { resets: PausedOffsetResets::default(), stored: 10, now: Instant::now() }
         }
 
         fn reset_from_10_to(offset: i64) -> Self {
@@ -313,7 +323,7 @@ mod tests {
         }
 
         /// Sends a commit, and returns the stored offset afterwards.
-        fn commit(&mut self, sender: Sender, offset: i64) -> i64 {
+        fn commit(&mut self, sender: CommitSender, offset: i64) -> i64 {
             let stored = Offset::new(self.stored);
             let commit = MemberCommit { sender, offset: Offset::new(offset), stored, at: self.now };
             if !self.resets.drops(&id(), commit) {

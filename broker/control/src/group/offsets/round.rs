@@ -25,18 +25,18 @@ pub const WAITING_PARTS: usize = 64 << 10;
 
 /// A commit's position among all that were ever submitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket(u64);
+pub struct OffsetCommitTicket(u64);
 
 /// One partition's offset in a round of registry writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Part<S> {
+pub struct QueuedOffset<S> {
     pub group: GroupId,
     pub partition: TopicNamePartition,
     /// The offset; `None` to delete it.
     pub value: Option<OffsetRecord>,
     pub committed: S,
     /// The commits that wait for this offset to be written.
-    pub tickets: SmallVec<Ticket, 2>,
+    pub tickets: SmallVec<OffsetCommitTicket, 2>,
 }
 
 /// A commit that has no result yet.
@@ -49,9 +49,9 @@ struct OpenCommit<R> {
 
 /// The queue of offset commits that are not durable yet, each with the responder `R` that gets its result.
 #[derive(Debug)]
-pub struct Commits<S, R> {
+pub struct OffsetCommitQueue<S, R> {
     /// The offsets that wait for a round, oldest first.
-    waiting: VecDeque<Part<S>>,
+    waiting: VecDeque<QueuedOffset<S>>,
     /// The sequence number of each waiting offset, counted over all offsets that were ever queued.
     positions: BTreeMap<(GroupId, TopicNamePartition), u64>,
     /// The number of offsets that have left the queue for a round.
@@ -62,7 +62,7 @@ pub struct Commits<S, R> {
     first_open: u64,
 }
 
-impl<S, R> Default for Commits<S, R> {
+impl<S, R> Default for OffsetCommitQueue<S, R> {
     fn default() -> Self {
         Self {
             waiting: VecDeque::new(),
@@ -74,7 +74,7 @@ impl<S, R> Default for Commits<S, R> {
     }
 }
 
-impl<S: Clone, R> Commits<S, R> {
+impl<S: Clone, R> OffsetCommitQueue<S, R> {
     /// Queues a commit of at least one offset.
     ///
     /// # Errors
@@ -92,7 +92,7 @@ impl<S: Clone, R> Commits<S, R> {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
 
-        let ticket = Ticket(self.first_open + self.open.len() as u64);
+        let ticket = OffsetCommitTicket(self.first_open + self.open.len() as u64);
         self.open.push_back(Some(OpenCommit { remaining: changes.len(), responder }));
 
         for (partition, value) in changes {
@@ -104,7 +104,7 @@ impl<S: Clone, R> Commits<S, R> {
                 part.committed = committed;
                 part.tickets.push(ticket);
             } else {
-                self.waiting.push_back(Part {
+                self.waiting.push_back(QueuedOffset {
                     group: group.clone(),
                     partition,
                     value,
@@ -123,9 +123,9 @@ impl<S: Clone, R> Commits<S, R> {
     }
 
     /// Removes the next round of offsets from the queue. The round is empty if no offset waits.
-    pub fn take_round(&mut self) -> Vec<Part<S>> {
+    pub fn take_round(&mut self) -> Vec<QueuedOffset<S>> {
         let mut bytes = 0;
-        let fits = |part: &&Part<S>| {
+        let fits = |part: &&QueuedOffset<S>| {
             let is_first = bytes == 0;
             bytes += PART_BYTES.max(part.group.as_str().len())
                 + part.value.as_ref().map_or(0, |value| value.metadata.len() + value.pending_bytes());
@@ -149,9 +149,9 @@ impl<S: Clone, R> Commits<S, R> {
     }
 
     /// Records the outcome of a write, and returns the responders of the commits that are now complete.
-    pub fn complete(&mut self, tickets: &[Ticket], outcome: Result<(), ErrorCode>) -> Vec<R> {
+    pub fn complete(&mut self, tickets: &[OffsetCommitTicket], outcome: Result<(), ErrorCode>) -> Vec<R> {
         let mut completed = Vec::with_capacity(tickets.len());
-        for Ticket(ticket) in tickets {
+        for OffsetCommitTicket(ticket) in tickets {
             // A commit is no longer open if another of its offsets has failed.
             let Some(index) = ticket.checked_sub(self.first_open) else { continue };
             let slot = &mut self.open[index as usize];
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn a_later_offset_replaces_an_earlier_one_and_completes_both() {
-        let mut commits = Commits::default();
+        let mut commits = OffsetCommitQueue::default();
         let group = GroupId::new("g");
         for (ticket, offset) in [(1, 10), (2, 20)] {
             let changes = [(partition(0), at(offset))].into_iter();
@@ -205,7 +205,7 @@ mod tests {
 
     #[test]
     fn commits_complete_in_any_order_and_a_failed_one_only_once() {
-        let mut commits = Commits::default();
+        let mut commits = OffsetCommitQueue::default();
         let group = GroupId::new("g");
         for (name, partitions) in [("wide", 0..3), ("narrow", 3..4), ("last", 4..5)] {
             let changes = partitions.map(|index| (partition(index), at(1)));
@@ -224,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_commit_accepted_before_a_new_claim_keeps_its_claim() {
-        let mut commits = Commits::default();
+        let mut commits = OffsetCommitQueue::default();
         let group = GroupId::new("g");
         // Between the old and the new claim, another broker coordinated the group and accepted a later commit
         // of partition 0.
@@ -238,7 +238,7 @@ mod tests {
 
     #[test]
     fn the_queue_is_bounded_but_takes_a_single_commit_of_any_size() {
-        let mut commits = Commits::default();
+        let mut commits = OffsetCommitQueue::default();
         let group = GroupId::new("g");
         let many = i32::try_from(WAITING_PARTS).expect("small") + 5;
         commits
@@ -258,11 +258,11 @@ mod tests {
             fn every_commit_completes_once_and_the_last_offset_wins(
                 steps in prop::collection::vec((0..3u8, 0..4i32, 1..700i32, any::<bool>()), 1..60)
             ) {
-                let mut commits = Commits::default();
+                let mut commits = OffsetCommitQueue::default();
                 let (mut next, mut open) = (0u64, BTreeSet::new());
                 let mut last: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
                 let mut stored: BTreeMap<(GroupId, TopicNamePartition), i64> = BTreeMap::new();
-                let play = |commits: &mut Commits<(), u64>, open: &mut BTreeSet<u64>, stored: &mut BTreeMap<_, _>, fails| {
+                let play = |commits: &mut OffsetCommitQueue<(), u64>, open: &mut BTreeSet<u64>, stored: &mut BTreeMap<_, _>, fails| {
                     let round = commits.take_round();
                     assert!(round.len() <= ROUND_PARTS);
                     let mut seen = BTreeSet::new();

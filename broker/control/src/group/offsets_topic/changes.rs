@@ -16,10 +16,10 @@ use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{Registry, RegistryError, TreeWatch};
 
-use super::layout::{self, Key};
+use super::layout::{self, OffsetsTopicKey};
 use crate::group::member_run;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
-use crate::metadata::View;
+use crate::metadata::ClusterView;
 
 /// The most offsets that are read at once.
 const OFFSET_READS: usize = 128;
@@ -29,18 +29,18 @@ const MEMBER_READS: usize = 16;
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A record for `__consumer_offsets`: its key, and its value unless the record is a tombstone.
-pub type Change = (Vec<u8>, Option<Vec<u8>>);
+pub type OffsetsTopicRecord = (Vec<u8>, Option<Vec<u8>>);
 
 /// What `__consumer_offsets` contains so far: the hash of each key's last value. `None` stands for a registry
 /// node that has nothing to publish yet.
 #[derive(Debug, Default)]
-pub struct Written(BTreeMap<Key, Option<u64>>);
+pub struct OffsetsTopicContents(BTreeMap<OffsetsTopicKey, Option<u64>>);
 
-impl Written {
+impl OffsetsTopicContents {
     /// Applies the topic's next record. Ignores records that other writers appended before the topic's name
     /// was reserved.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
-        let Some(key) = Key::decode(key) else { return };
+        let Some(key) = OffsetsTopicKey::decode(key) else { return };
         if let Some(value) = value {
             self.0.insert(key, Some(hash(value)));
         } else {
@@ -50,7 +50,7 @@ impl Written {
 }
 
 /// The registry's current state for one key of `__consumer_offsets`.
-enum Found {
+enum RegistryValue {
     Absent,
     /// The node exists, but is not published: it has only pending offsets, an offset of a deleted topic, or a
     /// group without a protocol.
@@ -61,22 +61,26 @@ enum Found {
 }
 
 /// Watches the registry's groups, and yields the records that `__consumer_offsets` lacks.
-pub struct Changes {
+pub struct OffsetsTopicFeed {
     registry: Registry,
     watch: TreeWatch,
     /// Whether the watch has ended, so that changes may have been missed.
     is_lost: bool,
-    written: Written,
+    written: OffsetsTopicContents,
     /// The keys that may have changed, and must be read from the registry again.
-    stale: BTreeSet<Key>,
-    view: Arc<View>,
+    stale: BTreeSet<OffsetsTopicKey>,
+    view: Arc<ClusterView>,
     listed_at: Instant,
 }
 
-impl Changes {
+impl OffsetsTopicFeed {
     /// Starts from the topic's existing contents, `written`. Every key is compared with the registry once.
     #[boxed]
-    pub async fn start(registry: Registry, view: Arc<View>, written: Written) -> Result<Self, RegistryError> {
+    pub async fn start(
+        registry: Registry,
+        view: Arc<ClusterView>,
+        written: OffsetsTopicContents,
+    ) -> Result<Self, RegistryError> {
         let watch = registry.session().watch_tree(path::GROUPS).await?;
         let stale = BTreeSet::new();
         let listed_at = Instant::now();
@@ -94,7 +98,7 @@ impl Changes {
     /// Collects the changed keys. With `is_exact`, includes every change that was acknowledged before this
     /// call.
     #[boxed]
-    pub async fn collect(&mut self, view: Arc<View>, is_exact: bool) -> Result<(), RegistryError> {
+    pub async fn collect(&mut self, view: Arc<ClusterView>, is_exact: bool) -> Result<(), RegistryError> {
         if is_exact {
             // ZooKeeper delivers the watch events of earlier writes before the response to `sync`.
             self.registry.session().sync().await?;
@@ -119,9 +123,9 @@ impl Changes {
         let before = std::mem::replace(&mut self.view, view);
         if before.version != self.view.version && before.names != self.view.names {
             // A deleted topic's offsets get tombstones before their nodes are removed.
-            let id = |view: &View, topic: &TopicName| view.topics.get(topic).map(|known| known.id);
-            let is_affected = |key: &&Key| matches!(key, Key::Offset(_, topic, _) if id(&before, topic) != id(&self.view, topic));
-            let affected: Vec<Key> = self.written.0.keys().filter(is_affected).cloned().collect();
+            let id = |view: &ClusterView, topic: &TopicName| view.topics.get(topic).map(|known| known.id);
+            let is_affected = |key: &&OffsetsTopicKey| matches!(key, OffsetsTopicKey::Offset(_, topic, _) if id(&before, topic) != id(&self.view, topic));
+            let affected: Vec<OffsetsTopicKey> = self.written.0.keys().filter(is_affected).cloned().collect();
             self.stale.extend(affected);
         }
         Ok(())
@@ -130,22 +134,24 @@ impl Changes {
     /// The next batch of records to append, which may be empty; `None` once all collected changes are
     /// handled. If the append fails, the caller must start again from the topic's contents.
     #[boxed]
-    pub async fn next_records(&mut self) -> Result<Option<Vec<Change>>, RegistryError> {
+    pub async fn next_records(&mut self) -> Result<Option<Vec<OffsetsTopicRecord>>, RegistryError> {
         // Offset keys sort before group keys. `found` corresponds to the first stale keys, in order. The keys
         // are removed only after the reads, so a failed read loses no key.
         let offsets = self.stale.iter().take(OFFSET_READS).map_while(|key| match key {
-            Key::Offset(group, topic, partition) => Some(path::offset(group, topic, *partition)),
-            Key::Group(_) => None,
+            OffsetsTopicKey::Offset(group, topic, partition) => Some(path::offset(group, topic, *partition)),
+            OffsetsTopicKey::Group(_) => None,
         });
         let paths: Vec<String> = offsets.collect();
 
         let found = match self.stale.first().cloned() {
             None => return Ok(None),
-            Some(Key::Group(group)) => vec![read_group(&self.registry, &self.view, &group).await?],
-            Some(Key::Offset(..)) => {
+            Some(OffsetsTopicKey::Group(group)) => {
+                vec![read_group(&self.registry, &self.view, &group).await?]
+            }
+            Some(OffsetsTopicKey::Offset(..)) => {
                 let nodes = self.registry.session().get_many(&paths).await?;
                 let found = self.stale.iter().zip(nodes).map(|(key, node)| {
-                    node.map_or(Found::Absent, |node| offset_of(&self.view, key, &node.data))
+                    node.map_or(RegistryValue::Absent, |node| offset_of(&self.view, key, &node.data))
                 });
                 found.collect()
             }
@@ -159,14 +165,14 @@ impl Changes {
         Ok(Some(records))
     }
 
-    fn apply(&mut self, key: Key, found: Found) -> Option<Change> {
+    fn apply(&mut self, key: OffsetsTopicKey, found: RegistryValue) -> Option<OffsetsTopicRecord> {
         let bytes = key.encode()?;
         let written = &mut self.written.0;
         let (before, value) = match found {
-            Found::Rebalancing => return None,
-            Found::Absent => (written.remove(&key), None),
-            Found::Hidden => (written.insert(key, None), None),
-            Found::Value(value) => (written.insert(key, Some(hash(&value))), Some(value)),
+            RegistryValue::Rebalancing => return None,
+            RegistryValue::Absent => (written.remove(&key), None),
+            RegistryValue::Hidden => (written.insert(key, None), None),
+            RegistryValue::Value(value) => (written.insert(key, Some(hash(&value))), Some(value)),
         };
         (before.flatten() != value.as_deref().map(hash)).then_some((bytes, value))
     }
@@ -191,7 +197,7 @@ impl Changes {
                 let partitions = session.children(&parent).await?;
                 self.stale.extend(partitions.iter().filter_map(|name| key_of(&format!("{parent}/{name}"))));
             }
-            self.stale.insert(Key::Group(group));
+            self.stale.insert(OffsetsTopicKey::Group(group));
         }
 
         self.is_lost = false;
@@ -207,41 +213,45 @@ fn hash(value: &[u8]) -> u64 {
 }
 
 /// The key whose value depends on this node.
-fn key_of(node: &str) -> Option<Key> {
+fn key_of(node: &str) -> Option<OffsetsTopicKey> {
     let mut names = node.strip_prefix(path::GROUPS)?.strip_prefix('/')?.split('/');
     let group = path::group_of(names.next()?)?;
     match names.next() {
         Some("offsets") => {}
         Some("shares") => return None,
-        _ => return Some(Key::Group(group)),
+        _ => return Some(OffsetsTopicKey::Group(group)),
     }
 
     let topic = TopicName::new(names.next()?);
-    Some(Key::Offset(group, topic, PartitionId::new(names.next()?.parse().ok()?)))
+    Some(OffsetsTopicKey::Offset(group, topic, PartitionId::new(names.next()?.parse().ok()?)))
 }
 
-fn offset_of(view: &View, key: &Key, data: &[u8]) -> Found {
-    let Key::Offset(_, topic, _) = key else { return Found::Hidden };
+fn offset_of(view: &ClusterView, key: &OffsetsTopicKey, data: &[u8]) -> RegistryValue {
+    let OffsetsTopicKey::Offset(_, topic, _) = key else { return RegistryValue::Hidden };
     let is_current =
         |record: &OffsetRecord| view.topics.get(topic).is_some_and(|topic| record.is_of(topic.id));
     let record = OffsetRecord::read(data).filter(|record| record.is_committed() && is_current(record));
-    record.map_or(Found::Hidden, |record| Found::Value(layout::offset_value(&record)))
+    record.map_or(RegistryValue::Hidden, |record| RegistryValue::Value(layout::offset_value(&record)))
 }
 
 /// Reads a consumer group of any type and encodes it as a classic group, the only type that lag monitors
 /// read.
-async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result<Found, RegistryError> {
+async fn read_group(
+    registry: &Registry,
+    view: &ClusterView,
+    group: &GroupId,
+) -> Result<RegistryValue, RegistryError> {
     let session = registry.session();
-    let Some(node) = session.get(&path::group(group)).await? else { return Ok(Found::Absent) };
+    let Some(node) = session.get(&path::group(group)).await? else { return Ok(RegistryValue::Absent) };
     let (head, mut members) = match HeadRecord::from_bytes(&node.data) {
         _ if GroupMark::from_bytes(&node.data).is_ok_and(|mark| mark.run_by == RunBy::Members) => {
             member_run::records(&registry.groups().see_group(group).await?)
         }
         // A share group has no committed offsets, and a lag monitor would mistake it for a stalled group.
-        Ok(head) if head.kind == Kind::Share => return Ok(Found::Hidden),
-        Ok(head) if head.rebalancing => return Ok(Found::Rebalancing),
+        Ok(head) if head.kind == Kind::Share => return Ok(RegistryValue::Hidden),
+        Ok(head) if head.rebalancing => return Ok(RegistryValue::Rebalancing),
         Ok(head) if !head.protocol_type.is_empty() => (head, read_members(registry, group).await?),
-        _ => return Ok(Found::Hidden),
+        _ => return Ok(RegistryValue::Hidden),
     };
 
     for member in &mut members {
@@ -252,7 +262,7 @@ async fn read_group(registry: &Registry, view: &View, group: &GroupId) -> Result
         member.assignment = write_assignment(&named.collect());
     }
 
-    Ok(layout::group_value(&head, &members).map_or(Found::Hidden, Found::Value))
+    Ok(layout::group_value(&head, &members).map_or(RegistryValue::Hidden, RegistryValue::Value))
 }
 
 async fn read_members(registry: &Registry, group: &GroupId) -> Result<Vec<MemberRecord>, RegistryError> {

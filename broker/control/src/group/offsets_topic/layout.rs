@@ -14,12 +14,12 @@ const VALUE_VERSION: i16 = 3;
 /// The key of a `__consumer_offsets` record. Offset keys sort first, so that a group's tombstone follows the
 /// tombstones of its offsets, as in Kafka.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Key {
+pub(super) enum OffsetsTopicKey {
     Offset(GroupId, TopicName, PartitionId),
     Group(GroupId),
 }
 
-impl Key {
+impl OffsetsTopicKey {
     /// Encodes the key; `None` if a name is too long for Kafka's format.
     pub(super) fn encode(&self) -> Option<Vec<u8>> {
         let mut out = Vec::new();
@@ -118,15 +118,17 @@ mod tests {
 
     #[test]
     fn keys_have_kafkas_bytes_and_nothing_else_is_taken_for_one() {
-        let offset = Key::Offset(GroupId::new("g"), TopicName::new("t"), PartitionId::new(7));
-        let golden: [(_, &[u8]); 2] =
-            [(offset, b"\0\x01\0\x01g\0\x01t\0\0\0\x07"), (Key::Group(GroupId::new("g")), b"\0\x02\0\x01g")];
+        let offset = OffsetsTopicKey::Offset(GroupId::new("g"), TopicName::new("t"), PartitionId::new(7));
+        let golden: [(_, &[u8]); 2] = [
+            (offset, b"\0\x01\0\x01g\0\x01t\0\0\0\x07"),
+            (OffsetsTopicKey::Group(GroupId::new("g")), b"\0\x02\0\x01g"),
+        ];
         for (key, bytes) in golden {
             assert_eq!(key.encode().as_deref(), Some(bytes));
-            assert_eq!(Key::decode(bytes), Some(key));
-            assert!((0..bytes.len()).all(|len| Key::decode(&bytes[..len]).is_none()));
-            assert_eq!(Key::decode(&[bytes, b"x"].concat()), None);
+            assert_eq!(OffsetsTopicKey::decode(bytes), Some(key));
+            assert!((0..bytes.len()).all(|len| OffsetsTopicKey::decode(&bytes[..len]).is_none()));
+            assert_eq!(OffsetsTopicKey::decode(&[bytes, b"x"].concat()), None);
         }
-        assert_eq!(Key::Group(GroupId::new("g".repeat(40_000))).encode(), None);
+        assert_eq!(OffsetsTopicKey::Group(GroupId::new("g".repeat(40_000))).encode(), None);
     }
 }

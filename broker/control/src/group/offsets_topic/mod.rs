@@ -14,9 +14,9 @@ use std::sync::{Arc, LazyLock};
 use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 
 use super::ownership::routing::coordinator_of;
-use crate::metadata::{PartitionView, TopicView, View};
+use crate::metadata::{ClusterView, PartitionView, TopicView};
 
-pub use changes::{Changes, Written};
+pub use changes::{OffsetsTopicContents, OffsetsTopicFeed};
 
 pub const TOPIC: &str = loggos_protocol::kafka::OFFSETS_TOPIC;
 pub static NAME: LazyLock<TopicName> = LazyLock::new(|| TopicName::new(TOPIC));
@@ -38,7 +38,7 @@ const CONFIGS: [(&str, &str); 7] = [
 ];
 
 /// The `__consumer_offsets` that Metadata shows while the topic doesn't exist. Its leader has no epoch.
-pub fn placeholder(view: &View) -> Option<Arc<TopicView>> {
+pub fn placeholder(view: &ClusterView) -> Option<Arc<TopicView>> {
     if view.topics.contains_key(&*NAME) {
         return None;
     }
@@ -56,7 +56,7 @@ pub fn placeholder(view: &View) -> Option<Arc<TopicView>> {
 }
 
 /// The topic of that name, which may be the placeholder.
-pub fn listed(view: &View, name: &TopicName) -> Option<Arc<TopicView>> {
+pub fn listed(view: &ClusterView, name: &TopicName) -> Option<Arc<TopicView>> {
     match view.topics.get(name) {
         Some(topic) => Some(Arc::clone(topic)),
         None if name.as_str() == TOPIC => placeholder(view),
@@ -65,7 +65,7 @@ pub fn listed(view: &View, name: &TopicName) -> Option<Arc<TopicView>> {
 }
 
 /// The topic with that id, which may be the placeholder.
-pub fn listed_by_id(view: &View, id: TopicId) -> Option<Arc<TopicView>> {
+pub fn listed_by_id(view: &ClusterView, id: TopicId) -> Option<Arc<TopicView>> {
     match view.topic_by_id(id) {
         Some(topic) => Some(Arc::clone(topic)),
         None if id == ID => placeholder(view),

@@ -7,9 +7,9 @@ use loggos_protocol::ids::GroupId;
 use loggos_protocol::internal::COPIED_PREFIX;
 use loggos_protocol::kafka::ErrorCode;
 
-use super::table::{Group, Groups};
-use crate::group::holdings::{Holdings, User};
-use crate::group::offsets::committed::Offsets;
+use super::table::{Group, GroupCoordinator};
+use crate::group::holdings::{GroupCreator, UsageByUser};
+use crate::group::offsets::committed::OffsetsByPartition;
 
 loggos_metrics::declare! {
     pub(super) GROUP_COMMITS_REFUSED_TOTAL: Counter(Count) = "loggos_group_commits_refused_total",
@@ -25,7 +25,7 @@ const MIRROR_RECORDS_PERCENT: usize = 80;
 enum Applicant<'a> {
     /// A group that has offsets already, and that a rejection would leave with only some of its positions.
     GroupWithOffsets,
-    GroupOf(&'a User),
+    GroupOf(&'a GroupCreator),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ impl RoomError {
 /// all groups except new groups of the user with the most entries. So a user who creates groups in a loop
 /// blocks nobody else.
 fn admit_beyond_limit(
-    held: &Holdings,
+    held: &UsageByUser,
     are_all_counted: bool,
     applicant: Applicant<'_>,
     added: usize,
@@ -67,7 +67,7 @@ fn admit_beyond_limit(
     }
 }
 
-impl Groups {
+impl GroupCoordinator {
     pub(super) fn limits(&self) -> BrokerLimits {
         let brokers = self.metadata.view().group_coordinators().count();
         let memory = *self.coordinator_memory.lock();
@@ -92,7 +92,11 @@ impl Groups {
     ///
     /// # Errors
     /// `GROUP_MAX_SIZE_REACHED`, which is fatal for the member; `COORDINATOR_LOAD_IN_PROGRESS`.
-    pub(crate) fn check_room_for_shares(&self, creator: &User, added: usize) -> Result<(), ErrorCode> {
+    pub(crate) fn check_room_for_shares(
+        &self,
+        creator: &GroupCreator,
+        added: usize,
+    ) -> Result<(), ErrorCode> {
         let limit = self.limits().share_partitions;
         if self.share_partition_count() + added <= limit {
             return Ok(());
@@ -112,7 +116,7 @@ impl Groups {
         &self,
         id: &GroupId,
         group: &Group,
-        changed: &Offsets,
+        changed: &OffsetsByPartition,
     ) -> Result<(), ErrorCode> {
         let full = ErrorCode::INVALID_COMMIT_OFFSET_SIZE;
         let added = changed.keys().filter(|partition| !group.committed.contains(partition)).count();
@@ -153,12 +157,12 @@ mod tests {
 
     const FULL: Result<(), RoomError> = Err(RoomError::Full);
 
-    fn user(name: &str) -> User {
-        User::from(Some(name.to_owned()))
+    fn user(name: &str) -> GroupCreator {
+        GroupCreator::from(Some(name.to_owned()))
     }
 
-    fn holdings(counts: &[(&str, usize)]) -> Holdings {
-        let mut holdings = Holdings::default();
+    fn holdings(counts: &[(&str, usize)]) -> UsageByUser {
+        let mut holdings = UsageByUser::default();
         for (name, count) in counts {
             holdings.add(&user(name), *count);
         }
@@ -173,9 +177,9 @@ mod tests {
         assert_eq!([admit("most", 1), admit("less", 10), admit("new", 10)], [FULL, Ok(()), Ok(())]);
         assert_eq!([admit("less", 11), admit("new", 11)], [FULL, FULL]);
 
-        let nobody = User::default();
+        let nobody = GroupCreator::default();
         assert_eq!(
-            admit_beyond_limit(&Holdings::default(), true, Applicant::GroupOf(&nobody), 101, 100),
+            admit_beyond_limit(&UsageByUser::default(), true, Applicant::GroupOf(&nobody), 101, 100),
             FULL
         );
     }

@@ -8,11 +8,11 @@ use loggos_protocol::facts::{Commit, GroupFacts, Pace};
 use loggos_protocol::ids::{GroupId, TopicPartition};
 use loggos_registry::clock;
 
-use super::inventory::Summary;
-use super::table::Groups;
+use super::inventory::UnloadedGroup;
+use super::table::GroupCoordinator;
 use crate::group::offsets::committed::is_current;
 
-impl Groups {
+impl GroupCoordinator {
     /// A group's offsets and recent activity; `None` if this broker hasn't claimed the group.
     #[boxed]
     pub async fn facts(&self, id: &GroupId) -> Option<GroupFacts> {
@@ -41,7 +41,7 @@ impl Groups {
         Some(facts)
     }
 
-    fn summary_facts(&self, summary: &Summary) -> GroupFacts {
+    fn summary_facts(&self, summary: &UnloadedGroup) -> GroupFacts {
         let mut facts = GroupFacts { empty_since: Some(summary.empty_since), ..GroupFacts::default() };
         let view = self.metadata.view();
         for (topic, commits) in summary.topics.iter().filter(|(topic, _)| view.topics.contains_key(topic)) {

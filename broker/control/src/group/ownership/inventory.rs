@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_protocol::ids::{Generation, GroupId, Offset, PartitionId, Timestamp, TopicName};
 
 use crate::deadlines::Deadlines;
-use crate::group::holdings::{Holdings, User};
+use crate::group::holdings::{GroupCreator, UsageByUser};
 use crate::group::record::{HeadRecord, Kind};
 
 /// The committed offsets of one topic, each with its commit time.
@@ -14,9 +14,9 @@ pub(super) type TopicCommits = Box<[(PartitionId, Offset, Timestamp)]>;
 
 /// What stays in memory of an unloaded group: enough to list the group and to show its lag.
 #[derive(Debug)]
-pub(super) struct Summary {
+pub(super) struct UnloadedGroup {
     pub kind: Kind,
-    pub creator: User,
+    pub creator: GroupCreator,
     pub generation: Generation,
     pub protocol_type: Box<str>,
     pub empty_since: Timestamp,
@@ -30,7 +30,7 @@ pub(super) struct Summary {
     pub topics: Box<[(TopicName, TopicCommits)]>,
 }
 
-impl Summary {
+impl UnloadedGroup {
     pub fn head(&self) -> HeadRecord {
         let mut head = HeadRecord::new(self.kind, self.generation);
         head.protocol_type = self.protocol_type.to_string();
@@ -51,28 +51,28 @@ impl Summary {
 
 /// This broker's groups without members, indexed by last use and by expiry.
 #[derive(Debug, Default)]
-pub(super) struct Inventory {
+pub(super) struct EmptyGroupIndex {
     /// All empty groups, including loaded groups, ordered by when they last had a member or a commit.
     by_last_use: Deadlines<GroupId, Timestamp>,
     /// Whether this broker has read every group that it coordinates since the set of brokers last changed.
     pub is_complete: bool,
-    unloaded: BTreeMap<GroupId, Box<Summary>>,
+    unloaded: BTreeMap<GroupId, Box<UnloadedGroup>>,
     by_retention: BTreeSet<(Timestamp, GroupId)>,
     /// For each topic, the number of summaries that mention the topic.
     topics: BTreeMap<TopicName, usize>,
     /// The numbers of committed offsets and of share partitions in the unloaded groups, by user.
-    pub offsets: Holdings,
-    pub share_partitions: Holdings,
+    pub offsets: UsageByUser,
+    pub share_partitions: UsageByUser,
     /// The unloaded share groups.
     pub share_groups: BTreeSet<GroupId>,
 }
 
-impl Inventory {
-    fn holdings_of(&mut self, kind: Kind) -> &mut Holdings {
+impl EmptyGroupIndex {
+    fn holdings_of(&mut self, kind: Kind) -> &mut UsageByUser {
         if kind == Kind::Share { &mut self.share_partitions } else { &mut self.offsets }
     }
 
-    pub fn get(&self, id: &GroupId) -> Option<&Summary> {
+    pub fn get(&self, id: &GroupId) -> Option<&UnloadedGroup> {
         self.unloaded.get(id).map(AsRef::as_ref)
     }
 
@@ -91,7 +91,7 @@ impl Inventory {
         self.by_last_use.set(id, last_use);
     }
 
-    pub fn insert(&mut self, id: &GroupId, mut summary: Summary) {
+    pub fn insert(&mut self, id: &GroupId, mut summary: UnloadedGroup) {
         for (topic, _) in &mut summary.topics {
             let entry = self.topics.entry(topic.clone());
             // All summaries share one allocation of the topic's name.
@@ -112,7 +112,7 @@ impl Inventory {
     }
 
     /// Removes the summary of a group that is loaded again.
-    pub fn take(&mut self, id: &GroupId) -> Option<Summary> {
+    pub fn take(&mut self, id: &GroupId) -> Option<UnloadedGroup> {
         let summary = self.unloaded.remove(id)?;
         for (topic, _) in &summary.topics {
             let count = self.topics.get_mut(topic).expect("counted at insertion");
@@ -146,7 +146,7 @@ impl Inventory {
         if !topics.iter().any(|topic| self.topics.contains_key(topic)) {
             return Vec::new();
         }
-        let reads = |summary: &Summary| summary.topics.iter().any(|(topic, _)| topics.contains(topic));
+        let reads = |summary: &UnloadedGroup| summary.topics.iter().any(|(topic, _)| topics.contains(topic));
         self.unloaded.iter().filter(|(_, summary)| reads(summary)).map(|(id, _)| id.clone()).collect()
     }
 }
@@ -155,11 +155,11 @@ impl Inventory {
 mod tests {
     use super::*;
 
-    fn add(inventory: &mut Inventory, id: &str, kind: Kind, topic: &str, times: &[i64]) {
+    fn add(inventory: &mut EmptyGroupIndex, id: &str, kind: Kind, topic: &str, times: &[i64]) {
         let commits = times.iter().map(|at| (PartitionId::new(0), Offset::new(0), Timestamp::new(*at)));
-        let summary = Summary {
+        let summary = UnloadedGroup {
             kind,
-            creator: User::default(),
+            creator: GroupCreator::default(),
             generation: Generation::new(0),
             protocol_type: Box::default(),
             empty_since: Timestamp::new(10),
@@ -174,8 +174,8 @@ mod tests {
         inventory.set_last_use(&id.into(), Some(last_use));
     }
 
-    fn inventory() -> Inventory {
-        let mut inventory = Inventory::default();
+    fn inventory() -> EmptyGroupIndex {
+        let mut inventory = EmptyGroupIndex::default();
         add(&mut inventory, "a", Kind::Classic, "t", &[5, 40]);
         add(&mut inventory, "b", Kind::Consumer, "u", &[20]);
         add(&mut inventory, "queue", Kind::Share, "u", &[]);
@@ -197,6 +197,6 @@ mod tests {
             (2, vec!["queue".into()])
         );
         ["a", "queue"].into_iter().for_each(|id| inventory.remove(&id.into()));
-        assert_eq!(format!("{inventory:?}"), format!("{:?}", Inventory::default()));
+        assert_eq!(format!("{inventory:?}"), format!("{:?}", EmptyGroupIndex::default()));
     }
 }

@@ -8,9 +8,9 @@ use loggos_boxed::boxed;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 
-use super::table::{Groups, code_of};
-use crate::group::classic::state::Phase;
-use crate::group::machine::Machine;
+use super::table::{GroupCoordinator, code_of};
+use crate::group::classic::state::ClassicPhase;
+use crate::group::machine::GroupStateMachine;
 use crate::group::member_run;
 use crate::group::record::Kind;
 
@@ -26,7 +26,7 @@ const LIST_INTERVAL: Duration = Duration::from_secs(300);
 pub struct GroupSnapshot {
     /// Whether the group has ever been used.
     pub exists: bool,
-    pub machine: Machine,
+    pub machine: GroupStateMachine,
 }
 
 /// A group in a ListGroups response.
@@ -36,11 +36,11 @@ pub struct GroupListing {
     pub protocol_type: String,
 }
 
-impl Groups {
+impl GroupCoordinator {
     /// A snapshot of a group.
     ///
     /// # Errors
-    /// As [`Groups::request`].
+    /// As [`GroupCoordinator::request`].
     #[boxed]
     pub async fn describe(&self, id: &GroupId) -> Result<GroupSnapshot, ErrorCode> {
         self.check_coordinator(id).await?;
@@ -49,7 +49,7 @@ impl Groups {
         if let Some(head) =
             self.with_summary(id, |summary| summary.head()).filter(|head| head.kind != Kind::Streams)
         {
-            let machine = Machine::restore(&self.config(id), head, Vec::new(), Instant::now());
+            let machine = GroupStateMachine::restore(&self.config(id), head, Vec::new(), Instant::now());
             return Ok(GroupSnapshot { exists: true, machine });
         }
 
@@ -77,7 +77,7 @@ impl Groups {
         if let Some(head) = self.with_summary(id, |summary| summary.head()) {
             return Some(GroupListing {
                 kind: head.kind,
-                state: Phase::Empty.name(),
+                state: ClassicPhase::Empty.name(),
                 protocol_type: head.protocol_type,
             });
         }

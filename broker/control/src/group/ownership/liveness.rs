@@ -21,12 +21,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 pub type HasLease = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// The state of this broker's session and lease.
-pub(crate) struct Liveness {
+pub(crate) struct CoordinatorLeaseCheck {
     store: GroupStore,
     has_lease: HasLease,
 }
 
-impl Liveness {
+impl CoordinatorLeaseCheck {
     pub fn new(store: GroupStore, has_lease: HasLease) -> Self {
         Self { store, has_lease }
     }

@@ -14,23 +14,23 @@ use loggos_registry::clock;
 use super::capacity::GROUP_COMMITS_REFUSED_TOTAL;
 use super::offset_requests::expired;
 use super::pauses::GROUP_COMMITS_DROPPED_TOTAL;
-use super::table::{Group, Groups, LockedGroup};
+use super::table::{Group, GroupCoordinator, LockedGroup};
 use super::timer::{CONCURRENT_GROUPS, RETRY_BACKOFF};
 use crate::group::TopicNamePartition;
-use crate::group::assignor::Topics;
-use crate::group::event::Event;
-use crate::group::offsets::committed::Committed;
+use crate::group::assignor::AssignableTopics;
+use crate::group::event::GroupEvent;
+use crate::group::offsets::committed::OffsetCache;
 use crate::group::offsets::committed::is_current;
-use crate::group::offsets::former::{self, Cause};
+use crate::group::offsets::former::{self, OffsetChangeCause};
 use crate::group::record::Kind;
-use crate::metadata::View;
+use crate::metadata::ClusterView;
 
 loggos_metrics::declare! {
     GROUP_OFFSETS_EXPIRED_TOTAL: Counter(Count) = "loggos_group_offsets_expired_total",
         "Offsets that expired because their group no longer used them";
 }
 
-impl Groups {
+impl GroupCoordinator {
     /// Runs the background work until the task is cancelled.
     #[boxed]
     pub async fn run(self: Arc<Self>) {
@@ -102,7 +102,7 @@ impl Groups {
 
     /// The groups that a change of topics affects: the loaded groups with server-side assignment, and all
     /// groups with offsets in a deleted or created topic.
-    fn affected(&self, now: &Topics, before: &Topics) -> Vec<GroupId> {
+    fn affected(&self, now: &AssignableTopics, before: &AssignableTopics) -> Vec<GroupId> {
         let topics = &now.created_or_deleted_since(before);
         let is_spared = |group: &Group| {
             group.machine.kind() == Kind::Classic
@@ -139,7 +139,7 @@ impl Groups {
             Ok(group) => {
                 let is_purged = self.purge(id, &group, &self.metadata.view()).await;
                 self.inventory.lock().set_last_use(id, group.last_use());
-                self.perform(id, group, Event::Topics(self.topics())).await;
+                self.perform(id, group, GroupEvent::Topics(self.topics())).await;
                 is_purged
             }
             Err(code) => code != ErrorCode::COORDINATOR_NOT_AVAILABLE,
@@ -149,7 +149,7 @@ impl Groups {
     /// Removes the offsets of topics whose deletion the registry has recorded. Offsets of a topic that is
     /// merely missing from the view stay until they expire, and are valid again if the topic returns. Returns
     /// false if the caller must retry.
-    async fn purge(&self, id: &GroupId, group: &LockedGroup, view: &View) -> bool {
+    async fn purge(&self, id: &GroupId, group: &LockedGroup, view: &ClusterView) -> bool {
         let offsets = group.committed.offsets();
         let committed = Arc::clone(&group.committed);
         let stale: Vec<_> =
@@ -222,7 +222,7 @@ impl Groups {
             if self.was_paused_after(id, &group, oldest) { BTreeSet::new() } else { expired(&group, oldest) };
         if !obsolete.is_empty() {
             tracing::info!(group = %id, offsets = obsolete.len(), "removing expired committed offsets");
-            former::log_records(id, Cause::Expiry, group.committed.latest_of(obsolete.iter()));
+            former::log_records(id, OffsetChangeCause::Expiry, group.committed.latest_of(obsolete.iter()));
             GROUP_OFFSETS_EXPIRED_TOTAL.increment(obsolete.len() as u64);
             // Keep the group's lock, or the removal could delete a commit that was accepted meanwhile.
             if self.remove_offsets(id, &group.committed, obsolete).await.is_err() {
@@ -231,7 +231,7 @@ impl Groups {
         }
 
         // The group's first commit may be in flight, so `remove` waits for the write and checks again.
-        let has_no_offsets = |committed: &Committed| committed.len() == 0;
+        let has_no_offsets = |committed: &OffsetCache| committed.len() == 0;
         let is_unused = group.head.empty_since.is_some() && has_no_offsets(&group.committed);
         drop(group);
         if is_unused && self.remove(id, has_no_offsets).await.is_ok() {

@@ -16,33 +16,33 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::RegistryError;
 use tokio::sync::oneshot;
 
-use super::table::{Groups, LockedGroup, code_of};
+use super::table::{GroupCoordinator, LockedGroup, code_of};
 use crate::group::TopicNamePartition;
-use crate::group::classic::state::Phase;
-use crate::group::event::Caller;
-use crate::group::holdings::User;
+use crate::group::classic::state::ClassicPhase;
+use crate::group::event::CallingMember;
+use crate::group::holdings::GroupCreator;
 use crate::group::member_run;
-use crate::group::offsets::committed::{Committed, Offsets, is_current};
-use crate::group::offsets::connection::{Client, ClientConnection};
-use crate::group::offsets::former::{self, Cause};
-use crate::group::record::{CONSUMER, Change, Kind};
+use crate::group::offsets::committed::{OffsetCache, OffsetsByPartition, is_current};
+use crate::group::offsets::connection::{ClientConnection, CommittingClient};
+use crate::group::offsets::former::{self, OffsetChangeCause};
+use crate::group::record::{CONSUMER, GroupRecordChange, Kind};
 
 /// How long a request waits for the commits in flight.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The partitions of an offset commit that were rejected, each with its error.
-pub type Rejected = BTreeMap<TopicNamePartition, ErrorCode>;
+pub type RejectedPartitions = BTreeMap<TopicNamePartition, ErrorCode>;
 
 /// An offset commit that is validated and queued, so that no later commit can overtake it.
 pub struct AcceptedCommit {
-    rejected: Rejected,
+    rejected: RejectedPartitions,
     /// Receives the result of the registry write; `None` if there is nothing to write.
     written: Option<oneshot::Receiver<Result<(), ErrorCode>>>,
 }
 
 impl AcceptedCommit {
-    /// Waits until the commit is durable. The result is that of [`Groups::commit`].
-    pub async fn durable(self) -> Result<Rejected, ErrorCode> {
+    /// Waits until the commit is durable. The result is that of [`GroupCoordinator::commit`].
+    pub async fn durable(self) -> Result<RejectedPartitions, ErrorCode> {
         if let Some(written) = self.written {
             written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)??;
         }
@@ -50,7 +50,7 @@ impl AcceptedCommit {
     }
 }
 
-impl Groups {
+impl GroupCoordinator {
     /// Commits offsets for a member or a standalone consumer, and returns when they are durable. The result
     /// lists the partitions for which the member's epoch is stale, and new partitions that exceed the limit
     /// of offsets.
@@ -67,25 +67,26 @@ impl Groups {
     pub async fn commit(
         &self,
         id: &GroupId,
-        caller: &Caller,
-        client: Client,
-        offsets: Offsets,
-    ) -> Result<Rejected, ErrorCode> {
+        caller: &CallingMember,
+        client: CommittingClient,
+        offsets: OffsetsByPartition,
+    ) -> Result<RejectedPartitions, ErrorCode> {
         self.accept_commit(id, caller, false, client, offsets).await?.durable().await
     }
 
-    /// The first half of [`Groups::commit`]: validates and queues the commit, without waiting for the write.
+    /// The first half of [`GroupCoordinator::commit`]: validates and queues the commit, without waiting for
+    /// the write.
     #[boxed]
     pub async fn accept_commit(
         &self,
         id: &GroupId,
-        caller: &Caller,
+        caller: &CallingMember,
         has_member_epochs: bool,
-        client: Client,
-        offsets: Offsets,
+        client: CommittingClient,
+        offsets: OffsetsByPartition,
     ) -> Result<AcceptedCommit, ErrorCode> {
-        let Client { user, connection } = client;
-        let mut rejected = Rejected::new();
+        let CommittingClient { user, connection } = client;
+        let mut rejected = RejectedPartitions::new();
         let group = match self.lock_group(id).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.generation.raw() < 0 => {
                 Box::pin(self.reset_member_run(id, &connection, offsets)).await?;
@@ -107,7 +108,7 @@ impl Groups {
 
         // Only a connection's first commit is logged, or a standalone consumer would fill the log.
         if group.machine.is_empty() && group.outsiders.note_commit(&connection, Instant::now()) {
-            log_replaced(id, Cause::OutsideCommit, &group.committed, &changed);
+            log_replaced(id, OffsetChangeCause::OutsideCommit, &group.committed, &changed);
         }
         self.queue_commit(id, group, &user, changed, rejected).await
     }
@@ -117,10 +118,10 @@ impl Groups {
         &self,
         id: &GroupId,
         mut group: LockedGroup,
-        caller: &Caller,
-        mut offsets: Offsets,
-        rejected: &mut Rejected,
-    ) -> Result<(LockedGroup, Offsets), ErrorCode> {
+        caller: &CallingMember,
+        mut offsets: OffsetsByPartition,
+        rejected: &mut RejectedPartitions,
+    ) -> Result<(LockedGroup, OffsetsByPartition), ErrorCode> {
         if is_member_of_missing(&group, caller) {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
@@ -153,7 +154,7 @@ impl Groups {
         Ok((group, offsets))
     }
 
-    /// As [`Groups::accept_commit`], for a commit that is marked as a reset.
+    /// As [`GroupCoordinator::accept_commit`], for a commit that is marked as a reset.
     ///
     /// # Errors
     /// `UNKNOWN_MEMBER_ID` if the reset names no pause, and the group has members or is paused;
@@ -163,10 +164,10 @@ impl Groups {
         &self,
         id: &GroupId,
         reset: Reset,
-        client: Client,
-        offsets: Offsets,
+        client: CommittingClient,
+        offsets: OffsetsByPartition,
     ) -> Result<AcceptedCommit, ErrorCode> {
-        let Client { user, connection } = client;
+        let CommittingClient { user, connection } = client;
         // A reset that its client has abandoned could undo the client's next reset, whether forwards or
         // backwards.
         if !connection.stays_open().await {
@@ -176,7 +177,7 @@ impl Groups {
         let mut group = match self.lock_group(id).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if reset != Reset::AT_LEAST => {
                 Box::pin(self.reset_member_run(id, &connection, offsets)).await?;
-                return Ok(AcceptedCommit { rejected: Rejected::new(), written: None });
+                return Ok(AcceptedCommit { rejected: RejectedPartitions::new(), written: None });
             }
             locked => locked?,
         };
@@ -191,7 +192,7 @@ impl Groups {
         if group.machine.is_empty() && group.nodes.exist() {
             group.mark_in_use();
         }
-        log_replaced(id, Cause::Reset, &group.committed, &offsets);
+        log_replaced(id, OffsetChangeCause::Reset, &group.committed, &offsets);
         if reset.pause.is_some() {
             for partition in offsets.keys() {
                 let former = self.stored_offset(&group, partition);
@@ -201,7 +202,7 @@ impl Groups {
 
         // Unchanged offsets are written too, because only a write proves that this broker still coordinates
         // the group.
-        self.queue_commit(id, group, &user, offsets, Rejected::new()).await
+        self.queue_commit(id, group, &user, offsets, RejectedPartitions::new()).await
     }
 
     /// Queues offsets only for partitions that have no committed offset or a lower offset. So a member's
@@ -210,15 +211,15 @@ impl Groups {
         &self,
         id: &GroupId,
         group: LockedGroup,
-        user: &User,
-        mut offsets: Offsets,
+        user: &GroupCreator,
+        mut offsets: OffsetsByPartition,
     ) -> Result<AcceptedCommit, ErrorCode> {
         offsets.retain(|partition, record| {
             let is_pending = group.committed.latest(partition).is_some_and(|one| !one.pending().is_empty());
             !is_pending && self.stored_offset(&group, partition) < Some(record.offset)
         });
-        log_replaced(id, Cause::Reset, &group.committed, &offsets);
-        self.queue_commit(id, group, user, offsets, Rejected::new()).await
+        log_replaced(id, OffsetChangeCause::Reset, &group.committed, &offsets);
+        self.queue_commit(id, group, user, offsets, RejectedPartitions::new()).await
     }
 
     /// Queues validated offsets for the committer. At the limit of offsets, new partitions are rejected.
@@ -226,9 +227,9 @@ impl Groups {
         &self,
         id: &GroupId,
         mut group: LockedGroup,
-        user: &User,
-        mut changed: Offsets,
-        mut rejected: Rejected,
+        user: &GroupCreator,
+        mut changed: OffsetsByPartition,
+        mut rejected: RejectedPartitions,
     ) -> Result<AcceptedCommit, ErrorCode> {
         group.note_creator(user);
         if let Err(code) = self.check_room_for_offsets(id, &group, &changed) {
@@ -251,13 +252,14 @@ impl Groups {
         &self,
         id: &GroupId,
         connection: &ClientConnection,
-        offsets: Offsets,
+        offsets: OffsetsByPartition,
     ) -> Result<(), ErrorCode> {
         if !connection.stays_open().await {
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
 
-        self.log_member_run(id, Cause::Reset, |partition| offsets.contains_key(partition)).await?;
+        self.log_member_run(id, OffsetChangeCause::Reset, |partition| offsets.contains_key(partition))
+            .await?;
 
         let changes = offsets.into_iter().map(|(partition, record)| (partition, Some(record.to_bytes())));
         let written = self.store.change_member_run_offsets(id, changes.collect()).await;
@@ -269,7 +271,7 @@ impl Groups {
     async fn log_member_run(
         &self,
         id: &GroupId,
-        cause: Cause,
+        cause: OffsetChangeCause,
         is_replaced: impl Fn(&TopicNamePartition) -> bool,
     ) -> Result<(), ErrorCode> {
         let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
@@ -286,7 +288,7 @@ impl Groups {
         if group.nodes.exist() {
             return Ok(());
         }
-        let change = Change { head: group.machine.head(), members: Default::default() };
+        let change = GroupRecordChange { head: group.machine.head(), members: Default::default() };
         Box::pin(self.persist(group, change)).await.map_err(|error| code_of(&error))
     }
 
@@ -294,26 +296,26 @@ impl Groups {
     /// epoch (KIP-848).
     ///
     /// # Errors
-    /// As [`Groups::request`].
+    /// As [`GroupCoordinator::request`].
     #[boxed]
     pub async fn committed(
         &self,
         id: &GroupId,
         caller: Option<(MemberId, Generation)>,
-    ) -> Result<Offsets, ErrorCode> {
+    ) -> Result<OffsetsByPartition, ErrorCode> {
         let mut offsets = self.stored_offsets(id, caller, None).await?;
         offsets.retain(|_, record| record.is_committed());
         Ok(offsets)
     }
 
-    /// Like [`Groups::committed`], including the partitions that have only pending offsets. With `requested`,
-    /// the offsets of other partitions may be left out.
+    /// Like [`GroupCoordinator::committed`], including the partitions that have only pending offsets. With
+    /// `requested`, the offsets of other partitions may be left out.
     pub(crate) async fn stored_offsets(
         &self,
         id: &GroupId,
         caller: Option<(MemberId, Generation)>,
         requested: Option<&[TopicNamePartition]>,
-    ) -> Result<Offsets, ErrorCode> {
+    ) -> Result<OffsetsByPartition, ErrorCode> {
         let view = self.metadata.view();
         let group = match self.lock_group(id).await {
             Ok(group) => group,
@@ -347,7 +349,7 @@ impl Groups {
 
     /// Waits for the commits accepted so far, but not for later commits: a busy group always has some in
     /// flight.
-    async fn await_accepted(&self, committed: &Committed) -> Result<(), ErrorCode> {
+    async fn await_accepted(&self, committed: &OffsetCache) -> Result<(), ErrorCode> {
         if committed.is_idle() {
             return Ok(());
         }
@@ -361,7 +363,7 @@ impl Groups {
     pub(super) async fn verify_claim(
         &self,
         id: &GroupId,
-        committed: &Arc<Committed>,
+        committed: &Arc<OffsetCache>,
     ) -> Result<(), ErrorCode> {
         let before = committed.fence.version();
         let stored = self.store.group_version(id).await.map_err(|error| code_of(&error))?;
@@ -405,7 +407,8 @@ impl Groups {
         let group = match self.lock_group(id).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
                 let named = BTreeSet::from_iter(partitions);
-                self.log_member_run(id, Cause::Deletion, |partition| named.contains(partition)).await?;
+                self.log_member_run(id, OffsetChangeCause::Deletion, |partition| named.contains(partition))
+                    .await?;
 
                 let changes = partitions.iter().map(|partition| (partition.clone(), None));
                 let deleted = self.store.change_member_run_offsets(id, changes.collect()).await;
@@ -428,7 +431,7 @@ impl Groups {
 
         let deletable = partitions.iter().filter(|(topic, _)| !subscribed.contains(topic));
         let deletable = BTreeSet::from_iter(deletable.cloned());
-        former::log_records(id, Cause::Deletion, group.committed.latest_of(deletable.iter()));
+        former::log_records(id, OffsetChangeCause::Deletion, group.committed.latest_of(deletable.iter()));
         self.remove_offsets(id, &group.committed, deletable).await?;
 
         let outcomes = partitions.iter().map(|(topic, _)| match subscribed.contains(topic) {
@@ -450,7 +453,7 @@ impl Groups {
 
         match self.remove(id, |_| true).await {
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
-                self.log_member_run(id, Cause::Deletion, |_| true).await?;
+                self.log_member_run(id, OffsetChangeCause::Deletion, |_| true).await?;
                 let deleted = self.store.delete_member_run_group(id).await;
                 deleted.map_err(|error| member_run_code(&error, ErrorCode::NON_EMPTY_GROUP))
             }
@@ -463,7 +466,7 @@ impl Groups {
     /// The group stays locked from the checks to the deletion, so no member joins and no commit is accepted
     /// in between.
     #[boxed]
-    pub async fn remove(&self, id: &GroupId, condition: fn(&Committed) -> bool) -> Result<(), ErrorCode> {
+    pub async fn remove(&self, id: &GroupId, condition: fn(&OffsetCache) -> bool) -> Result<(), ErrorCode> {
         let group = self.lock_group(id).await?;
         if !group.nodes.exist() {
             return Err(ErrorCode::GROUP_ID_NOT_FOUND);
@@ -479,9 +482,9 @@ impl Groups {
         }
 
         if group.machine.kind() == Kind::Share {
-            self.log_share_starts(id, Cause::Deletion, |_| true).await;
+            self.log_share_starts(id, OffsetChangeCause::Deletion, |_| true).await;
         } else {
-            former::log_records(id, Cause::Deletion, committed.offsets());
+            former::log_records(id, OffsetChangeCause::Deletion, committed.offsets());
         }
         self.delete_locked(id, group).await
     }
@@ -490,7 +493,7 @@ impl Groups {
     pub(crate) async fn remove_offsets(
         &self,
         id: &GroupId,
-        committed: &Arc<Committed>,
+        committed: &Arc<OffsetCache>,
         deletable: BTreeSet<TopicNamePartition>,
     ) -> Result<(), ErrorCode> {
         if deletable.is_empty() {
@@ -509,7 +512,7 @@ pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicN
     let is_due = if group.machine.is_empty() {
         group.head.empty_since.is_some_and(|since| since <= oldest)
     } else {
-        group.machine.phase() == Phase::Stable.name()
+        group.machine.phase() == ClassicPhase::Stable.name()
     };
     if !is_due {
         return BTreeSet::new();
@@ -528,7 +531,7 @@ pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicN
 }
 
 /// Logs the former offsets of all partitions in `new`, if any of these offsets changes.
-fn log_replaced(id: &GroupId, cause: Cause, committed: &Committed, new: &Offsets) {
+fn log_replaced(id: &GroupId, cause: OffsetChangeCause, committed: &OffsetCache, new: &OffsetsByPartition) {
     let before = committed.latest_of(new.keys());
     if before.iter().any(|(partition, record)| new[partition].offset != record.offset) {
         former::log_records(id, cause, before);
@@ -538,7 +541,7 @@ fn log_replaced(id: &GroupId, cause: Cause, committed: &Committed, new: &Offsets
 /// Checks the caller against the request's API version, which may or may not carry KIP-848 member epochs.
 fn check_version(
     group: LockedGroup,
-    caller: &Caller,
+    caller: &CallingMember,
     has_member_epochs: bool,
 ) -> Result<LockedGroup, ErrorCode> {
     if has_member_epochs && is_member_of_missing(&group, caller) {
@@ -550,7 +553,7 @@ fn check_version(
     }
 }
 
-pub(super) fn is_member_of_missing(group: &LockedGroup, caller: &Caller) -> bool {
+pub(super) fn is_member_of_missing(group: &LockedGroup, caller: &CallingMember) -> bool {
     !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty()
 }
 

@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_registry::{RegistryError, clock};
 
-use super::table::{Group, Groups};
-use crate::group::classic::state::Phase;
-use crate::group::pause::Obstacle;
-use crate::group::record::Change;
+use super::table::{Group, GroupCoordinator};
+use crate::group::classic::state::ClassicPhase;
+use crate::group::pause::PauseObstacle;
+use crate::group::record::GroupRecordChange;
 
 /// When a group's last pause has ended, or is to end. `stored` is this function's previous result, and
 /// `configured` the value of `loggos.group.paused.until`.
@@ -22,7 +22,7 @@ fn pause_end(stored: Option<Timestamp>, configured: Option<Timestamp>, now: Time
     stored.max(configured)
 }
 
-impl Groups {
+impl GroupCoordinator {
     /// Whether the group has been paused at some time after `oldest`.
     pub(crate) fn was_paused_after(&self, id: &GroupId, group: &Group, oldest: Timestamp) -> bool {
         self.pause_end(id, group).is_some_and(|end| end > oldest)
@@ -40,19 +40,19 @@ impl Groups {
         let end = self.pause_end(id, group);
         // During a rebalance, the state machine's record is newer than the stored members, so it must not be
         // written.
-        let is_settled = group.machine.is_empty() || group.machine.phase() == Phase::Stable.name();
+        let is_settled = group.machine.is_empty() || group.machine.phase() == ClassicPhase::Stable.name();
         if end == group.head.pause_end || !is_settled || !group.nodes.exist() {
             return Ok(());
         }
 
         // If the write fails, the group is reloaded, which restores the stored end of the pause.
         group.head.pause_end = end;
-        let change = Change { head: group.machine.head(), members: BTreeMap::new() };
+        let change = GroupRecordChange { head: group.machine.head(), members: BTreeMap::new() };
         Box::pin(self.persist(group, change)).await
     }
 
     fn pause_end(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
-        let configured = match Obstacle::of(&group.head) {
+        let configured = match PauseObstacle::of(&group.head) {
             Some(_) => None,
             // Pass time zero, so that a configured end in the past is returned too.
             None => self.metadata.view().group_paused_until(id, || Timestamp::new(0)),

@@ -13,12 +13,12 @@ use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{RegistryError, clock};
 
-use super::table::{Group, Groups};
+use super::table::{Group, GroupCoordinator};
 use crate::group::TopicNamePartition;
-use crate::group::event::{Caller, Event};
-use crate::group::offsets::committed::{Offsets, is_current};
-use crate::group::offsets::resets::{MemberCommit, Sender};
-use crate::group::pause::Obstacle;
+use crate::group::event::{CallingMember, GroupEvent};
+use crate::group::offsets::committed::{OffsetsByPartition, is_current};
+use crate::group::offsets::resets::{CommitSender, MemberCommit};
+use crate::group::pause::PauseObstacle;
 use crate::group::record::HeadRecord;
 
 loggos_metrics::declare! {
@@ -29,11 +29,11 @@ loggos_metrics::declare! {
 /// The most members, and the most transactions, that a pause's status lists as blocking the pause.
 const HOLDERS_MAX: usize = 100;
 
-impl Groups {
+impl GroupCoordinator {
     /// Whether a group is paused, and what the pause waits for.
     ///
     /// # Errors
-    /// As [`Groups::request`], but a member-run group has a status too.
+    /// As [`GroupCoordinator::request`], but a member-run group has a status too.
     #[boxed]
     pub async fn pause_status(&self, id: &GroupId) -> Result<GroupPause, ErrorCode> {
         let group = match self.lock_group(id).await {
@@ -46,7 +46,7 @@ impl Groups {
 
         // Tick the group to begin the pause: no heartbeat may have arrived yet, and absent static members
         // send none.
-        self.quarantine.catch_async(self.perform(id, group, Event::Tick)).await?;
+        self.quarantine.catch_async(self.perform(id, group, GroupEvent::Tick)).await?;
         let group = self.lock_group(id).await?;
         Ok(self.status_of(id, &group))
     }
@@ -57,9 +57,9 @@ impl Groups {
         let Some(node) = self.store.session().get_latest(&path::group(id)).await? else { return Ok(None) };
 
         let obstacle = if GroupMark::from_bytes(&node.data).is_ok_and(|mark| mark.run_by == RunBy::Members) {
-            Some(Obstacle::MemberRun)
+            Some(PauseObstacle::MemberRun)
         } else {
-            HeadRecord::from_bytes(&node.data).ok().and_then(|head| Obstacle::of(&head))
+            HeadRecord::from_bytes(&node.data).ok().and_then(|head| PauseObstacle::of(&head))
         };
         Ok(obstacle.map(|obstacle| obstacle.to_string()))
     }
@@ -73,14 +73,19 @@ impl Groups {
     }
 
     /// Whether a commit names no member, and could undo a reset under the pause that is in force.
-    pub(super) fn is_outsider_in_pause(&self, id: &GroupId, group: &Group, caller: &Caller) -> bool {
+    pub(super) fn is_outsider_in_pause(&self, id: &GroupId, group: &Group, caller: &CallingMember) -> bool {
         let names_no_member = caller.generation.raw() < 0;
         names_no_member && self.pause_in_force(id, group).is_some() && group.machine.has_released()
     }
 
     /// Removes the offsets that would undo a reset from a member's non-transactional commit. The removed
     /// offsets are still acknowledged; `offsets::resets` says why that is safe.
-    pub(super) fn drop_outdated(&self, group: &mut Group, caller: &Caller, offsets: &mut Offsets) {
+    pub(super) fn drop_outdated(
+        &self,
+        group: &mut Group,
+        caller: &CallingMember,
+        offsets: &mut OffsetsByPartition,
+    ) {
         if group.resets.is_empty() || caller.generation.raw() < 0 {
             return;
         }
@@ -99,11 +104,11 @@ impl Groups {
             let Some(stored) = self.stored_offset(group, partition) else { return true };
 
             let sender = if is_withheld {
-                Sender::Withheld
+                CommitSender::Withheld
             } else if owned.contains_key(partition) {
-                Sender::Owner
+                CommitSender::Owner
             } else {
-                Sender::OtherMember
+                CommitSender::OtherMember
             };
             let commit = MemberCommit { sender, offset: record.offset, stored, at };
             let is_dropped = group.resets.drops(partition, commit);
@@ -186,7 +191,7 @@ impl Groups {
     /// ignores the config, which may have been set before its members joined.
     fn pause_in_force(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
         let until = self.metadata.view().group_paused_until(id, clock::now)?;
-        if Obstacle::of(&group.machine.head()).is_some() {
+        if PauseObstacle::of(&group.machine.head()).is_some() {
             return None;
         }
         Some(until)
@@ -204,8 +209,8 @@ impl Groups {
 
         let Some(until) = self.pause_in_force(id, group) else {
             status.has_standalone_consumer = group.has_standalone_consumer();
-            let standalone = status.has_standalone_consumer.then_some(Obstacle::Standalone);
-            let obstacle = Obstacle::of(&group.machine.head()).or(standalone);
+            let standalone = status.has_standalone_consumer.then_some(PauseObstacle::Standalone);
+            let obstacle = PauseObstacle::of(&group.machine.head()).or(standalone);
             status.obstacle = obstacle.map(|obstacle| obstacle.to_string());
             return status;
         };
@@ -229,6 +234,6 @@ impl Groups {
 fn member_run_status() -> GroupPause {
     let mut status = GroupPause::default();
     status.now = clock::now();
-    status.obstacle = Some(Obstacle::MemberRun.to_string());
+    status.obstacle = Some(PauseObstacle::MemberRun.to_string());
     status
 }

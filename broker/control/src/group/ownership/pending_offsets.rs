@@ -15,12 +15,12 @@ use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionK
 use loggos_protocol::registry::transaction::Outcome;
 
 use super::offset_requests::is_member_of_missing;
-use super::table::{Groups, LockedGroup};
+use super::table::{GroupCoordinator, LockedGroup};
 use crate::group::TopicNamePartition;
-use crate::group::event::Caller;
-use crate::group::holdings::User;
-use crate::group::offsets::committed::Offsets;
-use crate::group::offsets::connection::Client;
+use crate::group::event::CallingMember;
+use crate::group::holdings::GroupCreator;
+use crate::group::offsets::committed::OffsetsByPartition;
+use crate::group::offsets::connection::CommittingClient;
 use crate::group::offsets::guards::CommitGuard;
 use crate::group::record::Kind;
 
@@ -30,22 +30,22 @@ const PENDING_BYTES_MAX: usize = 128 << 10;
 /// A TxnOffsetCommit whose transaction has been verified.
 pub(crate) struct PendingCommit {
     pub guard: CommitGuard,
-    pub caller: Caller,
+    pub caller: CallingMember,
     pub transactional_id: TransactionalId,
     pub key: TransactionKey,
-    pub offsets: Offsets,
-    pub client: Client,
+    pub offsets: OffsetsByPartition,
+    pub client: CommittingClient,
     /// Whether the producer uses transaction protocol version 2, which bumps the epoch with each transaction.
     pub epoch_per_transaction: bool,
 }
 
-impl Groups {
+impl GroupCoordinator {
     /// Begins a transactional commit. The guard is valid until the producer's next marker.
     pub(crate) async fn guard_commit(
         &self,
         id: &GroupId,
-        caller: &Caller,
-        user: &User,
+        caller: &CallingMember,
+        user: &GroupCreator,
         producer: ProducerId,
     ) -> Result<CommitGuard, ErrorCode> {
         let mut group = self.lock_group(id).await?;
@@ -73,7 +73,7 @@ impl Groups {
             transactional_id,
             key,
             offsets,
-            client: Client { connection, .. },
+            client: CommittingClient { connection, .. },
             epoch_per_transaction,
         } = commit;
 
@@ -176,7 +176,11 @@ impl Groups {
 
 /// Validates the member of a TxnOffsetCommit. Unlike a plain commit, a transactional commit is accepted
 /// during a rebalance, and from a producer that names no member.
-fn check_member(group: &mut LockedGroup, caller: &Caller, offsets: &Offsets) -> Result<(), ErrorCode> {
+fn check_member(
+    group: &mut LockedGroup,
+    caller: &CallingMember,
+    offsets: &OffsetsByPartition,
+) -> Result<(), ErrorCode> {
     if caller.generation.raw() < 0 && caller.member.as_str().is_empty() && caller.instance.is_none() {
         return Ok(());
     }

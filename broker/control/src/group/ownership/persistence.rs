@@ -8,12 +8,12 @@ use loggos_protocol::ids::MemberId;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{GroupChange, RegistryError, clock};
 
-use super::table::{Group, Groups, IN_USE};
+use super::table::{Group, GroupCoordinator, IN_USE};
 use crate::group::TopicNamePartition;
-use crate::group::machine::Machine;
-use crate::group::offsets::committed::Committed;
-use crate::group::offsets::outsiders::Outsiders;
-use crate::group::record::{Change, Kind, PauseStage};
+use crate::group::machine::GroupStateMachine;
+use crate::group::offsets::committed::OffsetCache;
+use crate::group::offsets::outsiders::StandaloneConsumers;
+use crate::group::record::{GroupRecordChange, Kind, PauseStage};
 
 /// How long a group that has run for longer than [`IN_USE`] stays loaded after its last member has left.
 /// Inspections can then still report why the members left when they restart.
@@ -21,15 +21,15 @@ const RESTART_GRACE: Duration = Duration::from_secs(600);
 
 /// A guard for a registry write in flight. If the write fails or its request is cancelled, dropping the guard
 /// forces a reload of the group from the registry.
-struct Unconfirmed<'a>(Option<&'a Committed>);
+struct UnconfirmedWriteGuard<'a>(Option<&'a OffsetCache>);
 
-impl Unconfirmed<'_> {
+impl UnconfirmedWriteGuard<'_> {
     fn confirm(mut self) {
         self.0 = None;
     }
 }
 
-impl Drop for Unconfirmed<'_> {
+impl Drop for UnconfirmedWriteGuard<'_> {
     fn drop(&mut self) {
         if let Some(committed) = self.0 {
             committed.invalidate();
@@ -37,10 +37,14 @@ impl Drop for Unconfirmed<'_> {
     }
 }
 
-impl Groups {
+impl GroupCoordinator {
     /// Writes a change to the registry: the group's own record (its head), its members and the partitions'
     /// owners.
-    pub(crate) async fn persist(&self, group: &mut Group, mut change: Change) -> Result<(), RegistryError> {
+    pub(crate) async fn persist(
+        &self,
+        group: &mut Group,
+        mut change: GroupRecordChange,
+    ) -> Result<(), RegistryError> {
         let is_empty = group.machine.is_empty();
         change.head.empty_since = is_empty.then(|| group.head.empty_since.unwrap_or_else(clock::now));
         change.head.pause_end = group.head.pause_end;
@@ -53,7 +57,7 @@ impl Groups {
         let change_of_nodes =
             GroupChange { head: change.head.to_bytes(), members: members.collect(), owners };
 
-        if let Machine::Streams(state) = &mut group.machine {
+        if let GroupStateMachine::Streams(state) = &mut group.machine {
             if let Some(topology) = state.take_new_topology() {
                 group.nodes.stage_topology(Some(topology.to_vec()));
             }
@@ -62,7 +66,7 @@ impl Groups {
         }
 
         let committed = Arc::clone(&group.committed);
-        let unconfirmed = Unconfirmed(Some(&committed));
+        let unconfirmed = UnconfirmedWriteGuard(Some(&committed));
         // The write raises the version that offset commits require. With this lock the committer waits for
         // the new version, and doesn't mistake it for another broker's claim.
         let _changing = committed.changing.lock().await;
@@ -77,7 +81,7 @@ impl Groups {
             group.activity.rebalanced(clock::now());
         }
         if !is_empty {
-            group.outsiders = Outsiders::default();
+            group.outsiders = StandaloneConsumers::default();
         }
         let may_restart = is_empty && group.head.empty_since.is_none() && group.loaded_at.elapsed() > IN_USE;
         let grace = if may_restart { RESTART_GRACE } else { Duration::ZERO };
@@ -90,7 +94,7 @@ impl Groups {
 
 /// The partitions whose owner changes. In a KIP-848 group only the changed members are examined, since there
 /// may be thousands of members, each persisted separately.
-fn new_owners(group: &Group, change: &Change) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
+fn new_owners(group: &Group, change: &GroupRecordChange) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
     let mut owners: BTreeMap<TopicNamePartition, Option<MemberId>> = BTreeMap::new();
     let stays_consumer = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;
     match group.nodes.held_by(change.members.keys()) {

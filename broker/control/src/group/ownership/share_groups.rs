@@ -6,11 +6,11 @@ use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 
-use super::table::{Group, Groups};
-use crate::group::machine::Machine;
+use super::table::{Group, GroupCoordinator};
+use crate::group::machine::GroupStateMachine;
 use crate::group::record::Kind;
 
-impl Groups {
+impl GroupCoordinator {
     /// The number of share partitions in this broker's groups. They have a limit separate from that of
     /// offsets, so that they can't keep consumer groups from committing.
     pub fn share_partition_count(&self) -> usize {
@@ -50,7 +50,9 @@ impl Groups {
         if self.loaded_shares.lock().total() == 0 {
             return Vec::new();
         }
-        self.select_loaded(&|group| matches!(&group.machine, Machine::Share(state) if state.can_lend()))
+        self.select_loaded(
+            &|group| matches!(&group.machine, GroupStateMachine::Share(state) if state.can_lend()),
+        )
     }
 
     pub fn share_groups_empty_since(&self, oldest: Timestamp) -> Vec<GroupId> {

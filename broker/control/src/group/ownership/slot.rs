@@ -9,14 +9,14 @@ use std::time::Instant;
 use loggos_protocol::ids::GroupId;
 use tokio::sync::{Mutex, OwnedMutexGuard, TryLockError};
 
-use crate::quarantine::{Quarantine, Subject};
+use crate::quarantine::{Quarantine, QuarantineSubject};
 
 /// The lockable table entry of a group: empty until the group is claimed, and again once the group is
 /// unloaded. The slot stays in the table while any task holds it, so a broker never claims a group twice at a
 /// time.
-pub(super) struct Slot<G>(Arc<Mutex<Contents<G>>>);
+pub(super) struct GroupSlot<G>(Arc<Mutex<Contents<G>>>);
 
-impl<G> Clone for Slot<G> {
+impl<G> Clone for GroupSlot<G> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
@@ -28,7 +28,7 @@ struct Contents<G> {
     quarantine: Arc<Quarantine>,
 }
 
-impl<G> Slot<G> {
+impl<G> GroupSlot<G> {
     pub fn new(id: GroupId, quarantine: Arc<Quarantine>) -> Self {
         Self(Arc::new(Mutex::new(Contents { id, group: None, quarantine })))
     }
@@ -69,7 +69,7 @@ impl<G> Drop for SlotGuard<G> {
     fn drop(&mut self) {
         if std::thread::panicking() {
             let Contents { id, group, quarantine } = &mut *self.0;
-            quarantine.record_panic(&Subject::Group(id.clone()), Instant::now());
+            quarantine.record_panic(&QuarantineSubject::Group(id.clone()), Instant::now());
             // Dropping the group fails its waiting requests and unwritten commits, with retriable errors.
             *group = None;
         }

@@ -23,27 +23,27 @@ use loggos_registry::{Claim, GroupNodes, GroupStore};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
-use super::inventory::{Inventory, Summary};
-use super::liveness::{HasLease, Liveness};
+use super::inventory::{EmptyGroupIndex, UnloadedGroup};
+use super::liveness::{CoordinatorLeaseCheck, HasLease};
 use super::routing::coordinator_of;
-use super::slot::{Slot, SlotGuard};
-use crate::group::activity::Activity;
-use crate::group::assignor::Topics;
+use super::slot::{GroupSlot, SlotGuard};
+use crate::group::activity::GroupActivity;
+use crate::group::assignor::AssignableTopics;
 use crate::group::config::{GroupConfig, config_of};
-use crate::group::event::{Action, Event, Reply, RequestId};
-use crate::group::holdings::{Holding, Holdings, User};
-use crate::group::machine::Machine;
-use crate::group::offsets::committed::{Committed, Offsets};
-use crate::group::offsets::committer::Committer;
-use crate::group::offsets::former::{self, Cause};
+use crate::group::event::{GroupAction, GroupEvent, GroupReply, GroupRequestId};
+use crate::group::holdings::{GroupCreator, GroupUsage, UsageByUser};
+use crate::group::machine::GroupStateMachine;
+use crate::group::offsets::committed::{OffsetCache, OffsetsByPartition};
+use crate::group::offsets::committer::OffsetCommitter;
+use crate::group::offsets::former::{self, OffsetChangeCause};
 use crate::group::offsets::guards::CommitGuards;
-use crate::group::offsets::outsiders::Outsiders;
-use crate::group::offsets::resets::Resets;
+use crate::group::offsets::outsiders::StandaloneConsumers;
+use crate::group::offsets::resets::PausedOffsetResets;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::group::share_membership::nodes::ShareNodes;
 use crate::group::streams::{StreamsState, Topology};
-use crate::metadata::{Metadata, View};
-use crate::quarantine::{Quarantine, Subject};
+use crate::metadata::{ClusterView, Metadata};
+use crate::quarantine::{Quarantine, QuarantineSubject};
 use crate::timers::Timers;
 use loggos_config::BrokerConfig;
 use loggos_config::offsets_limit::CoordinatorMemory;
@@ -64,20 +64,20 @@ pub type CurrentConfigs = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
 
 /// A group that this broker has claimed.
 pub struct Group {
-    pub machine: Machine,
-    pub(crate) responders: HashMap<RequestId, oneshot::Sender<Result<Reply, ErrorCode>>>,
+    pub machine: GroupStateMachine,
+    pub(crate) responders: HashMap<GroupRequestId, oneshot::Sender<Result<GroupReply, ErrorCode>>>,
     pub nodes: GroupNodes,
-    pub committed: Arc<Committed>,
+    pub committed: Arc<OffsetCache>,
     pub(crate) guards: CommitGuards,
-    pub(super) outsiders: Outsiders,
-    pub(super) resets: Resets,
+    pub(super) outsiders: StandaloneConsumers,
+    pub(super) resets: PausedOffsetResets,
     /// The group's stored record, with the time when it became empty.
     pub(crate) head: HeadRecord,
     /// Whether `head.empty_since` is only the time of the claim, as after an import or a restore.
     pub(super) is_empty_since_assumed: bool,
     /// When to log the next warning about members that delay a rebalance.
     pub report_at: Option<Instant>,
-    pub(crate) activity: Activity,
+    pub(crate) activity: GroupActivity,
     /// The nodes of a share group's partitions, once they are loaded.
     pub(crate) shares: Option<ShareNodes>,
     /// The group stays loaded until this time, even without members.
@@ -121,7 +121,7 @@ impl Group {
     }
 
     /// Makes the sender of a request the group's creator, unless the group is stored already.
-    pub(crate) fn note_creator(&mut self, user: &User) {
+    pub(crate) fn note_creator(&mut self, user: &GroupCreator) {
         if self.nodes.exist() {
             return;
         }
@@ -174,7 +174,7 @@ impl LockedGroup {
 }
 
 /// This broker's group coordinator: serves the requests of all groups that the broker coordinates.
-pub struct Groups {
+pub struct GroupCoordinator {
     me: BrokerId,
     pub store: GroupStore,
     pub metadata: Metadata,
@@ -182,25 +182,25 @@ pub struct Groups {
     /// The quarantine after panics, shared with the transaction coordinator and the delivery to share groups.
     pub quarantine: Arc<Quarantine>,
     /// The loaded groups. Lock order: `slots` before `inventory`.
-    pub(super) slots: Mutex<HashMap<GroupId, Slot<Group>>>,
-    pub(super) inventory: Mutex<Inventory>,
+    pub(super) slots: Mutex<HashMap<GroupId, GroupSlot<Group>>>,
+    pub(super) inventory: Mutex<EmptyGroupIndex>,
     /// When the registry was last listed for the lag sampler, and the groups that had no summary.
     pub(super) listed: Mutex<(Instant, Vec<GroupId>)>,
     /// The cached topics for the groups' state machines, with the metadata view that they were built from.
-    topics: Mutex<(Arc<View>, Arc<Topics>)>,
-    pub(crate) committer: Arc<Committer>,
-    pub(crate) liveness: Liveness,
+    topics: Mutex<(Arc<ClusterView>, Arc<AssignableTopics>)>,
+    pub(crate) committer: Arc<OffsetCommitter>,
+    pub(crate) liveness: CoordinatorLeaseCheck,
     sessions: watch::Receiver<u64>,
     pub(super) timers: Timers<GroupId>,
     /// The numbers of committed offsets and of share partitions in the loaded groups, by user. Lock order:
     /// last.
-    pub(super) loaded_offsets: Arc<Mutex<Holdings>>,
-    pub(crate) loaded_shares: Arc<Mutex<Holdings>>,
+    pub(super) loaded_offsets: Arc<Mutex<UsageByUser>>,
+    pub(crate) loaded_shares: Arc<Mutex<UsageByUser>>,
     pub(super) coordinator_memory: Mutex<CoordinatorMemory>,
     next: AtomicU64,
 }
 
-impl Groups {
+impl GroupCoordinator {
     /// Creates a group coordinator that has loaded no group yet.
     pub fn new(
         me: BrokerId,
@@ -211,8 +211,8 @@ impl Groups {
     ) -> Self {
         Self {
             me,
-            committer: Arc::new(Committer::new(store.clone())),
-            liveness: Liveness::new(store.clone(), has_lease),
+            committer: Arc::new(OffsetCommitter::new(store.clone())),
+            liveness: CoordinatorLeaseCheck::new(store.clone(), has_lease),
             sessions: store.session().generation(),
             store,
             metadata,
@@ -252,7 +252,7 @@ impl Groups {
     }
 
     /// The current topics. The `Arc` is replaced only when a topic's id or partition count changes.
-    pub(super) fn topics(&self) -> Arc<Topics> {
+    pub(super) fn topics(&self) -> Arc<AssignableTopics> {
         let (known, topics) = &mut *self.topics.lock();
         let view = self.metadata.view();
         if !Arc::ptr_eq(known, &view) {
@@ -270,7 +270,7 @@ impl Groups {
     }
 
     /// Reads the summary of an unloaded group, unless the summary is from an earlier registry session.
-    pub(super) fn with_summary<T>(&self, id: &GroupId, read: impl FnOnce(&Summary) -> T) -> Option<T> {
+    pub(super) fn with_summary<T>(&self, id: &GroupId, read: impl FnOnce(&UnloadedGroup) -> T) -> Option<T> {
         let session = self.session();
         self.inventory.lock().get(id).filter(|summary| summary.session == session).map(read)
     }
@@ -288,15 +288,15 @@ impl Groups {
         if self.coordinates(id) { Ok(()) } else { Err(ErrorCode::NOT_COORDINATOR) }
     }
 
-    fn slot(&self, id: &GroupId) -> Slot<Group> {
+    fn slot(&self, id: &GroupId) -> GroupSlot<Group> {
         let new = || {
             self.timers.schedule(id, VISIT_DELAY);
-            Slot::new(id.clone(), Arc::clone(&self.quarantine))
+            GroupSlot::new(id.clone(), Arc::clone(&self.quarantine))
         };
         self.slots.lock().entry(id.clone()).or_insert_with(new).clone()
     }
 
-    /// Locks the group, loading it if necessary. Fails as [`Groups::check_coordinator`], and with
+    /// Locks the group, loading it if necessary. Fails as [`GroupCoordinator::check_coordinator`], and with
     /// `COORDINATOR_LOAD_IN_PROGRESS` while the group is quarantined.
     pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
         self.check_coordinator(id).await?;
@@ -319,7 +319,7 @@ impl Groups {
         }
 
         if guard.is_none() {
-            if self.quarantine.contains(&Subject::Group(id.clone()), Instant::now()) {
+            if self.quarantine.contains(&QuarantineSubject::Group(id.clone()), Instant::now()) {
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
 
@@ -355,7 +355,7 @@ impl Groups {
         let config = self.config(id);
         let summary = self.inventory.lock().take(id);
         let (mut nodes, head, offsets, topics) = match claim {
-            Claim::New(nodes) => (nodes, Vec::new(), Offsets::new(), BTreeSet::new()),
+            Claim::New(nodes) => (nodes, Vec::new(), OffsetsByPartition::new(), BTreeSet::new()),
             Claim::Ours { nodes, head, offsets, topics } => {
                 let read = offsets.into_iter();
                 let read =
@@ -371,8 +371,8 @@ impl Groups {
         let head = head.transpose().map_err(|error| corrupt(id, &error))?;
 
         let creator = head.as_ref().map(|head| head.creator.clone()).unwrap_or_default();
-        let holding = Holding::new(&self.loaded_offsets, creator);
-        let committed = Arc::new(Committed::new(nodes.fence(), offsets, topics, holding));
+        let holding = GroupUsage::new(&self.loaded_offsets, creator);
+        let committed = Arc::new(OffsetCache::new(nodes.fence(), offsets, topics, holding));
 
         let mut is_empty_since_assumed = false;
         let (machine, head) = if let Some(mut head) = head {
@@ -385,7 +385,7 @@ impl Groups {
             }
             (self.restore(id, &config, &head, &mut nodes).await?, head)
         } else {
-            let machine = Machine::new(&config);
+            let machine = GroupStateMachine::new(&config);
             let head = machine.head();
             (machine, head)
         };
@@ -399,11 +399,11 @@ impl Groups {
             nodes,
             committed,
             guards: CommitGuards::default(),
-            outsiders: Outsiders::default(),
+            outsiders: StandaloneConsumers::default(),
             head,
             is_empty_since_assumed,
             report_at: None,
-            activity: Activity::default(),
+            activity: GroupActivity::default(),
             shares: None,
             in_use_until: Instant::now(),
             loaded_at: Instant::now(),
@@ -420,7 +420,7 @@ impl Groups {
         config: &GroupConfig,
         head: &HeadRecord,
         nodes: &mut GroupNodes,
-    ) -> Result<Machine, ErrorCode> {
+    ) -> Result<GroupStateMachine, ErrorCode> {
         self.quarantine.fail_point("group-load");
         let members = nodes.members().values().map(|bytes| MemberRecord::from_bytes(bytes));
         let members = members.collect::<Result<Vec<_>, _>>().map_err(|error| corrupt(id, &error))?;
@@ -430,9 +430,9 @@ impl Groups {
             let topology = Topology::from_stored(bytes.into())
                 .map_err(|(_, reason)| corrupt(id, &RecordError { what: "a topology", reason }))?;
             let state = StreamsState::restore(config, head, topology, members, Instant::now());
-            return Ok(Machine::Streams(state));
+            return Ok(GroupStateMachine::Streams(state));
         }
-        Ok(Machine::restore(config, head.clone(), members, Instant::now()))
+        Ok(GroupStateMachine::restore(config, head.clone(), members, Instant::now()))
     }
 
     /// Passes a request to its group, and waits for the response.
@@ -443,9 +443,9 @@ impl Groups {
     pub async fn request(
         &self,
         id: &GroupId,
-        user: &User,
-        event: impl FnOnce(RequestId) -> Event,
-    ) -> Result<Reply, ErrorCode> {
+        user: &GroupCreator,
+        event: impl FnOnce(GroupRequestId) -> GroupEvent,
+    ) -> Result<GroupReply, ErrorCode> {
         if id.as_str().is_empty() {
             return Err(ErrorCode::INVALID_GROUP_ID);
         }
@@ -453,7 +453,7 @@ impl Groups {
         let mut group = self.lock_group(id).await?;
         group.note_creator(user);
 
-        let request = RequestId(self.next.fetch_add(1, Ordering::Relaxed));
+        let request = GroupRequestId(self.next.fetch_add(1, Ordering::Relaxed));
         let (sender, receiver) = oneshot::channel();
         group.responders.insert(request, sender);
         self.quarantine.catch_async(self.perform(id, group, event(request))).await?;
@@ -467,7 +467,7 @@ impl Groups {
     /// Passes an event to a group's state machine, and performs the resulting actions in order. If a write
     /// fails, all waiting requests fail and the group is reloaded, so no member has an assignment that the
     /// next coordinator doesn't know.
-    pub(crate) async fn perform(&self, id: &GroupId, mut group: LockedGroup, event: Event) {
+    pub(crate) async fn perform(&self, id: &GroupId, mut group: LockedGroup, event: GroupEvent) {
         let mut actions = Vec::new();
         let config = self.config(id);
         let Group { machine, activity, .. } = &mut *group;
@@ -481,7 +481,7 @@ impl Groups {
 
         for action in actions {
             match action {
-                Action::Persist(change) => {
+                GroupAction::Persist(change) => {
                     if let Err(error) = self.persist(&mut group, change).await {
                         tracing::warn!(group = %id, %error, "can't persist a group's state; reloading it from the registry");
                         if error.is_permanent() {
@@ -493,7 +493,7 @@ impl Groups {
                         return;
                     }
                 }
-                Action::Reply(request, reply) => {
+                GroupAction::Reply(request, reply) => {
                     if let Some(sender) = group.responders.remove(&request) {
                         // The waiting request may have been cancelled.
                         let _ = sender.send(Ok(reply));
@@ -520,7 +520,7 @@ impl Groups {
         self.check_coordinator(id).await?;
         // Hold the lock to the end, so that the group isn't loaded if its quarantine ends meanwhile.
         let _guard = self.slot(id).lock().await;
-        let subject = Subject::Group(id.clone());
+        let subject = QuarantineSubject::Group(id.clone());
         if !self.quarantine.contains(&subject, Instant::now()) {
             return Ok(false);
         }
@@ -531,7 +531,7 @@ impl Groups {
             let records = offsets
                 .iter()
                 .filter_map(|(partition, bytes)| Some((partition.clone(), OffsetRecord::read(bytes)?)));
-            former::log_records(id, Cause::Deletion, records);
+            former::log_records(id, OffsetChangeCause::Deletion, records);
         }
 
         let (Claim::New(mut nodes) | Claim::Ours { mut nodes, .. }) = claim else { return Ok(false) };
@@ -546,8 +546,12 @@ impl Groups {
 
 /// Resets are not persisted, so after taking over a paused group, assume that the previous group coordinator
 /// has reset every stored offset.
-fn assumed_resets(machine: &Machine, committed: &Committed, is_paused: bool) -> Resets {
-    let mut resets = Resets::default();
+fn assumed_resets(
+    machine: &GroupStateMachine,
+    committed: &OffsetCache,
+    is_paused: bool,
+) -> PausedOffsetResets {
+    let mut resets = PausedOffsetResets::default();
     let may_be_reset = machine.may_withhold() || (is_paused && machine.is_empty());
     if !may_be_reset {
         return resets;

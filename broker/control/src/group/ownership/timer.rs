@@ -11,10 +11,10 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use parking_lot::Mutex;
 
-use super::inventory::Summary;
-use super::slot::{Slot, SlotGuard};
-use super::table::{Group, Groups, VISIT_DELAY};
-use crate::group::event::Event;
+use super::inventory::UnloadedGroup;
+use super::slot::{GroupSlot, SlotGuard};
+use super::table::{Group, GroupCoordinator, VISIT_DELAY};
+use crate::group::event::GroupEvent;
 use crate::group::record::Kind;
 
 loggos_metrics::declare! {
@@ -44,22 +44,22 @@ const REPORT_AFTER: Duration = Duration::from_secs(5);
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
 /// What the timer must do after visiting a group.
-enum Next {
+enum NextVisit {
     /// Visit again after this time. With `None`, the next use of the group schedules a visit.
     Wait(Option<Duration>),
     /// Load the group if necessary, and handle its deadline.
     Tick,
 }
 
-impl Groups {
+impl GroupCoordinator {
     pub(super) async fn run_timer(&self) {
         let lines = &Mutex::default();
         loop {
             let visit = |id| async move {
                 let work = async {
                     match self.visit(&id, lines) {
-                        Next::Wait(delay) => delay,
-                        Next::Tick => self.tick(&id).await,
+                        NextVisit::Wait(delay) => delay,
+                        NextVisit::Tick => self.tick(&id).await,
                     }
                 };
                 // After a panic, the next visit loads the group again.
@@ -88,46 +88,48 @@ impl Groups {
         GROUPS_LOADED.set(loaded as f64);
     }
 
-    fn visit(&self, id: &GroupId, lines: &Mutex<LineBudget>) -> Next {
-        let Some(locked) = self.slots.lock().get(id).map(Slot::try_lock) else { return Next::Wait(None) };
-        let Ok(mut guard) = locked else { return Next::Wait(Some(VISIT_DELAY)) };
+    fn visit(&self, id: &GroupId, lines: &Mutex<LineBudget>) -> NextVisit {
+        let Some(locked) = self.slots.lock().get(id).map(GroupSlot::try_lock) else {
+            return NextVisit::Wait(None);
+        };
+        let Ok(mut guard) = locked else { return NextVisit::Wait(Some(VISIT_DELAY)) };
         if !self.coordinates(id) {
             // Dropping the group fails its waiting requests, whose clients then look for the coordinator
             // again.
             *guard = None;
-            return Next::Wait(self.release(id, &mut guard));
+            return NextVisit::Wait(self.release(id, &mut guard));
         }
 
-        let Some(group) = guard.as_mut() else { return Next::Tick };
+        let Some(group) = guard.as_mut() else { return NextVisit::Tick };
         group.is_visit_due = false;
         report_delays(id, group, &mut lines.lock());
 
         let deadline = group.machine.next_deadline();
         let now = Instant::now();
         if group.committed.is_invalid() || lacks_shares(group) || deadline.is_some_and(|at| at <= now) {
-            return Next::Tick;
+            return NextVisit::Tick;
         }
         if !group.committed.is_idle() {
             // Visit again soon: the commit in flight may fail, and it changes the gauges.
-            return Next::Wait(Some(deadline.map_or(VISIT_DELAY, |at| VISIT_DELAY.min(at - now))));
+            return NextVisit::Wait(Some(deadline.map_or(VISIT_DELAY, |at| VISIT_DELAY.min(at - now))));
         }
 
         let last_use = group.last_use();
         self.inventory.lock().set_last_use(id, last_use);
         if deadline.is_some() || !group.machine.is_empty() {
-            return Next::Wait(deadline.into_iter().chain(group.report_at).min().map(|at| at - now));
+            return NextVisit::Wait(deadline.into_iter().chain(group.report_at).min().map(|at| at - now));
         }
 
         // The group is empty and has no write in flight, so the registry has all that a later load needs.
         let is_kept = group.nodes.exist() && self.slots.lock().len() <= FEW_GROUPS;
         let in_use_until = group.in_use_until;
         if in_use_until > now {
-            return Next::Wait(Some(in_use_until - now));
+            return NextVisit::Wait(Some(in_use_until - now));
         }
         if is_kept && in_use_until + KEEP_LOADED > now {
-            return Next::Wait(Some(in_use_until + KEEP_LOADED - now));
+            return NextVisit::Wait(Some(in_use_until + KEEP_LOADED - now));
         }
-        Next::Wait(self.release(id, &mut guard))
+        NextVisit::Wait(self.release(id, &mut guard))
     }
 
     /// Loads the group and handles its deadline. Returns when to try again after a failure. A success needs
@@ -141,7 +143,7 @@ impl Groups {
                 }
             }
             Ok(group) if group.machine.next_deadline().is_some_and(|at| at <= Instant::now()) => {
-                self.perform(id, group, Event::Tick).await
+                self.perform(id, group, GroupEvent::Tick).await
             }
             Ok(_) => {}
             Err(ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::NOT_COORDINATOR) => {
@@ -194,7 +196,7 @@ fn lacks_shares(group: &Group) -> bool {
     group.machine.kind() == Kind::Share && group.shares.is_none()
 }
 
-fn summarize(group: &Group) -> Option<Summary> {
+fn summarize(group: &Group) -> Option<UnloadedGroup> {
     let mut topics = BTreeMap::<TopicName, Vec<_>>::new();
     let mut offsets = group.committed.len();
     group.committed.for_each(|(topic, partition), record| {
@@ -210,7 +212,7 @@ fn summarize(group: &Group) -> Option<Summary> {
     }
 
     let topics = Vec::from_iter(topics.into_iter().map(|(topic, commits)| (topic, commits[..].into())));
-    Some(Summary {
+    Some(UnloadedGroup {
         kind: group.machine.kind(),
         creator: group.head.creator.clone(),
         generation: group.head.generation,

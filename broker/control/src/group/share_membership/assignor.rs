@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use loggos_protocol::ids::{PartitionId, TopicId};
 
-use crate::group::assignor::{PartitionSet, Subscriber, TopicIdPartition, Topics};
+use crate::group::assignor::{AssignableTopics, Subscriber, TopicIdPartition, TopicIdPartitionSet};
 
 /// The name of Kafka's only share assignor, which tools show.
 pub const ASSIGNOR: &str = "simple";
@@ -17,7 +17,7 @@ pub type Backlogs = BTreeMap<TopicIdPartition, i64>;
 
 /// Computes the assignments, in the order of `members`. Topics with the same subscribers are balanced
 /// together.
-pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSet> {
+pub(super) fn assign(members: &[Subscriber], topics: &AssignableTopics) -> Vec<TopicIdPartitionSet> {
     let mut subscribers: BTreeMap<TopicId, Vec<usize>> = BTreeMap::new();
     for (index, member) in members.iter().enumerate() {
         for topic in &member.topics {
@@ -25,15 +25,15 @@ pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSe
         }
     }
 
-    let mut pools: BTreeMap<Vec<usize>, PartitionSet> = BTreeMap::new();
+    let mut pools: BTreeMap<Vec<usize>, TopicIdPartitionSet> = BTreeMap::new();
     for (topic, indexes) in subscribers {
         let partitions = (0..topics.partitions(topic)).map(|partition| (topic, PartitionId::new(partition)));
         pools.entry(indexes).or_default().extend(partitions);
     }
 
-    let mut assignments = vec![PartitionSet::new(); members.len()];
+    let mut assignments = vec![TopicIdPartitionSet::new(); members.len()];
     for (indexes, partitions) in pools.iter().filter(|(_, partitions)| !partitions.is_empty()) {
-        let mut held: Vec<PartitionSet> =
+        let mut held: Vec<TopicIdPartitionSet> =
             indexes.iter().map(|index| &members[*index].previous & partitions).collect();
         let sharers = held.len().div_ceil(partitions.len()).max(SHARERS_MIN).min(held.len());
         share(&mut held, partitions, sharers);
@@ -50,7 +50,7 @@ pub(super) fn assign(members: &[Subscriber], topics: &Topics) -> Vec<PartitionSe
 /// waiting records per member.
 pub(super) fn lend(
     members: &[Subscriber],
-    assignments: &[PartitionSet],
+    assignments: &[TopicIdPartitionSet],
     backlogs: &Backlogs,
     borrowed: &mut [Option<TopicIdPartition>],
 ) {
@@ -81,14 +81,14 @@ pub(super) fn lend(
 
 /// Gives each partition exactly `sharers` members, by removing the most loaded members or adding the least
 /// loaded.
-fn share(held: &mut [PartitionSet], partitions: &PartitionSet, sharers: usize) {
+fn share(held: &mut [TopicIdPartitionSet], partitions: &TopicIdPartitionSet, sharers: usize) {
     let mut counts: BTreeMap<TopicIdPartition, usize> =
         partitions.iter().map(|partition| (*partition, 0)).collect();
     for partition in held.iter().flatten() {
         *counts.entry(*partition).or_default() += 1;
     }
 
-    let mut by_load: BTreeSet<(usize, usize)> = held.iter().map(PartitionSet::len).zip(0..).collect();
+    let mut by_load: BTreeSet<(usize, usize)> = held.iter().map(TopicIdPartitionSet::len).zip(0..).collect();
     for (partition, count) in counts {
         for _ in 0..count.abs_diff(sharers) {
             let has_it = |entry: &&(usize, usize)| held[entry.1].contains(&partition);
@@ -111,11 +111,11 @@ fn share(held: &mut [PartitionSet], partitions: &PartitionSet, sharers: usize) {
 }
 
 /// Moves partitions from the most to the least loaded member, until their loads differ by at most one.
-fn balance(held: &mut [PartitionSet], total: usize) {
+fn balance(held: &mut [TopicIdPartitionSet], total: usize) {
     let low = total / held.len();
     let high = total.div_ceil(held.len());
     loop {
-        let loads = || held.iter().map(PartitionSet::len).zip(0_usize..);
+        let loads = || held.iter().map(TopicIdPartitionSet::len).zip(0_usize..);
         let Some((least, to)) = loads().min() else { return };
         let Some((most, from)) = loads().max() else { return };
         if most <= least + 1 {
@@ -144,17 +144,19 @@ mod tests {
         TopicId::from_bytes([topic as u8 + 1; 16])
     }
 
-    fn topics(sizes: &[i32]) -> Topics {
-        Topics::new(sizes.iter().enumerate().map(|(n, size)| (TopicName::new(format!("t{n}")), id(n), *size)))
+    fn topics(sizes: &[i32]) -> AssignableTopics {
+        AssignableTopics::new(
+            sizes.iter().enumerate().map(|(n, size)| (TopicName::new(format!("t{n}")), id(n), *size)),
+        )
     }
 
-    fn member(topics: impl IntoIterator<Item = usize>, previous: Option<&PartitionSet>) -> Subscriber {
+    fn member(topics: impl IntoIterator<Item = usize>, previous: Option<&TopicIdPartitionSet>) -> Subscriber {
         let topics = topics.into_iter().map(id).collect();
         let previous = previous.cloned().unwrap_or_default();
         Subscriber { id: MemberId::new("m"), instance: None, topics, previous }
     }
 
-    fn sharers(assignments: &[PartitionSet]) -> BTreeMap<TopicIdPartition, usize> {
+    fn sharers(assignments: &[TopicIdPartitionSet]) -> BTreeMap<TopicIdPartition, usize> {
         let mut counts = BTreeMap::new();
         assignments.iter().flatten().for_each(|partition| *counts.entry(*partition).or_default() += 1);
         counts
@@ -167,7 +169,7 @@ mod tests {
             counts in prop::collection::vec(1..40_usize, 1..6),
         ) {
             let (topics, partitions) = (topics(&sizes), sizes.iter().sum::<i32>() as usize);
-            let members = |count: usize, before: &[PartitionSet]| -> Vec<Subscriber> {
+            let members = |count: usize, before: &[TopicIdPartitionSet]| -> Vec<Subscriber> {
                 (0..count).map(|n| member(0..sizes.len(), before.get(n))).collect()
             };
             let mut before = Vec::new();
@@ -175,7 +177,7 @@ mod tests {
                 let after = assign(&members(count, &before), &topics);
                 let expected = count.div_ceil(partitions).max(2).min(count);
                 prop_assert_eq!(sharers(&after).into_values().collect::<Vec<_>>(), vec![expected; partitions]);
-                let loads: BTreeSet<usize> = after.iter().map(PartitionSet::len).collect();
+                let loads: BTreeSet<usize> = after.iter().map(TopicIdPartitionSet::len).collect();
                 prop_assert!(loads.iter().all(|load| *load > 0 && load - loads.first().unwrap() <= 1));
                 prop_assert_eq!(&assign(&members(count, &after), &topics), &after);
                 before = after;

@@ -8,22 +8,22 @@ use loggos_share::{Stored, StoredError};
 
 use super::nodes::ShareNodes;
 use crate::group::assignor::TopicIdPartition;
-use crate::group::holdings::Holding;
-use crate::group::offsets::former::{self, Cause};
-use crate::group::ownership::table::Groups;
+use crate::group::holdings::GroupUsage;
+use crate::group::offsets::former::{self, OffsetChangeCause};
+use crate::group::ownership::table::GroupCoordinator;
 
 /// How many share partitions' states are read concurrently.
 const READS: usize = 64;
 /// How often to try reading a share partition's state while its leader keeps replacing the base snapshot.
 const ATTEMPTS: usize = 5;
 
-impl Groups {
+impl GroupCoordinator {
     /// Logs the start offsets that are about to be replaced. A failed read doesn't stop the caller, because
     /// resets and deletions are also the remedy for unreadable nodes.
     pub(crate) async fn log_share_starts(
         &self,
         id: &GroupId,
-        cause: Cause,
+        cause: OffsetChangeCause,
         is_replaced: impl Fn(&TopicIdPartition) -> bool,
     ) {
         let starts = match self.read_starts(id, is_replaced).await {
@@ -48,7 +48,7 @@ impl Groups {
     ) -> Result<Vec<(TopicIdPartition, Option<Offset>)>, RegistryError> {
         // Sync first: the partitions' leaders may have written the states through other coordination servers.
         self.store.session().sync().await?;
-        let mut paths = ShareNodes::load(&self.store, id, Holding::default()).await?.paths();
+        let mut paths = ShareNodes::load(&self.store, id, GroupUsage::default()).await?.paths();
         paths.retain(|partition, _| is_wanted(partition));
 
         let reads =

@@ -10,8 +10,8 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::{GroupNodes, GroupStore, Op, RegistryError};
 use serde::{Deserialize, Serialize};
 
-use crate::group::assignor::{TopicIdPartition, Topics};
-use crate::group::holdings::Holding;
+use crate::group::assignor::{AssignableTopics, TopicIdPartition};
+use crate::group::holdings::GroupUsage;
 use crate::metadata::DeletedTopics;
 
 /// The share partition nodes to create, each with its initial value.
@@ -62,9 +62,9 @@ pub(crate) struct ShareNodes {
     pub(super) lacks_record: bool,
     deleted: Vec<TopicName>,
     /// Counts the group's share partitions towards this broker's limit.
-    pub(crate) holding: Holding,
+    pub(crate) holding: GroupUsage,
     /// The cluster's topics when the nodes and the assignments were last updated.
-    pub(super) synced_with: Option<Arc<Topics>>,
+    pub(super) synced_with: Option<Arc<AssignableTopics>>,
     /// Whether new partitions stay unassigned because `loggos.group.offsets.max` is reached.
     pub(super) is_blocked: bool,
 }
@@ -73,7 +73,7 @@ impl ShareNodes {
     pub(super) async fn load(
         store: &GroupStore,
         group: &GroupId,
-        holding: Holding,
+        holding: GroupUsage,
     ) -> Result<Self, RegistryError> {
         let parent = store.session().get(&path::shares(group)).await?;
         let lacks_record = parent.as_ref().is_some_and(|node| node.data.is_empty());
@@ -125,8 +125,8 @@ impl ShareNodes {
     }
 
     /// The partitions that may be assigned: in each topic, the partitions before the first that lacks a node.
-    pub(super) fn assignable(&self, topics: &Topics) -> Topics {
-        Topics::new(self.topics.iter().filter_map(|(id, known)| {
+    pub(super) fn assignable(&self, topics: &AssignableTopics) -> AssignableTopics {
+        AssignableTopics::new(self.topics.iter().filter_map(|(id, known)| {
             let has_node = |partition: &i32| known.partitions.contains(&PartitionId::new(*partition));
             Some((
                 topics.name(*id)?.clone(),
@@ -141,7 +141,7 @@ impl ShareNodes {
     pub(super) fn missing(
         &self,
         names: &BTreeSet<TopicName>,
-        topics: &Topics,
+        topics: &AssignableTopics,
         is_awaited: bool,
         at_zero: &[u8],
     ) -> NewNodes {
@@ -161,7 +161,7 @@ impl ShareNodes {
     }
 
     /// The nodes to create for partitions that the group's topics have gained, including recreated topics.
-    pub(super) fn gained(&self, topics: &Topics, at_zero: &[u8]) -> NewNodes {
+    pub(super) fn gained(&self, topics: &AssignableTopics, at_zero: &[u8]) -> NewNodes {
         let mut gained =
             self.missing(&self.counts().map(|(name, _)| name.clone()).collect(), topics, true, at_zero);
         // Skip the empty values: they are for partitions that existed before the group began to use the
@@ -197,7 +197,7 @@ impl ShareNodes {
         store: &GroupStore,
         claimed: &GroupNodes,
         new: NewNodes,
-        topics: &Topics,
+        topics: &AssignableTopics,
         is_awaited: bool,
     ) -> Result<(), RegistryError> {
         if new.is_empty() {
@@ -251,7 +251,7 @@ impl ShareNodes {
         &mut self,
         store: &GroupStore,
         claimed: &GroupNodes,
-        topics: &Topics,
+        topics: &AssignableTopics,
         deleted: &DeletedTopics,
     ) -> Result<(), RegistryError> {
         let unknown: BTreeSet<TopicId> =

@@ -24,14 +24,14 @@ use loggos_share::Stored;
 use super::Backlogs;
 use super::nodes::{NewNodes, ShareNodes};
 use super::state::{ShareHeartbeat, ShareState};
-use super::tombstone::{self, Tombstone};
-use crate::group::assignor::{TopicIdPartition, Topics};
-use crate::group::event::{HeartbeatReply, JOINING, LEAVING, Rejection};
-use crate::group::holdings::{Holding, User};
-use crate::group::machine::Machine;
-use crate::group::offsets::former::Cause;
-use crate::group::ownership::table::{Group, Groups, LockedGroup, code_of};
-use crate::group::record::{Change, Kind};
+use super::tombstone::{self, ShareGroupTombstone};
+use crate::group::assignor::{AssignableTopics, TopicIdPartition};
+use crate::group::event::{GroupRejection, HeartbeatReply, JOINING, LEAVING};
+use crate::group::holdings::{GroupCreator, GroupUsage};
+use crate::group::machine::GroupStateMachine;
+use crate::group::offsets::former::OffsetChangeCause;
+use crate::group::ownership::table::{Group, GroupCoordinator, LockedGroup, code_of};
+use crate::group::record::{GroupRecordChange, Kind};
 
 /// How many start offsets a reset writes concurrently.
 const RESETS: usize = 64;
@@ -41,15 +41,15 @@ const ATTEMPTS: usize = 10;
 /// response of the registry.
 const TOMBSTONES_MAX: usize = 10_000;
 
-impl Groups {
+impl GroupCoordinator {
     /// Handles a heartbeat, and creates the nodes of a new subscription's partitions before assigning them.
     #[boxed]
     pub async fn share_heartbeat(
         &self,
         id: &GroupId,
-        user: &User,
+        user: &GroupCreator,
         beat: ShareHeartbeat,
-    ) -> Result<HeartbeatReply, Rejection> {
+    ) -> Result<HeartbeatReply, GroupRejection> {
         let outcome = self.quarantine.catch_async(self.apply_share_heartbeat(id, user, beat)).await;
         outcome.map_err(|panicked| (ErrorCode::from(panicked), "The group is being reloaded.".to_owned()))?
     }
@@ -57,9 +57,9 @@ impl Groups {
     async fn apply_share_heartbeat(
         &self,
         id: &GroupId,
-        user: &User,
+        user: &GroupCreator,
         beat: ShareHeartbeat,
-    ) -> Result<HeartbeatReply, Rejection> {
+    ) -> Result<HeartbeatReply, GroupRejection> {
         let mut group = self.lock_share_group(id, beat.epoch == JOINING).await?;
         group.note_creator(user);
         let config = self.config(id);
@@ -76,7 +76,7 @@ impl Groups {
         };
 
         let mut admitted = match &group.machine {
-            Machine::Share(state) => state.check(&config.share, &beat),
+            GroupStateMachine::Share(state) => state.check(&config.share, &beat),
             _ => Ok(()),
         };
         if admitted.is_ok() {
@@ -113,7 +113,7 @@ impl Groups {
     pub async fn share_partitions(
         &self,
         id: &GroupId,
-    ) -> Result<BTreeMap<TopicIdPartition, String>, Rejection> {
+    ) -> Result<BTreeMap<TopicIdPartition, String>, GroupRejection> {
         let mut group = match self.lock_share_group(id, false).await {
             Err((ErrorCode::GROUP_ID_NOT_FOUND, _)) => return Ok(BTreeMap::new()),
             locked => locked?,
@@ -125,7 +125,7 @@ impl Groups {
     /// Reports the partitions' backlogs, so that members without a backlog get an extra partition that has
     /// one.
     #[boxed]
-    pub async fn set_backlogs(&self, id: &GroupId, backlogs: Backlogs) -> Result<(), Rejection> {
+    pub async fn set_backlogs(&self, id: &GroupId, backlogs: Backlogs) -> Result<(), GroupRejection> {
         let mut group = self.lock_share_group(id, false).await?;
         state_of(&mut group).set_backlogs(backlogs);
         self.persist_share_group(&mut group).await
@@ -143,7 +143,7 @@ impl Groups {
         oldest: Timestamp,
         paths: BTreeMap<TopicIdPartition, String>,
         states: BTreeMap<TopicIdPartition, Stored>,
-    ) -> Result<bool, Rejection> {
+    ) -> Result<bool, GroupRejection> {
         let mut group = require_empty(self.lock_share_group(id, false).await?)?;
         let nodes = self.take_nodes(id, &mut group).await?;
         let is_due = group.head.empty_since.is_some_and(|since| since <= oldest)
@@ -157,9 +157,9 @@ impl Groups {
             }
         };
 
-        self.log_share_starts(id, Cause::Expiry, |_| true).await;
+        self.log_share_starts(id, OffsetChangeCause::Expiry, |_| true).await;
         let names = Vec::from_iter(nodes.counts().map(|(name, _)| name.clone()));
-        if let Some(tombstone) = Tombstone::new(names, &states, &topics) {
+        if let Some(tombstone) = ShareGroupTombstone::new(names, &states, &topics) {
             let parent = self.store.session().create_if_absent(path::EXPIRED_SHARE_GROUPS, b"").await;
             parent.map_err(|error| failed(&group, &error))?;
             let ops = [Op::create(path::expired_share_group(id), tombstone.to_bytes())];
@@ -181,9 +181,9 @@ impl Groups {
     pub async fn alter_share_offsets(
         &self,
         id: &GroupId,
-        user: &User,
+        user: &GroupCreator,
         starts: BTreeMap<TopicIdPartition, Option<Offset>>,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), GroupRejection> {
         let mut group = self.lock_share_group(id, true).await?;
         group.note_creator(user);
         if !self.is_pause_complete(id, &group) {
@@ -191,7 +191,7 @@ impl Groups {
         }
 
         let mut nodes = self.take_nodes(id, &mut group).await?;
-        self.log_share_starts(id, Cause::Reset, |partition| starts.contains_key(partition)).await;
+        self.log_share_starts(id, OffsetChangeCause::Reset, |partition| starts.contains_key(partition)).await;
 
         let mut missing = NewNodes::new();
         let mut existing = Vec::new();
@@ -226,11 +226,11 @@ impl Groups {
         &self,
         id: &GroupId,
         topics: &[TopicId],
-    ) -> Result<Vec<bool>, Rejection> {
+    ) -> Result<Vec<bool>, GroupRejection> {
         let mut group = require_empty(self.lock_share_group(id, false).await?)?;
         let mut nodes = self.take_nodes(id, &mut group).await?;
 
-        self.log_share_starts(id, Cause::Deletion, |(topic, _)| topics.contains(topic)).await;
+        self.log_share_starts(id, OffsetChangeCause::Deletion, |(topic, _)| topics.contains(topic)).await;
 
         let mut deleted = Vec::with_capacity(topics.len());
         for topic in topics {
@@ -244,7 +244,7 @@ impl Groups {
     }
 
     /// Locks a share group. With `may_be_new`, an id that no group uses yet is accepted too.
-    async fn lock_share_group(&self, id: &GroupId, may_be_new: bool) -> Result<LockedGroup, Rejection> {
+    async fn lock_share_group(&self, id: &GroupId, may_be_new: bool) -> Result<LockedGroup, GroupRejection> {
         let not_found = |message| (ErrorCode::GROUP_ID_NOT_FOUND, message);
         let other_type = || not_found(format!("Group {id} is not a share group."));
         if id.as_str().is_empty() {
@@ -266,7 +266,7 @@ impl Groups {
 
     /// Takes the node cache out of the group, after updating the nodes and assignments to match the current
     /// topics.
-    async fn take_nodes(&self, id: &GroupId, group: &mut Group) -> Result<ShareNodes, Rejection> {
+    async fn take_nodes(&self, id: &GroupId, group: &mut Group) -> Result<ShareNodes, GroupRejection> {
         let topics = self.config(id).topics;
         let mut nodes = match group.shares.take() {
             Some(nodes) => nodes,
@@ -318,18 +318,22 @@ impl Groups {
         &self,
         id: &GroupId,
         group: &mut Group,
-        topics: &Topics,
-    ) -> Result<ShareNodes, Rejection> {
+        topics: &AssignableTopics,
+    ) -> Result<ShareNodes, GroupRejection> {
         let path = path::expired_share_group(id);
         let loaded = futures::try_join!(
-            ShareNodes::load(&self.store, id, Holding::new(&self.loaded_shares, group.head.creator.clone())),
+            ShareNodes::load(
+                &self.store,
+                id,
+                GroupUsage::new(&self.loaded_shares, group.head.creator.clone())
+            ),
             self.store.session().get_latest(&path)
         );
         let (mut nodes, tombstone) = loaded.map_err(|error| failed(group, &error))?;
         let Some(tombstone) = tombstone else { return Ok(nodes) };
 
         let tombstone =
-            Tombstone::from_bytes(&tombstone.data).map_err(|error| failed(group, &error.into()))?;
+            ShareGroupTombstone::from_bytes(&tombstone.data).map_err(|error| failed(group, &error.into()))?;
         let mut missing = tombstone.nodes(topics);
         missing.retain(|partition, _| nodes.path(*partition).is_none());
         self.reserve_shares(group, &missing)?;
@@ -347,11 +351,11 @@ impl Groups {
         group: &mut Group,
         nodes: &mut ShareNodes,
         missing: NewNodes,
-        topics: &Topics,
-    ) -> Result<(), Rejection> {
+        topics: &AssignableTopics,
+    ) -> Result<(), GroupRejection> {
         if !group.nodes.exist() {
-            group.machine = Machine::Share(ShareState::default());
-            let change = Change { head: group.machine.head(), members: BTreeMap::new() };
+            group.machine = GroupStateMachine::Share(ShareState::default());
+            let change = GroupRecordChange { head: group.machine.head(), members: BTreeMap::new() };
             self.persist(group, change).await.map_err(|error| failed(group, &error))?;
         } else if missing.is_empty() {
             return Ok(());
@@ -363,7 +367,7 @@ impl Groups {
         Ok(())
     }
 
-    async fn postpone_expiry(&self, group: &mut Group) -> Result<(), Rejection> {
+    async fn postpone_expiry(&self, group: &mut Group) -> Result<(), GroupRejection> {
         if group.head.empty_since.is_some() {
             group.head.empty_since = Some(clock::now());
         }
@@ -371,13 +375,13 @@ impl Groups {
         self.persist_share_group(group).await
     }
 
-    async fn persist_share_group(&self, group: &mut Group) -> Result<(), Rejection> {
+    async fn persist_share_group(&self, group: &mut Group) -> Result<(), GroupRejection> {
         let Some(change) = state_of(group).take_change() else { return Ok(()) };
         self.persist(group, change).await.map_err(|error| failed(group, &error))
     }
 
     /// Checks that the `missing` nodes fit into this broker's limit. They count only once they are created.
-    fn reserve_shares(&self, group: &Group, missing: &NewNodes) -> Result<(), Rejection> {
+    fn reserve_shares(&self, group: &Group, missing: &NewNodes) -> Result<(), GroupRejection> {
         if missing.is_empty() {
             return Ok(());
         }
@@ -428,13 +432,13 @@ fn at_zero() -> Vec<u8> {
 }
 
 fn state_of(group: &mut Group) -> &mut ShareState {
-    let Machine::Share(state) = &mut group.machine else {
+    let GroupStateMachine::Share(state) = &mut group.machine else {
         unreachable!("its kind was checked under its lock")
     };
     state
 }
 
-fn require_empty(group: LockedGroup) -> Result<LockedGroup, Rejection> {
+fn require_empty(group: LockedGroup) -> Result<LockedGroup, GroupRejection> {
     if group.machine.is_empty() {
         return Ok(group);
     }
@@ -443,7 +447,7 @@ fn require_empty(group: LockedGroup) -> Result<LockedGroup, Rejection> {
 
 /// Handles a failed registry access. Forces the next request to claim the group again, which fences a write
 /// whose outcome is unknown.
-fn failed(group: &Group, error: &RegistryError) -> Rejection {
+fn failed(group: &Group, error: &RegistryError) -> GroupRejection {
     group.committed.invalidate();
     (code_of(error), "The group's state in the registry can't be reached.".to_owned())
 }

@@ -10,15 +10,16 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::group_names::GroupState;
 
 use super::assignor::{ASSIGNOR, Backlogs, assign, lend};
-use crate::group::assignor::{PartitionSet, Subscriber, TopicIdPartition, Topics};
+use crate::group::assignor::{AssignableTopics, Subscriber, TopicIdPartition, TopicIdPartitionSet};
 use crate::group::config::ConsumerLimits;
-use crate::group::consumer::member::Profile;
+use crate::group::consumer::member::MemberProfile;
 use crate::group::consumer::record::{from_stored, to_stored};
 use crate::group::event::{
-    Action, Event, HeartbeatReply, JOINING, LEAVING, MemberInfo, Rejection, fenced, next_epoch, unknown,
+    GroupAction, GroupEvent, GroupRejection, HeartbeatReply, JOINING, LEAVING, MemberInfo, fenced,
+    next_epoch, unknown,
 };
-use crate::group::record::{Change, ConsumerPart, HeadRecord, Kind, MemberRecord, PauseStage};
-use crate::group::roster::{Expiring, Roster};
+use crate::group::record::{ConsumerPart, GroupRecordChange, HeadRecord, Kind, MemberRecord, PauseStage};
+use crate::group::roster::{ExpiringMember, MemberTable};
 
 /// The protocol type of share groups.
 pub const SHARE: &str = "share";
@@ -41,14 +42,14 @@ pub struct ShareHeartbeat {
 #[derive(Clone, Debug)]
 pub struct ShareMember {
     pub id: MemberId,
-    pub profile: Profile,
+    pub profile: MemberProfile,
     pub epoch: i32,
     /// The epoch that the member still sends if it missed the last response.
     previous_epoch: i32,
     /// The assignment that the member received with its current epoch.
-    pub assigned: PartitionSet,
+    pub assigned: TopicIdPartitionSet,
     /// The member's target assignment in the current group epoch.
-    pub target: PartitionSet,
+    pub target: TopicIdPartitionSet,
     /// The extra partition in `target`, which the member has only to help with that partition's backlog.
     borrowed: Option<TopicIdPartition>,
     /// When the member's session expires.
@@ -58,9 +59,9 @@ pub struct ShareMember {
 #[derive(Clone, Debug, Default)]
 pub struct ShareState {
     pub epoch: i32,
-    pub members: Roster<ShareMember>,
+    pub members: MemberTable<ShareMember>,
     /// The partitions that may be assigned; unknown just after a takeover.
-    topics: Option<Arc<Topics>>,
+    topics: Option<Arc<AssignableTopics>>,
     backlogs: Backlogs,
     pub(crate) pause: PauseStage,
 }
@@ -82,7 +83,7 @@ impl ShareState {
 
             let member = ShareMember {
                 id: id.clone(),
-                profile: Profile::new(&info, part.rack, names),
+                profile: MemberProfile::new(&info, part.rack, names),
                 epoch: part.epoch,
                 previous_epoch: part.previous_epoch,
                 assigned: from_stored(&part.assigned),
@@ -104,7 +105,7 @@ impl ShareState {
     }
 
     /// Takes the changes that must be durable before a member hears of them.
-    pub fn take_change(&mut self) -> Option<Change> {
+    pub fn take_change(&mut self) -> Option<GroupRecordChange> {
         if !self.members.has_changes() {
             return None;
         }
@@ -125,9 +126,9 @@ impl ShareState {
     }
 
     /// Expires sessions, and rejects the requests of other protocols.
-    pub fn step(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
+    pub fn step(&mut self, now: Instant, event: GroupEvent, actions: &mut Vec<GroupAction>) {
         // Ignore topic changes here: a new partition is assigned only once it has a node. See `set_topics`.
-        if !matches!(event, Event::Tick) {
+        if !matches!(event, GroupEvent::Tick) {
             actions.extend(event.rejected(SHARE));
             return;
         }
@@ -139,11 +140,11 @@ impl ShareState {
             self.bump_epoch();
         }
 
-        actions.extend(self.take_change().map(Action::Persist));
+        actions.extend(self.take_change().map(GroupAction::Persist));
     }
 
     /// Sets the partitions that may be assigned.
-    pub fn set_topics(&mut self, topics: &Arc<Topics>) {
+    pub fn set_topics(&mut self, topics: &Arc<AssignableTopics>) {
         let is_same = self.topics.as_ref() == Some(topics);
         self.topics = Some(Arc::clone(topics));
         if is_same {
@@ -191,7 +192,7 @@ impl ShareState {
     }
 
     /// Validates the sender of a heartbeat.
-    pub fn check(&self, limits: &ConsumerLimits, beat: &ShareHeartbeat) -> Result<(), Rejection> {
+    pub fn check(&self, limits: &ConsumerLimits, beat: &ShareHeartbeat) -> Result<(), GroupRejection> {
         match self.members.get(&beat.member) {
             None if beat.epoch != JOINING => Err(unknown(&beat.member)),
             None if self.members.len() >= limits.members => {
@@ -214,7 +215,7 @@ impl ShareState {
         now: Instant,
         limits: &ConsumerLimits,
         beat: ShareHeartbeat,
-    ) -> Result<HeartbeatReply, Rejection> {
+    ) -> Result<HeartbeatReply, GroupRejection> {
         self.check(limits, &beat)?;
         let id = beat.member.clone();
         if beat.epoch == LEAVING {
@@ -279,7 +280,7 @@ impl ShareState {
         let subscribers = Vec::from_iter(subscribers);
 
         let (targets, borrowed) = if self.pause == PauseStage::Withholding {
-            (vec![PartitionSet::new(); subscribers.len()], vec![None; subscribers.len()])
+            (vec![TopicIdPartitionSet::new(); subscribers.len()], vec![None; subscribers.len()])
         } else {
             let targets = assign(&subscribers, topics);
             let mut borrowed = Vec::from_iter(self.members.values().map(|member| member.borrowed));
@@ -303,7 +304,7 @@ impl ShareState {
     }
 }
 
-impl Expiring for ShareMember {
+impl ExpiringMember for ShareMember {
     fn first_deadline(&self) -> Instant {
         self.deadline
     }
@@ -315,11 +316,11 @@ impl ShareMember {
         let info = MemberInfo::new(&beat.client_id, &beat.client_host, beat.at);
         Self {
             id: beat.member.clone(),
-            profile: Profile::new(&info, None, BTreeSet::new()),
+            profile: MemberProfile::new(&info, None, BTreeSet::new()),
             epoch: JOINING,
             previous_epoch: JOINING,
-            assigned: PartitionSet::new(),
-            target: PartitionSet::new(),
+            assigned: TopicIdPartitionSet::new(),
+            target: TopicIdPartitionSet::new(),
             borrowed: None,
             deadline: now,
         }

@@ -11,14 +11,14 @@ use loggos_share::Stored;
 use serde::{Deserialize, Serialize};
 
 use super::nodes::NewNodes;
-use crate::group::assignor::{TopicIdPartition, Topics};
+use crate::group::assignor::{AssignableTopics, TopicIdPartition};
 
 /// How many tombstones are read concurrently.
 const READS: usize = 128;
 
 /// The start offsets that an expired share group leaves in the registry.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Tombstone {
+pub(super) struct ShareGroupTombstone {
     version: i32,
     topics: BTreeMap<TopicName, TopicStarts>,
 }
@@ -31,17 +31,17 @@ struct TopicStarts {
     starts: Vec<Option<(Offset, LeaderEpoch)>>,
 }
 
-impl Record for Tombstone {
+impl Record for ShareGroupTombstone {
     const WHAT: &'static str = "an expired share group";
 }
 
-impl Tombstone {
+impl ShareGroupTombstone {
     /// The tombstone of a group that uses the topics `names`; `None` if the group has no start offset in any
     /// of them.
     pub(super) fn new(
         names: Vec<TopicName>,
         states: &BTreeMap<TopicIdPartition, Stored>,
-        topics: &Topics,
+        topics: &AssignableTopics,
     ) -> Option<Self> {
         assert!(states.values().all(|state| state.runs.is_empty()), "a group with open records stays");
         // A deleted topic has a start offset too: 0, in case the topic is recreated.
@@ -64,7 +64,7 @@ impl Tombstone {
 
     /// The share partition nodes that restore the group. A partition that was added or recreated starts at
     /// offset 0.
-    pub(super) fn nodes(&self, topics: &Topics) -> NewNodes {
+    pub(super) fn nodes(&self, topics: &AssignableTopics) -> NewNodes {
         let mut nodes = NewNodes::new();
         for (id, known) in self.topics.iter().filter_map(|(name, known)| Some((topics.id(name)?, known))) {
             let is_same = known.id == id.to_string();
@@ -117,15 +117,16 @@ mod tests {
     fn a_group_resumes_where_it_was_and_at_zero_in_newer_partitions() {
         let name = TopicName::new("jobs");
         let [old, new] = [1, 2].map(|byte| TopicId::from_bytes([byte; 16]));
-        let topics = |id, partitions| Topics::new(std::iter::once((name.clone(), id, partitions)));
+        let topics = |id, partitions| AssignableTopics::new(std::iter::once((name.clone(), id, partitions)));
         let state = Stored { end_epoch: LeaderEpoch::new(3), ..Stored::starting_at(Offset::new(7)) };
         let states = BTreeMap::from([((old, PartitionId::new(0)), state.clone())]);
-        let tombstone = Tombstone::new(vec![name.clone()], &states, &topics(old, 2)).expect("it has a start");
-        let tombstone = Tombstone::from_bytes(&tombstone.to_bytes()).expect("its own bytes");
+        let tombstone =
+            ShareGroupTombstone::new(vec![name.clone()], &states, &topics(old, 2)).expect("it has a start");
+        let tombstone = ShareGroupTombstone::from_bytes(&tombstone.to_bytes()).expect("its own bytes");
         let values = |id, partitions| Vec::from_iter(tombstone.nodes(&topics(id, partitions)).into_values());
         let at_zero = || Stored::starting_at(Offset::ZERO).encode();
         assert_eq!(values(old, 3), [state.encode(), Vec::new(), at_zero()]);
         assert_eq!(values(new, 2), [at_zero(), at_zero()]);
-        assert!(Tombstone::new(vec![name.clone()], &BTreeMap::new(), &topics(old, 2)).is_none());
+        assert!(ShareGroupTombstone::new(vec![name.clone()], &BTreeMap::new(), &topics(old, 2)).is_none());
     }
 }

@@ -33,21 +33,21 @@ impl TryFrom<String> for TaskId {
 /// Whether a member runs a Kafka Streams task, or keeps a standby copy of the task's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub(crate) enum Role {
+pub(crate) enum TaskRole {
     Active,
     Standby,
 }
 
 /// A member's Kafka Streams tasks, each with its role.
-pub(super) type Tasks = BTreeMap<TaskId, Role>;
+pub(super) type TaskAssignment = BTreeMap<TaskId, TaskRole>;
 
 /// A member as the assignor sees it: its process id, and the tasks whose state the member has.
-pub(super) type Candidate<'a> = (&'a str, Tasks);
+pub(super) type TaskCandidate<'a> = (&'a str, TaskAssignment);
 
 /// The assignment under construction. Members are identified by their index in `members`.
 struct Plan<'a> {
-    members: &'a [Candidate<'a>],
-    assigned: Vec<Tasks>,
+    members: &'a [TaskCandidate<'a>],
+    assigned: Vec<TaskAssignment>,
     /// Each member's position in its process, which breaks ties so that processes take turns.
     ranks: Vec<usize>,
     /// The members, least loaded first, as (number of tasks, rank, member).
@@ -61,7 +61,7 @@ impl Plan<'_> {
     }
 
     /// Gives a task to a member in `role`, or with `None` takes the task away.
-    fn set(&mut self, member: usize, task: TaskId, role: Option<Role>) {
+    fn set(&mut self, member: usize, task: TaskId, role: Option<TaskRole>) {
         self.by_load.remove(&(self.load(member), self.ranks[member], member));
         let holders = self.holders.entry(task).or_default();
         if let Some(role) = role {
@@ -98,7 +98,7 @@ impl Plan<'_> {
                     self.set(from, task, None);
                     let to = self.least_loaded(task).filter(|to| self.load(*to) < self.load(from));
                     has_moved |= to.is_some();
-                    self.set(to.unwrap_or(from), task, Some(Role::Standby));
+                    self.set(to.unwrap_or(from), task, Some(TaskRole::Standby));
                 }
             }
         }
@@ -107,10 +107,10 @@ impl Plan<'_> {
 
 /// Assigns `tasks`, each flagged as stateful or not, and returns the tasks of each member.
 pub(super) fn assign(
-    members: &[Candidate<'_>],
+    members: &[TaskCandidate<'_>],
     tasks: &BTreeMap<TaskId, bool>,
     standbys: usize,
-) -> Vec<Tasks> {
+) -> Vec<TaskAssignment> {
     if members.is_empty() {
         return Vec::new();
     }
@@ -121,11 +121,11 @@ pub(super) fn assign(
         .map(|(process, _)| *threads.entry(*process).and_modify(|n| *n += 1).or_default())
         .collect();
     let by_load = ranks.iter().enumerate().map(|(member, rank)| (0, *rank, member)).collect();
-    let assigned = vec![Tasks::new(); members.len()];
+    let assigned = vec![TaskAssignment::new(); members.len()];
     let mut plan = Plan { members, assigned, ranks, by_load, holders: BTreeMap::new() };
 
     // Sort by partition, so that a member over its quota keeps some tasks of each subtopology.
-    let previous = |wanted: Role| {
+    let previous = |wanted: TaskRole| {
         let mut found: Vec<(TaskId, usize)> = Vec::new();
         for (member, (_, held)) in members.iter().enumerate() {
             let held = held.iter().filter(|(task, role)| **role == wanted && tasks.contains_key(*task));
@@ -134,8 +134,8 @@ pub(super) fn assign(
         found.sort_by_key(|(task, _)| task.partition);
         found
     };
-    let were_active = previous(Role::Active);
-    let were_standby = previous(Role::Standby);
+    let were_active = previous(TaskRole::Active);
+    let were_standby = previous(TaskRole::Standby);
 
     // Active tasks stay where their state is, up to a member's quota. `extra` members get one task more than
     // the quota.
@@ -146,7 +146,7 @@ pub(super) fn assign(
             if plan.load(member) == quota {
                 extra -= 1;
             }
-            plan.set(member, task, Some(Role::Active));
+            plan.set(member, task, Some(TaskRole::Active));
         }
     }
 
@@ -154,7 +154,7 @@ pub(super) fn assign(
         tasks.keys().copied().partition(|task| tasks[task]);
     for &task in stateful.iter().chain(&stateless) {
         if plan.holders(task).is_empty() {
-            plan.set(plan.least_loaded(task).expect("there are members"), task, Some(Role::Active));
+            plan.set(plan.least_loaded(task).expect("there are members"), task, Some(TaskRole::Active));
         }
     }
 
@@ -162,12 +162,16 @@ pub(super) fn assign(
     let copies = 1 + standbys.min(threads.len() - 1);
     for &(task, member) in were_standby.iter().chain(&were_active) {
         if tasks[&task] && plan.holders(task).len() < copies && plan.is_eligible(member, task) {
-            plan.set(member, task, Some(Role::Standby));
+            plan.set(member, task, Some(TaskRole::Standby));
         }
     }
     for &task in &stateful {
         while plan.holders(task).len() < copies {
-            plan.set(plan.least_loaded(task).expect("there are enough processes"), task, Some(Role::Standby));
+            plan.set(
+                plan.least_loaded(task).expect("there are enough processes"),
+                task,
+                Some(TaskRole::Standby),
+            );
         }
     }
 
@@ -190,8 +194,8 @@ mod tests {
         of(0, stateful).chain(of(1, stateless)).collect()
     }
 
-    fn active(tasks: &Tasks) -> BTreeSet<TaskId> {
-        tasks.iter().filter(|(_, role)| **role == Role::Active).map(|(task, _)| *task).collect()
+    fn active(tasks: &TaskAssignment) -> BTreeSet<TaskId> {
+        tasks.iter().filter(|(_, role)| **role == TaskRole::Active).map(|(task, _)| *task).collect()
     }
 
     proptest! {
@@ -200,9 +204,9 @@ mod tests {
             joins in prop::collection::vec(0..4usize, 1..9),
             (stateful, stateless, standbys) in (0..20, 0..20, 0..3usize),
         ) {
-            let (tasks, mut members) = (tasks(stateful, stateless), Vec::<Candidate<'_>>::new());
+            let (tasks, mut members) = (tasks(stateful, stateless), Vec::<TaskCandidate<'_>>::new());
             for process in joins {
-                members.push((PROCESSES[process], Tasks::new()));
+                members.push((PROCESSES[process], TaskAssignment::new()));
                 let result = assign(&members, &tasks, standbys);
                 for ((_, held), new) in members.iter_mut().zip(result) {
                     let (before, after) = (active(held), active(&new));
@@ -217,7 +221,7 @@ mod tests {
                     let copies = if *has_state { processes.len().min(1 + standbys) } else { 1 };
                     let apart: BTreeSet<&str> = holders.iter().map(|(process, _)| *process).collect();
                     prop_assert_eq!((holders.len(), apart.len()), (copies, copies));
-                    prop_assert_eq!(holders.iter().filter(|(_, held)| held[task] == Role::Active).count(), 1);
+                    prop_assert_eq!(holders.iter().filter(|(_, held)| held[task] == TaskRole::Active).count(), 1);
                 }
                 let again = assign(&members, &tasks, standbys);
                 prop_assert!(members.iter().map(|(_, held)| held).eq(&again));
@@ -228,7 +232,7 @@ mod tests {
     #[test]
     fn a_lost_members_tasks_go_to_their_standbys() {
         let tasks = tasks(3, 0);
-        let empty = ["a", "b", "c"].map(|process| (process, Tasks::new()));
+        let empty = ["a", "b", "c"].map(|process| (process, TaskAssignment::new()));
         let mut members: Vec<_> = PROCESSES.into_iter().zip(assign(&empty, &tasks, 1)).collect();
         members.pop();
         for ((_, before), after) in members.iter().zip(assign(&members, &tasks, 1)) {

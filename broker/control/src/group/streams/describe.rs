@@ -12,7 +12,7 @@ use loggos_protocol::kafka::messages::streams_group_heartbeat_response::{
 use loggos_protocol::kafka::messages::{streams_group_heartbeat_request, streams_group_heartbeat_response};
 use loggos_protocol::kafka::{StrBytes, encode_body};
 
-use super::assignor::{Role, Tasks};
+use super::assignor::{TaskAssignment, TaskRole};
 use super::member::StreamsMember;
 use super::state::StreamsState;
 use super::topology::inputs;
@@ -82,15 +82,15 @@ impl StreamsState {
             .with_target_assignment(self.assignment(target))
     }
 
-    pub(super) fn assignment(&self, tasks: &Tasks) -> Assignment {
+    pub(super) fn assignment(&self, tasks: &TaskAssignment) -> Assignment {
         let mut assignment = Assignment::default();
         // Tasks are sorted by subtopology. Their indexes are valid, because `restore` drops any others, and
         // only an empty group changes its topology.
         for (task, role) in tasks {
             let id = &self.topology.subtopologies[task.subtopology].subtopology_id;
             let lists = match role {
-                Role::Active => &mut assignment.active_tasks,
-                Role::Standby => &mut assignment.standby_tasks,
+                TaskRole::Active => &mut assignment.active_tasks,
+                TaskRole::Standby => &mut assignment.standby_tasks,
             };
             match lists.last_mut() {
                 Some(last) if last.subtopology_id == *id => last.partitions.push(task.partition),
@@ -110,7 +110,7 @@ impl StreamsState {
     /// epoch for equality, so it is a checksum, which stays valid at the next group coordinator.
     pub(super) fn endpoints(&mut self) -> &(i32, Vec<EndpointToPartitions>) {
         let cached = self.endpoints.take().unwrap_or_else(|| {
-            let mut by_endpoint: BTreeMap<&(String, u16), Tasks> = BTreeMap::new();
+            let mut by_endpoint: BTreeMap<&(String, u16), TaskAssignment> = BTreeMap::new();
             for member in self.members.values() {
                 if let Some(address) = &member.stored.endpoint {
                     by_endpoint.entry(address).or_default().extend(member.assigned());
@@ -125,8 +125,8 @@ impl StreamsState {
                     .with_port(*port);
                 let entry = EndpointToPartitions::default()
                     .with_user_endpoint(endpoint)
-                    .with_active_partitions(self.input_partitions(&tasks, Role::Active))
-                    .with_standby_partitions(self.input_partitions(&tasks, Role::Standby));
+                    .with_active_partitions(self.input_partitions(&tasks, TaskRole::Active))
+                    .with_standby_partitions(self.input_partitions(&tasks, TaskRole::Standby));
                 checksum.update(&encode_body("an endpoint", 0, &entry).expect("version 0 has all fields"));
                 all.push(entry);
             }
@@ -135,7 +135,7 @@ impl StreamsState {
         self.endpoints.insert(cached)
     }
 
-    fn input_partitions(&self, tasks: &Tasks, wanted: Role) -> Vec<TopicPartition> {
+    fn input_partitions(&self, tasks: &TaskAssignment, wanted: TaskRole) -> Vec<TopicPartition> {
         let mut found: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
         for (task, _) in tasks.iter().filter(|(_, role)| **role == wanted) {
             for topic in inputs(&self.topology.subtopologies[task.subtopology]) {

@@ -9,16 +9,16 @@ use loggos_protocol::kafka::messages::{StreamsGroupHeartbeatRequest, StreamsGrou
 use loggos_protocol::kafka::{ErrorCode, StrBytes};
 
 use super::STREAMS;
-use super::assignor::{Role, TaskId, Tasks};
+use super::assignor::{TaskAssignment, TaskId, TaskRole};
 use super::describe::for_heartbeat;
 use super::event::{StreamsHeartbeat, StreamsReply};
-use super::layout::NotReady;
+use super::layout::TopologyNotReady;
 use super::member::StreamsMember;
 use super::record::StreamsPart;
 use super::state::StreamsState;
 use super::topology::Topology;
 use crate::group::config::GroupConfig;
-use crate::group::event::{JOINING, LEAVING, LEAVING_STATIC, MemberInfo, Rejection, fenced, unknown};
+use crate::group::event::{GroupRejection, JOINING, LEAVING, LEAVING_STATIC, MemberInfo, fenced, unknown};
 use crate::group::static_members::{check_instance, predecessor};
 
 const STALE_TOPOLOGY: i8 = 0;
@@ -41,7 +41,7 @@ impl StreamsHeartbeat {
         mut request: StreamsGroupHeartbeatRequest,
         client: (String, String),
         at: Timestamp,
-    ) -> Result<Self, Rejection> {
+    ) -> Result<Self, GroupRejection> {
         if let Some(message) = violation(&request) {
             return Err((ErrorCode::INVALID_REQUEST, message.to_owned()));
         }
@@ -95,7 +95,7 @@ impl StreamsState {
         now: Instant,
         config: &GroupConfig,
         beat: StreamsHeartbeat,
-    ) -> Result<StreamsReply, Rejection> {
+    ) -> Result<StreamsReply, GroupRejection> {
         let id = &beat.member;
         let request = &beat.request;
         let mut response = Box::new(StreamsGroupHeartbeatResponse::default());
@@ -151,7 +151,7 @@ impl StreamsState {
         let wait = match self.delayed_until {
             // Keep the full interval: the Java client gives up on missing source topics after two heartbeat
             // intervals.
-            _ if matches!(self.layout, Err(NotReady::MissingSources(_))) => Duration::MAX,
+            _ if matches!(self.layout, Err(TopologyNotReady::MissingSources(_))) => Duration::MAX,
             Some(until) => until.saturating_duration_since(now) + Duration::from_millis(1),
             None if member.is_reconciled() => Duration::MAX,
             None => WAITING_INTERVAL,
@@ -168,13 +168,13 @@ impl StreamsState {
             (*epoch != request.endpoint_information_epoch).then(|| endpoints.clone());
 
         let missing_topics = match &self.layout {
-            Err(NotReady::MissingInternal(topics)) => topics.clone(),
+            Err(TopologyNotReady::MissingInternal(topics)) => topics.clone(),
             _ => Vec::new(),
         };
         Ok(StreamsReply { response, missing_topics })
     }
 
-    fn leave(&mut self, now: Instant, id: &MemberId, epoch: i32) -> Result<(), Rejection> {
+    fn leave(&mut self, now: Instant, id: &MemberId, epoch: i32) -> Result<(), GroupRejection> {
         let member = self.members.get_mut(id).ok_or_else(|| unknown(id))?;
         if epoch == LEAVING_STATIC {
             let released = member.go_away(now);
@@ -193,9 +193,13 @@ impl StreamsState {
     }
 
     /// The tasks that the member reports as owned; `None` if the request doesn't list them.
-    fn owned(&self, request: &StreamsGroupHeartbeatRequest) -> Result<Option<Tasks>, Rejection> {
-        let mut owned = Tasks::new();
-        for (lists, role) in [(&request.standby_tasks, Role::Standby), (&request.active_tasks, Role::Active)]
+    fn owned(
+        &self,
+        request: &StreamsGroupHeartbeatRequest,
+    ) -> Result<Option<TaskAssignment>, GroupRejection> {
+        let mut owned = TaskAssignment::new();
+        for (lists, role) in
+            [(&request.standby_tasks, TaskRole::Standby), (&request.active_tasks, TaskRole::Active)]
         {
             let Some(lists) = lists else { return Ok(None) };
             for tasks in lists {
@@ -222,7 +226,7 @@ impl StreamsState {
         config: &GroupConfig,
         beat: &StreamsHeartbeat,
         topology: &Arc<Topology>,
-    ) -> Result<(), Rejection> {
+    ) -> Result<(), GroupRejection> {
         let id = &beat.member;
         // A member with an older topology may join. The group keeps its own topology, and reports
         // `STALE_TOPOLOGY` to that member.
@@ -277,7 +281,12 @@ impl StreamsState {
         Ok(())
     }
 
-    fn check_epoch(&self, id: &MemberId, epoch: i32, owned: Option<&Tasks>) -> Result<(), Rejection> {
+    fn check_epoch(
+        &self,
+        id: &MemberId,
+        epoch: i32,
+        owned: Option<&TaskAssignment>,
+    ) -> Result<(), GroupRejection> {
         let stored = &self.members.get(id).ok_or_else(|| unknown(id))?.stored;
         // A member that missed the last response still sends its previous epoch. Accepting that epoch is
         // harmless if the group still counts all the member's reported tasks as held.
@@ -303,9 +312,9 @@ impl StreamsState {
         });
         let not_ready = self.layout.as_ref().err().map(|reason| {
             let code = match reason {
-                NotReady::MissingSources(_) => MISSING_SOURCE_TOPICS,
-                NotReady::IncorrectlyPartitioned(_) => INCORRECTLY_PARTITIONED_TOPICS,
-                NotReady::MissingInternal(_) => MISSING_INTERNAL_TOPICS,
+                TopologyNotReady::MissingSources(_) => MISSING_SOURCE_TOPICS,
+                TopologyNotReady::IncorrectlyPartitioned(_) => INCORRECTLY_PARTITIONED_TOPICS,
+                TopologyNotReady::MissingInternal(_) => MISSING_INTERNAL_TOPICS,
             };
             (code, reason.to_string())
         });

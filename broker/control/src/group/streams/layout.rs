@@ -6,8 +6,8 @@ use loggos_protocol::ids::TopicName;
 use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{Subtopology, TopicInfo};
 
 use super::assignor::TaskId;
-use super::topology::{Counts, Topology, count_partitions, internal_topics, largest_input};
-use crate::group::assignor::Topics;
+use super::topology::{TopicPartitionCounts, Topology, count_partitions, internal_topics, largest_input};
+use crate::group::assignor::AssignableTopics;
 
 /// The most tasks of a topology. One member's record must be able to hold all tasks, and a registry node has
 /// at most 1 MiB.
@@ -17,7 +17,7 @@ const NAMES_MAX: usize = 3;
 
 /// Why a topology can't run.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub(super) enum NotReady {
+pub(super) enum TopologyNotReady {
     #[error("Source topics {0} are missing.")]
     MissingSources(String),
     #[error("{0}")]
@@ -29,20 +29,20 @@ pub(super) enum NotReady {
 
 /// The partition counts and tasks of a topology whose topics all exist.
 #[derive(Clone, Debug, PartialEq)]
-pub(super) struct Layout {
+pub(super) struct ConfiguredTopology {
     pub partitions: BTreeMap<String, i32>,
     /// Each task, and whether it has state.
     pub tasks: BTreeMap<TaskId, bool>,
 }
 
-impl Layout {
-    pub(super) fn new(topology: &Topology, topics: &Topics) -> Result<Self, NotReady> {
+impl ConfiguredTopology {
+    pub(super) fn new(topology: &Topology, topics: &AssignableTopics) -> Result<Self, TopologyNotReady> {
         let existing = |name: &str| topics.id(&TopicName::new(name)).map(|id| topics.partitions(id));
         let sources = topology.subtopologies.iter().flat_map(|one| &one.source_topics);
         let missing: BTreeSet<&str> =
             sources.map(|name| name.as_str()).filter(|name| existing(name).is_none()).collect();
         if !missing.is_empty() {
-            return Err(NotReady::MissingSources(summary(missing.into_iter())));
+            return Err(TopologyNotReady::MissingSources(summary(missing.into_iter())));
         }
 
         let mut counts = count_partitions(topology, |name| existing(name).unwrap_or_default());
@@ -61,7 +61,7 @@ impl Layout {
             .collect();
         if sizes.iter().copied().map(i64::from).sum::<i64>() > TASKS_MAX {
             let message = format!("The topics have so many partitions that tasks exceed {TASKS_MAX}.");
-            return Err(NotReady::IncorrectlyPartitioned(message));
+            return Err(TopologyNotReady::IncorrectlyPartitioned(message));
         }
 
         let mut missing = BTreeMap::new();
@@ -78,7 +78,7 @@ impl Layout {
                     }
                     Some(found) if found == expected => {}
                     Some(found) => {
-                        return Err(NotReady::IncorrectlyPartitioned(format!(
+                        return Err(TopologyNotReady::IncorrectlyPartitioned(format!(
                             "Existing topic {name} has {found} partitions, but the topology needs {expected}."
                         )));
                     }
@@ -86,7 +86,7 @@ impl Layout {
             }
         }
         if !missing.is_empty() {
-            return Err(NotReady::MissingInternal(missing.into_values().collect()));
+            return Err(TopologyNotReady::MissingInternal(missing.into_values().collect()));
         }
 
         let partitions = counts.into_iter().map(|(name, count)| (name.to_owned(), count)).collect();
@@ -98,10 +98,10 @@ impl Layout {
 /// change, else `given`, else the largest. An existing repartition topic keeps its count.
 fn copartition<'a>(
     subtopology: &'a Subtopology,
-    counts: &mut Counts<'a>,
+    counts: &mut TopicPartitionCounts<'a>,
     given: Option<i32>,
     existing: &dyn Fn(&str) -> Option<i32>,
-) -> Result<(), NotReady> {
+) -> Result<(), TopologyNotReady> {
     for topic in subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions == 0) {
         if let Some(found) = existing(topic.name.as_str()) {
             counts.insert(topic.name.as_str(), found);
@@ -123,7 +123,7 @@ fn copartition<'a>(
         let size = if has_fixed { size } else { given.unwrap_or(size) };
         for (is_fixed, count, name) in topics {
             if is_fixed && count != size {
-                return Err(NotReady::IncorrectlyPartitioned(format!(
+                return Err(TopologyNotReady::IncorrectlyPartitioned(format!(
                     "Topics {name} and {model} must be copartitioned, but have {count} and {size} partitions."
                 )));
             }

@@ -3,23 +3,23 @@
 
 use std::time::Instant;
 
-use super::assignor::{Role, TaskId, Tasks};
+use super::assignor::{TaskAssignment, TaskId, TaskRole};
 use super::record::StreamsPart;
 use crate::group::event::{LEAVING_STATIC, MemberInfo};
-use crate::group::roster::Expiring;
+use crate::group::roster::ExpiringMember;
 
 #[derive(Clone, Debug)]
 pub(crate) struct StreamsMember {
     pub info: MemberInfo,
     pub(super) stored: StreamsPart,
-    pub(super) target: Tasks,
+    pub(super) target: TaskAssignment,
     /// When the member's session expires.
     pub deadline: Instant,
     /// When the member is removed unless it has revoked its tasks.
     pub revoke_deadline: Option<Instant>,
 }
 
-impl Expiring for StreamsMember {
+impl ExpiringMember for StreamsMember {
     fn first_deadline(&self) -> Instant {
         self.revoke_deadline.map_or(self.deadline, |deadline| deadline.min(self.deadline))
     }
@@ -28,13 +28,14 @@ impl Expiring for StreamsMember {
 impl StreamsMember {
     pub(super) fn new(info: MemberInfo, stored: StreamsPart, now: Instant) -> Self {
         let deadline = now + info.session_timeout;
-        let mut member = Self { info, stored, target: Tasks::new(), deadline, revoke_deadline: None };
+        let mut member =
+            Self { info, stored, target: TaskAssignment::new(), deadline, revoke_deadline: None };
         member.revoke_deadline = member.is_revoking().then(|| now + member.info.rebalance_timeout);
         member
     }
 
     /// The tasks that the member holds and may keep.
-    pub(super) fn assigned(&self) -> Tasks {
+    pub(super) fn assigned(&self) -> TaskAssignment {
         let kept = self.stored.held.iter().filter(|(_, held)| !held.revoking);
         kept.map(|(task, held)| (*task, held.role)).collect()
     }
@@ -72,11 +73,12 @@ impl StreamsMember {
     /// Begins to revoke the tasks that aren't in the member's target, and returns the revoked tasks that
     /// `owned` no longer lists. A standby task that is to become active is kept, so that its state stays
     /// warm.
-    pub(super) fn revoke(&mut self, now: Instant, owned: Option<&Tasks>) -> Vec<TaskId> {
+    pub(super) fn revoke(&mut self, now: Instant, owned: Option<&TaskAssignment>) -> Vec<TaskId> {
         let mut released = Vec::new();
         self.stored.held.retain(|task, held| {
-            let is_standby = held.role == Role::Standby;
-            held.revoking |= !self.target.get(task).is_some_and(|role| *role == Role::Active || is_standby);
+            let is_standby = held.role == TaskRole::Standby;
+            held.revoking |=
+                !self.target.get(task).is_some_and(|role| *role == TaskRole::Active || is_standby);
             let is_released = held.revoking && owned.is_some_and(|owned| !owned.contains_key(task));
             if is_released {
                 released.push(*task);
@@ -95,9 +97,9 @@ impl StreamsMember {
 
     /// Whether this member keeps a member of `process` from getting a task in `role`. A task has one active
     /// owner. And a process holds a task only once in any role, because its threads share a state directory.
-    pub(super) fn blocks(&self, task: TaskId, role: Role, process: &str) -> bool {
+    pub(super) fn blocks(&self, task: TaskId, role: TaskRole, process: &str) -> bool {
         self.stored.held.get(&task).is_some_and(|held| {
-            self.stored.process == process || (held.role, role) == (Role::Active, Role::Active)
+            self.stored.process == process || (held.role, role) == (TaskRole::Active, TaskRole::Active)
         })
     }
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::assignor::{Role, TaskId};
+use super::assignor::{TaskId, TaskRole};
 
 /// A task that a member may be running.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) struct Held {
-    pub role: Role,
+pub(super) struct HeldTask {
+    pub role: TaskRole,
     /// The member epoch in which the member got the task in this role.
     pub since: i32,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -31,5 +31,5 @@ pub struct StreamsPart {
     pub(super) rack: Option<String>,
     pub(super) endpoint: Option<(String, u16)>,
     pub(super) tags: BTreeMap<String, String>,
-    pub(super) held: BTreeMap<TaskId, Held>,
+    pub(super) held: BTreeMap<TaskId, HeldTask>,
 }

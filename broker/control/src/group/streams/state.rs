@@ -12,28 +12,28 @@ use loggos_protocol::kafka::group_names::GroupState;
 use loggos_protocol::kafka::messages::streams_group_heartbeat_response::EndpointToPartitions;
 
 use super::STREAMS;
-use super::assignor::{Candidate, Role, TaskId, Tasks, assign};
-use super::layout::{Layout, NotReady};
+use super::assignor::{TaskAssignment, TaskCandidate, TaskId, TaskRole, assign};
+use super::layout::{ConfiguredTopology, TopologyNotReady};
 use super::member::StreamsMember;
-use super::record::Held;
+use super::record::HeldTask;
 use super::topology::{Topology, inputs};
 use crate::group::TopicNamePartition;
-use crate::group::assignor::Topics;
+use crate::group::assignor::AssignableTopics;
 use crate::group::config::GroupConfig;
-use crate::group::event::{Action, Caller, Event, MemberInfo, Reply, next_epoch};
+use crate::group::event::{CallingMember, GroupAction, GroupEvent, GroupReply, MemberInfo, next_epoch};
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
-use crate::group::roster::Roster;
+use crate::group::roster::MemberTable;
 use crate::group::static_members::{StaticMembers, check_instance, release_instance};
 
 #[derive(Clone, Debug)]
 pub struct StreamsState {
     pub(super) epoch: i32,
     pub(super) topology: Arc<Topology>,
-    pub(super) layout: Result<Layout, NotReady>,
+    pub(super) layout: Result<ConfiguredTopology, TopologyNotReady>,
     /// The topics and the number of standbys that the layout and the target assignment are for.
-    topics: Arc<Topics>,
+    topics: Arc<AssignableTopics>,
     standbys: usize,
-    pub(crate) members: Roster<StreamsMember>,
+    pub(crate) members: MemberTable<StreamsMember>,
     pub(super) static_members: StaticMembers,
     /// Whether a member was removed since the last assignment.
     has_lost_member: bool,
@@ -53,11 +53,11 @@ impl StreamsState {
     pub(crate) fn new(config: &GroupConfig, epoch: i32, topology: Arc<Topology>) -> Self {
         Self {
             epoch,
-            layout: Layout::new(&topology, &config.topics),
+            layout: ConfiguredTopology::new(&topology, &config.topics),
             topology,
             topics: Arc::clone(&config.topics),
             standbys: config.streams.standbys,
-            members: Roster::default(),
+            members: MemberTable::default(),
             static_members: StaticMembers::new(),
             has_lost_member: false,
             holders: BTreeMap::new(),
@@ -115,17 +115,18 @@ impl StreamsState {
         &mut self,
         now: Instant,
         config: &GroupConfig,
-        event: Event,
-        actions: &mut Vec<Action>,
+        event: GroupEvent,
+        actions: &mut Vec<GroupAction>,
     ) {
         self.refresh(now, config);
 
         let reply = match event {
-            Event::StreamsHeartbeat(beat, request) => {
-                Some(Action::Reply(request, Reply::StreamsHeartbeat(self.heartbeat(now, config, *beat))))
-            }
+            GroupEvent::StreamsHeartbeat(beat, request) => Some(GroupAction::Reply(
+                request,
+                GroupReply::StreamsHeartbeat(self.heartbeat(now, config, *beat)),
+            )),
             // LeaveGroup lets an operator remove a dead member before its session expires.
-            Event::Leave(identities, request) => {
+            GroupEvent::Leave(identities, request) => {
                 let results = identities.into_iter().map(|identity| {
                     let code = match identity.resolve(&self.static_members) {
                         Ok(id) => {
@@ -136,9 +137,9 @@ impl StreamsState {
                     };
                     (identity, code)
                 });
-                Some(Action::Reply(request, Reply::Left(results.collect())))
+                Some(GroupAction::Reply(request, GroupReply::Left(results.collect())))
             }
-            Event::Tick => {
+            GroupEvent::Tick => {
                 for id in self.members.expired(now) {
                     self.remove_member(&id);
                 }
@@ -156,9 +157,11 @@ impl StreamsState {
             self.bump_epoch();
         }
         if self.members.has_changes() {
-            actions.push(Action::Persist(self.members.take_change(self.head(), |id, member| MemberRecord {
-                streams: Some(member.stored.clone()),
-                ..member.info.clone().into_record(id.clone(), std::iter::empty(), "static")
+            actions.push(GroupAction::Persist(self.members.take_change(self.head(), |id, member| {
+                MemberRecord {
+                    streams: Some(member.stored.clone()),
+                    ..member.info.clone().into_record(id.clone(), std::iter::empty(), "static")
+                }
             })));
         }
         actions.extend(reply);
@@ -172,7 +175,7 @@ impl StreamsState {
 
         if !Arc::ptr_eq(&self.topics, &config.topics) {
             self.topics = Arc::clone(&config.topics);
-            let layout = Layout::new(&self.topology, &self.topics);
+            let layout = ConfiguredTopology::new(&self.topology, &self.topics);
             is_stale |= layout != self.layout;
             self.layout = layout;
             self.endpoints = None;
@@ -197,8 +200,8 @@ impl StreamsState {
             && let Ok(layout) = &self.layout
         {
             // The member that is revoking a task still has its state, like a standby.
-            let role = |held: &Held| if held.revoking { Role::Standby } else { held.role };
-            let candidates = self.members.values().map(|StreamsMember { stored, .. }| -> Candidate<'_> {
+            let role = |held: &HeldTask| if held.revoking { TaskRole::Standby } else { held.role };
+            let candidates = self.members.values().map(|StreamsMember { stored, .. }| -> TaskCandidate<'_> {
                 (
                     stored.process.as_str(),
                     stored.held.iter().map(|(task, held)| (*task, role(held))).collect(),
@@ -284,7 +287,7 @@ impl StreamsState {
     }
 
     /// Whether another member keeps the member `id`, which runs in `process`, from getting a task in `role`.
-    fn is_blocked(&self, id: &MemberId, task: TaskId, role: Role, process: &str) -> bool {
+    fn is_blocked(&self, id: &MemberId, task: TaskId, role: TaskRole, process: &str) -> bool {
         let mut others = self.holders.get(&task).into_iter().flatten().filter(|holder| *holder != id);
         others.any(|other| self.members[other].blocks(task, role, process))
     }
@@ -296,7 +299,7 @@ impl StreamsState {
     }
 
     /// Moves a member towards its target assignment. `owned` has the tasks that the member reports, if any.
-    pub(super) fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&Tasks>) {
+    pub(super) fn reconcile(&mut self, now: Instant, id: &MemberId, owned: Option<&TaskAssignment>) {
         let Some(member) = self.members.get_mut(id) else { return };
         let released = member.revoke(now, owned);
         self.release(id, released);
@@ -307,7 +310,7 @@ impl StreamsState {
             return;
         }
 
-        let is_granted = |&(task, role): &(TaskId, Role)| {
+        let is_granted = |&(task, role): &(TaskId, TaskRole)| {
             member.stored.held.get(&task).is_none_or(|held| held.role != role)
                 && !self.is_blocked(id, task, role, &member.stored.process)
         };
@@ -320,7 +323,7 @@ impl StreamsState {
             stored.epoch = self.epoch;
         }
         for (task, role) in granted {
-            stored.held.insert(task, Held { role, since: self.epoch, revoking: false });
+            stored.held.insert(task, HeldTask { role, since: self.epoch, revoking: false });
             self.holders.entry(task).or_default().insert(id.clone());
         }
     }
@@ -351,7 +354,7 @@ impl StreamsState {
 
     /// Validates the member epoch of an offset commit. A negative epoch means an admin tool, which may commit
     /// while the group is empty.
-    pub(crate) fn may_commit(&self, caller: &Caller) -> ErrorCode {
+    pub(crate) fn may_commit(&self, caller: &CallingMember) -> ErrorCode {
         if caller.generation.raw() < 0 && self.members.is_empty() {
             return ErrorCode::NONE;
         }
@@ -374,10 +377,10 @@ impl StreamsState {
     }
 
     /// Whether the caller has run the task that reads a partition ever since the caller's older epoch.
-    pub(crate) fn has_held(&self, caller: &Caller, (topic, partition): &TopicNamePartition) -> bool {
+    pub(crate) fn has_held(&self, caller: &CallingMember, (topic, partition): &TopicNamePartition) -> bool {
         let Some(StreamsMember { stored, .. }) = self.members.get(&caller.member) else { return false };
         stored.held.iter().any(|(task, held)| {
-            (task.partition, held.role) == (partition.raw(), Role::Active)
+            (task.partition, held.role) == (partition.raw(), TaskRole::Active)
                 && (held.since..stored.epoch).contains(&caller.generation.raw())
                 && inputs(&self.topology.subtopologies[task.subtopology]).any(|name| name == topic.as_str())
         })

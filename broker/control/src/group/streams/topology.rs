@@ -11,7 +11,7 @@ use loggos_protocol::kafka::messages::streams_group_heartbeat_request::{
 };
 use loggos_protocol::kafka::{ErrorCode, decode_body, encode_body};
 
-use crate::group::rejection::Rejection;
+use crate::group::rejection::GroupRejection;
 
 const WHAT: &str = "a topology";
 const VERSION: i16 = 0;
@@ -21,7 +21,7 @@ const BYTES_MAX: usize = 384 << 10;
 const SUBTOPOLOGIES_MAX: usize = 1_000;
 
 /// Partition counts by topic.
-pub(super) type Counts<'a> = BTreeMap<&'a str, i32>;
+pub(super) type TopicPartitionCounts<'a> = BTreeMap<&'a str, i32>;
 
 #[derive(Debug, PartialEq)]
 pub struct Topology {
@@ -33,7 +33,7 @@ pub struct Topology {
 
 impl Topology {
     /// Validates the topology of a joining member.
-    pub fn new(mut sent: wire::Topology) -> Result<Self, Rejection> {
+    pub fn new(mut sent: wire::Topology) -> Result<Self, GroupRejection> {
         sent.subtopologies.sort_by(|a, b| a.subtopology_id.cmp(&b.subtopology_id));
         let body = encode_body(WHAT, VERSION, &sent).map_err(invalid)?;
         // Decode a fresh copy, so that the topology doesn't keep the request's buffer alive.
@@ -41,7 +41,7 @@ impl Topology {
     }
 
     /// Reads the value of a group's topology node.
-    pub fn from_stored(stored: Bytes) -> Result<Self, Rejection> {
+    pub fn from_stored(stored: Bytes) -> Result<Self, GroupRejection> {
         let body =
             stored.strip_prefix(&VERSION.to_be_bytes()[..]).ok_or_else(|| invalid("Unknown version."))?;
         let wire::Topology { epoch, subtopologies, .. } =
@@ -97,8 +97,11 @@ pub fn topics_in(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
 /// Computes the partition counts of the source and repartition topics. As in Kafka, a repartition topic
 /// without a configured count keeps the first count that a subtopology writing to it can give: the largest
 /// count known by then among that subtopology's inputs.
-pub(super) fn count_partitions(topology: &Topology, of_source: impl Fn(&str) -> i32) -> Counts<'_> {
-    let mut counts = Counts::new();
+pub(super) fn count_partitions(
+    topology: &Topology,
+    of_source: impl Fn(&str) -> i32,
+) -> TopicPartitionCounts<'_> {
+    let mut counts = TopicPartitionCounts::new();
     for subtopology in &topology.subtopologies {
         let sized = subtopology.repartition_source_topics.iter().filter(|topic| topic.partitions > 0);
         counts.extend(sized.map(|topic| (topic.name.as_str(), topic.partitions)));
@@ -135,11 +138,11 @@ fn in_kafkas_order(subtopologies: &[Subtopology]) -> Vec<&Subtopology> {
     ordered
 }
 
-pub(super) fn largest_input(subtopology: &Subtopology, counts: &Counts<'_>) -> Option<i32> {
+pub(super) fn largest_input(subtopology: &Subtopology, counts: &TopicPartitionCounts<'_>) -> Option<i32> {
     inputs(subtopology).filter_map(|name| counts.get(name).copied()).max()
 }
 
-fn check(subtopology: &Subtopology) -> Result<(), Rejection> {
+fn check(subtopology: &Subtopology) -> Result<(), GroupRejection> {
     let Subtopology { subtopology_id: id, source_topics, repartition_source_topics, .. } = subtopology;
     if !subtopology.source_topic_regex.is_empty() {
         let message = "Regular expressions for source topics are not supported yet.";
@@ -171,6 +174,6 @@ fn check(subtopology: &Subtopology) -> Result<(), Rejection> {
     Err(invalid(problem))
 }
 
-fn invalid(message: impl ToString) -> Rejection {
+fn invalid(message: impl ToString) -> GroupRejection {
     (ErrorCode::STREAMS_INVALID_TOPOLOGY, message.to_string())
 }

@@ -16,7 +16,7 @@ fn hash(text: &str) -> String {
 
 /// An audit entry's position in its hash chain.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Link {
+pub(super) struct AuditChainPosition {
     broker: i32,
     started_ms: i64,
     sequence: u64,
@@ -30,10 +30,10 @@ struct Entry<'a, E> {
     event: &'a E,
     count: u64,
     #[serde(flatten)]
-    link: &'a Link,
+    link: &'a AuditChainPosition,
 }
 
-impl Link {
+impl AuditChainPosition {
     pub(super) const fn first(broker: i32, started_ms: i64) -> Self {
         Self { broker, started_ms, sequence: 0, previous: String::new() }
     }
@@ -53,7 +53,7 @@ impl Link {
 
 /// The part of a hash chain that has been verified so far.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Chain {
+pub struct AuditChain {
     pub broker: i32,
     /// When the broker started the run that this chain belongs to.
     pub started_ms: i64,
@@ -92,16 +92,16 @@ pub enum ChainError {
 
 /// Checks entries in the order in which they were written.
 #[derive(Debug, Default)]
-pub struct Verifier {
-    chains: BTreeMap<(i32, i64), Chain>,
+pub struct AuditChainVerifier {
+    chains: BTreeMap<(i32, i64), AuditChain>,
 }
 
-impl Verifier {
+impl AuditChainVerifier {
     /// Checks the next entry. Verification goes on after an error.
     pub fn check(&mut self, entry: &[u8]) -> Result<(), ChainError> {
-        let (Link { broker, started_ms, sequence, previous }, own, stated) =
+        let (AuditChainPosition { broker, started_ms, sequence, previous }, own, stated) =
             parse(entry).ok_or(ChainError::NotAnEntry)?;
-        let chain = self.chains.entry((broker, started_ms)).or_insert_with(|| Chain {
+        let chain = self.chains.entry((broker, started_ms)).or_insert_with(|| AuditChain {
             broker,
             started_ms,
             first: sequence,
@@ -139,13 +139,13 @@ impl Verifier {
     }
 
     /// The chains seen, by broker and start.
-    pub fn chains(&self) -> impl Iterator<Item = &Chain> {
+    pub fn chains(&self) -> impl Iterator<Item = &AuditChain> {
         self.chains.values()
     }
 }
 
 /// Parses an entry into its position in the chain, its computed hash, and the hash that it states.
-fn parse(entry: &[u8]) -> Option<(Link, String, &str)> {
+fn parse(entry: &[u8]) -> Option<(AuditChainPosition, String, &str)> {
     let text = std::str::from_utf8(entry).ok()?;
     let (body, stated) = text.strip_suffix("\"}")?.rsplit_once(HASH_FIELD)?;
     let link = serde_json::from_str(text).ok()?;
@@ -157,12 +157,12 @@ mod tests {
     use super::*;
 
     fn entries(broker: i32, name: &str) -> Vec<Vec<u8>> {
-        let mut link = Link::first(broker, 7);
+        let mut link = AuditChainPosition::first(broker, 7);
         (0..4).map(|time| link.append(time, &BTreeMap::from([("name", name)]), 1).into_bytes()).collect()
     }
 
     fn problems(entries: &[&Vec<u8>]) -> Vec<String> {
-        let mut verifier = Verifier::default();
+        let mut verifier = AuditChainVerifier::default();
         entries
             .iter()
             .filter_map(|entry| verifier.check(entry).err())

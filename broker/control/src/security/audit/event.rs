@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use serde::Serialize;
 
 use crate::client_text::{one_line, printable};
-use crate::security::identity::{Identity, Principal};
+use crate::security::identity::{ClientIdentity, Principal};
 
 /// The most characters of an action, a reason, an error or a changed value.
 pub(super) const ITEM_LENGTH_MAX: usize = 2000;
@@ -22,13 +22,13 @@ pub enum EventKind {
 
 /// One changed value in an audit entry. `before` or `after` is `None` where the value didn't exist.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Transition {
+pub struct AuditedChange {
     subject: String,
     before: Option<String>,
     after: Option<String>,
 }
 
-impl Transition {
+impl AuditedChange {
     pub fn new(subject: &str, before: Option<String>, after: Option<String>) -> Self {
         let [before, after] = [before, after].map(|value| value.map(|text| one_line(&text, ITEM_LENGTH_MAX)));
         Self { subject: printable(subject), before, after }
@@ -37,7 +37,7 @@ impl Transition {
 
 /// An audited action: who did or attempted what, through which listener, and with what result.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
-pub struct Event {
+pub struct AuditEvent {
     pub event: EventKind,
     pub principal: String,
     pub host: String,
@@ -51,11 +51,11 @@ pub struct Event {
     /// The errors of the parts of a change that failed.
     pub errors: Vec<String>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub changes: Vec<Transition>,
+    pub changes: Vec<AuditedChange>,
 }
 
-impl Event {
-    pub fn new(event: EventKind, identity: &Identity, peer: SocketAddr) -> Self {
+impl AuditEvent {
+    pub fn new(event: EventKind, identity: &ClientIdentity, peer: SocketAddr) -> Self {
         Self {
             event,
             principal: printable(&identity.principal.to_string()),
@@ -72,8 +72,8 @@ impl Event {
     }
 
     /// A change that didn't come through this broker. Only a holder of the secret can have made it.
-    pub(super) fn observed(action: String, change: Transition) -> Self {
-        let identity = Identity { principal: Principal::Server, ..Identity::default() };
+    pub(super) fn observed(action: String, change: AuditedChange) -> Self {
+        let identity = ClientIdentity { principal: Principal::Server, ..ClientIdentity::default() };
         Self {
             host: String::new(),
             listener: String::new(),

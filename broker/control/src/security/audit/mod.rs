@@ -20,15 +20,15 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
-use super::authorizer::{Action, Authorizer};
-use super::identity::{Identity, Principal};
+use super::authorizer::{AclAction, Authorizer};
+use super::identity::{ClientIdentity, Principal};
 use crate::client_text::{one_line, printable};
-use chain::Link;
-pub use chain::{Chain, ChainError, Verifier};
+use chain::AuditChainPosition;
+pub use chain::{AuditChain, AuditChainVerifier, ChainError};
 use event::ITEM_LENGTH_MAX;
-pub use event::{Event, EventKind, Transition};
+pub use event::{AuditEvent, AuditedChange, EventKind};
 use loggos_config::AuditLevel;
-pub use transition::Transitions;
+pub use transition::AuditedChanges;
 
 loggos_metrics::declare! {
     AUDIT_DROPPED_TOTAL: Counter(Count) = "loggos_audit_dropped_total",
@@ -56,14 +56,14 @@ const CHANGES_MAX: usize = 8;
 const COORDINATOR: &str = "COORDINATOR";
 
 /// Whether the action is denied because it is on the audit topic, whatever that topic's ACLs say.
-pub fn protects(authorizer: &Authorizer, action: Action<'_>, resource: Resource<'_>) -> bool {
+pub fn protects(authorizer: &Authorizer, action: AclAction<'_>, resource: Resource<'_>) -> bool {
     if resource != Resource::topic(TOPIC) {
         return false;
     }
 
     match action.operation {
         Operation::Read | Operation::Describe | Operation::DescribeConfigs | Operation::AlterConfigs => {
-            let alter = Action { operation: Operation::Alter, ..action };
+            let alter = AclAction { operation: Operation::Alter, ..action };
             !authorizer.decide(alter, Resource::CLUSTER).is_allowed()
         }
         _ => true,
@@ -72,14 +72,14 @@ pub fn protects(authorizer: &Authorizer, action: Action<'_>, resource: Resource<
 
 /// Which events the audit log records.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Level {
+pub(super) enum AuditScope {
     Off,
     IfRequired,
     On,
     All,
 }
 
-impl Level {
+impl AuditScope {
     /// Derives the level from the config `loggos.audit`.
     pub(super) fn new(config: AuditLevel, has_authorizer: bool) -> Self {
         match config {
@@ -99,37 +99,37 @@ struct Queue {
 }
 
 /// The events of the current merge interval, each with how often it has repeated since its entry was written.
-type Repeats = BTreeMap<EventKind, BTreeMap<Event, u64>>;
+type Repeats = BTreeMap<EventKind, BTreeMap<AuditEvent, u64>>;
 
 /// One broker's audit log, which writes each entry to the log and queues it for the audit topic.
-pub struct Audit {
-    level: Level,
+pub struct AuditLog {
+    level: AuditScope,
     trust: Trust,
-    next: Mutex<Link>,
+    next: Mutex<AuditChainPosition>,
     /// The repeated events. The lock is held while an event is recorded, so that no event follows the switch
     /// to mode `open`.
     repeats: Mutex<Repeats>,
     queue: watch::Sender<Queue>,
 }
 
-impl Audit {
-    pub(super) fn new(me: BrokerId, level: Level, trust: Trust) -> Self {
+impl AuditLog {
+    pub(super) fn new(me: BrokerId, level: AuditScope, trust: Trust) -> Self {
         if trust.options().is_unused {
             // The security policy that a new server starts with is not a change, so discard its notices.
             trust.take_notices();
         }
 
-        let next = Mutex::new(Link::first(me.raw(), clock::now().raw()));
+        let next = Mutex::new(AuditChainPosition::first(me.raw(), clock::now().raw()));
         Self { level, trust, next, repeats: Mutex::default(), queue: watch::Sender::default() }
     }
 
     pub fn records(&self, kind: EventKind) -> bool {
         match self.level {
-            Level::All => true,
+            AuditScope::All => true,
             _ if kind == EventKind::Allowed => false,
-            Level::On => true,
-            Level::IfRequired => self.trust.mode() == Mode::Required,
-            Level::Off => false,
+            AuditScope::On => true,
+            AuditScope::IfRequired => self.trust.mode() == Mode::Required,
+            AuditScope::Off => false,
         }
     }
 
@@ -138,19 +138,30 @@ impl Audit {
     }
 
     /// Records a command that came through the HTTP port.
-    pub fn http_command(&self, identity: &Identity, peer: SocketAddr, command: &str, error: Option<String>) {
+    pub fn http_command(
+        &self,
+        identity: &ClientIdentity,
+        peer: SocketAddr,
+        command: &str,
+        error: Option<String>,
+    ) {
         let api = "HTTP".to_owned();
         let actions = vec![command.to_owned()];
         let errors = Vec::from_iter(error);
-        self.record(Event { api, actions, errors, ..Event::new(EventKind::Change, identity, peer) });
+        self.record(AuditEvent {
+            api,
+            actions,
+            errors,
+            ..AuditEvent::new(EventKind::Change, identity, peer)
+        });
     }
 
     /// Records a change that didn't come through this broker.
-    pub(super) fn observed(&self, action: String, change: Transition) {
-        self.record(Event::observed(action, change));
+    pub(super) fn observed(&self, action: String, change: AuditedChange) {
+        self.record(AuditEvent::observed(action, change));
     }
 
-    pub fn record(&self, event: Event) {
+    pub fn record(&self, event: AuditEvent) {
         if self.records(event.event) {
             let mut repeats = self.repeats.lock();
             // A waiting notice, such as the switch to mode `required`, happened before this event.
@@ -159,7 +170,7 @@ impl Audit {
         }
     }
 
-    fn record_locked(&self, repeats: &mut Repeats, event: Event) {
+    fn record_locked(&self, repeats: &mut Repeats, event: AuditEvent) {
         match event.event {
             kind if !self.records(kind) => {}
             EventKind::Change => self.record_change(event),
@@ -189,25 +200,28 @@ impl Audit {
     }
 
     fn record_policy(&self, repeats: &mut Repeats, modes: [Mode; 2], [old, new]: [String; 2]) {
-        if self.level == Level::Off || (self.level == Level::IfRequired && !modes.contains(&Mode::Required)) {
+        if self.level == AuditScope::Off
+            || (self.level == AuditScope::IfRequired && !modes.contains(&Mode::Required))
+        {
             return;
         }
 
         if old != new {
-            let change = Transition::new("cluster secret", Some(old), Some(new));
-            self.record_change(Event::observed("rotate the cluster secret".to_owned(), change));
+            let change = AuditedChange::new("cluster secret", Some(old), Some(new));
+            self.record_change(AuditEvent::observed("rotate the cluster secret".to_owned(), change));
         }
 
         let [before, after] = modes;
         if before != after {
             // The repeats happened in the old mode, so their entries come before the switch.
             self.append_repeats(repeats);
-            let change = Transition::new("security mode", Some(before.to_string()), Some(after.to_string()));
-            self.record_change(Event::observed(format!("change the security mode to {after}"), change));
+            let change =
+                AuditedChange::new("security mode", Some(before.to_string()), Some(after.to_string()));
+            self.record_change(AuditEvent::observed(format!("change the security mode to {after}"), change));
         }
     }
 
-    fn record_change(&self, mut event: Event) {
+    fn record_change(&self, mut event: AuditEvent) {
         let mut lists = [&mut event.actions, &mut event.reasons, &mut event.errors]
             .map(|list| std::mem::take(list).into_iter());
         let mut changes = std::mem::take(&mut event.changes).into_iter();
@@ -221,7 +235,7 @@ impl Audit {
         }
     }
 
-    fn append(&self, event: &Event, count: u64) {
+    fn append(&self, event: &AuditEvent, count: u64) {
         // Hold the lock to the end, so that the log and the queue get the entries in the chain's order.
         let mut next = self.next.lock();
         let entry = next.append(clock::now().raw(), event, count);
@@ -282,10 +296,10 @@ impl Audit {
     }
 }
 
-fn failed_login(peer: SocketAddr, listener: &str, mechanism: &str, user: Option<&str>) -> Event {
+fn failed_login(peer: SocketAddr, listener: &str, mechanism: &str, user: Option<&str>) -> AuditEvent {
     let principal = user.map_or(Principal::Unauthenticated, Principal::user);
-    let identity = Identity { principal, listener: listener.into(), ..Identity::default() };
-    Event { mechanism: printable(mechanism), ..Event::new(EventKind::LoginFailed, &identity, peer) }
+    let identity = ClientIdentity { principal, listener: listener.into(), ..ClientIdentity::default() };
+    AuditEvent { mechanism: printable(mechanism), ..AuditEvent::new(EventKind::LoginFailed, &identity, peer) }
 }
 
 fn count_dropped(reason: &'static str) {

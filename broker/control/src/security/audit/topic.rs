@@ -16,7 +16,7 @@ use crate::controller::{Admin, AdminError, TopicSpec};
 use crate::dialer::Dialer;
 use crate::metadata::Metadata;
 use crate::security::Security;
-use crate::transaction::{PeerError, Peers};
+use crate::transaction::{BrokerConnectionPool, PeerError};
 
 /// How long each step of a write may take.
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -46,12 +46,12 @@ enum WriteError {
 
 pub struct TopicWriter {
     admin: Admin,
-    peers: Peers,
+    peers: BrokerConnectionPool,
 }
 
 impl TopicWriter {
     pub fn new(metadata: Metadata, admin: Admin, dialer: Dialer) -> Self {
-        Self { admin, peers: Peers::new(dialer, metadata) }
+        Self { admin, peers: BrokerConnectionPool::new(dialer, metadata) }
     }
 
     /// Writes the queued entries to the audit topic until the task is aborted.

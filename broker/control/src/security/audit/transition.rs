@@ -8,15 +8,15 @@ use loggos_protocol::acl::{Acl, AclEntry, ResourcePattern};
 use loggos_protocol::quota::{ClientEntity, QuotaType};
 use parking_lot::Mutex;
 
-use super::event::Transition;
+use super::event::AuditedChange;
 use loggos_config::Configs;
 
 /// The values that one request has changed so far. Clones share the list.
 #[derive(Clone, Debug, Default)]
-pub struct Transitions(Arc<Mutex<Vec<Transition>>>);
+pub struct AuditedChanges(Arc<Mutex<Vec<AuditedChange>>>);
 
-impl Transitions {
-    pub fn take(&self) -> Vec<Transition> {
+impl AuditedChanges {
+    pub fn take(&self) -> Vec<AuditedChange> {
         std::mem::take(&mut self.0.lock())
     }
 
@@ -26,7 +26,7 @@ impl Transitions {
             let acl = Acl { pattern: pattern.clone(), entry: entry.clone() };
             let [before, after] =
                 [before, after].map(|entries| entries.contains(entry).then(|| acl.to_string()));
-            Transition::new(&format!("ACL on {pattern}"), before, after)
+            AuditedChange::new(&format!("ACL on {pattern}"), before, after)
         }));
     }
 
@@ -37,7 +37,7 @@ impl Transitions {
             let is_quota = QuotaType::from_key(key).is_some();
             let describe = |value: &String| if is_quota { value.clone() } else { describe_credential(value) };
             let [before, after] = [before, after].map(|configs| configs.get(key).map(describe));
-            Transition::new(&format!("{key} of {entity}"), before, after)
+            AuditedChange::new(&format!("{key} of {entity}"), before, after)
         }));
     }
 }

@@ -37,12 +37,12 @@ pub enum SuperUsersError {
 
 /// The broker configs that affect authorization decisions.
 #[derive(Clone, Debug, Default)]
-pub struct Policy {
+pub struct AuthorizerConfig {
     super_users: Vec<String>,
     allow_if_no_acl: bool,
 }
 
-impl Policy {
+impl AuthorizerConfig {
     /// From the values of `super.users` and `allow.everyone.if.no.acl.found`.
     pub fn new(super_users: &str, allow_if_no_acl: bool) -> Result<Self, SuperUsersError> {
         let name = |principal: &str| match principal.strip_prefix(USER_TYPE) {
@@ -61,7 +61,7 @@ impl Policy {
 
 /// An operation that a user requests.
 #[derive(Clone, Copy, Debug)]
-pub struct Action<'a> {
+pub struct AclAction<'a> {
     /// The name after `User:`.
     pub user: &'a str,
     pub host: IpAddr,
@@ -70,7 +70,7 @@ pub struct Action<'a> {
 
 /// An authorization decision, with its reason.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Decision<'a> {
+pub enum AclDecision<'a> {
     SuperUser,
     /// This ACL allows or denies the action.
     Acl(&'a ResourcePattern, &'a AclEntry),
@@ -79,7 +79,7 @@ pub enum Decision<'a> {
     NoMatch,
 }
 
-impl Decision<'_> {
+impl AclDecision<'_> {
     pub fn is_allowed(self) -> bool {
         match self {
             Self::SuperUser | Self::Unprotected => true,
@@ -89,7 +89,7 @@ impl Decision<'_> {
     }
 }
 
-impl fmt::Display for Decision<'_> {
+impl fmt::Display for AclDecision<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
             Self::SuperUser => f.write_str("the user is in super.users"),
@@ -115,7 +115,7 @@ fn user_of(entry: &AclEntry) -> Option<&str> {
 
 impl PatternAcls {
     /// The entry of this pattern that decides `action`: an entry that denies, else an entry that allows.
-    fn deciding(&self, action: Action<'_>) -> Option<&AclEntry> {
+    fn deciding(&self, action: AclAction<'_>) -> Option<&AclEntry> {
         let mut allowing = None;
         for user in [Some(action.user), Some(WILDCARD)] {
             let first = self.entries.partition_point(|entry| user_of(entry) < user);
@@ -130,13 +130,13 @@ impl PatternAcls {
         allowing
     }
 
-    fn decides_as(&self, permission: Permission, action: Action<'_>) -> bool {
+    fn decides_as(&self, permission: Permission, action: AclAction<'_>) -> bool {
         self.deciding(action).is_some_and(|entry| entry.permission == permission)
     }
 }
 
 /// Whether an entry is about this operation and host. Only an entry that allows implies other operations.
-fn applies(entry: &AclEntry, action: Action<'_>) -> bool {
+fn applies(entry: &AclEntry, action: AclAction<'_>) -> bool {
     use Operation::{All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
     let covers = match (entry.operation, action.operation) {
         (All, _) => true,
@@ -176,12 +176,12 @@ impl Index {
 /// All ACLs, indexed for checks.
 #[derive(Debug, Default)]
 pub struct Authorizer {
-    policy: Policy,
+    policy: AuthorizerConfig,
     types: BTreeMap<ResourceType, Index>,
 }
 
 impl Authorizer {
-    pub fn new(policy: Policy, acls: Vec<Acl>) -> Self {
+    pub fn new(policy: AuthorizerConfig, acls: Vec<Acl>) -> Self {
         let mut patterns: BTreeMap<ResourcePattern, Vec<AclEntry>> = BTreeMap::new();
         for Acl { pattern, entry } in acls {
             patterns.entry(pattern).or_default().push(entry);
@@ -194,7 +194,7 @@ impl Authorizer {
         authorizer
     }
 
-    pub const fn policy(&self) -> &Policy {
+    pub const fn policy(&self) -> &AuthorizerConfig {
         &self.policy
     }
 
@@ -226,12 +226,13 @@ impl Authorizer {
     }
 
     /// Decides an action on a resource. An ACL that denies wins over all that allow.
-    pub fn decide(&self, action: Action<'_>, resource: Resource<'_>) -> Decision<'_> {
+    pub fn decide(&self, action: AclAction<'_>, resource: Resource<'_>) -> AclDecision<'_> {
         if self.policy.is_super_user(action.user) {
-            return Decision::SuperUser;
+            return AclDecision::SuperUser;
         }
 
-        let mut default = if self.policy.allow_if_no_acl { Decision::Unprotected } else { Decision::NoMatch };
+        let mut default =
+            if self.policy.allow_if_no_acl { AclDecision::Unprotected } else { AclDecision::NoMatch };
         let Some(index) = self.types.get(&resource.resource_type) else { return default };
 
         let mut allowed = None;
@@ -239,8 +240,8 @@ impl Authorizer {
         for acls in literal.chain(index.prefixes_of(resource.name)).chain(&index.wildcard) {
             // The resource has ACLs, even if only for other users, so `allow.everyone.if.no.acl.found`
             // doesn't apply.
-            default = Decision::NoMatch;
-            match acls.deciding(action).map(|entry| Decision::Acl(&acls.pattern, entry)) {
+            default = AclDecision::NoMatch;
+            match acls.deciding(action).map(|entry| AclDecision::Acl(&acls.pattern, entry)) {
                 Some(decision) if !decision.is_allowed() => return decision,
                 decision => allowed = allowed.or(decision),
             }
@@ -249,10 +250,10 @@ impl Authorizer {
     }
 
     /// Whether the action is allowed on some resource of a type (KIP-679). Takes time linear in the patterns.
-    pub fn allows_any(&self, action: Action<'_>, resource_type: ResourceType) -> bool {
+    pub fn allows_any(&self, action: AclAction<'_>, resource_type: ResourceType) -> bool {
         // The empty name stands for all resources that only the wildcard pattern matches.
         match self.decide(action, Resource { resource_type, name: "" }) {
-            Decision::NoMatch => {}
+            AclDecision::NoMatch => {}
             decision => return decision.is_allowed(),
         }
 

@@ -26,12 +26,12 @@ fn any_acls() -> impl Strategy<Value = Vec<Acl>> {
     prop::collection::vec(any_acl(), 0..14)
 }
 
-fn action(operation: Operation) -> Action<'static> {
-    Action { user: "me", host: IpAddr::from([10, 0, 0, 1]), operation }
+fn action(operation: Operation) -> AclAction<'static> {
+    AclAction { user: "me", host: IpAddr::from([10, 0, 0, 1]), operation }
 }
 
 fn authorizer(acls: &[Acl], allow_if_no_acl: bool) -> Authorizer {
-    Authorizer::new(Policy::new("User:root", allow_if_no_acl).unwrap(), acls.to_vec())
+    Authorizer::new(AuthorizerConfig::new("User:root", allow_if_no_acl).unwrap(), acls.to_vec())
 }
 
 fn may_describe(authorizer: &Authorizer, name: &str) -> bool {
@@ -100,15 +100,15 @@ fn hosts_are_compared_as_addresses() {
     for (stored, peer) in [("::1", "::1"), ("0:0:0:0:0:0:0:1", "::1"), ("10.0.0.1", "::ffff:10.0.0.1")] {
         let mut acl = Acl::allow("User:me", Operation::All, ResourcePattern::cluster());
         acl.entry.host = stored.to_owned();
-        assert!(applies(&acl.entry, Action { host: peer.parse().unwrap(), ..action(Operation::Alter) }));
+        assert!(applies(&acl.entry, AclAction { host: peer.parse().unwrap(), ..action(Operation::Alter) }));
     }
 }
 
 #[test]
 fn super_users_that_match_no_principal_are_rejected() {
-    assert!(Policy::new(" User:CN=a,O=b ; User:c;", false).unwrap().is_super_user("CN=a,O=b"));
+    assert!(AuthorizerConfig::new(" User:CN=a,O=b ; User:c;", false).unwrap().is_super_user("CN=a,O=b"));
     for wrong in ["admin", "user:admin", "User:a, User:b"] {
-        assert!(Policy::new(wrong, false).is_err(), "{wrong}");
+        assert!(AuthorizerConfig::new(wrong, false).is_err(), "{wrong}");
     }
 }
 

@@ -2,7 +2,7 @@
 //! change them.
 //!
 //! Watches keep the copy current within milliseconds. A caller that is about to deny a client calls
-//! [`Store::refresh`] first, so a user or an ACL works on every broker as soon as its creation is
+//! [`SecurityStore::refresh`] first, so a user or an ACL works on every broker as soon as its creation is
 //! acknowledged.
 
 mod state;
@@ -26,8 +26,8 @@ use loggos_registry::{Registry, RegistryError};
 use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Mutex, Notify, watch};
 
-use super::audit::Transitions;
-use super::authorizer::Policy;
+use super::audit::AuditedChanges;
+use super::authorizer::AuthorizerConfig;
 use crate::controller::AdminError;
 use loggos_config::Configs;
 pub use state::SecurityState;
@@ -78,16 +78,16 @@ impl Shared {
 
 /// The store's handle; clones share the state.
 #[derive(Clone)]
-pub struct Store {
+pub struct SecurityStore {
     registry: Registry,
     shared: Arc<Shared>,
 }
 
-impl Store {
+impl SecurityStore {
     /// Reads all ACLs, users and quotas. The returned future keeps the store current.
     pub(super) async fn load(
         registry: Registry,
-        policy: Policy,
+        policy: AuthorizerConfig,
     ) -> Result<(Self, BoxFuture<'static, ()>), RegistryError> {
         let (watches, nodes) = watcher::load(&registry).await?;
 
@@ -147,8 +147,8 @@ impl Store {
         self.request_sync(&self.shared.refresh_requested).await;
     }
 
-    /// Like [`Store::refresh`] without the rate limit, for authorized requests. Returns whether the registry
-    /// responded.
+    /// Like [`SecurityStore::refresh`] without the rate limit, for authorized requests. Returns whether the
+    /// registry responded.
     #[boxed]
     pub async fn catch_up(&self) -> bool {
         self.request_sync(&self.shared.catch_up_requested).await
@@ -169,7 +169,7 @@ impl Store {
         &self,
         entity: &ClientEntity,
         change: ConfigChange<'_>,
-        log: &Transitions,
+        log: &AuditedChanges,
     ) -> Result<(), AdminError> {
         let path = access::entity_path(entity);
         if path.len() > PATH_BYTES_MAX {
@@ -214,7 +214,7 @@ impl Store {
         &self,
         change: AclChange,
         acls: Vec<Acl>,
-        log: &Transitions,
+        log: &AuditedChanges,
     ) -> BTreeMap<ResourcePattern, AdminError> {
         let mut patterns: BTreeMap<ResourcePattern, BTreeSet<AclEntry>> = BTreeMap::new();
         for Acl { pattern, entry } in acls {
@@ -239,7 +239,7 @@ impl Store {
         change: AclChange,
         pattern: &ResourcePattern,
         entries: &BTreeSet<AclEntry>,
-        log: &Transitions,
+        log: &AuditedChanges,
     ) -> Result<(), AdminError> {
         let mut attempt = 0;
         loop {

@@ -10,11 +10,11 @@ use loggos_protocol::registry::policy_path::{FORMER_REGISTRY_USERS, REGISTRY_USE
 use loggos_protocol::registry::record::{ConfigRecord, Record};
 use loggos_registry::Znode;
 
-use crate::security::authorizer::{Authorizer, Policy};
+use crate::security::authorizer::{Authorizer, AuthorizerConfig};
 use loggos_config::Configs;
 
 /// Registry paths, each with its node, or with `None` if the node was deleted.
-pub(super) type Nodes = Vec<(String, Option<Znode>)>;
+pub(super) type SecurityNodes = Vec<(String, Option<Znode>)>;
 
 pub struct SecurityState {
     pub authorizer: Authorizer,
@@ -29,7 +29,7 @@ pub struct SecurityState {
 }
 
 impl SecurityState {
-    pub(super) fn new(policy: Policy, nodes: Nodes) -> Self {
+    pub(super) fn new(policy: AuthorizerConfig, nodes: SecurityNodes) -> Self {
         let authorizer = Authorizer::new(policy, Vec::new());
         let mut state = Self {
             authorizer,
@@ -42,7 +42,7 @@ impl SecurityState {
         state
     }
 
-    pub(super) fn apply(&mut self, nodes: Nodes) {
+    pub(super) fn apply(&mut self, nodes: SecurityNodes) {
         for (path, node) in nodes {
             let data = node.map(|node| node.data).filter(|data| !data.is_empty());
             if let Some(pattern) = access::pattern_at(&path) {

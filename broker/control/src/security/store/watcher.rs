@@ -13,7 +13,7 @@ use loggos_registry::{Registry, RegistryError, TreeWatch};
 use tokio::time::Instant;
 
 use super::Shared;
-use super::state::{Nodes, SecurityState};
+use super::state::{SecurityNodes, SecurityState};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The least time between two registry syncs that are caused by denied clients.
@@ -23,7 +23,7 @@ const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 const REGISTRY_USER_ROOTS: [&str; 2] = [REGISTRY_USERS, FORMER_REGISTRY_USERS];
 
 /// The ZooKeeper watches on the ACLs, users and quotas.
-pub(super) struct Watches {
+pub(super) struct SecurityWatches {
     /// Changed paths, and `None` when a watch has ended.
     events: Vec<BoxStream<'static, Option<String>>>,
     /// Whether the ZooKeeper ensemble is too old for persistent watches, so that changes must be polled.
@@ -31,11 +31,11 @@ pub(super) struct Watches {
 }
 
 /// Sets the watches, and then reads everything.
-pub(super) async fn load(registry: &Registry) -> Result<(Watches, Nodes), RegistryError> {
+pub(super) async fn load(registry: &Registry) -> Result<(SecurityWatches, SecurityNodes), RegistryError> {
     let session = registry.session();
     session.sync().await?;
 
-    let mut watches = Watches { events: Vec::new(), is_polling: false };
+    let mut watches = SecurityWatches { events: Vec::new(), is_polling: false };
     for root in access::ROOTS.into_iter().chain(REGISTRY_USER_ROOTS) {
         let watch = session.watch_tree(root).await?;
         watches.is_polling |= watch.is_polling();
@@ -51,7 +51,7 @@ pub(super) async fn load(registry: &Registry) -> Result<(Watches, Nodes), Regist
 }
 
 /// Applies the registry's changes and serves refreshes until the task is aborted.
-pub(super) async fn run(shared: Arc<Shared>, registry: Registry, mut watches: Watches) {
+pub(super) async fn run(shared: Arc<Shared>, registry: Registry, mut watches: SecurityWatches) {
     loop {
         follow(&shared, &registry, watches).await;
         watches = reload(&shared, &registry).await;
@@ -59,7 +59,7 @@ pub(super) async fn run(shared: Arc<Shared>, registry: Registry, mut watches: Wa
 }
 
 /// Applies the registry's changes. Returns `None` when some changes may have been missed.
-async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> Option<()> {
+async fn follow(shared: &Shared, registry: &Registry, mut watches: SecurityWatches) -> Option<()> {
     let mut next_refresh = Instant::now();
     loop {
         let refresh = async {
@@ -105,7 +105,7 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: Watches) -> O
 }
 
 /// Reads everything again. The old state stays in force until that succeeds.
-async fn reload(shared: &Shared, registry: &Registry) -> Watches {
+async fn reload(shared: &Shared, registry: &Registry) -> SecurityWatches {
     let mut is_logged = false;
     loop {
         // Read the ticket before `load` syncs, so that this reload doesn't count for a later request.

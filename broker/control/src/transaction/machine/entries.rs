@@ -9,15 +9,15 @@ use loggos_protocol::ids::TransactionalId;
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::TransactionRecord;
 
-use super::entry::{Entry, Outbox};
-use super::event::{Action, Now, Request, Ticket};
+use super::entry::{TransactionEffects, TransactionEntry};
+use super::event::{TransactionAction, TransactionRequest, TransactionTicket, TransactionTime};
 use crate::deadlines::Deadlines;
-use crate::quarantine::{Panicked, Quarantine, Subject};
+use crate::quarantine::{CaughtPanic, Quarantine, QuarantineSubject};
 
 /// All transactional ids in this coordinator's memory, with their deadlines.
 #[derive(Default)]
-pub(super) struct Entries {
-    by_id: BTreeMap<TransactionalId, Box<Entry>>,
+pub(super) struct TransactionEntries {
+    by_id: BTreeMap<TransactionalId, Box<TransactionEntry>>,
     timers: Deadlines<TransactionalId>,
     /// The ids that the next `advance` visits.
     due: BTreeSet<TransactionalId>,
@@ -25,19 +25,26 @@ pub(super) struct Entries {
     /// advance until that access's result has arrived, so that it can't mistake the result for its own.
     abandoned: BTreeSet<TransactionalId>,
     /// The effects of the steps that have succeeded.
-    outbox: Outbox,
+    outbox: TransactionEffects,
     quarantine: Arc<Quarantine>,
 }
 
-impl Entries {
+impl TransactionEntries {
     pub(super) fn new(quarantine: Arc<Quarantine>) -> Self {
         Self { quarantine, ..Self::default() }
     }
 
-    pub(super) fn on_request(&mut self, now: Instant, ticket: Ticket, request: Request) {
+    pub(super) fn on_request(
+        &mut self,
+        now: Instant,
+        ticket: TransactionTicket,
+        request: TransactionRequest,
+    ) {
         let id = request.id.clone();
-        if self.quarantine.contains(&Subject::Transaction(id.clone()), now) {
-            self.outbox.actions.push(Action::Reply(ticket, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)));
+        if self.quarantine.contains(&QuarantineSubject::Transaction(id.clone()), now) {
+            self.outbox
+                .actions
+                .push(TransactionAction::Reply(ticket, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)));
             return;
         }
 
@@ -49,7 +56,7 @@ impl Entries {
         &mut self,
         id: &TransactionalId,
         now: Instant,
-        handle: impl FnOnce(&mut Entry, &mut Outbox),
+        handle: impl FnOnce(&mut TransactionEntry, &mut TransactionEffects),
     ) {
         if !self.abandoned.contains(id) {
             self.step(id, now, handle);
@@ -65,7 +72,7 @@ impl Entries {
         &mut self,
         id: &TransactionalId,
         now: Instant,
-        handle: impl FnOnce(&mut Entry, &mut Outbox),
+        handle: impl FnOnce(&mut TransactionEntry, &mut TransactionEffects),
     ) {
         self.step(id, now, handle);
         self.due.insert(id.clone());
@@ -73,7 +80,7 @@ impl Entries {
 
     /// Advances the entries that had an event or whose deadline has passed. Returns all effects since the
     /// last call.
-    pub(super) fn advance(&mut self, now: Now) -> Outbox {
+    pub(super) fn advance(&mut self, now: TransactionTime) -> TransactionEffects {
         self.due.extend(self.timers.take_due(now.instant));
         while let Some(id) = self.due.pop_first() {
             if self.abandoned.contains(&id) {
@@ -105,12 +112,12 @@ impl Entries {
         &mut self,
         id: &TransactionalId,
         now: Instant,
-        work: impl FnOnce(&mut Entry, &mut Outbox),
-    ) -> &Entry {
-        let entry: &mut Entry =
-            self.by_id.entry(id.clone()).or_insert_with(|| Box::new(Entry::new(id.clone(), now)));
+        work: impl FnOnce(&mut TransactionEntry, &mut TransactionEffects),
+    ) -> &TransactionEntry {
+        let entry: &mut TransactionEntry =
+            self.by_id.entry(id.clone()).or_insert_with(|| Box::new(TransactionEntry::new(id.clone(), now)));
         let had_access_in_flight = entry.has_access_in_flight();
-        let mut effects = Outbox::default();
+        let mut effects = TransactionEffects::default();
         let outcome = self.quarantine.catch(|| {
             work(entry, &mut effects);
             self.quarantine.fail_point("transaction-step");
@@ -124,15 +131,15 @@ impl Entries {
         // writes and markers of earlier steps may still take effect, which is as harmless as the effects of a
         // second coordinator.
         for action in effects.actions {
-            if let Action::Reply(ticket, _) = action {
-                self.outbox.actions.push(Action::Reply(ticket, Err(Panicked.into())));
+            if let TransactionAction::Reply(ticket, _) = action {
+                self.outbox.actions.push(TransactionAction::Reply(ticket, Err(CaughtPanic.into())));
             }
         }
         if had_access_in_flight {
             self.abandoned.insert(id.clone());
         }
 
-        let subject = Subject::Transaction(id.clone());
+        let subject = QuarantineSubject::Transaction(id.clone());
         self.quarantine.record_panic(&subject, now);
         let reload_at = self.quarantine.until(&subject, now).unwrap_or(now);
         entry.reset(reload_at, &mut self.outbox);

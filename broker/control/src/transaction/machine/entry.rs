@@ -12,10 +12,13 @@ use loggos_protocol::registry::transaction::TransactionState::{Complete, Ongoing
 use loggos_protocol::registry::transaction::{Marker, Participant, TransactionRecord};
 use loggos_registry::{StoredTransaction, TransactionWrite};
 
-use super::event::{Action, Delivery, Now, ReadResult, Reply, Report, Request, Ticket, WriteResult};
-use super::ongoing::{Admission, OngoingTransaction};
-use super::transition::{Denied, Transition};
-use crate::quarantine::Panicked;
+use super::event::{
+    MarkerDelivery, ReadResult, TransactionAction, TransactionNotice, TransactionReply, TransactionRequest,
+    TransactionTicket, TransactionTime, WriteResult,
+};
+use super::ongoing::{EndTxnAdmission, OngoingTransaction};
+use super::transition::{TransactionTransition, TransitionError};
+use crate::quarantine::CaughtPanic;
 
 /// The most requests that may wait for one transactional id.
 const WAITERS_MAX: usize = 4096;
@@ -32,14 +35,14 @@ const STUCK_AFTER: Duration = Duration::from_secs(30);
 /// The effects that the transactional ids' entries have requested: registry reads and writes, markers and
 /// replies.
 #[derive(Default)]
-pub(super) struct Outbox {
+pub(super) struct TransactionEffects {
     pub reads: Vec<TransactionalId>,
     pub writes: Vec<TransactionWrite>,
-    pub markers: Vec<Delivery>,
-    pub actions: Vec<Action>,
+    pub markers: Vec<MarkerDelivery>,
+    pub actions: Vec<TransactionAction>,
 }
 
-impl Outbox {
+impl TransactionEffects {
     pub(super) fn append(&mut self, other: Self) {
         self.reads.extend(other.reads);
         self.writes.extend(other.writes);
@@ -49,19 +52,19 @@ impl Outbox {
 }
 
 struct Waiter {
-    ticket: Ticket,
-    request: Request,
+    ticket: TransactionTicket,
+    request: TransactionRequest,
     arrived: Instant,
     /// When the request must be evaluated again.
     deadline: Instant,
     /// Whether a registry access has begun since the request arrived.
     is_covered: bool,
     /// The request's response, if the write in flight succeeds.
-    reply: Option<Reply>,
+    reply: Option<TransactionReply>,
 }
 
 /// The access to the registry that an entry waits for.
-enum Pending {
+enum PendingAccess {
     Read,
     Write { record: Box<TransactionRecord>, timed_out: bool },
     ProducerId,
@@ -69,12 +72,12 @@ enum Pending {
 }
 
 /// One transactional id's cached record, and the requests that wait for it.
-pub(super) struct Entry {
+pub(super) struct TransactionEntry {
     id: TransactionalId,
     /// The id's registry node as last seen, minus the participants that have acknowledged their marker since.
     stored: Option<StoredTransaction>,
     must_read: bool,
-    pending: Option<Pending>,
+    pending: Option<PendingAccess>,
     waiters: Vec<Waiter>,
     ongoing: Option<OngoingTransaction>,
     spare: Option<ProducerId>,
@@ -84,7 +87,7 @@ pub(super) struct Entry {
     evict_at: Instant,
 }
 
-impl Entry {
+impl TransactionEntry {
     pub(super) const fn new(id: TransactionalId, now: Instant) -> Self {
         Self {
             id,
@@ -102,23 +105,32 @@ impl Entry {
 
     /// After a panic: fails the waiting requests, and forgets everything. The node is read at `reload_at`
     /// even if no request comes, because its transaction may need markers or a timeout.
-    pub(super) fn reset(&mut self, reload_at: Instant, out: &mut Outbox) {
-        self.fail(Panicked.into(), out);
+    pub(super) fn reset(&mut self, reload_at: Instant, out: &mut TransactionEffects) {
+        self.fail(CaughtPanic.into(), out);
         *self = Self::new(self.id.clone(), reload_at);
-        self.pending = Some(Pending::Retry(reload_at));
+        self.pending = Some(PendingAccess::Retry(reload_at));
     }
 
     pub(super) const fn has_access_in_flight(&self) -> bool {
-        matches!(self.pending, Some(Pending::Read | Pending::Write { .. } | Pending::ProducerId))
+        matches!(
+            self.pending,
+            Some(PendingAccess::Read | PendingAccess::Write { .. } | PendingAccess::ProducerId)
+        )
     }
 
     pub(super) fn record(&self) -> Option<&TransactionRecord> {
         self.stored.as_ref().map(|stored| &stored.record)
     }
 
-    pub(super) fn enqueue(&mut self, now: Instant, ticket: Ticket, request: Request, out: &mut Outbox) {
+    pub(super) fn enqueue(
+        &mut self,
+        now: Instant,
+        ticket: TransactionTicket,
+        request: TransactionRequest,
+        out: &mut TransactionEffects,
+    ) {
         if self.waiters.len() >= WAITERS_MAX {
-            out.actions.push(Action::Reply(ticket, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)));
+            out.actions.push(TransactionAction::Reply(ticket, Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)));
             return;
         }
 
@@ -130,9 +142,13 @@ impl Entry {
         self.must_read = true;
     }
 
-    pub(super) fn on_read(&mut self, now: Now, result: ReadResult, out: &mut Outbox) {
+    pub(super) fn on_read(&mut self, now: TransactionTime, result: ReadResult, out: &mut TransactionEffects) {
         let pending = self.pending.take();
-        assert!(matches!(pending, Some(Pending::Read)), "{}: a result without a read in flight", self.id);
+        assert!(
+            matches!(pending, Some(PendingAccess::Read)),
+            "{}: a result without a read in flight",
+            self.id
+        );
 
         // Compare the producer too: a recreated node may repeat a version, but has a different producer id.
         let identity = |stored: &StoredTransaction| (stored.version, stored.record.producer);
@@ -147,8 +163,13 @@ impl Entry {
         }
     }
 
-    pub(super) fn on_written(&mut self, now: Now, result: WriteResult, out: &mut Outbox) {
-        let Some(Pending::Write { record, timed_out }) = self.pending.take() else {
+    pub(super) fn on_written(
+        &mut self,
+        now: TransactionTime,
+        result: WriteResult,
+        out: &mut TransactionEffects,
+    ) {
+        let Some(PendingAccess::Write { record, timed_out }) = self.pending.take() else {
             unreachable!("{}: a result without a write in flight", self.id)
         };
 
@@ -167,9 +188,18 @@ impl Entry {
         }
     }
 
-    pub(super) fn on_allocated(&mut self, now: Instant, producer: Option<ProducerId>, out: &mut Outbox) {
+    pub(super) fn on_allocated(
+        &mut self,
+        now: Instant,
+        producer: Option<ProducerId>,
+        out: &mut TransactionEffects,
+    ) {
         let pending = self.pending.take();
-        assert!(matches!(pending, Some(Pending::ProducerId)), "{}: an unrequested producer id", self.id);
+        assert!(
+            matches!(pending, Some(PendingAccess::ProducerId)),
+            "{}: an unrequested producer id",
+            self.id
+        );
         self.spare = producer;
         if producer.is_none() {
             self.back_off(now, out);
@@ -183,8 +213,8 @@ impl Entry {
     }
 
     /// Sends the responses that are ready, and begins the next access to the registry if one is needed.
-    pub(super) fn advance(&mut self, now: Now, out: &mut Outbox) {
-        self.pending.take_if(|pending| matches!(pending, Pending::Retry(at) if *at <= now.instant));
+    pub(super) fn advance(&mut self, now: TransactionTime, out: &mut TransactionEffects) {
+        self.pending.take_if(|pending| matches!(pending, PendingAccess::Retry(at) if *at <= now.instant));
         if self.pending.is_some() {
             return;
         }
@@ -215,8 +245,8 @@ impl Entry {
 
         self.send_replies(out);
         if needs_producer_id {
-            self.pending = Some(Pending::ProducerId);
-            out.actions.push(Action::AllocateProducerId(self.id.clone()));
+            self.pending = Some(PendingAccess::ProducerId);
+            out.actions.push(TransactionAction::AllocateProducerId(self.id.clone()));
         } else if self.waiters.iter().any(|waiter| waiter.reply.is_some()) {
             // A response from the cache waits for a read, because the cache may be stale.
             self.read(out);
@@ -226,7 +256,7 @@ impl Entry {
     /// When `advance` must run even if no event comes.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         match self.pending {
-            Some(Pending::Retry(at)) => Some(at),
+            Some(PendingAccess::Retry(at)) => Some(at),
             Some(_) => None,
             None if self.is_idle() => Some(self.evict_at),
             None => {
@@ -249,8 +279,13 @@ impl Entry {
 
     /// Applies the timeout and the waiting requests to `draft`. Returns whether any of them needs a new
     /// producer id.
-    fn evaluate(&mut self, now: Now, draft: &mut Option<TransactionRecord>, timed_out: bool) -> bool {
-        let mut transition = Transition { now: now.wall, spare: &mut self.spare };
+    fn evaluate(
+        &mut self,
+        now: TransactionTime,
+        draft: &mut Option<TransactionRecord>,
+        timed_out: bool,
+    ) -> bool {
+        let mut transition = TransactionTransition { now: now.wall, spare: &mut self.spare };
         for waiter in &mut self.waiters {
             waiter.reply = None;
         }
@@ -271,29 +306,29 @@ impl Entry {
             let admission =
                 OngoingTransaction::admit(ongoing, draft.as_ref(), request, waiter.arrived, now.instant);
             let result = match admission {
-                Admission::Accept => transition.apply(draft, &waiter.request.operation),
-                Admission::Reject => Err(ErrorCode::CONCURRENT_TRANSACTIONS.into()),
-                Admission::HoldUntil(until) => {
+                EndTxnAdmission::Accept => transition.apply(draft, &waiter.request.operation),
+                EndTxnAdmission::Reject => Err(ErrorCode::CONCURRENT_TRANSACTIONS.into()),
+                EndTxnAdmission::HoldUntil(until) => {
                     waiter.deadline = until;
                     continue;
                 }
             };
 
-            needs_producer_id |= result == Err(Denied::AwaitsProducerId);
+            needs_producer_id |= result == Err(TransitionError::AwaitsProducerId);
             waiter.reply = match result {
                 Ok(granted) => Some(Ok(granted)),
-                Err(Denied::Error(code)) => Some(Err(code)),
-                Err(Denied::AwaitsMarkers) if waiter.deadline <= now.instant => {
+                Err(TransitionError::Error(code)) => Some(Err(code)),
+                Err(TransitionError::AwaitsMarkers) if waiter.deadline <= now.instant => {
                     Some(Err(ErrorCode::CONCURRENT_TRANSACTIONS))
                 }
-                Err(Denied::AwaitsMarkers | Denied::AwaitsProducerId) => None,
+                Err(TransitionError::AwaitsMarkers | TransitionError::AwaitsProducerId) => None,
             };
         }
         needs_producer_id
     }
 
     /// Completes a decided transaction once all participants have their marker.
-    fn check_markers(&mut self, now: Instant, out: &mut Outbox) {
+    fn check_markers(&mut self, now: Instant, out: &mut TransactionEffects) {
         let Some(StoredTransaction { record, .. }) = &mut self.stored else { return };
         let Prepare(marker) = record.state else { return };
         let Some(unmarked) = record.participants.iter().next() else {
@@ -306,13 +341,18 @@ impl Entry {
         };
 
         if self.stuck_at.take_if(|at| *at <= now).is_some() {
-            out.actions.push(Action::Report(self.id.clone(), Report::Stuck(unmarked)));
+            out.actions.push(TransactionAction::Report(self.id.clone(), TransactionNotice::Stuck(unmarked)));
         }
     }
 
     /// Caches a durable record, and starts its timeout or the delivery of its markers. Markers begin only
     /// here, so none is sent for a decision that could still be lost.
-    fn adopt(&mut self, now: Now, stored: Option<StoredTransaction>, out: &mut Outbox) {
+    fn adopt(
+        &mut self,
+        now: TransactionTime,
+        stored: Option<StoredTransaction>,
+        out: &mut TransactionEffects,
+    ) {
         let known = self.ongoing.take();
         let before = std::mem::replace(&mut self.stored, stored);
         self.complete_at = None;
@@ -326,28 +366,28 @@ impl Entry {
         } else if let Prepare(marker) = record.state {
             self.stuck_at = Some(now.instant + STUCK_AFTER);
             for participant in record.participants.iter() {
-                out.markers.push(Delivery { id: self.id.clone(), marker, participant });
+                out.markers.push(MarkerDelivery { id: self.id.clone(), marker, participant });
             }
         }
     }
 
-    fn report(&self, written: &TransactionRecord, timed_out: bool, out: &mut Outbox) {
+    fn report(&self, written: &TransactionRecord, timed_out: bool, out: &mut TransactionEffects) {
         let report = match written.state {
-            _ if self.stored.is_none() => Report::Created,
-            _ if timed_out => Report::TimedOut(written.timeout_ms),
-            Prepare(marker) => Report::Decided(marker.outcome),
+            _ if self.stored.is_none() => TransactionNotice::Created,
+            _ if timed_out => TransactionNotice::TimedOut(written.timeout_ms),
+            Prepare(marker) => TransactionNotice::Decided(marker.outcome),
             _ => return,
         };
-        out.actions.push(Action::Report(self.id.clone(), report));
+        out.actions.push(TransactionAction::Report(self.id.clone(), report));
     }
 
-    fn read(&mut self, out: &mut Outbox) {
+    fn read(&mut self, out: &mut TransactionEffects) {
         self.must_read = false;
         out.reads.push(self.id.clone());
-        self.begin(Pending::Read);
+        self.begin(PendingAccess::Read);
     }
 
-    fn write(&mut self, record: TransactionRecord, timed_out: bool, out: &mut Outbox) {
+    fn write(&mut self, record: TransactionRecord, timed_out: bool, out: &mut TransactionEffects) {
         let awaits_markers = self.record().is_some_and(|stored| matches!(stored.state, Prepare(_)));
         assert!(
             !awaits_markers,
@@ -357,10 +397,10 @@ impl Entry {
 
         let expected = self.stored.as_ref().map(|stored| stored.version);
         out.writes.push(TransactionWrite { id: self.id.clone(), record: record.clone(), expected });
-        self.begin(Pending::Write { record: Box::new(record), timed_out });
+        self.begin(PendingAccess::Write { record: Box::new(record), timed_out });
     }
 
-    fn begin(&mut self, access: Pending) {
+    fn begin(&mut self, access: PendingAccess) {
         assert!(self.pending.is_none(), "{}: two registry accesses in flight", self.id);
         self.pending = Some(access);
         for waiter in &mut self.waiters {
@@ -368,7 +408,7 @@ impl Entry {
         }
     }
 
-    fn send_replies(&mut self, out: &mut Outbox) {
+    fn send_replies(&mut self, out: &mut TransactionEffects) {
         assert!(self.pending.is_none(), "{}: a reply before its registry access has completed", self.id);
         for waiter in self.waiters.extract_if(.., |waiter| waiter.is_covered && waiter.reply.is_some()) {
             let is_current_producer =
@@ -379,19 +419,20 @@ impl Entry {
             {
                 ongoing.note_response(connection);
             }
-            out.actions.extend(waiter.reply.map(|reply| Action::Reply(waiter.ticket, reply)));
+            out.actions.extend(waiter.reply.map(|reply| TransactionAction::Reply(waiter.ticket, reply)));
         }
     }
 
     /// Fails the waiting requests after a registry error. The node is read again even if no request comes,
     /// since a decision may be durable and need its markers.
-    fn back_off(&mut self, now: Instant, out: &mut Outbox) {
+    fn back_off(&mut self, now: Instant, out: &mut TransactionEffects) {
         self.must_read = true;
-        self.pending = Some(Pending::Retry(now + RETRY_BACKOFF));
+        self.pending = Some(PendingAccess::Retry(now + RETRY_BACKOFF));
         self.fail(ErrorCode::COORDINATOR_NOT_AVAILABLE, out);
     }
 
-    fn fail(&mut self, code: ErrorCode, out: &mut Outbox) {
-        out.actions.extend(self.waiters.drain(..).map(|waiter| Action::Reply(waiter.ticket, Err(code))));
+    fn fail(&mut self, code: ErrorCode, out: &mut TransactionEffects) {
+        out.actions
+            .extend(self.waiters.drain(..).map(|waiter| TransactionAction::Reply(waiter.ticket, Err(code))));
     }
 }

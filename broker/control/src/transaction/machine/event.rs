@@ -11,7 +11,7 @@ use crate::group::ClientConnection;
 
 /// The current time on both clocks, as input to the transaction coordinator's state machine.
 #[derive(Clone, Copy, Debug)]
-pub struct Now {
+pub struct TransactionTime {
     /// The monotonic time, for deadlines.
     pub instant: Instant,
     /// The wall-clock time, for records that other brokers read.
@@ -20,11 +20,11 @@ pub struct Now {
 
 /// Identifies a request to the transaction coordinator, so that the reply can be matched with it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Ticket(pub u64);
+pub struct TransactionTicket(pub u64);
 
 /// The transaction protocol that an EndTxn request follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protocol {
+pub enum TransactionVersion {
     /// The epoch stays the same from one transaction to the next (KIP-98).
     V1,
     /// Each transaction ends with an epoch bump (KIP-890).
@@ -33,7 +33,7 @@ pub enum Protocol {
 
 /// An InitProducerId request, by which a producer asks for a new epoch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Init {
+pub struct InitProducerParams {
     pub timeout_ms: i32,
     /// A running producer's current id and epoch (KIP-360); `None` for a new producer.
     pub expected: Option<Producer>,
@@ -43,23 +43,23 @@ pub struct Init {
 
 /// What a request asks the transaction coordinator to do.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum TransactionOperation {
     /// Abort any ongoing transaction and bump the epoch.
-    Init(Init),
+    Init(InitProducerParams),
     /// Add participants, beginning a transaction if necessary.
     Add(Producer, Vec<Participant>),
     /// Check that the ongoing transaction has this participant.
     Verify(Producer, Participant),
     /// Commit or abort the transaction (EndTxn).
-    End(Producer, Outcome, Protocol),
+    End(Producer, Outcome, TransactionVersion),
     Describe,
 }
 
 /// A request to the transaction coordinator about one transactional id.
 #[derive(Clone, Debug)]
-pub struct Request {
+pub struct TransactionRequest {
     pub id: TransactionalId,
-    pub operation: Operation,
+    pub operation: TransactionOperation,
     /// The connection, if the request comes straight from the producer.
     pub connection: Option<ClientConnection>,
     /// How long the request may wait for the last transaction's markers before it gets
@@ -69,7 +69,7 @@ pub struct Request {
 
 /// The transaction coordinator's response to a successful request.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Granted {
+pub struct TransactionResponse {
     /// The producer id and epoch to use from now on.
     pub producer: Producer,
     /// For `Describe`, the transaction's record. Participants that already have their marker are left out.
@@ -77,7 +77,7 @@ pub struct Granted {
 }
 
 /// The transaction coordinator's response, or the error code for the client.
-pub type Reply = Result<Granted, ErrorCode>;
+pub type TransactionReply = Result<TransactionResponse, ErrorCode>;
 
 /// The result of reading a transactional id's record: `Ok(None)` if the id is unknown.
 pub type ReadResult = Result<Option<StoredTransaction>, ErrorCode>;
@@ -94,7 +94,7 @@ pub enum WriteResult {
 
 /// Where a transaction marker must be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Destination {
+pub enum MarkerDestination {
     Leader(BrokerId),
     GroupCoordinator(BrokerId),
     /// The partition seems to be deleted. If the registry confirms the deletion, the partition needs no
@@ -104,7 +104,7 @@ pub enum Destination {
 
 /// A transaction marker that must be delivered to one participant: a partition or a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Delivery {
+pub struct MarkerDelivery {
     pub id: TransactionalId,
     pub marker: Marker,
     pub participant: Participant,
@@ -113,25 +113,25 @@ pub struct Delivery {
 /// An input of the transaction coordinator's state machine. Every action except `Reply` and `Report` must be
 /// followed by the event with its result.
 #[derive(Clone, Debug)]
-pub enum Event {
-    Request(Ticket, Request),
+pub enum TransactionEvent {
+    Request(TransactionTicket, TransactionRequest),
     /// A scan of the registry has found an unfinished transaction.
     Found(TransactionalId),
-    /// The result of [`Action::Read`].
+    /// The result of [`TransactionAction::Read`].
     Read(Vec<(TransactionalId, ReadResult)>),
-    /// The result of [`Action::Write`].
+    /// The result of [`TransactionAction::Write`].
     Written(Vec<TransactionalId>, WriteResult),
-    /// The result of [`Action::AllocateProducerId`]; `None` if that failed.
+    /// The result of [`TransactionAction::AllocateProducerId`]; `None` if that failed.
     Allocated(TransactionalId, Option<ProducerId>),
-    /// The result of [`Action::SendMarkers`]: whether each participant has its marker, in order. A missing
-    /// flag is `false`.
-    Delivered(Destination, Vec<bool>),
+    /// The result of [`TransactionAction::SendMarkers`]: whether each participant has its marker, in order. A
+    /// missing flag is `false`.
+    Delivered(MarkerDestination, Vec<bool>),
 }
 
 /// An effect of the transaction coordinator's state machine, which the driver performs.
 #[derive(Clone, Debug)]
-pub enum Action {
-    Reply(Ticket, Reply),
+pub enum TransactionAction {
+    Reply(TransactionTicket, TransactionReply),
     /// Read these ids, linearizably.
     Read(Vec<TransactionalId>),
     /// Make these registry writes atomically.
@@ -139,13 +139,13 @@ pub enum Action {
     /// Get an unused producer id.
     AllocateProducerId(TransactionalId),
     /// Send these markers in one request.
-    SendMarkers(Destination, Vec<Delivery>),
-    Report(TransactionalId, Report),
+    SendMarkers(MarkerDestination, Vec<MarkerDelivery>),
+    Report(TransactionalId, TransactionNotice),
 }
 
 /// Something about a transactional id that the driver counts in metrics or logs for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum TransactionNotice {
     /// The transactional id was created.
     Created,
     Decided(Outcome),

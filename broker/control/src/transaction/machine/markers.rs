@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::registry::transaction::Participant;
 
-use super::event::{Action, Delivery, Destination};
+use super::event::{MarkerDelivery, MarkerDestination, TransactionAction};
 
 /// The most markers in a request.
 const REQUEST_MARKERS: usize = 4096;
@@ -16,29 +16,33 @@ const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
 /// Finds the destination for a participant's marker; `None` while no live broker is responsible for the
 /// participant.
-pub type Route<'a> = &'a dyn Fn(&Participant) -> Option<Destination>;
+pub type MarkerRouter<'a> = &'a dyn Fn(&Participant) -> Option<MarkerDestination>;
 
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<Delivery>,
-    in_flight: Vec<Delivery>,
+    waiting: VecDeque<MarkerDelivery>,
+    in_flight: Vec<MarkerDelivery>,
 }
 
 #[derive(Default)]
 pub(super) struct MarkerQueues {
-    unrouted: Vec<Delivery>,
-    queues: BTreeMap<Destination, Queue>,
-    failed: Vec<Delivery>,
+    unrouted: Vec<MarkerDelivery>,
+    queues: BTreeMap<MarkerDestination, Queue>,
+    failed: Vec<MarkerDelivery>,
     retry_at: Option<Instant>,
 }
 
 impl MarkerQueues {
-    pub(super) fn push(&mut self, delivery: Delivery) {
+    pub(super) fn push(&mut self, delivery: MarkerDelivery) {
         self.unrouted.push(delivery);
     }
 
     /// Handles the result of a WriteTxnMarkers request, and returns the markers that were delivered.
-    pub(super) fn on_delivered(&mut self, destination: Destination, acknowledged: &[bool]) -> Vec<Delivery> {
+    pub(super) fn on_delivered(
+        &mut self,
+        destination: MarkerDestination,
+        acknowledged: &[bool],
+    ) -> Vec<MarkerDelivery> {
         // Remove the queue, so that `poll` never finds an idle queue without markers.
         let Queue { waiting, mut in_flight } = self.queues.remove(&destination).unwrap_or_default();
         assert!(!in_flight.is_empty(), "a result without markers in flight to {destination:?}");
@@ -51,7 +55,12 @@ impl MarkerQueues {
     }
 
     /// Routes the queued markers, and sends a request to each destination that has none in flight.
-    pub(super) fn poll(&mut self, now: Instant, route: Route<'_>, actions: &mut Vec<Action>) {
+    pub(super) fn poll(
+        &mut self,
+        now: Instant,
+        route: MarkerRouter<'_>,
+        actions: &mut Vec<TransactionAction>,
+    ) {
         if self.retry_at.take_if(|at| *at <= now).is_some() {
             self.unrouted.append(&mut self.failed);
         }
@@ -65,7 +74,7 @@ impl MarkerQueues {
 
         for (destination, queue) in self.queues.iter_mut().filter(|(_, queue)| queue.in_flight.is_empty()) {
             queue.in_flight = queue.waiting.drain(..queue.waiting.len().min(REQUEST_MARKERS)).collect();
-            actions.push(Action::SendMarkers(*destination, queue.in_flight.clone()));
+            actions.push(TransactionAction::SendMarkers(*destination, queue.in_flight.clone()));
         }
 
         if !self.failed.is_empty() {

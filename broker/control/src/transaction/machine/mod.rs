@@ -27,53 +27,54 @@ use std::time::Instant;
 use loggos_protocol::registry::transaction::TransactionRecord;
 
 use crate::quarantine::Quarantine;
-use entries::Entries;
+use entries::TransactionEntries;
 pub use event::{
-    Action, Delivery, Destination, Event, Granted, Init, Now, Operation, Protocol, ReadResult, Reply, Report,
-    Request, Ticket, WriteResult,
+    InitProducerParams, MarkerDelivery, MarkerDestination, ReadResult, TransactionAction, TransactionEvent,
+    TransactionNotice, TransactionOperation, TransactionReply, TransactionRequest, TransactionResponse,
+    TransactionTicket, TransactionTime, TransactionVersion, WriteResult,
 };
 use markers::MarkerQueues;
-pub use markers::Route;
-use rounds::Rounds;
+pub use markers::MarkerRouter;
+use rounds::TransactionRounds;
 pub use transition::verify;
 
 /// The transaction coordinator's pure state machine, for all transactional ids in memory.
 #[derive(Default)]
-pub struct Coordinator {
-    entries: Entries,
-    rounds: Rounds,
+pub struct TransactionStateMachine {
+    entries: TransactionEntries,
+    rounds: TransactionRounds,
     markers: MarkerQueues,
 }
 
-impl Coordinator {
+impl TransactionStateMachine {
     pub fn new(quarantine: Arc<Quarantine>) -> Self {
-        Self { entries: Entries::new(quarantine), ..Self::default() }
+        Self { entries: TransactionEntries::new(quarantine), ..Self::default() }
     }
 
-    /// Handles an event. The effects come out of the next [`Coordinator::poll`], so that consecutive events
-    /// share their writes.
-    pub fn handle(&mut self, now: Now, event: Event) {
+    /// Handles an event. The effects come out of the next [`TransactionStateMachine::poll`], so that
+    /// consecutive events share their writes.
+    pub fn handle(&mut self, now: TransactionTime, event: TransactionEvent) {
         let Self { entries, rounds, markers } = self;
         let at = now.instant;
         match event {
-            Event::Request(ticket, request) => entries.on_request(at, ticket, request),
-            Event::Found(id) => entries.on_event(&id, at, |entry, _| entry.invalidate()),
-            Event::Allocated(id, producer) => {
+            TransactionEvent::Request(ticket, request) => entries.on_request(at, ticket, request),
+            TransactionEvent::Found(id) => entries.on_event(&id, at, |entry, _| entry.invalidate()),
+            TransactionEvent::Allocated(id, producer) => {
                 entries.on_result(&id, at, |entry, out| entry.on_allocated(at, producer, out))
             }
-            Event::Read(results) => {
+            TransactionEvent::Read(results) => {
                 rounds.on_read();
                 for (id, result) in results {
                     entries.on_result(&id, at, |entry, out| entry.on_read(now, result, out));
                 }
             }
-            Event::Written(ids, result) => {
+            TransactionEvent::Written(ids, result) => {
                 rounds.on_written();
                 for id in ids {
                     entries.on_result(&id, at, |entry, out| entry.on_written(now, result, out));
                 }
             }
-            Event::Delivered(destination, acknowledged) => {
+            TransactionEvent::Delivered(destination, acknowledged) => {
                 for done in markers.on_delivered(destination, &acknowledged) {
                     entries.on_event(&done.id, at, |entry, _| {
                         entry.on_delivered(done.marker, &done.participant)
@@ -84,7 +85,12 @@ impl Coordinator {
     }
 
     /// Acts on the events since the last call and on the deadlines that have passed.
-    pub fn poll(&mut self, now: Now, route: Route<'_>, actions: &mut Vec<Action>) {
+    pub fn poll(
+        &mut self,
+        now: TransactionTime,
+        route: MarkerRouter<'_>,
+        actions: &mut Vec<TransactionAction>,
+    ) {
         let outbox = self.entries.advance(now);
         actions.extend(outbox.actions);
         for id in outbox.reads {

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use loggos_protocol::registry::transaction::{Producer, TransactionRecord, TransactionState};
 
-use super::event::{Now, Operation, Protocol, Request};
+use super::event::{TransactionOperation, TransactionRequest, TransactionTime, TransactionVersion};
 use crate::group::ClientConnection;
 
 /// The most connections that are remembered per transaction. Some clients use a pool of connections.
@@ -31,7 +31,7 @@ pub(super) struct OngoingTransaction {
 }
 
 /// Whether an EndTxn request, which its client may have abandoned, may end the ongoing transaction.
-pub(super) enum Admission {
+pub(super) enum EndTxnAdmission {
     Accept,
     HoldUntil(Instant),
     /// The client must retry, which it never does on an abandoned connection.
@@ -40,7 +40,11 @@ pub(super) enum Admission {
 
 impl OngoingTransaction {
     /// The transaction of `record`. `before` is the record that this coordinator saw last.
-    pub(super) fn new(now: Now, before: Option<&TransactionRecord>, record: &TransactionRecord) -> Self {
+    pub(super) fn new(
+        now: TransactionTime,
+        before: Option<&TransactionRecord>,
+        record: &TransactionRecord,
+    ) -> Self {
         let is_first = before.is_some_and(|before| {
             before.state == TransactionState::Empty
                 && before.producer == record.producer
@@ -78,34 +82,36 @@ impl OngoingTransaction {
     pub(super) fn admit(
         known: Option<&Self>,
         draft: Option<&TransactionRecord>,
-        request: &Request,
+        request: &TransactionRequest,
         arrived: Instant,
         now: Instant,
-    ) -> Admission {
-        let Operation::End(producer, _, Protocol::V1) = &request.operation else { return Admission::Accept };
-        let Some(connection) = &request.connection else { return Admission::Accept };
+    ) -> EndTxnAdmission {
+        let TransactionOperation::End(producer, _, TransactionVersion::V1) = &request.operation else {
+            return EndTxnAdmission::Accept;
+        };
+        let Some(connection) = &request.connection else { return EndTxnAdmission::Accept };
         if !draft
             .is_some_and(|record| record.state == TransactionState::Ongoing && record.producer == *producer)
         {
-            return Admission::Accept;
+            return EndTxnAdmission::Accept;
         }
 
-        let Some(known) = known else { return Admission::Reject };
+        let Some(known) = known else { return EndTxnAdmission::Reject };
         if known.is_first || known.connections.contains(connection) {
-            return Admission::Accept;
+            return EndTxnAdmission::Accept;
         }
 
         // A client that is still waiting at that time was also waiting after this transaction began, so its
         // request is meant for this transaction.
         let until = arrived.max(known.seen) + ClientConnection::HOLD;
         if connection.is_open() && now < until {
-            return Admission::HoldUntil(until);
+            return EndTxnAdmission::HoldUntil(until);
         }
 
         // A proxy may keep an abandoned connection open, so distrust this connection while the producer has
         // another open connection.
         let is_only_connection =
             connection.is_open() && !known.connections.iter().any(ClientConnection::is_open);
-        if is_only_connection { Admission::Accept } else { Admission::Reject }
+        if is_only_connection { EndTxnAdmission::Accept } else { EndTxnAdmission::Reject }
     }
 }

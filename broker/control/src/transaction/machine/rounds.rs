@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use loggos_protocol::ids::TransactionalId;
 use loggos_registry::TransactionWrite;
 
-use super::event::Action;
+use super::event::TransactionAction;
 
 /// The most transactional ids in one round of reads or writes.
 const ROUND_IDS: usize = 512;
@@ -20,14 +20,14 @@ const WRITE_ROUNDS: usize = 4;
 
 /// The transactional ids' registry reads and writes that wait to be batched.
 #[derive(Default)]
-pub(super) struct Rounds {
+pub(super) struct TransactionRounds {
     reads: VecDeque<TransactionalId>,
     is_reading: bool,
     writes: VecDeque<TransactionWrite>,
     writing: usize,
 }
 
-impl Rounds {
+impl TransactionRounds {
     pub(super) fn read(&mut self, id: TransactionalId) {
         self.reads.push_back(id);
     }
@@ -47,10 +47,11 @@ impl Rounds {
     }
 
     /// Begins new rounds of reads and writes, as far as the limits on rounds in flight allow.
-    pub(super) fn poll(&mut self, actions: &mut Vec<Action>) {
+    pub(super) fn poll(&mut self, actions: &mut Vec<TransactionAction>) {
         if !self.is_reading && !self.reads.is_empty() {
             self.is_reading = true;
-            actions.push(Action::Read(self.reads.drain(..self.reads.len().min(ROUND_IDS)).collect()));
+            actions
+                .push(TransactionAction::Read(self.reads.drain(..self.reads.len().min(ROUND_IDS)).collect()));
         }
 
         while self.writing < WRITE_ROUNDS {
@@ -59,7 +60,7 @@ impl Rounds {
                 break;
             }
             self.writing += 1;
-            actions.push(Action::Write(self.take_writes()));
+            actions.push(TransactionAction::Write(self.take_writes()));
         }
     }
 

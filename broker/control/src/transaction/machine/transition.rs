@@ -16,14 +16,14 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::transaction::TransactionState::{Complete, Empty, Ongoing, Prepare};
 use loggos_protocol::registry::transaction::{Marker, Outcome, Participant, Producer, TransactionRecord};
 
-use super::event::{Granted, Init, Operation, Protocol};
+use super::event::{InitProducerParams, TransactionOperation, TransactionResponse, TransactionVersion};
 
 /// The most bytes that a transaction's participants may take in its record: about 80,000 partitions.
 const PARTICIPANTS_BYTES_MAX: usize = 480 << 10;
 
 /// Why an operation can't be applied to a transaction's record, or not yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Denied {
+pub(super) enum TransitionError {
     Error(ErrorCode),
     /// The request must wait until the previous transaction is complete.
     AwaitsMarkers,
@@ -31,76 +31,85 @@ pub(super) enum Denied {
     AwaitsProducerId,
 }
 
-impl From<ErrorCode> for Denied {
+impl From<ErrorCode> for TransitionError {
     fn from(code: ErrorCode) -> Self {
         Self::Error(code)
     }
 }
 
 /// Applies operations to a transaction's record. Holds what the state transitions need besides the record.
-pub struct Transition<'a> {
+pub struct TransactionTransition<'a> {
     pub now: Timestamp,
     /// An unused producer id, taken for a new transactional id or when the epochs are exhausted.
     pub spare: &'a mut Option<ProducerId>,
 }
 
-impl Transition<'_> {
+impl TransactionTransition<'_> {
     /// Applies an operation. Only an `Init` may change the record and still have to wait.
     pub(super) fn apply(
         &mut self,
         record: &mut Option<TransactionRecord>,
-        operation: &Operation,
-    ) -> Result<Granted, Denied> {
+        operation: &TransactionOperation,
+    ) -> Result<TransactionResponse, TransitionError> {
         let Some(known) = record else {
             let producer = record.insert(self.create(operation)?).producer;
-            return Ok(Granted { producer, record: None });
+            return Ok(TransactionResponse { producer, record: None });
         };
 
         match operation {
-            Operation::Init(init) => self.init(known, init)?,
-            Operation::Add(producer, participants) => self.add(known, *producer, participants)?,
-            Operation::Verify(producer, participant) => verify(known, *producer, participant)?,
-            Operation::End(producer, outcome, protocol) => self.end(known, *producer, *outcome, *protocol)?,
-            Operation::Describe => {
-                return Ok(Granted { producer: known.producer, record: Some(Box::new(known.clone())) });
+            TransactionOperation::Init(init) => self.init(known, init)?,
+            TransactionOperation::Add(producer, participants) => self.add(known, *producer, participants)?,
+            TransactionOperation::Verify(producer, participant) => verify(known, *producer, participant)?,
+            TransactionOperation::End(producer, outcome, protocol) => {
+                self.end(known, *producer, *outcome, *protocol)?
+            }
+            TransactionOperation::Describe => {
+                return Ok(TransactionResponse {
+                    producer: known.producer,
+                    record: Some(Box::new(known.clone())),
+                });
             }
         }
-        Ok(Granted { producer: known.producer, record: None })
+        Ok(TransactionResponse { producer: known.producer, record: None })
     }
 
     /// Aborts the ongoing transaction. Its producer can learn the new epoch and continue.
-    pub(super) fn time_out(&mut self, record: &mut TransactionRecord) -> Result<(), Denied> {
+    pub(super) fn time_out(&mut self, record: &mut TransactionRecord) -> Result<(), TransitionError> {
         let fence = self.bump(record, Some(record.producer))?;
         record.timed_out = true;
         decide(record, fence, Outcome::Abort);
         Ok(())
     }
 
-    fn create(&mut self, operation: &Operation) -> Result<TransactionRecord, Denied> {
+    fn create(&mut self, operation: &TransactionOperation) -> Result<TransactionRecord, TransitionError> {
         match operation {
-            Operation::Init(init) if init.may_create => {
+            TransactionOperation::Init(init) if init.may_create => {
                 let mut record = TransactionRecord::new(self.new_producer()?, init.timeout_ms, self.now);
                 record.previous = init.expected;
                 Ok(record)
             }
-            Operation::Init(_) => Err(ErrorCode::POLICY_VIOLATION.into()),
-            Operation::Describe => Err(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND.into()),
+            TransactionOperation::Init(_) => Err(ErrorCode::POLICY_VIOLATION.into()),
+            TransactionOperation::Describe => Err(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND.into()),
             _ => Err(ErrorCode::INVALID_PRODUCER_ID_MAPPING.into()),
         }
     }
 
-    fn init(&mut self, record: &mut TransactionRecord, init: &Init) -> Result<(), Denied> {
+    fn init(
+        &mut self,
+        record: &mut TransactionRecord,
+        init: &InitProducerParams,
+    ) -> Result<(), TransitionError> {
         let is_retry = init.expected.is_some() && init.expected == record.previous;
         if !is_retry && init.expected.is_some_and(|expected| expected != record.producer) {
             return Err(ErrorCode::PRODUCER_FENCED.into());
         }
 
         match record.state {
-            Prepare(_) => return Err(Denied::AwaitsMarkers),
+            Prepare(_) => return Err(TransitionError::AwaitsMarkers),
             Ongoing => {
                 let fence = self.bump(record, init.expected)?;
                 decide(record, fence, Outcome::Abort);
-                return Err(Denied::AwaitsMarkers);
+                return Err(TransitionError::AwaitsMarkers);
             }
             Empty | Complete(_) if is_retry => {}
             Empty | Complete(_) => {
@@ -119,10 +128,10 @@ impl Transition<'_> {
         record: &mut TransactionRecord,
         producer: Producer,
         added: &[Participant],
-    ) -> Result<(), Denied> {
+    ) -> Result<(), TransitionError> {
         check_producer(record, producer)?;
         if matches!(record.state, Prepare(_)) {
-            return Err(Denied::AwaitsMarkers);
+            return Err(TransitionError::AwaitsMarkers);
         }
 
         let new: Vec<_> = added.iter().filter(|one| !record.participants.contains(one)).collect();
@@ -153,24 +162,24 @@ impl Transition<'_> {
         record: &mut TransactionRecord,
         producer: Producer,
         outcome: Outcome,
-        protocol: Protocol,
-    ) -> Result<(), Denied> {
+        protocol: TransactionVersion,
+    ) -> Result<(), TransitionError> {
         if record.previous == Some(producer) {
             return Ok(end_after_bump(record, outcome, protocol)?);
         }
         check_producer(record, producer)?;
 
         match (protocol, record.state) {
-            (Protocol::V1, Ongoing) => decide(record, producer, outcome),
-            (Protocol::V1, state) if state.outcome() == Some(outcome) => {}
-            (Protocol::V2, Ongoing) => {
+            (TransactionVersion::V1, Ongoing) => decide(record, producer, outcome),
+            (TransactionVersion::V1, state) if state.outcome() == Some(outcome) => {}
+            (TransactionVersion::V2, Ongoing) => {
                 let fence = self.bump(record, Some(producer))?;
                 decide(record, fence, outcome);
             }
-            (Protocol::V2, Prepare(_)) => return Err(Denied::AwaitsMarkers),
+            (TransactionVersion::V2, Prepare(_)) => return Err(TransitionError::AwaitsMarkers),
             // Accept an abort without an ongoing transaction: the producer can't know whether any of its
             // writes arrived.
-            (Protocol::V2, _) if outcome == Outcome::Abort => {
+            (TransactionVersion::V2, _) if outcome == Outcome::Abort => {
                 self.bump(record, Some(producer))?;
                 record.state = Complete(outcome);
                 record.started = self.now;
@@ -186,7 +195,7 @@ impl Transition<'_> {
         &mut self,
         record: &mut TransactionRecord,
         previous: Option<Producer>,
-    ) -> Result<Producer, Denied> {
+    ) -> Result<Producer, TransitionError> {
         let epoch = record.producer.epoch.raw().saturating_add(1);
         let fence = Producer { id: record.producer.id, epoch: ProducerEpoch::new(epoch) };
         // No client gets the highest epoch, because no later epoch could fence it.
@@ -202,8 +211,8 @@ impl Transition<'_> {
         Ok(fence)
     }
 
-    fn new_producer(&mut self) -> Result<Producer, Denied> {
-        let id = self.spare.take().ok_or(Denied::AwaitsProducerId)?;
+    fn new_producer(&mut self) -> Result<Producer, TransitionError> {
+        let id = self.spare.take().ok_or(TransitionError::AwaitsProducerId)?;
         Ok(Producer { id, epoch: ProducerEpoch::new(0) })
     }
 }
@@ -220,13 +229,17 @@ fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) 
 
 /// Handles an EndTxn from a producer that missed its epoch bump: a retry, or the end of a transaction that
 /// timed out.
-fn end_after_bump(record: &TransactionRecord, outcome: Outcome, protocol: Protocol) -> Result<(), ErrorCode> {
+fn end_after_bump(
+    record: &TransactionRecord,
+    outcome: Outcome,
+    protocol: TransactionVersion,
+) -> Result<(), ErrorCode> {
     match (protocol, record.state.outcome()) {
-        (Protocol::V2, Some(decided)) if decided == outcome => Ok(()),
+        (TransactionVersion::V2, Some(decided)) if decided == outcome => Ok(()),
         // After a timeout the producer gets `PRODUCER_FENCED`, from which Kafka Streams recovers.
-        (Protocol::V2, Some(_)) if !record.timed_out => Err(ErrorCode::INVALID_TXN_STATE),
+        (TransactionVersion::V2, Some(_)) if !record.timed_out => Err(ErrorCode::INVALID_TXN_STATE),
         // Flink repeats a commit through a new client, which speaks version 1 until it is initialized.
-        (Protocol::V1, Some(Outcome::Commit)) if outcome == Outcome::Commit => Ok(()),
+        (TransactionVersion::V1, Some(Outcome::Commit)) if outcome == Outcome::Commit => Ok(()),
         _ => Err(ErrorCode::PRODUCER_FENCED),
     }
 }

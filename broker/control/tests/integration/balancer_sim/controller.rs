@@ -4,14 +4,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use loggos_control::balancer::decision::{self, Inputs, Settings};
-use loggos_control::balancer::history::History;
-use loggos_control::balancer::report::Reports;
-use loggos_control::balancer::stalls::Stalls;
-use loggos_control::controller::election::Elected;
+use loggos_control::balancer::decision::{self, BalancerInputs, BalancerSettings};
+use loggos_control::balancer::history::BalancerHistory;
+use loggos_control::balancer::report::BrokerDiskReports;
+use loggos_control::balancer::stalls::ReplicaStalls;
+use loggos_control::controller::election::LeaderAndIsr;
 use loggos_control::controller::reassignment::{self, TopicSteps};
 use loggos_control::controller::states::due_elections;
-use loggos_control::metadata::View;
+use loggos_control::metadata::ClusterView;
 use loggos_planner::{Plan, Scope};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, TopicName};
 use loggos_seeds::reached;
@@ -21,7 +21,7 @@ use rand::seq::IndexedRandom;
 use super::world::{Key, World};
 
 pub const BROKER_TIMEOUT_TICKS: u64 = 25;
-const SETTINGS: Settings = Settings {
+const SETTINGS: BalancerSettings = BalancerSettings {
     mode: Scope::Balance,
     delay: Duration::from_secs(5),
     broker_timeout: Duration::from_secs(BROKER_TIMEOUT_TICKS),
@@ -30,8 +30,8 @@ const SETTINGS: Settings = Settings {
 /// A round of one broker's balancer.
 struct Round {
     broker: BrokerId,
-    view: View,
-    history: History,
+    view: ClusterView,
+    history: BalancerHistory,
     /// The world's surprises when the round began.
     surprises: u64,
     /// The writes that are left; `None` while it waits for the reports.
@@ -42,7 +42,7 @@ pub struct Controller {
     /// The controller's round, and those of deposed controllers that have yet to notice.
     rounds: Vec<Round>,
     /// What each run of a broker has seen in its own rounds.
-    stalls: BTreeMap<BrokerEpoch, Stalls>,
+    stalls: BTreeMap<BrokerEpoch, ReplicaStalls>,
     pub move_count: usize,
     pub last_plan: Plan,
     /// Whether any move is a failure, as in a rolling restart.
@@ -68,7 +68,7 @@ impl Controller {
 
     pub fn tick(&mut self, world: &mut World) {
         for mut round in std::mem::take(&mut self.rounds) {
-            let epoch = |view: &View| view.brokers.get(&round.broker).map(|broker| broker.epoch);
+            let epoch = |view: &ClusterView| view.brokers.get(&round.broker).map(|broker| broker.epoch);
             if epoch(&world.view) != epoch(&round.view) {
                 reached("died with writes left", round.writes.is_some().into());
             } else if world.random.random_bool(0.2) || self.advance(world, &mut round) {
@@ -101,7 +101,7 @@ impl Controller {
         for due in view.topics.values().flat_map(|topic| due_elections(&view, topic, 1)) {
             let key = (due.state.topic, due.state.partition);
             let state = due.state.state;
-            let elected = Elected {
+            let elected = LeaderAndIsr {
                 // The ISR has every record in this world, so a leader hands over as soon as it is told to.
                 leader: state.successor.unwrap_or(state.leader),
                 leader_epoch: state.leader_epoch,
@@ -125,7 +125,7 @@ impl Controller {
     }
 
     fn decide(&mut self, world: &mut World, round: &Round) -> BTreeMap<TopicName, TopicSteps> {
-        let mut reports = Reports::new();
+        let mut reports = BrokerDiskReports::new();
         for broker in round.view.brokers.keys() {
             if world.is_live(*broker) && world.random.random_bool(0.95) {
                 reports.insert(*broker, world.report(*broker));
@@ -136,7 +136,8 @@ impl Controller {
         let stalls = self.stalls.entry(view.brokers[&round.broker].epoch).or_default();
         stalls.observe(view, &reports, world.now);
 
-        let inputs = Inputs { view, reports: &reports, history, stalls, settings: SETTINGS, now: world.now };
+        let inputs =
+            BalancerInputs { view, reports: &reports, history, stalls, settings: SETTINGS, now: world.now };
         self.last_plan = decision::decide(inputs).plan;
         for obstacle in &self.last_plan.obstacles {
             reached(format_args!("{:?}", obstacle.cause), 1);

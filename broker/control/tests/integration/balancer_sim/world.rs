@@ -6,11 +6,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use loggos_config::{Configs, keys};
-use loggos_control::balancer::history::History;
-use loggos_control::balancer::report::Report;
-use loggos_control::controller::election::Elected;
-use loggos_control::controller::reassignment::Step;
-use loggos_control::metadata::{BrokerView, PartitionView, TopicView, View};
+use loggos_control::balancer::history::BalancerHistory;
+use loggos_control::balancer::report::BrokerDiskReport;
+use loggos_control::controller::election::LeaderAndIsr;
+use loggos_control::controller::reassignment::ReassignmentStep;
+use loggos_control::metadata::{BrokerView, ClusterView, PartitionView, TopicView};
 use loggos_planner::Disk;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, PartitionId, TopicId, TopicName, Zxid};
 use rand::rngs::StdRng;
@@ -37,13 +37,13 @@ struct Machine {
     /// The bytes of other files on its disk.
     other_bytes: u64,
     is_stuck: bool,
-    history: History,
+    history: BalancerHistory,
 }
 
 pub struct World {
     pub random: StdRng,
     pub now: Instant,
-    pub view: View,
+    pub view: ClusterView,
     /// Counts the events that make a round's knowledge of the disks wrong.
     pub surprises: u64,
     zxid: i64,
@@ -59,11 +59,14 @@ impl World {
         let racks = *[0, 0, 2, 3].choose(&mut random).unwrap();
         let machine = |id: i32| {
             let rack = id.checked_rem(racks).map(|rack| rack.to_string());
-            (BrokerId::new(id), Machine { rack, other_bytes: 0, is_stuck: false, history: History::new(now) })
+            (
+                BrokerId::new(id),
+                Machine { rack, other_bytes: 0, is_stuck: false, history: BalancerHistory::new(now) },
+            )
         };
         let machines = (1..=random.random_range(5..=6)).map(machine).collect();
 
-        let view = View::default();
+        let view = ClusterView::default();
         let mut world = Self { random, now, view, surprises: 0, zxid: 0, machines, logs: BTreeMap::new() };
         for id in 1..=3 {
             world.start(BrokerId::new(id));
@@ -142,7 +145,7 @@ impl World {
         self.machines.get_mut(&broker).unwrap().is_stuck = is_stuck;
     }
 
-    pub fn history(&self, broker: BrokerId) -> &History {
+    pub fn history(&self, broker: BrokerId) -> &BalancerHistory {
         &self.machines[&broker].history
     }
 
@@ -186,7 +189,7 @@ impl World {
             incarnations: Vec::new(),
         };
         self.view.brokers.insert(broker, registration);
-        self.machines.get_mut(&broker).unwrap().history = History::new(self.now);
+        self.machines.get_mut(&broker).unwrap().history = BalancerHistory::new(self.now);
         self.observe();
     }
 
@@ -220,8 +223,8 @@ impl World {
     }
 
     /// A first copy that has not finished has half of its bytes. A replica that is catching up advances.
-    pub fn report(&self, broker: BrokerId) -> Report {
-        let mut report = Report::default();
+    pub fn report(&self, broker: BrokerId) -> BrokerDiskReport {
+        let mut report = BrokerDiskReport::default();
         let mut used_bytes = self.machines[&broker].other_bytes;
         for (key, log) in self.logs.iter().filter(|(key, _)| self.partition(key).replicas.contains(&broker)) {
             let bytes = if log.records.contains_key(&broker) { log.bytes } else { log.bytes / 2 };
@@ -232,7 +235,7 @@ impl World {
         }
 
         let available_bytes = DISK_BYTES.saturating_sub(used_bytes);
-        Report { disk: Some(Disk { total_bytes: DISK_BYTES, available_bytes }), ..report }
+        BrokerDiskReport { disk: Some(Disk { total_bytes: DISK_BYTES, available_bytes }), ..report }
     }
 
     /// One second, in which the leaders acknowledge a record or change their ISRs.
@@ -269,11 +272,11 @@ impl World {
             log.records.extend(isr.iter().map(|broker| (*broker, log.acknowledged)));
         } else {
             let PartitionView { leader, leader_epoch, elr, .. } = partition;
-            self.write_state(key, Elected { leader, leader_epoch, isr, elr });
+            self.write_state(key, LeaderAndIsr { leader, leader_epoch, isr, elr });
         }
     }
 
-    pub fn write_state(&mut self, key: &Key, state: Elected) {
+    pub fn write_state(&mut self, key: &Key, state: LeaderAndIsr) {
         let log = &self.logs[key];
         assert!(state.leader == BrokerId::NONE || state.isr.contains(&state.leader), "{key:?}: {state:?}");
         for broker in &state.isr {
@@ -292,7 +295,7 @@ impl World {
     }
 
     /// Writes a step of a reassignment, and deletes the replicas that it drops.
-    pub fn write_step(&mut self, key: &Key, Step { assignment, state }: Step) {
+    pub fn write_step(&mut self, key: &Key, ReassignmentStep { assignment, state }: ReassignmentStep) {
         let before = self.partition(key).clone();
         let log = self.logs.get_mut(key).unwrap();
         log.records.retain(|broker, _| assignment.replicas.contains(broker));

@@ -4,12 +4,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_control::group::assignor::Topics;
-use loggos_control::group::config::{ConsumerLimits, GroupConfig, Limits, Migration};
+use loggos_control::group::assignor::AssignableTopics;
+use loggos_control::group::config::{AllowedMigrations, ClassicLimits, ConsumerLimits, GroupConfig};
 use loggos_control::group::event::{
-    Action, Caller, ConsumerHeartbeat, Event, Join, MemberInfo, Protocol, Reply, RequestId, Sync,
+    CallingMember, ConsumerHeartbeat, GroupAction, GroupEvent, GroupReply, GroupRequestId, JoinGroupParams,
+    MemberInfo, MemberProtocol, SyncGroupParams,
 };
-use loggos_control::group::machine::Machine;
+use loggos_control::group::machine::GroupStateMachine;
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicId, TopicName};
 
 pub const NOTHING: [&str; 0] = [];
@@ -17,7 +18,7 @@ pub const SESSION: Duration = Duration::from_secs(45);
 pub const REBALANCE: Duration = Duration::from_secs(20);
 
 pub struct Group {
-    pub machine: Machine,
+    pub machine: GroupStateMachine,
     pub now: Instant,
     pub config: GroupConfig,
     requests: u64,
@@ -27,7 +28,7 @@ impl Group {
     /// An empty group beside the topic `t` of two partitions.
     pub fn new() -> Self {
         let config = GroupConfig {
-            classic: Limits {
+            classic: ClassicLimits {
                 session_min: SESSION,
                 session_max: SESSION,
                 members: 3,
@@ -37,18 +38,18 @@ impl Group {
             assignment_interval: Duration::ZERO,
             streams: Default::default(),
             share: Default::default(),
-            migration: Migration { upgrade: true, downgrade: true },
+            migration: AllowedMigrations { upgrade: true, downgrade: true },
             topics: topics(2),
             is_paused: false,
         };
-        Self { machine: Machine::new(&config), now: Instant::now(), config, requests: 0 }
+        Self { machine: GroupStateMachine::new(&config), now: Instant::now(), config, requests: 0 }
     }
 
     /// A stable classic group of member `a` in generation 1.
-    pub fn classic(first: Join) -> Self {
+    pub fn classic(first: JoinGroupParams) -> Self {
         let mut group = Self::new();
-        group.request(Event::Join, first);
-        group.request(Event::Sync, sync("a", 1, &[("a", "all")]));
+        group.request(GroupEvent::Join, first);
+        group.request(GroupEvent::Sync, sync("a", 1, &[("a", "all")]));
         Self { requests: 0, ..group }
     }
 
@@ -62,32 +63,32 @@ impl Group {
     /// Lets a member of the consumer protocol join, and waits for its response.
     pub fn admit(&mut self, heartbeat: ConsumerHeartbeat) -> Vec<String> {
         assert_eq!(
-            self.request(Event::ConsumerHeartbeat, heartbeat).iter().find(|line| line.starts_with('#')),
+            self.request(GroupEvent::ConsumerHeartbeat, heartbeat).iter().find(|line| line.starts_with('#')),
             None
         );
         self.after(Duration::from_millis(20))
     }
 
-    pub fn request<T>(&mut self, event: fn(T, RequestId) -> Event, request: T) -> Vec<String> {
+    pub fn request<T>(&mut self, event: fn(T, GroupRequestId) -> GroupEvent, request: T) -> Vec<String> {
         self.requests += 1;
-        self.step(event(request, RequestId(self.requests)))
+        self.step(event(request, GroupRequestId(self.requests)))
     }
 
     pub fn after(&mut self, time: Duration) -> Vec<String> {
         self.now += time;
-        self.step(Event::Tick)
+        self.step(GroupEvent::Tick)
     }
 
-    pub fn step(&mut self, event: Event) -> Vec<String> {
+    pub fn step(&mut self, event: GroupEvent) -> Vec<String> {
         let mut actions = Vec::new();
         self.machine.step(self.now, &self.config, event, &mut actions);
         actions.iter().map(line).collect()
     }
 }
 
-fn line(action: &Action) -> String {
+fn line(action: &GroupAction) -> String {
     match action {
-        Action::Persist(change) => {
+        GroupAction::Persist(change) => {
             let members = change
                 .members
                 .iter()
@@ -100,13 +101,13 @@ fn line(action: &Action) -> String {
                 members.collect::<String>()
             )
         }
-        Action::Reply(RequestId(request), reply) => format!("#{request} {}", describe_reply(reply)),
+        GroupAction::Reply(GroupRequestId(request), reply) => format!("#{request} {}", describe_reply(reply)),
     }
 }
 
-fn describe_reply(reply: &Reply) -> String {
+fn describe_reply(reply: &GroupReply) -> String {
     match reply {
-        Reply::Joined(joined) => {
+        GroupReply::Joined(joined) => {
             let task = if joined.skip_assignment { "keeps" } else { "assigns" };
             let (kind, count) = (&joined.protocol_type, joined.members.len());
             format!(
@@ -114,11 +115,11 @@ fn describe_reply(reply: &Reply) -> String {
                 joined.member, joined.generation, joined.leader
             )
         }
-        Reply::Synced(_, _, assignment) => format!("synced {}", String::from_utf8_lossy(assignment)),
-        Reply::Left(members) => {
+        GroupReply::Synced(_, _, assignment) => format!("synced {}", String::from_utf8_lossy(assignment)),
+        GroupReply::Left(members) => {
             members.iter().map(|(_, code)| code.to_string()).collect::<Vec<_>>().join(" ")
         }
-        Reply::ConsumerHeartbeat(Ok(reply)) => {
+        GroupReply::ConsumerHeartbeat(Ok(reply)) => {
             let assigned = reply
                 .assignment
                 .as_ref()
@@ -130,10 +131,10 @@ fn describe_reply(reply: &Reply) -> String {
                 assigned.map(|assigned| format!(" {assigned:?}")).unwrap_or_default()
             )
         }
-        Reply::NotJoined(code, _)
-        | Reply::NotSynced(code)
-        | Reply::Heartbeat(code)
-        | Reply::ConsumerHeartbeat(Err((code, _))) => code.to_string(),
+        GroupReply::NotJoined(code, _)
+        | GroupReply::NotSynced(code)
+        | GroupReply::Heartbeat(code)
+        | GroupReply::ConsumerHeartbeat(Err((code, _))) => code.to_string(),
         other => format!("{other:?}"),
     }
 }
@@ -142,20 +143,20 @@ fn topic_id() -> TopicId {
     TopicId::from_bytes([1; 16])
 }
 
-pub fn topics(partitions: i32) -> Arc<Topics> {
-    Arc::new(Topics::new([(TopicName::new("t"), topic_id(), partitions)].into_iter()))
+pub fn topics(partitions: i32) -> Arc<AssignableTopics> {
+    Arc::new(AssignableTopics::new([(TopicName::new("t"), topic_id(), partitions)].into_iter()))
 }
 
 /// A subscription to one topic, with one byte of user data.
-pub fn subscription(topic: u8, user_data: u8) -> Vec<Protocol> {
-    vec![Protocol {
+pub fn subscription(topic: u8, user_data: u8) -> Vec<MemberProtocol> {
+    vec![MemberProtocol {
         name: "range".to_owned(),
         metadata: vec![0, 0, 0, 0, 0, 1, 0, 1, topic, 0, 0, 0, 1, user_data].into(),
     }]
 }
 
 /// The first JoinGroup of a member that is given this id.
-pub fn join(id: &str) -> Join {
+pub fn join(id: &str) -> JoinGroupParams {
     let info = MemberInfo {
         instance: None,
         since: Timestamp::new(0),
@@ -165,7 +166,7 @@ pub fn join(id: &str) -> Join {
         rebalance_timeout: REBALANCE,
         protocols: subscription(b't', 0),
     };
-    Join {
+    JoinGroupParams {
         member: None,
         new_member_id: MemberId::new(id),
         info,
@@ -175,24 +176,24 @@ pub fn join(id: &str) -> Join {
     }
 }
 
-pub fn rejoin(id: &str) -> Join {
-    Join { member: Some(MemberId::new(id)), ..join(id) }
+pub fn rejoin(id: &str) -> JoinGroupParams {
+    JoinGroupParams { member: Some(MemberId::new(id)), ..join(id) }
 }
 
 /// The same under the instance id `i`.
-pub fn static_join(id: &str) -> Join {
+pub fn static_join(id: &str) -> JoinGroupParams {
     let mut join = join(id);
     join.info.instance = Some("i".to_owned());
     join
 }
 
-pub fn caller(id: &str, generation: i32) -> Caller {
-    Caller { member: MemberId::new(id), instance: None, generation: Generation::new(generation) }
+pub fn caller(id: &str, generation: i32) -> CallingMember {
+    CallingMember { member: MemberId::new(id), instance: None, generation: Generation::new(generation) }
 }
 
-pub fn sync(id: &str, generation: i32, assigned: &[(&str, &'static str)]) -> Sync {
+pub fn sync(id: &str, generation: i32, assigned: &[(&str, &'static str)]) -> SyncGroupParams {
     let assignments = assigned.iter().map(|(id, bytes)| (MemberId::new(*id), Bytes::from(*bytes))).collect();
-    Sync { caller: caller(id, generation), protocol: (None, None), assignments }
+    SyncGroupParams { caller: caller(id, generation), protocol: (None, None), assignments }
 }
 
 /// A heartbeat of a member that subscribes to `t` and owns these partitions.

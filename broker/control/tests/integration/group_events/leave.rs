@@ -1,6 +1,6 @@
 //! LeaveGroup.
 
-use loggos_control::group::event::{Caller, Event, MemberIdentity};
+use loggos_control::group::event::{CallingMember, GroupEvent, MemberIdentity};
 use loggos_protocol::kafka::ErrorCode;
 
 use super::group::*;
@@ -8,10 +8,10 @@ use super::group::*;
 #[test]
 fn a_leave_completes_the_rebalance_that_waited_for_the_member() {
     let mut group = Group::classic(join("a"));
-    group.request(Event::Join, join("b"));
+    group.request(GroupEvent::Join, join("b"));
     let members = ["a", "x"].map(|id| MemberIdentity { member: id.to_owned(), instance: None });
     assert_eq!(
-        group.request(Event::Leave, members.to_vec()),
+        group.request(GroupEvent::Leave, members.to_vec()),
         [
             "#2 NONE UNKNOWN_MEMBER_ID",
             "persist Classic 2 rebalancing",
@@ -26,10 +26,13 @@ fn after_the_last_member_a_consumer_without_a_generation_may_commit_under_any_in
     let instance = Some("i".to_owned());
     assert_eq!(
         group.request(
-            Event::Leave,
+            GroupEvent::Leave,
             vec![MemberIdentity { member: String::new(), instance: instance.clone() }]
         ),
         ["#1 NONE", "persist Classic 2 -a"]
     );
-    assert_eq!(group.machine.may_commit(group.now, &Caller { instance, ..caller("", -1) }), ErrorCode::NONE);
+    assert_eq!(
+        group.machine.may_commit(group.now, &CallingMember { instance, ..caller("", -1) }),
+        ErrorCode::NONE
+    );
 }

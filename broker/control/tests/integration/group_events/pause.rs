@@ -1,7 +1,7 @@
 //! A pause, and its end.
 
 use bytes::{BufMut, Bytes, BytesMut};
-use loggos_control::group::event::{Event, Join, LEAVING_STATIC};
+use loggos_control::group::event::{GroupEvent, JoinGroupParams, LEAVING_STATIC};
 use loggos_protocol::kafka::messages::consumer_protocol_subscription::TopicPartition;
 use loggos_protocol::kafka::messages::{ConsumerProtocolSubscription, TopicName};
 use loggos_protocol::kafka::{Encodable, ErrorCode};
@@ -9,7 +9,7 @@ use loggos_protocol::kafka::{Encodable, ErrorCode};
 use super::group::{Group, caller, heartbeat, join, rejoin, static_heartbeat, sync};
 
 /// The JoinGroup of a cooperative member that has kept a partition.
-fn claiming(mut join: Join) -> Join {
+fn claiming(mut join: JoinGroupParams) -> JoinGroupParams {
     let owned = TopicPartition::default().with_topic(TopicName("t".into())).with_partitions(vec![0]);
     let subscription = ConsumerProtocolSubscription::default()
         .with_topics(vec!["t".into()])
@@ -23,16 +23,16 @@ fn claiming(mut join: Join) -> Join {
 }
 
 /// Member `a` joins, and assigns everything to itself. Returns whether it gets that.
-fn rebalance(group: &mut Group, join: Join, generation: i32) -> bool {
-    group.request(Event::Join, join);
-    let actions = group.request(Event::Sync, sync("a", generation, &[("a", "all")]));
+fn rebalance(group: &mut Group, join: JoinGroupParams, generation: i32) -> bool {
+    group.request(GroupEvent::Join, join);
+    let actions = group.request(GroupEvent::Sync, sync("a", generation, &[("a", "all")]));
     let response = actions.last().expect("a response");
     assert!(response.contains("synced"), "{actions:?}");
     response.ends_with("all")
 }
 
 fn is_told_to_rejoin(group: &mut Group, generation: i32) -> bool {
-    let actions = group.request(Event::Heartbeat, caller("a", generation));
+    let actions = group.request(GroupEvent::Heartbeat, caller("a", generation));
     actions[0].ends_with(&ErrorCode::REBALANCE_IN_PROGRESS.to_string())
 }
 
@@ -69,7 +69,7 @@ fn connect_workers_and_streams_applications_ignore_a_pause_that_is_older_than_th
     let mut streams = join("a");
     streams.info.protocols[0].name = "stream".to_owned();
 
-    for first in [Join { protocol_type: "connect".to_owned(), ..join("a") }, streams] {
+    for first in [JoinGroupParams { protocol_type: "connect".to_owned(), ..join("a") }, streams] {
         let mut group = Group::new();
         group.config.is_paused = true;
         assert!(rebalance(&mut group, first, 1));
@@ -98,8 +98,8 @@ fn an_assignor_with_data_of_its_own_ignores_a_pause_unless_it_is_sticky() {
 
         let mut group = Group::new();
         group.config.is_paused = true;
-        group.request(Event::Join, first);
-        group.request(Event::Sync, assigning);
+        group.request(GroupEvent::Join, first);
+        group.request(GroupEvent::Sync, assigning);
         assert_eq!(group.machine.has_released(), is_paused, "{strategy}");
         assert!(!is_told_to_rejoin(&mut group, 1), "{strategy}");
     }
@@ -109,7 +109,7 @@ fn an_assignor_with_data_of_its_own_ignores_a_pause_unless_it_is_sticky() {
 fn a_kip_848_member_commits_only_while_it_holds_a_partition() {
     let mut group = Group::consumer(heartbeat("a", 0, &[]));
     let beat = |group: &mut Group, epoch, owned: &[i32]| {
-        group.request(Event::ConsumerHeartbeat, heartbeat("a", epoch, owned)).pop().expect("a response")
+        group.request(GroupEvent::ConsumerHeartbeat, heartbeat("a", epoch, owned)).pop().expect("a response")
     };
 
     group.config.is_paused = true;
@@ -119,7 +119,7 @@ fn a_kip_848_member_commits_only_while_it_holds_a_partition() {
     assert!(group.machine.has_released() && !may_commit(&group, 3));
 
     group.config.is_paused = false;
-    group.step(Event::Tick);
+    group.step(GroupEvent::Tick);
     assert!(!group.machine.has_released() && !may_commit(&group, 3));
     assert_eq!(beat(&mut group, 3, &[]), "#3 a epoch 4 [0, 1]");
     assert!(may_commit(&group, 4));
@@ -132,7 +132,7 @@ fn a_pause_repeats_a_revocation_whose_response_may_be_lost() {
     for _ in 0..2 {
         let mut beat = heartbeat("a", 2, &[]);
         beat.owned = None;
-        let response = group.request(Event::ConsumerHeartbeat, beat).pop().expect("a response");
+        let response = group.request(GroupEvent::ConsumerHeartbeat, beat).pop().expect("a response");
         assert!(response.ends_with("a epoch 2 []"), "{response}");
     }
 }
@@ -142,10 +142,10 @@ fn a_static_member_that_is_away_does_not_hold_up_a_pause() {
     for leaves_first in [true, false] {
         let mut group = Group::consumer(static_heartbeat("a", 0, &[]));
         group.config.is_paused = !leaves_first;
-        group.request(Event::ConsumerHeartbeat, static_heartbeat("a", LEAVING_STATIC, &[]));
+        group.request(GroupEvent::ConsumerHeartbeat, static_heartbeat("a", LEAVING_STATIC, &[]));
 
         group.config.is_paused = true;
-        group.step(Event::Tick);
+        group.step(GroupEvent::Tick);
         assert!(!group.machine.is_empty() && group.machine.has_released());
     }
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use loggos_control::group::event::{
-    Caller, Event, Join, Joined, MemberInfo, Protocol, Reply, RequestId, Sync,
+    CallingMember, GroupEvent, GroupReply, GroupRequestId, JoinGroupParams, JoinGroupResult, MemberInfo,
+    MemberProtocol, SyncGroupParams,
 };
-use loggos_control::group::{Client, TopicNamePartition, User};
+use loggos_control::group::{CommittingClient, GroupCreator, TopicNamePartition};
 use loggos_protocol::ids::{
     Generation, GroupId, LeaderEpoch, MemberId, Offset, PartitionId, Timestamp, TopicId,
 };
@@ -51,7 +52,7 @@ impl Member {
         self.sync(joined).await?;
         self.fetch().await?;
         while self.world.chance.below(8) > 0 {
-            let heartbeat = self.request(|id| Event::Heartbeat(self.caller(), id)).await;
+            let heartbeat = self.request(|id| GroupEvent::Heartbeat(self.caller(), id)).await;
             self.commit_in_background();
             heartbeat?;
         }
@@ -63,18 +64,23 @@ impl Member {
         format!("{}-{}", self.partition.1, self.serial)
     }
 
-    fn caller(&self) -> Caller {
-        Caller {
+    fn caller(&self) -> CallingMember {
+        CallingMember {
             member: self.id.clone().expect("it has joined"),
             instance: Some(self.partition.1.to_string()),
             generation: self.generation,
         }
     }
 
-    async fn request(&self, event: impl FnOnce(RequestId) -> Event) -> Result<Reply, ErrorCode> {
+    async fn request(
+        &self,
+        event: impl FnOnce(GroupRequestId) -> GroupEvent,
+    ) -> Result<GroupReply, ErrorCode> {
         let called = self.world.call(async |groups| {
-            match groups.request(&self.group, &User::default(), event).await? {
-                Reply::NotJoined(code, _) | Reply::NotSynced(code) | Reply::Heartbeat(code)
+            match groups.request(&self.group, &GroupCreator::default(), event).await? {
+                GroupReply::NotJoined(code, _)
+                | GroupReply::NotSynced(code)
+                | GroupReply::Heartbeat(code)
                     if !code.is_none() =>
                 {
                     Err(code)
@@ -86,7 +92,7 @@ impl Member {
     }
 
     /// A changed subscription starts a rebalance.
-    async fn join(&mut self) -> Result<Joined, ErrorCode> {
+    async fn join(&mut self) -> Result<JoinGroupResult, ErrorCode> {
         let info = MemberInfo {
             instance: Some(self.partition.1.to_string()),
             since: Timestamp::NONE,
@@ -94,10 +100,10 @@ impl Member {
             client_host: String::new(),
             session_timeout: TIMEOUT,
             rebalance_timeout: TIMEOUT,
-            protocols: vec![Protocol { name: "any".to_owned(), metadata: self.unique().into() }],
+            protocols: vec![MemberProtocol { name: "any".to_owned(), metadata: self.unique().into() }],
         };
         let new_member_id = MemberId::new(self.unique());
-        let join = Join {
+        let join = JoinGroupParams {
             member: self.id.clone(),
             new_member_id,
             info,
@@ -105,7 +111,7 @@ impl Member {
             require_known_member_id: false,
             supports_skipping_assignment: false,
         };
-        let Reply::Joined(joined) = self.request(|id| Event::Join(join, id)).await? else {
+        let GroupReply::Joined(joined) = self.request(|id| GroupEvent::Join(join, id)).await? else {
             panic!("a response to JoinGroup")
         };
         (self.id, self.generation) = (Some(joined.member.clone()), joined.generation);
@@ -113,11 +119,11 @@ impl Member {
     }
 
     /// The leader gives all members the same bytes, which no other generation has.
-    async fn sync(&mut self, joined: Joined) -> Result<(), ErrorCode> {
+    async fn sync(&mut self, joined: JoinGroupResult) -> Result<(), ErrorCode> {
         let bytes = Bytes::from(self.unique());
         let assignments = joined.members.into_iter().map(|(id, ..)| (id, bytes.clone())).collect();
-        let sync = Sync { caller: self.caller(), protocol: (None, None), assignments };
-        let Reply::Synced(.., assigned) = self.request(|id| Event::Sync(sync, id)).await? else {
+        let sync = SyncGroupParams { caller: self.caller(), protocol: (None, None), assignments };
+        let GroupReply::Synced(.., assigned) = self.request(|id| GroupEvent::Sync(sync, id)).await? else {
             panic!("a response to SyncGroup")
         };
         let key = (self.group.clone(), self.generation);
@@ -156,7 +162,9 @@ impl Member {
         self.world.tasks.spawn(async move {
             let offsets = [(partition.clone(), record)].into();
             if world
-                .call(async |groups| groups.commit(&group, &caller, Client::default(), offsets).await)
+                .call(async |groups| {
+                    groups.commit(&group, &caller, CommittingClient::default(), offsets).await
+                })
                 .await
                 .is_ok()
             {

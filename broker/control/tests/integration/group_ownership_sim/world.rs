@@ -9,8 +9,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use loggos_config::BrokerConfig;
 use loggos_control::group::TopicNamePartition;
-use loggos_control::group::ownership::table::Groups;
-use loggos_control::metadata::{BrokerView, TopicView, View};
+use loggos_control::group::ownership::table::GroupCoordinator;
+use loggos_control::metadata::{BrokerView, ClusterView, TopicView};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, Generation, GroupId, Offset, TopicId};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::OffsetRecord;
@@ -51,11 +51,11 @@ pub struct World {
     pub history: RefCell<History>,
     faults: Faults,
     tree: Arc<Mutex<Tree>>,
-    brokers: [(Arc<Groups>, watch::Sender<Arc<View>>); 2],
+    brokers: [(Arc<GroupCoordinator>, watch::Sender<Arc<ClusterView>>); 2],
 }
 
 /// A view in which `live` is the only broker.
-fn view(live: usize) -> Arc<View> {
+fn view(live: usize) -> Arc<ClusterView> {
     let (host, replication, endpoints, features, held) = Default::default();
     let broker = BrokerView {
         host,
@@ -80,7 +80,7 @@ fn view(live: usize) -> Arc<View> {
     };
     let (brokers, topics) =
         ([(BrokerId::new(live as i32), broker)].into(), vec![(topic.name.clone(), Arc::new(topic))].into());
-    Arc::new(View { version: 1, brokers, topics, ..View::default() })
+    Arc::new(ClusterView { version: 1, brokers, topics, ..ClusterView::default() })
 }
 
 pub fn run(seed: u64, faults: Faults) -> History {
@@ -118,7 +118,7 @@ impl World {
             let store =
                 GroupStore::new(Session::new(Arc::clone(&tree), Arc::clone(&chance), faults == Faults::All));
             let ((publish, views), configs) = (watch::channel(view(0)), Arc::clone(&configs));
-            let groups = Groups::new(
+            let groups = GroupCoordinator::new(
                 BrokerId::new(id),
                 store,
                 views.into(),
@@ -138,7 +138,7 @@ impl World {
     /// Sends a request to the broker that a client has found. A client that disconnects cancels it.
     pub async fn call<T>(
         &self,
-        request: impl AsyncFnOnce(&Groups) -> Result<T, ErrorCode>,
+        request: impl AsyncFnOnce(&GroupCoordinator) -> Result<T, ErrorCode>,
     ) -> Result<T, ErrorCode> {
         self.chance.pause().await;
         let found = self.brokers[usize::from(self.is_faulty(30))]

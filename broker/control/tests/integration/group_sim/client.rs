@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::{BufMut, Bytes, BytesMut};
-use loggos_control::group::assignor::{PartitionSet, TopicIdPartition};
+use loggos_control::group::assignor::{TopicIdPartition, TopicIdPartitionSet};
 use loggos_control::group::event::{
-    Caller, ConsumerHeartbeat, HeartbeatReply, Join, MemberIdentity, MemberInfo, Protocol, Reply, RequestId,
+    CallingMember, ConsumerHeartbeat, GroupReply, GroupRequestId, HeartbeatReply, JoinGroupParams,
+    MemberIdentity, MemberInfo, MemberProtocol,
 };
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicName};
 use loggos_protocol::kafka::consumer_protocol;
@@ -21,9 +22,9 @@ pub enum ClientState {
     Outside,
     /// In a consumer group, in this epoch.
     Member(i32),
-    Joining(RequestId),
+    Joining(GroupRequestId),
     Joined(Generation, bool, Vec<MemberId>),
-    Syncing(RequestId, Generation),
+    Syncing(GroupRequestId, Generation),
     Holding(Generation),
 }
 
@@ -32,7 +33,7 @@ pub struct Client {
     pub instance: Option<String>,
     pub id: Option<MemberId>,
     pub state: ClientState,
-    pub owned: PartitionSet,
+    pub owned: TopicIdPartitionSet,
     /// The next offset to read of what it has.
     pub positions: BTreeMap<TopicIdPartition, i64>,
     /// Whether its next heartbeat is a full one: after a lost response, and when its partitions changed.
@@ -95,22 +96,22 @@ impl Client {
         }
     }
 
-    pub fn caller(&self, generation: Generation) -> Caller {
+    pub fn caller(&self, generation: Generation) -> CallingMember {
         let member = self.id.clone().expect("it has joined");
-        Caller { member, instance: self.instance.clone(), generation }
+        CallingMember { member, instance: self.instance.clone(), generation }
     }
 
     pub fn identity(&self, id: &MemberId) -> MemberIdentity {
         MemberIdentity { member: id.as_str().to_owned(), instance: self.instance.clone() }
     }
 
-    pub fn join(&self, new_member_id: MemberId) -> Join {
+    pub fn join(&self, new_member_id: MemberId) -> JoinGroupParams {
         let subscription =
             ConsumerProtocolSubscription::default().with_topics(vec![StrBytes::from_static_str("t")]);
         let mut metadata = BytesMut::new();
         metadata.put_i16(1);
         subscription.encode(&mut metadata, 1).expect("written");
-        Join {
+        JoinGroupParams {
             member: self.id.clone(),
             new_member_id,
             info: MemberInfo {
@@ -120,7 +121,7 @@ impl Client {
                 client_host: "/127.0.0.1".to_owned(),
                 session_timeout: SESSION,
                 rebalance_timeout: REBALANCE,
-                protocols: vec![Protocol { name: "range".to_owned(), metadata: metadata.freeze() }],
+                protocols: vec![MemberProtocol { name: "range".to_owned(), metadata: metadata.freeze() }],
             },
             protocol_type: "consumer".to_owned(),
             require_known_member_id: true,
@@ -128,20 +129,20 @@ impl Client {
         }
     }
 
-    pub fn on_response(&mut self, reply: Reply) {
+    pub fn on_response(&mut self, reply: GroupReply) {
         match reply {
-            Reply::Joined(joined) => {
+            GroupReply::Joined(joined) => {
                 self.id = Some(joined.member.clone());
                 let leads = joined.leader == joined.member && !joined.skip_assignment;
                 let members = joined.members.into_iter().map(|(id, _, _)| id).collect();
                 self.state = ClientState::Joined(joined.generation, leads, members);
             }
-            Reply::NotJoined(ErrorCode::MEMBER_ID_REQUIRED, id) => {
+            GroupReply::NotJoined(ErrorCode::MEMBER_ID_REQUIRED, id) => {
                 self.id = id;
                 self.state = ClientState::Outside;
             }
-            Reply::NotJoined(code, _) | Reply::NotSynced(code) => self.on_error(code),
-            Reply::Synced(_, _, assignment) => {
+            GroupReply::NotJoined(code, _) | GroupReply::NotSynced(code) => self.on_error(code),
+            GroupReply::Synced(_, _, assignment) => {
                 if let ClientState::Syncing(_, generation) = self.state {
                     self.positions.clear();
                     self.owned =

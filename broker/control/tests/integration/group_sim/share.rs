@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use loggos_control::group::assignor::PartitionSet;
+use loggos_control::group::assignor::TopicIdPartitionSet;
 use loggos_control::group::config::ConsumerLimits;
-use loggos_control::group::event::{Action, Event, JOINING, LEAVING};
-use loggos_control::group::machine::Machine;
-use loggos_control::group::record::{Change, HeadRecord, MemberRecord};
+use loggos_control::group::event::{GroupAction, GroupEvent, JOINING, LEAVING};
+use loggos_control::group::machine::GroupStateMachine;
+use loggos_control::group::record::{GroupRecordChange, HeadRecord, MemberRecord};
 use loggos_control::group::share_membership::state::{ShareHeartbeat, ShareState};
 use loggos_protocol::ids::{MemberId, Timestamp, TopicName};
 use loggos_protocol::kafka::ErrorCode;
@@ -25,7 +25,7 @@ const LIMITS: ConsumerLimits = ConsumerLimits { session: SESSION, interval: TICK
 struct Client {
     is_alive: bool,
     epoch: i32,
-    assigned: PartitionSet,
+    assigned: TopicIdPartitionSet,
 }
 
 struct World {
@@ -42,9 +42,9 @@ struct World {
 
 impl World {
     /// Returns false if the broker is lost, and another has restored the group.
-    fn persist(&mut self, change: Option<Change>) -> bool {
+    fn persist(&mut self, change: Option<GroupRecordChange>) -> bool {
         let is_lost = self.rng.random_bool(self.faults);
-        if let Some(Change { head, members }) = change {
+        if let Some(GroupRecordChange { head, members }) = change {
             // The members are written first, and the group's own node last.
             let all = members.len() + 1;
             let written = if is_lost { self.rng.random_range(0..=all) } else { all };
@@ -62,9 +62,13 @@ impl World {
         if is_lost {
             let members =
                 self.stored.values().map(|bytes| MemberRecord::from_bytes(bytes).expect("a member"));
-            let restored =
-                Machine::restore(&config(self.partitions), self.head.clone(), members.collect(), self.now);
-            let Machine::Share(state) = restored else { panic!("it is still a share group") };
+            let restored = GroupStateMachine::restore(
+                &config(self.partitions),
+                self.head.clone(),
+                members.collect(),
+                self.now,
+            );
+            let GroupStateMachine::Share(state) = restored else { panic!("it is still a share group") };
             self.state = state;
         }
         !is_lost
@@ -113,8 +117,8 @@ impl World {
     fn round(&mut self) {
         self.now += TICK;
         let mut actions = Vec::new();
-        self.state.step(self.now, Event::Tick, &mut actions);
-        if let Some(Action::Persist(change)) = actions.pop() {
+        self.state.step(self.now, GroupEvent::Tick, &mut actions);
+        if let Some(GroupAction::Persist(change)) = actions.pop() {
             self.persist(Some(change));
         }
         for index in 0..self.clients.len() {

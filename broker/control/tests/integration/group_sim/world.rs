@@ -5,11 +5,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_control::group::assignor::{PartitionSet, TopicIdPartition, Topics};
-use loggos_control::group::config::{ConsumerLimits, GroupConfig, Limits, Migration};
-use loggos_control::group::event::{Action, Caller, ConsumerHeartbeat, Event, Reply, RequestId, Sync};
-use loggos_control::group::machine::Machine;
-use loggos_control::group::record::{Change, HeadRecord, MemberRecord};
+use loggos_control::group::assignor::{AssignableTopics, TopicIdPartition, TopicIdPartitionSet};
+use loggos_control::group::config::{AllowedMigrations, ClassicLimits, ConsumerLimits, GroupConfig};
+use loggos_control::group::event::{
+    CallingMember, ConsumerHeartbeat, GroupAction, GroupEvent, GroupReply, GroupRequestId, SyncGroupParams,
+};
+use loggos_control::group::machine::GroupStateMachine;
+use loggos_control::group::record::{GroupRecordChange, HeadRecord, MemberRecord};
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, TopicId, TopicName};
 use loggos_protocol::kafka::consumer_protocol::{self, Partitions};
 use loggos_protocol::kafka::error_code::ErrorCode;
@@ -40,7 +42,7 @@ pub struct World {
     now: Instant,
     config: GroupConfig,
     partitions: i32,
-    machine: Machine,
+    machine: GroupStateMachine,
     clients: Vec<Client>,
     next: u64,
     head: Option<HeadRecord>,
@@ -52,9 +54,9 @@ pub struct World {
     ends: BTreeMap<TopicIdPartition, i64>,
     committed: BTreeMap<TopicIdPartition, i64>,
     /// Commits that sit in a socket, abandoned by their clients.
-    late: Vec<(Caller, BTreeMap<TopicIdPartition, i64>)>,
+    late: Vec<(CallingMember, BTreeMap<TopicIdPartition, i64>)>,
     /// How the members identified themselves when the offsets were reset.
-    before_resets: Vec<Caller>,
+    before_resets: Vec<CallingMember>,
     delivered: BTreeSet<(TopicIdPartition, i64)>,
     /// The reader of a partition in a generation: never two, except a static member and its successor.
     readers: BTreeMap<(TopicIdPartition, i32), (MemberId, Option<String>)>,
@@ -69,19 +71,19 @@ fn topic() -> TopicId {
     TopicId::from_bytes([1; 16])
 }
 
-fn topics(partitions: i32) -> Arc<Topics> {
-    Arc::new(Topics::new([(TopicName::new("t"), topic(), partitions)].into_iter()))
+fn topics(partitions: i32) -> Arc<AssignableTopics> {
+    Arc::new(AssignableTopics::new([(TopicName::new("t"), topic(), partitions)].into_iter()))
 }
 
 /// Partitions of the one topic.
-pub fn partition_set(partitions: &Partitions) -> PartitionSet {
+pub fn partition_set(partitions: &Partitions) -> TopicIdPartitionSet {
     partitions.values().flatten().map(|partition| (topic(), *partition)).collect()
 }
 
 /// The broker's configs and topics.
 pub fn config(partitions: i32) -> GroupConfig {
     GroupConfig {
-        classic: Limits {
+        classic: ClassicLimits {
             session_min: Duration::from_secs(1),
             session_max: Duration::from_secs(60),
             members: 64,
@@ -91,7 +93,7 @@ pub fn config(partitions: i32) -> GroupConfig {
         assignment_interval: Duration::from_secs(1),
         streams: Default::default(),
         share: Default::default(),
-        migration: Migration { upgrade: true, downgrade: true },
+        migration: AllowedMigrations { upgrade: true, downgrade: true },
         topics: topics(partitions),
         is_paused: false,
     }
@@ -110,7 +112,7 @@ impl World {
                 instance: rng.random_bool(0.2).then(|| format!("static-{n}")),
                 id: None,
                 state: ClientState::Outside,
-                owned: PartitionSet::new(),
+                owned: TopicIdPartitionSet::new(),
                 positions: BTreeMap::new(),
                 sends_full_request: true,
                 by_pattern: rng.random_bool(0.3),
@@ -118,14 +120,14 @@ impl World {
             })
             .collect();
         let config = GroupConfig {
-            classic: Limits { initial_delay, ..config(partitions).classic },
+            classic: ClassicLimits { initial_delay, ..config(partitions).classic },
             ..config(partitions)
         };
         Self {
             protocols,
             seed,
             now: Instant::now(),
-            machine: Machine::new(&config),
+            machine: GroupStateMachine::new(&config),
             config,
             partitions,
             clients,
@@ -147,17 +149,17 @@ impl World {
         }
     }
 
-    fn next_request(&mut self) -> RequestId {
+    fn next_request(&mut self) -> GroupRequestId {
         self.next += 1;
-        RequestId(self.next)
+        GroupRequestId(self.next)
     }
 
-    fn step(&mut self, event: Event, by: Option<usize>) {
+    fn step(&mut self, event: GroupEvent, by: Option<usize>) {
         let mut actions = Vec::new();
         self.machine.step(self.now, &self.config, event, &mut actions);
         for action in actions {
             match action {
-                Action::Persist(change) => {
+                GroupAction::Persist(change) => {
                     if self.rng.random_bool(self.broker_fails) {
                         // Nothing that comes after the write has happened; the write itself may have.
                         if self.rng.random_bool(0.5) {
@@ -167,13 +169,13 @@ impl World {
                     }
                     self.persist(change);
                 }
-                Action::Reply(request, reply) => self.deliver(request, reply, by),
+                GroupAction::Reply(request, reply) => self.deliver(request, reply, by),
             }
         }
         self.check();
     }
 
-    fn persist(&mut self, change: Change) {
+    fn persist(&mut self, change: GroupRecordChange) {
         assert!(change.head.generation.raw() >= self.epoch, "seed {}: epochs only grow", self.seed);
         self.epoch = change.head.generation.raw();
         for (id, record) in change.members {
@@ -182,7 +184,7 @@ impl World {
                 None => self.stored.remove(&id),
             };
         }
-        if let Machine::Classic(state) = &self.machine
+        if let GroupStateMachine::Classic(state) = &self.machine
             && !change.head.rebalancing
         {
             let now: Vec<MemberRecord> = state.records().collect();
@@ -197,9 +199,9 @@ impl World {
         self.machine = match &self.head {
             Some(head) => {
                 let members = self.stored.values().cloned().collect();
-                Machine::restore(&self.config, head.clone(), members, self.now)
+                GroupStateMachine::restore(&self.config, head.clone(), members, self.now)
             }
-            None => Machine::new(&self.config),
+            None => GroupStateMachine::new(&self.config),
         };
         for client in &mut self.clients {
             if matches!(client.state, ClientState::Joining(_) | ClientState::Syncing(..)) {
@@ -213,8 +215,8 @@ impl World {
     /// No member holds a partition that the group doesn't know of: as the group assigns none twice, no two
     /// members read the same.
     fn check(&self) {
-        let Machine::Consumer(state) = &self.machine else { return };
-        let mut held = PartitionSet::new();
+        let GroupStateMachine::Consumer(state) = &self.machine else { return };
+        let mut held = TopicIdPartitionSet::new();
         for member in state.members() {
             for topic_partition in member.holds() {
                 assert!(
@@ -230,7 +232,7 @@ impl World {
             if member.epoch != *epoch && member.previous_epoch != *epoch {
                 continue;
             }
-            let holds: PartitionSet = member.holds().copied().collect();
+            let holds: TopicIdPartitionSet = member.holds().copied().collect();
             assert!(
                 client.owned.is_subset(&holds),
                 "seed {}: {id} reads {:?} and holds {holds:?}",
@@ -240,8 +242,8 @@ impl World {
         }
     }
 
-    fn deliver(&mut self, request: RequestId, reply: Reply, by: Option<usize>) {
-        if let Reply::Synced(_, _, assignment) = &reply {
+    fn deliver(&mut self, request: GroupRequestId, reply: GroupReply, by: Option<usize>) {
+        if let GroupReply::Synced(_, _, assignment) = &reply {
             self.note_given(request, assignment);
         }
         if self.rng.random_bool(self.replies_lost) {
@@ -255,16 +257,16 @@ impl World {
             _ => false,
         });
         match (owner, by, reply) {
-            (Some(index), _, Reply::ConsumerHeartbeat(Ok(reply)))
-            | (None, Some(index), Reply::ConsumerHeartbeat(Ok(reply))) => {
+            (Some(index), _, GroupReply::ConsumerHeartbeat(Ok(reply)))
+            | (None, Some(index), GroupReply::ConsumerHeartbeat(Ok(reply))) => {
                 self.clients[index].reply(reply);
             }
-            (Some(index), _, Reply::ConsumerHeartbeat(Err((code, _))))
-            | (None, Some(index), Reply::ConsumerHeartbeat(Err((code, _)))) => {
+            (Some(index), _, GroupReply::ConsumerHeartbeat(Err((code, _))))
+            | (None, Some(index), GroupReply::ConsumerHeartbeat(Err((code, _)))) => {
                 self.clients[index].fenced(code)
             }
             (Some(index), _, reply) => self.clients[index].on_response(reply),
-            (None, Some(index), Reply::Heartbeat(code)) if code != ErrorCode::NONE => {
+            (None, Some(index), GroupReply::Heartbeat(code)) if code != ErrorCode::NONE => {
                 self.clients[index].on_error(code);
             }
             _ => {}
@@ -272,7 +274,7 @@ impl World {
     }
 
     /// Remembers an assignment that left the group, whether or not it arrives.
-    fn note_given(&mut self, request: RequestId, assignment: &Bytes) {
+    fn note_given(&mut self, request: GroupRequestId, assignment: &Bytes) {
         let holder = self.clients.iter().find_map(|client| match client.state {
             ClientState::Syncing(mine, generation) if mine == request => {
                 Some((client.id.clone().expect("it has joined"), client.instance.clone(), generation))
@@ -302,7 +304,7 @@ impl World {
             return;
         }
         let event = match (client.classic, client.state.clone()) {
-            (false, ClientState::Member(epoch)) => Event::ConsumerHeartbeat(client.beat(epoch), request),
+            (false, ClientState::Member(epoch)) => GroupEvent::ConsumerHeartbeat(client.beat(epoch), request),
             (_, ClientState::Joining(_) | ClientState::Syncing(..)) => {
                 // A client that lost its response retries after its own timeout.
                 if self.rng.random_bool(0.05) {
@@ -314,20 +316,25 @@ impl World {
                 client.id.get_or_insert(new_member_id);
                 client.lose_all();
                 client.state = ClientState::Joining(request);
-                Event::ConsumerHeartbeat(client.beat(0), request)
+                GroupEvent::ConsumerHeartbeat(client.beat(0), request)
             }
             (true, ClientState::Outside | ClientState::Member(_)) => {
                 client.lose_all();
                 client.state = ClientState::Joining(request);
-                Event::Join(client.join(new_member_id), request)
+                GroupEvent::Join(client.join(new_member_id), request)
             }
             (true, ClientState::Joined(generation, leads, members)) => {
                 client.state = ClientState::Syncing(request, generation);
                 let assignments = if leads { assign(&members, self.partitions) } else { Vec::new() };
                 let caller = client.caller(generation);
-                Event::Sync(Sync { caller, protocol: (None, Some("range".to_owned())), assignments }, request)
+                GroupEvent::Sync(
+                    SyncGroupParams { caller, protocol: (None, Some("range".to_owned())), assignments },
+                    request,
+                )
             }
-            (true, ClientState::Holding(generation)) => Event::Heartbeat(client.caller(generation), request),
+            (true, ClientState::Holding(generation)) => {
+                GroupEvent::Heartbeat(client.caller(generation), request)
+            }
         };
         self.step(event, Some(index));
     }
@@ -374,7 +381,12 @@ impl World {
 
     /// A commit reaches the broker, which rewinds only for a client that still waits. No client here wants to
     /// replay, so offsets never go back.
-    fn commit(&mut self, caller: &Caller, mut positions: BTreeMap<TopicIdPartition, i64>, waits: bool) {
+    fn commit(
+        &mut self,
+        caller: &CallingMember,
+        mut positions: BTreeMap<TopicIdPartition, i64>,
+        waits: bool,
+    ) {
         if self.machine.is_withheld(&caller.member) {
             return;
         }
@@ -419,11 +431,11 @@ impl World {
                 client.lose_all();
                 if client.classic {
                     let identity = client.identity(&id);
-                    return self.step(Event::Leave(vec![identity], request), None);
+                    return self.step(GroupEvent::Leave(vec![identity], request), None);
                 }
                 let epoch = if client.instance.is_some() { -2 } else { -1 };
                 let beat = ConsumerHeartbeat { member: id, ..client.beat_of(MemberId::from(""), epoch) };
-                self.step(Event::ConsumerHeartbeat(beat, request), None);
+                self.step(GroupEvent::ConsumerHeartbeat(beat, request), None);
             }
             // An upgrade, or back, one client at a time: it leaves and comes again with the other protocol.
             4 if self.protocols == Protocols::Mixed => {
@@ -435,7 +447,7 @@ impl World {
             5 if self.protocols == Protocols::Mixed && self.partitions < 12 => {
                 self.partitions += 1;
                 self.config.topics = topics(self.partitions);
-                self.step(Event::Topics(Arc::clone(&self.config.topics)), None);
+                self.step(GroupEvent::Topics(Arc::clone(&self.config.topics)), None);
             }
             6..=8 if !self.late.is_empty() => {
                 let at = self.rng.random_range(0..self.late.len());
@@ -481,7 +493,7 @@ impl World {
             self.fail_over();
         }
         if self.machine.next_deadline().is_some_and(|deadline| deadline <= self.now) {
-            self.step(Event::Tick, None);
+            self.step(GroupEvent::Tick, None);
         }
     }
 }
@@ -532,7 +544,7 @@ fn heal(world: &mut World) {
     }
     let seed = world.seed;
     assert_eq!(world.machine.phase(), "Stable", "seed {seed}: the group becomes stable");
-    let mut held = PartitionSet::new();
+    let mut held = TopicIdPartitionSet::new();
     for client in &world.clients {
         assert!(
             matches!(client.state, ClientState::Member(1..) | ClientState::Holding(_)),
@@ -551,7 +563,8 @@ fn heal(world: &mut World) {
     }
     // Classic members watch a topic's growth themselves: a classic group shares the partitions that its
     // leader knew.
-    let knows_all = matches!(world.machine, Machine::Consumer(_)) || world.protocols == Protocols::Classic;
+    let knows_all =
+        matches!(world.machine, GroupStateMachine::Consumer(_)) || world.protocols == Protocols::Classic;
     if knows_all {
         assert_eq!(
             held.len(),
@@ -560,7 +573,7 @@ fn heal(world: &mut World) {
             world.machine
         );
     }
-    let restored = Machine::restore(
+    let restored = GroupStateMachine::restore(
         &world.config,
         world.head.clone().expect("persisted"),
         world.stored.values().cloned().collect(),

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
-use loggos_control::group::assignor::Topics;
+use loggos_control::group::assignor::AssignableTopics;
 use loggos_control::group::event::{
-    Caller, ConsumerHeartbeat, Event, JOINING, Join, LEAVING, LEAVING_STATIC, MemberIdentity, MemberInfo,
-    Protocol, Reply, RequestId, Sync,
+    CallingMember, ConsumerHeartbeat, GroupEvent, GroupReply, GroupRequestId, JOINING, JoinGroupParams,
+    LEAVING, LEAVING_STATIC, MemberIdentity, MemberInfo, MemberProtocol, SyncGroupParams,
 };
 use loggos_control::group::share_membership::state::ShareHeartbeat;
 use loggos_control::group::streams::StreamsHeartbeat;
@@ -44,12 +44,14 @@ impl Clients {
         Self { dice, members, epochs: BTreeMap::new(), topology }
     }
 
-    pub fn learn(&mut self, reply: &Reply) {
+    pub fn learn(&mut self, reply: &GroupReply) {
         let (member, epoch) = match reply {
-            Reply::Joined(joined) => (joined.member.clone(), joined.generation.raw()),
-            Reply::NotJoined(_, Some(member)) if !member.as_str().is_empty() => (member.clone(), JOINING),
-            Reply::ConsumerHeartbeat(Ok(reply)) => (reply.member.clone(), reply.epoch),
-            Reply::StreamsHeartbeat(Ok(reply)) => {
+            GroupReply::Joined(joined) => (joined.member.clone(), joined.generation.raw()),
+            GroupReply::NotJoined(_, Some(member)) if !member.as_str().is_empty() => {
+                (member.clone(), JOINING)
+            }
+            GroupReply::ConsumerHeartbeat(Ok(reply)) => (reply.member.clone(), reply.epoch),
+            GroupReply::StreamsHeartbeat(Ok(reply)) => {
                 (MemberId::new(reply.response.member_id.as_str()), reply.response.member_epoch)
             }
             _ => return,
@@ -62,7 +64,7 @@ impl Clients {
     }
 
     /// The cluster's topics, of which some are deleted, recreated or larger.
-    pub fn topics(&mut self) -> Topics {
+    pub fn topics(&mut self) -> AssignableTopics {
         let mut topics = Vec::new();
         for (name, id) in TOPICS.into_iter().zip(1..) {
             if !self.dice.one_in(8) {
@@ -74,10 +76,10 @@ impl Clients {
                 ));
             }
         }
-        Topics::new(topics.into_iter())
+        AssignableTopics::new(topics.into_iter())
     }
 
-    pub fn caller(&mut self) -> Caller {
+    pub fn caller(&mut self) -> CallingMember {
         let member = self.dice.pick(&self.members);
         let mut epoch = self.epochs.get(&member).copied().unwrap_or(JOINING);
         if self.dice.one_in(3) {
@@ -85,7 +87,7 @@ impl Clients {
         }
 
         let instance = self.dice.maybe(&INSTANCES).map(str::to_owned);
-        Caller { member, instance, generation: Generation::new(epoch) }
+        CallingMember { member, instance, generation: Generation::new(epoch) }
     }
 
     pub fn partitions(&mut self) -> BTreeSet<(TopicId, PartitionId)> {
@@ -93,35 +95,35 @@ impl Clients {
         indexes.map(|index| (TopicId::from_bytes([self.dice.pick(&[1, 2, 9]); 16]), index)).collect()
     }
 
-    pub fn classic(&mut self, request: RequestId) -> Event {
+    pub fn classic(&mut self, request: GroupRequestId) -> GroupEvent {
         let caller = self.caller();
         match self.dice.below(8) {
-            0 => Event::Heartbeat(caller, request),
+            0 => GroupEvent::Heartbeat(caller, request),
             1 => {
                 let member = self.dice.pick(&[caller.member.as_str(), ""]).to_owned();
                 let identity = MemberIdentity { member, instance: caller.instance };
-                Event::Leave(self.dice.some(2, &[identity]), request)
+                GroupEvent::Leave(self.dice.some(2, &[identity]), request)
             }
             2..5 => {
                 let recipients = self.dice.some(4, &self.members);
                 let assignments = recipients.into_iter().map(|id| (id, self.assignment())).collect();
                 let protocol = (None, self.dice.maybe(&PROTOCOLS).map(str::to_owned));
-                Event::Sync(Sync { caller, protocol, assignments }, request)
+                GroupEvent::Sync(SyncGroupParams { caller, protocol, assignments }, request)
             }
-            _ => Event::Join(self.join(caller, request), request),
+            _ => GroupEvent::Join(self.join(caller, request), request),
         }
     }
 
-    fn join(&mut self, caller: Caller, request: RequestId) -> Join {
+    fn join(&mut self, caller: CallingMember, request: GroupRequestId) -> JoinGroupParams {
         let names = self.dice.some(4, &PROTOCOLS).into_iter().map(str::to_owned);
         let info = MemberInfo {
             instance: caller.instance,
             session_timeout: SESSION,
             rebalance_timeout: self.dice.pick(&REBALANCE_TIMEOUTS),
-            protocols: names.map(|name| Protocol { name, metadata: self.subscription() }).collect(),
+            protocols: names.map(|name| MemberProtocol { name, metadata: self.subscription() }).collect(),
             ..MemberInfo::default()
         };
-        Join {
+        JoinGroupParams {
             member: (!self.dice.one_in(3)).then_some(caller.member),
             new_member_id: MemberId::new(format!("new-{}", request.0)),
             info,
@@ -158,7 +160,7 @@ impl Clients {
     }
 
     pub fn consumer(&mut self) -> ConsumerHeartbeat {
-        let Caller { member, instance, generation } = self.caller();
+        let CallingMember { member, instance, generation } = self.caller();
         ConsumerHeartbeat {
             member,
             epoch: generation.raw(),
@@ -184,7 +186,7 @@ impl Clients {
 
     /// `None` if the request is rejected before it reaches its group.
     pub fn streams(&mut self) -> Option<StreamsHeartbeat> {
-        let Caller { member, instance, generation } = self.caller();
+        let CallingMember { member, instance, generation } = self.caller();
         let mut request = match generation.raw() {
             JOINING if self.dice.one_in(3) => streams::join(
                 member.as_str(),

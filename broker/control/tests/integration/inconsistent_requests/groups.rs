@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use loggos_control::group::config::GroupConfig;
-use loggos_control::group::event::{Action, ConsumerHeartbeat, Event, JOINING, Reply, RequestId};
-use loggos_control::group::machine::Machine;
-use loggos_control::group::record::{Change, HeadRecord, Kind, MemberRecord};
+use loggos_control::group::event::{
+    ConsumerHeartbeat, GroupAction, GroupEvent, GroupReply, GroupRequestId, JOINING,
+};
+use loggos_control::group::machine::GroupStateMachine;
+use loggos_control::group::record::{GroupRecordChange, HeadRecord, Kind, MemberRecord};
 use loggos_control::group::share_membership::state::ShareState;
 use loggos_control::group::streams::{StreamsState, Topology};
 use loggos_protocol::ids::{MemberId, PartitionId, TopicName};
@@ -22,12 +24,12 @@ const STEPS: usize = 100;
 
 struct World {
     clients: Clients,
-    machine: Machine,
+    machine: GroupStateMachine,
     config: GroupConfig,
     now: Instant,
     requests_sent: u64,
     /// The requests that have no response yet.
-    waiting: BTreeSet<RequestId>,
+    waiting: BTreeSet<GroupRequestId>,
     stored_head: HeadRecord,
     stored_members: BTreeMap<MemberId, MemberRecord>,
     stored_topology: Option<Bytes>,
@@ -44,8 +46,8 @@ impl World {
         config.migration.downgrade = !dice.one_in(4);
 
         let machine = match kind {
-            Kind::Share => Machine::Share(ShareState::default()),
-            _ => Machine::new(&config),
+            Kind::Share => GroupStateMachine::Share(ShareState::default()),
+            _ => GroupStateMachine::new(&config),
         };
         Self {
             clients: Clients::new(dice),
@@ -60,13 +62,13 @@ impl World {
         }
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: GroupEvent) {
         let mut actions = Vec::new();
         self.machine.step(self.now, &self.config, event, &mut actions);
         for action in actions {
             match action {
-                Action::Persist(change) => self.persist(change),
-                Action::Reply(request, reply) => {
+                GroupAction::Persist(change) => self.persist(change),
+                GroupAction::Reply(request, reply) => {
                     assert!(self.waiting.remove(&request), "a request gets two responses");
                     self.clients.learn(&reply);
                 }
@@ -74,7 +76,7 @@ impl World {
         }
     }
 
-    fn persist(&mut self, change: Change) {
+    fn persist(&mut self, change: GroupRecordChange) {
         self.stored_head = change.head;
         for (id, record) in change.members {
             match record {
@@ -82,7 +84,7 @@ impl World {
                 None => self.stored_members.remove(&id),
             };
         }
-        if let Machine::Streams(state) = &mut self.machine
+        if let GroupStateMachine::Streams(state) = &mut self.machine
             && let Some(topology) = state.take_new_topology()
         {
             self.stored_topology = Some(topology);
@@ -100,9 +102,15 @@ impl World {
         self.machine = if head.kind == Kind::Streams {
             let stored = self.stored_topology.clone().expect("a stored topology");
             let topology = Topology::from_stored(stored).expect("a valid topology");
-            Machine::Streams(StreamsState::restore(&self.config, &head, topology, members, self.now))
+            GroupStateMachine::Streams(StreamsState::restore(
+                &self.config,
+                &head,
+                topology,
+                members,
+                self.now,
+            ))
         } else {
-            Machine::restore(&self.config, head, members, self.now)
+            GroupStateMachine::restore(&self.config, head, members, self.now)
         };
         self.waiting.clear();
     }
@@ -110,13 +118,13 @@ impl World {
     fn wait(&mut self, time: Duration) {
         self.now += time;
         if self.machine.next_deadline().is_some_and(|deadline| deadline <= self.now) {
-            self.step(Event::Tick);
+            self.step(GroupEvent::Tick);
         }
     }
 
-    fn send(&mut self, event: impl FnOnce(&mut Clients, RequestId) -> Event) {
+    fn send(&mut self, event: impl FnOnce(&mut Clients, GroupRequestId) -> GroupEvent) {
         self.requests_sent += 1;
-        let request = RequestId(self.requests_sent);
+        let request = GroupRequestId(self.requests_sent);
         self.waiting.insert(request);
 
         let event = event(&mut self.clients, request);
@@ -127,11 +135,11 @@ impl World {
         match protocol {
             Kind::Classic => self.send(Clients::classic),
             Kind::Consumer => {
-                self.send(|clients, request| Event::ConsumerHeartbeat(clients.consumer(), request))
+                self.send(|clients, request| GroupEvent::ConsumerHeartbeat(clients.consumer(), request))
             }
             Kind::Streams => {
                 if let Some(beat) = self.clients.streams() {
-                    self.send(|_, request| Event::StreamsHeartbeat(Box::new(beat), request));
+                    self.send(|_, request| GroupEvent::StreamsHeartbeat(Box::new(beat), request));
                 }
             }
             Kind::Share => self.send_share_heartbeat(),
@@ -139,14 +147,16 @@ impl World {
     }
 
     fn send_share_heartbeat(&mut self) {
-        let Machine::Share(state) = &mut self.machine else { panic!("a share group has changed its kind") };
+        let GroupStateMachine::Share(state) = &mut self.machine else {
+            panic!("a share group has changed its kind")
+        };
         state.set_topics(&self.config.topics);
         if self.clients.dice.one_in(4) {
             state.set_backlogs(self.clients.partitions().into_iter().zip([1, 1 << 40, 500]).collect());
         }
 
         let reply = state.heartbeat(self.now, &self.config.share, self.clients.share());
-        self.clients.learn(&Reply::ConsumerHeartbeat(reply));
+        self.clients.learn(&GroupReply::ConsumerHeartbeat(reply));
         if let Some(change) = state.take_change() {
             self.persist(change);
         }
@@ -161,7 +171,7 @@ impl World {
         self.machine.phase();
         self.machine.owners();
         self.machine.subscribed_topics();
-        if let Machine::Streams(state) = &self.machine {
+        if let GroupStateMachine::Streams(state) = &self.machine {
             state.describe();
         }
     }
@@ -186,7 +196,7 @@ impl World {
             regex: None,
             ..self.clients.consumer()
         };
-        self.send(|_, request| Event::ConsumerHeartbeat(beat, request));
+        self.send(|_, request| GroupEvent::ConsumerHeartbeat(beat, request));
         self.wait(Duration::from_secs(1));
 
         let topics = &self.config.topics;
@@ -206,7 +216,7 @@ fn run(protocols: &[Kind]) {
                 0 if has_reloads => world.reload(),
                 1 => {
                     world.config.topics = Arc::new(world.clients.topics());
-                    world.step(Event::Topics(Arc::clone(&world.config.topics)));
+                    world.step(GroupEvent::Topics(Arc::clone(&world.config.topics)));
                 }
                 2..4 => world.inspect(),
                 4..10 => {

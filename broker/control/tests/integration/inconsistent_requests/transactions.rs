@@ -8,8 +8,9 @@ use std::time::{Duration, Instant};
 use loggos_control::group::ClientConnection;
 use loggos_control::quarantine::Quarantine;
 use loggos_control::transaction::machine::{
-    Action, Coordinator, Destination, Event, Init, Now, Operation, Protocol, Reply, Request, Ticket,
-    WriteResult,
+    InitProducerParams, MarkerDestination, TransactionAction, TransactionEvent, TransactionOperation,
+    TransactionReply, TransactionRequest, TransactionStateMachine, TransactionTicket, TransactionTime,
+    TransactionVersion, WriteResult,
 };
 use loggos_protocol::ids::{BrokerId, ProducerId, Timestamp, TransactionalId};
 use loggos_protocol::registry::transaction::{
@@ -27,26 +28,26 @@ const IDS: [&str; 2] = ["old", "new"];
 
 struct World {
     dice: Dice,
-    coordinator: Coordinator,
-    now: Now,
+    coordinator: TransactionStateMachine,
+    now: TransactionTime,
     registry: BTreeMap<TransactionalId, StoredTransaction>,
     /// Every decision that was ever durable.
     decisions: Vec<Marker>,
-    in_flight: Vec<Action>,
-    waiting: BTreeSet<Ticket>,
-    last_reply: Option<Reply>,
+    in_flight: Vec<TransactionAction>,
+    waiting: BTreeSet<TransactionTicket>,
+    last_reply: Option<TransactionReply>,
     /// The source of tickets and producer ids.
     counter: u32,
 }
 
 impl World {
     fn new(dice: Dice, quarantine: Arc<Quarantine>) -> Self {
-        let now = Now { instant: Instant::now(), wall: Timestamp::new(0) };
+        let now = TransactionTime { instant: Instant::now(), wall: Timestamp::new(0) };
         let mut record = TransactionRecord::new(Producer::new(0, i16::MAX - 3), 1000, now.wall);
         record.number = i32::MAX - 1;
         Self {
             dice,
-            coordinator: Coordinator::new(quarantine),
+            coordinator: TransactionStateMachine::new(quarantine),
             now,
             registry: BTreeMap::from([(IDS[0].into(), StoredTransaction { record, version: 0 })]),
             decisions: Vec::new(),
@@ -69,7 +70,7 @@ impl World {
         }
     }
 
-    fn any_operation(&mut self, id: &str) -> Operation {
+    fn any_operation(&mut self, id: &str) -> TransactionOperation {
         let producer = self.any_producer(id);
         let participants = [
             Participant::from_wire("a", 0),
@@ -77,29 +78,34 @@ impl World {
             Participant::Group("g".into()),
         ];
         match self.dice.below(10) {
-            0 => Operation::Describe,
-            1 => Operation::Verify(producer, self.dice.pick(&participants)),
-            2..4 => Operation::Init(Init {
+            0 => TransactionOperation::Describe,
+            1 => TransactionOperation::Verify(producer, self.dice.pick(&participants)),
+            2..4 => TransactionOperation::Init(InitProducerParams {
                 timeout_ms: self.dice.pick(&[1, 1000, i32::MAX]),
                 expected: self.dice.maybe(&[producer]),
                 may_create: !self.dice.one_in(4),
             }),
-            4..7 => Operation::Add(producer, self.dice.some(3, &participants)),
+            4..7 => TransactionOperation::Add(producer, self.dice.some(3, &participants)),
             _ => {
                 let outcome = self.dice.pick(&[Outcome::Commit, Outcome::Abort]);
-                Operation::End(producer, outcome, self.dice.pick(&[Protocol::V1, Protocol::V2]))
+                TransactionOperation::End(
+                    producer,
+                    outcome,
+                    self.dice.pick(&[TransactionVersion::V1, TransactionVersion::V2]),
+                )
             }
         }
     }
 
-    fn send(&mut self, id: &str, operation: Operation) {
+    fn send(&mut self, id: &str, operation: TransactionOperation) {
         self.counter += 1;
-        let ticket = Ticket(self.counter.into());
+        let ticket = TransactionTicket(self.counter.into());
         self.waiting.insert(ticket);
 
         let connection = self.dice.one_in(2).then(ClientConnection::default);
-        let request = Request { id: id.into(), operation, connection, max_wait: Duration::from_secs(1) };
-        self.coordinator.handle(self.now, Event::Request(ticket, request));
+        let request =
+            TransactionRequest { id: id.into(), operation, connection, max_wait: Duration::from_secs(1) };
+        self.coordinator.handle(self.now, TransactionEvent::Request(ticket, request));
     }
 
     fn poll_after(&mut self, ms: u32) {
@@ -107,14 +113,14 @@ impl World {
         self.now.wall = Timestamp::new(self.now.wall.raw() + i64::from(ms));
 
         let mut actions = Vec::new();
-        self.coordinator.poll(self.now, &|_| Some(Destination::Leader(BrokerId::new(1))), &mut actions);
+        self.coordinator.poll(self.now, &|_| Some(MarkerDestination::Leader(BrokerId::new(1))), &mut actions);
         for action in actions {
             match action {
-                Action::Reply(ticket, reply) => {
+                TransactionAction::Reply(ticket, reply) => {
                     assert!(self.waiting.remove(&ticket), "a request gets two responses");
                     self.last_reply = Some(reply);
                 }
-                Action::Report(..) => {}
+                TransactionAction::Report(..) => {}
                 action => self.in_flight.push(action),
             }
         }
@@ -128,24 +134,26 @@ impl World {
 
         let index = self.dice.below(self.in_flight.len());
         let event = match self.in_flight.swap_remove(index) {
-            Action::Read(ids) => {
-                Event::Read(ids.iter().map(|id| (id.clone(), Ok(self.registry.get(id).cloned()))).collect())
-            }
-            Action::Write(writes) => {
+            TransactionAction::Read(ids) => TransactionEvent::Read(
+                ids.iter().map(|id| (id.clone(), Ok(self.registry.get(id).cloned()))).collect(),
+            ),
+            TransactionAction::Write(writes) => {
                 let ids = writes.into_iter().map(|write| self.write(write)).collect();
-                Event::Written(ids, WriteResult::Durable)
+                TransactionEvent::Written(ids, WriteResult::Durable)
             }
-            Action::AllocateProducerId(id) => {
+            TransactionAction::AllocateProducerId(id) => {
                 self.counter += 1;
-                Event::Allocated(id, Some(ProducerId::new(self.counter.into())))
+                TransactionEvent::Allocated(id, Some(ProducerId::new(self.counter.into())))
             }
-            Action::SendMarkers(destination, deliveries) => {
+            TransactionAction::SendMarkers(destination, deliveries) => {
                 for delivery in &deliveries {
                     assert!(self.decisions.contains(&delivery.marker), "a marker precedes its decision");
                 }
-                Event::Delivered(destination, vec![true; deliveries.len()])
+                TransactionEvent::Delivered(destination, vec![true; deliveries.len()])
             }
-            Action::Reply(..) | Action::Report(..) => unreachable!("they have no result"),
+            TransactionAction::Reply(..) | TransactionAction::Report(..) => {
+                unreachable!("they have no result")
+            }
         };
         self.coordinator.handle(self.now, event);
     }
@@ -165,7 +173,7 @@ impl World {
     fn random_step(&mut self) {
         let id = self.dice.pick(&IDS);
         match self.dice.below(20) {
-            0 => self.coordinator.handle(self.now, Event::Found(id.into())),
+            0 => self.coordinator.handle(self.now, TransactionEvent::Found(id.into())),
             1 => {
                 let ms = self.dice.pick(&[100, 1000, 400_000]);
                 self.poll_after(ms);
@@ -202,7 +210,14 @@ impl World {
         }
 
         for id in IDS {
-            self.send(id, Operation::Init(Init { timeout_ms: 1000, expected: None, may_create: true }));
+            self.send(
+                id,
+                TransactionOperation::Init(InitProducerParams {
+                    timeout_ms: 1000,
+                    expected: None,
+                    may_create: true,
+                }),
+            );
             self.settle();
             assert!(matches!(self.last_reply, Some(Ok(_))), "{id} is unusable: {:?}", self.last_reply);
         }

@@ -5,10 +5,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_control::group::assignor::Topics;
-use loggos_control::group::config::{ConsumerLimits, GroupConfig, Limits, Migration, StreamsLimits};
-use loggos_control::group::event::{Action, Caller, Event, Reply, RequestId};
-use loggos_control::group::machine::Machine;
+use loggos_control::group::assignor::AssignableTopics;
+use loggos_control::group::config::{
+    AllowedMigrations, ClassicLimits, ConsumerLimits, GroupConfig, StreamsLimits,
+};
+use loggos_control::group::event::{CallingMember, GroupAction, GroupEvent, GroupReply, GroupRequestId};
+use loggos_control::group::machine::GroupStateMachine;
 use loggos_control::group::record::{HeadRecord, MemberRecord};
 use loggos_control::group::streams::{self, StreamsHeartbeat, StreamsReply, StreamsState};
 use loggos_protocol::ids::{Generation, MemberId, PartitionId, Timestamp, TopicId, TopicName};
@@ -26,7 +28,7 @@ pub const SESSION: Duration = Duration::from_secs(45);
 pub type Tasks = BTreeSet<(String, i32)>;
 
 pub struct Group {
-    pub machine: Machine,
+    pub machine: GroupStateMachine,
     pub config: GroupConfig,
     pub now: Instant,
     head: Vec<u8>,
@@ -40,7 +42,7 @@ impl Group {
     pub fn new(topics: &[(&str, i32)]) -> Self {
         let interval = Duration::from_secs(5);
         let config = GroupConfig {
-            classic: Limits {
+            classic: ClassicLimits {
                 session_min: SESSION,
                 session_max: SESSION,
                 members: 9,
@@ -48,13 +50,13 @@ impl Group {
             },
             consumer: ConsumerLimits { session: SESSION, interval, members: 9 },
             streams: StreamsLimits { session: SESSION, interval, members: 9, ..StreamsLimits::default() },
-            migration: Migration { upgrade: true, downgrade: true },
+            migration: AllowedMigrations { upgrade: true, downgrade: true },
             assignment_interval: Duration::ZERO,
             share: ConsumerLimits { session: SESSION, interval, members: 9 },
             topics: Arc::default(),
             is_paused: false,
         };
-        let (machine, now, records) = (Machine::new(&config), Instant::now(), BTreeMap::new());
+        let (machine, now, records) = (GroupStateMachine::new(&config), Instant::now(), BTreeMap::new());
         let mut group =
             Self { machine, config, now, head: Vec::new(), topology: None, records, loses_writes: false };
         group.set_topics(topics);
@@ -66,19 +68,19 @@ impl Group {
             .iter()
             .zip(1..)
             .map(|((name, count), id)| (TopicName::new(*name), TopicId::from_bytes([id; 16]), *count));
-        self.config.topics = Arc::new(Topics::new(each));
-        self.step(Event::Topics(Arc::clone(&self.config.topics)));
+        self.config.topics = Arc::new(AssignableTopics::new(each));
+        self.step(GroupEvent::Topics(Arc::clone(&self.config.topics)));
     }
 
-    pub fn step(&mut self, event: Event) -> Option<Reply> {
+    pub fn step(&mut self, event: GroupEvent) -> Option<GroupReply> {
         let (mut actions, mut reply) = (Vec::new(), None);
         self.machine.step(self.now, &self.config, event, &mut actions);
         for action in actions {
             match action {
-                Action::Persist(change) if !self.loses_writes => {
+                GroupAction::Persist(change) if !self.loses_writes => {
                     assert!(reply.is_none(), "a response precedes its write");
                     self.head = change.head.to_bytes();
-                    if let Machine::Streams(state) = &mut self.machine {
+                    if let GroupStateMachine::Streams(state) = &mut self.machine {
                         self.topology = state.take_new_topology().or(self.topology.take());
                     }
                     for (id, record) in change.members {
@@ -88,7 +90,7 @@ impl Group {
                         };
                     }
                 }
-                Action::Reply(_, sent) => reply = Some(sent),
+                GroupAction::Reply(_, sent) => reply = Some(sent),
                 _ => {}
             }
         }
@@ -98,15 +100,15 @@ impl Group {
     pub fn advance(&mut self, time: Duration) {
         self.now += time;
         if self.machine.next_deadline().is_some_and(|deadline| deadline <= self.now) {
-            self.step(Event::Tick);
+            self.step(GroupEvent::Tick);
         }
     }
 
     pub fn heartbeat(&mut self, request: StreamsGroupHeartbeatRequest) -> Result<StreamsReply, ErrorCode> {
         let beat = StreamsHeartbeat::new(request, Default::default(), Timestamp::new(1))
             .map_err(|(code, _)| code)?;
-        match self.step(Event::StreamsHeartbeat(Box::new(beat), RequestId(1))) {
-            Some(Reply::StreamsHeartbeat(reply)) => reply.map_err(|(code, _)| code),
+        match self.step(GroupEvent::StreamsHeartbeat(Box::new(beat), GroupRequestId(1))) {
+            Some(GroupReply::StreamsHeartbeat(reply)) => reply.map_err(|(code, _)| code),
             other => panic!("{other:?}"),
         }
     }
@@ -114,20 +116,23 @@ impl Group {
     /// Replaces the coordinator with one that knows only the stored records.
     pub fn fail_over(&mut self) {
         let Some(stored) = self.topology.clone() else {
-            self.machine = Machine::new(&self.config);
+            self.machine = GroupStateMachine::new(&self.config);
             return;
         };
         let topology = streams::Topology::from_stored(stored).expect("a topology");
         let head = HeadRecord::from_bytes(&self.head).expect("a head");
         let members = self.records.values().map(|bytes| MemberRecord::from_bytes(bytes).expect("a member"));
         let state = StreamsState::restore(&self.config, &head, topology, members.collect(), self.now);
-        self.machine = Machine::Streams(state);
+        self.machine = GroupStateMachine::Streams(state);
     }
 
     /// Whether a member's commit is accepted.
     pub fn commits(&mut self, member: &str, epoch: i32, topic: &str, partition: i32) -> bool {
-        let caller =
-            Caller { member: MemberId::new(member), instance: None, generation: Generation::new(epoch) };
+        let caller = CallingMember {
+            member: MemberId::new(member),
+            instance: None,
+            generation: Generation::new(epoch),
+        };
         match self.machine.may_commit(self.now, &caller) {
             ErrorCode::STALE_MEMBER_EPOCH => {
                 self.machine.has_held(&caller, &(TopicName::new(topic), PartitionId::new(partition)))

@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
-use loggos_control::group::event::{Caller, Event, LEAVING_STATIC, MemberIdentity, Reply, RequestId};
-use loggos_control::group::machine::Machine;
+use loggos_control::group::event::{
+    CallingMember, GroupEvent, GroupReply, GroupRequestId, LEAVING_STATIC, MemberIdentity,
+};
+use loggos_control::group::machine::GroupStateMachine;
 use loggos_control::group::streams::StreamsReply;
 use loggos_protocol::ids::{Generation, MemberId};
 use loggos_protocol::kafka::ErrorCode;
@@ -54,7 +56,7 @@ fn a_restart_keeps_the_tasks_and_the_epoch_also_over_a_failover_and_in_a_full_gr
     assert_eq!((active(&reply), reply.response.member_epoch), (kept, epoch));
 
     group.fail_over();
-    let Machine::Streams(state) = &group.machine else { panic!("a streams group") };
+    let GroupStateMachine::Streams(state) = &group.machine else { panic!("a streams group") };
     let described = state.describe();
     let members = described.members.iter().map(|one| (one.member_id.as_str(), one.instance_id.as_deref()));
     assert_eq!(Vec::from_iter(members), [("b", Some("pod-1")), ("c", Some("pod-0"))]);
@@ -79,7 +81,7 @@ fn an_instance_id_has_one_member_and_a_former_one_is_fenced() {
     assert!(group.commits("c", epoch, "t", partition));
 
     let instance = Some("pod-0".to_owned());
-    let caller = Caller { member: MemberId::new("b"), instance, generation: Generation::new(epoch) };
+    let caller = CallingMember { member: MemberId::new("b"), instance, generation: Generation::new(epoch) };
     assert_eq!(group.machine.may_commit(group.now, &caller), ErrorCode::FENCED_INSTANCE_ID);
 }
 
@@ -93,8 +95,8 @@ fn the_tasks_of_an_absent_member_move_when_it_expires_or_is_removed() {
 
         if is_removed {
             let identity = MemberIdentity { member: String::new(), instance: Some("pod-0".to_owned()) };
-            let reply = group.step(Event::Leave(vec![identity], RequestId(1)));
-            assert!(matches!(reply, Some(Reply::Left(results)) if results[0].1.is_none()));
+            let reply = group.step(GroupEvent::Leave(vec![identity], GroupRequestId(1)));
+            assert!(matches!(reply, Some(GroupReply::Left(results)) if results[0].1.is_none()));
         } else {
             group.advance(Duration::from_secs(1));
         }

@@ -12,7 +12,7 @@ use loggos_storage::disk::{Disk, OpenMode};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::producers::Producers;
+use crate::producers::ProducerStateManager;
 use crate::segment::file_name;
 
 pub const KAFKA: &str = "/kafka";
@@ -24,7 +24,7 @@ pub struct Kafka {
     pub batches: Vec<Batch>,
     pub bases: Vec<Offset>,
     pub end: Offset,
-    pub producers: Producers,
+    pub producers: ProducerStateManager,
 }
 
 pub fn path(base: Offset, suffix: &str) -> PathBuf {
@@ -63,7 +63,7 @@ impl Kafka {
             batches: Vec::new(),
             bases: Vec::new(),
             end: Offset::ZERO,
-            producers: Producers::default(),
+            producers: ProducerStateManager::default(),
         };
         let mut epochs = vec![(3, 0)];
         for _ in 0..3 {

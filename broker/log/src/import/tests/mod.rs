@@ -12,7 +12,7 @@ use loggos_storage::disk::{Disk, OpenMode};
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
-use super::{Batches, Import, ImportError, Imported, import, list};
+use super::{ImportedLog, KafkaBatches, LogDirImport, LogImportError, import, list};
 use crate::{
     CleanerResources, CleaningBounds, CleanupPolicy, Log, LogDir, LogDirOptions, LogError, TopicConfig,
 };
@@ -20,10 +20,10 @@ use kafka::{KAFKA, Kafka, NOW, contents, data, path, put};
 
 const DATA: &str = "/data/broker";
 
-fn run(disk: &SimDisk) -> Result<Imported, ImportError> {
+fn run(disk: &SimDisk) -> Result<ImportedLog, LogImportError> {
     let partitions = list(disk, Path::new(KAFKA))?.partitions;
     let partitions = partitions.into_iter().map(|one| (one.topic_id.unwrap_or_default(), one)).collect();
-    let request = Import {
+    let request = LogDirImport {
         broker_id: BrokerId::new(1),
         cluster_id: "c".to_owned(),
         directory_id: None,
@@ -66,7 +66,7 @@ fn records(log: &Log) -> Vec<Batch> {
 }
 
 /// Imports the partition, and compares everything that the log reports with Kafka's batches.
-fn check(kafka: &Kafka, start: Offset) -> Imported {
+fn check(kafka: &Kafka, start: Offset) -> ImportedLog {
     let imported = run(&kafka.disk).unwrap();
     let (dir, log) = open(&kafka.disk.after_crash(1, Faults::default()));
     assert!(!dir.is_suspect() && !log.integrity.needs_repair());
@@ -183,14 +183,14 @@ fn a_torn_or_preallocated_tail_is_left_out_only_where_kafka_would() {
             assert_eq!(run(&kafka.disk.copy()).is_ok(), tail.len() == 999, "after a clean shutdown");
             kafka.kill();
         }
-        let batches = Batches::of_dir(&kafka.disk, active.parent().unwrap(), Offset::ZERO).unwrap();
+        let batches = KafkaBatches::of_dir(&kafka.disk, active.parent().unwrap(), Offset::ZERO).unwrap();
         assert!(batches.map(Result::unwrap).eq(kafka.batches.iter().cloned()));
         assert_eq!(check(&kafka, Offset::ZERO).torn_bytes, tail.len() as u64 % 999);
     }
     let kafka = Kafka::new(2, false);
     kafka.kill();
     kafka.disk.rot(&path(kafka.bases[2], ".log"), 30);
-    assert!(matches!(run(&kafka.disk), Err(ImportError::CorruptSegment { position: 0, .. })));
+    assert!(matches!(run(&kafka.disk), Err(LogImportError::CorruptSegment { position: 0, .. })));
 }
 
 #[test]
@@ -259,7 +259,7 @@ fn a_crash_or_a_full_disk_leaves_all_or_nothing() {
             assert!(run(&disk).is_ok() || contents(&disk, "/data").is_empty());
         }
         disk.set_faults(Faults::default());
-        assert!(matches!(run(&disk), Err(ImportError::Occupied { .. })));
+        assert!(matches!(run(&disk), Err(LogImportError::Occupied { .. })));
         assert!(
             records(&open(&disk).1) == kafka.batches && contents(&disk, KAFKA) == originals,
             "step {step}"
@@ -310,7 +310,7 @@ fn change(kind: usize, kafka: &Kafka, (dir, log): &(LogDir, Arc<Log>)) -> Result
             log.repairer().survey()?;
             log.repairer().repair(dir, NOW, &mut |missing| log.repairer().placeholders(missing, NOW))?;
         }
-        _ => dir.delete(&dir.logs(), crate::Evidence::TopicDeleted)?,
+        _ => dir.delete(&dir.logs(), crate::DeletionReason::TopicDeleted)?,
     }
     append().and_then(|_| append()).and_then(|_| dir.checkpoint())
 }

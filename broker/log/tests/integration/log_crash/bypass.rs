@@ -179,7 +179,7 @@ fn corruption_of_a_flushed_batch_is_not_taken_for_a_torn_tail() {
     assert_eq!(world.log.log_end().raw(), LARGE as i64);
     assert_eq!(
         world.log.repairer().scrub(Offset::ZERO, 1 << 20).expect("scanned"),
-        Scrubbed::Corrupt(Offset::ZERO)
+        ScrubResult::Corrupt(Offset::ZERO)
     );
 }
 

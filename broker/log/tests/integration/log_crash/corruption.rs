@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use loggos_disk_sim::{Faults, SimDisk};
-use loggos_log::{Log, LogDir, LogError, Scrubbed, TopicConfig, Uncertain};
+use loggos_log::{Log, LogDir, LogError, ScrubResult, TopicConfig, UncertainRecords};
 use loggos_protocol::batch::{Batch, split};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicName};
 use loggos_storage::disk::{Disk, OpenMode, read_lossy};
@@ -162,9 +162,9 @@ fn scrub(log: &Log) {
     let mut at = log.log_start();
     for _ in 0..4 * BATCHES {
         match log.repairer().scrub(at, 1500) {
-            Ok(Scrubbed::Intact { next, .. }) => at = next,
-            Ok(Scrubbed::End) => return log.repairer().survey().expect("surveyed"),
-            Ok(Scrubbed::Corrupt(_)) | Err(_) => log.repairer().survey().expect("surveyed"),
+            Ok(ScrubResult::Intact { next, .. }) => at = next,
+            Ok(ScrubResult::End) => return log.repairer().survey().expect("surveyed"),
+            Ok(ScrubResult::Corrupt(_)) | Err(_) => log.repairer().survey().expect("surveyed"),
         }
     }
     panic!("the scrubber stays at {at}");
@@ -180,9 +180,9 @@ fn supply(log: &Log, missing: Range<Offset>) -> Vec<Batch> {
 /// What a follower does.
 fn repair(dir: &LogDir, log: &Log) -> Result<(), LogError> {
     match log.repairer().uncertain(Offset::ZERO) {
-        Uncertain::Nothing => {}
-        Uncertain::From(offset) => log.truncate_to(offset)?,
-        Uncertain::Start => log.restart_at(Offset::ZERO)?,
+        UncertainRecords::Nothing => {}
+        UncertainRecords::From(offset) => log.truncate_to(offset)?,
+        UncertainRecords::Start => log.restart_at(Offset::ZERO)?,
     }
     log.repairer().trust();
     log.repairer().repair(dir, NOW, &mut |missing| supply(log, missing))?;

@@ -27,7 +27,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use loggos_disk_sim::{Faults, SimDisk};
-use loggos_log::{Evidence, Expose, Log, LogDir, LogDirOptions, LogError, Scrubbed, TopicConfig};
+use loggos_log::{DeletionReason, Expose, Log, LogDir, LogDirOptions, LogError, ScrubResult, TopicConfig};
 use loggos_protocol::batch::{Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView, records, split};
 use loggos_protocol::ids::{
     LeaderEpoch, Offset, PartitionId, ProducerEpoch, ProducerId, Sequence, Timestamp, TopicId, TopicName,
@@ -57,9 +57,9 @@ fn after_pause(value: u64) -> Timestamp {
 }
 
 /// The evidence of a registry that has recorded the deletion of this log's topic.
-fn deletion_of(log: &Log) -> Evidence {
+fn deletion_of(log: &Log) -> DeletionReason {
     let record = log.id().topic_id.to_string();
-    Evidence::of_deletion(log.id(), Deletion::recorded_in(record.as_bytes())[0]).expect("its own topic")
+    DeletionReason::of_deletion(log.id(), Deletion::recorded_in(record.as_bytes())[0]).expect("its own topic")
 }
 
 fn options() -> LogDirOptions {
@@ -663,14 +663,14 @@ fn an_unreadable_sector_makes_its_batch_corrupt() {
     // Pages are read as a whole.
     let corrupt = (8192 / each) as i64;
     let mut at = Offset::ZERO;
-    while let Scrubbed::Intact { next, .. } =
+    while let ScrubResult::Intact { next, .. } =
         log.repairer().scrub(at, 1 << 20).expect("corruption is no failure")
     {
         at = next;
     }
     assert_eq!(
         log.repairer().scrub(at, 1 << 20).expect("corruption is no failure"),
-        Scrubbed::Corrupt(Offset::new(corrupt))
+        ScrubResult::Corrupt(Offset::new(corrupt))
     );
     let read = |from| log.read(Offset::new(from), log.log_end(), (1 << 20, true));
     let mut before = read(0).expect("read").expect("some");

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use loggos_disk_sim::{Faults, SimDisk};
-use loggos_log::{Log, LogDir, Scrubbed};
+use loggos_log::{Log, LogDir, ScrubResult};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
@@ -42,7 +42,7 @@ fn written(checkpointed: u64) -> (SimDisk, LogDir, Arc<Log>) {
 /// Scrubs up to the first batch that can't be read, and has its segment surveyed.
 fn find_hole(log: &Log) {
     let mut from = Offset::ZERO;
-    while let Scrubbed::Intact { next, .. } = log.repairer().scrub(from, 1 << 20).expect("scrubbed") {
+    while let ScrubResult::Intact { next, .. } = log.repairer().scrub(from, 1 << 20).expect("scrubbed") {
         from = next;
     }
     log.repairer().survey().expect("surveyed");

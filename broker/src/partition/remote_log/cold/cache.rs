@@ -45,13 +45,13 @@ const PLAN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a read or lookup in remote storage has no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Unready {
+pub enum RemoteReadError {
     /// A download is needed first. The partition's fetches are woken when the download has finished.
     Pending,
     Failed(ErrorCode),
 }
 
-impl From<ErrorCode> for Unready {
+impl From<ErrorCode> for RemoteReadError {
     fn from(code: ErrorCode) -> Self {
         Self::Failed(code)
     }
@@ -66,7 +66,7 @@ pub struct CacheLimits {
 
 /// Why the download of a part or a manifest page has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Failure {
+pub(super) enum DownloadFailure {
     /// The store is unavailable or throttles.
     Store,
     /// The object is missing or corrupt.
@@ -78,14 +78,14 @@ pub(super) enum Failure {
 
 /// A reader's interest in a part, or in a lookup in a manifest.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Demand {
+pub(super) struct CacheDemand {
     /// The part's size, or 0 for a lookup.
     pub bytes: u64,
     /// How many other parts the reader will read first. Above 0, the demand is read-ahead.
     pub distance: usize,
 }
 
-impl Demand {
+impl CacheDemand {
     /// The bytes that this demand takes of a cache of `capacity` bytes.
     fn size(self, capacity: u64) -> u64 {
         if self.bytes == 0 { 0 } else { self.bytes.max(capacity / PARTS_MAX) }
@@ -94,7 +94,7 @@ impl Demand {
 
 /// A download that the cache's plan has started, and that the caller must run.
 #[derive(Debug)]
-pub(super) struct Start<K, R> {
+pub(super) struct DownloadStart<K, R> {
     pub key: K,
     pub reader: R,
     pub attempt: u64,
@@ -108,10 +108,10 @@ enum Download<T> {
 }
 
 /// A cached or requested value, with the state of its download.
-struct Slot<R, T> {
+struct CacheSlot<R, T> {
     reader: R,
     state: Download<T>,
-    demand: Demand,
+    demand: CacheDemand,
     /// The slot's position in the download queue; lower tickets are served first.
     ticket: u64,
     wanted: Moment,
@@ -150,7 +150,7 @@ fn evictable_bytes<K>(victims: &VecDeque<Victim<K>>, upto: Evictable) -> u64 {
     victims.iter().take_while(|victim| victim.evictable <= upto).map(|victim| victim.size).sum()
 }
 
-impl<R, T> Slot<R, T> {
+impl<R, T> CacheSlot<R, T> {
     fn evictable(&self, now: Moment) -> Option<Evictable> {
         if !matches!(self.state, Download::Ready(_)) || self.demand.bytes == 0 {
             None
@@ -175,8 +175,8 @@ impl<R, T> Slot<R, T> {
 }
 
 /// The download queue and cache: values `T` by key `K`, each with a reader `R` to wake after the download.
-pub(super) struct Cache<K, R, T> {
-    slots: BTreeMap<K, Slot<R, T>>,
+pub(super) struct DownloadCache<K, R, T> {
+    slots: BTreeMap<K, CacheSlot<R, T>>,
     /// The evicted values, which the next plan returns for removal.
     evicted: Vec<T>,
     /// The source of ticket and attempt numbers.
@@ -191,7 +191,7 @@ pub(super) struct Cache<K, R, T> {
     pub has_changed: bool,
 }
 
-impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
+impl<K: Copy + Ord, R: Clone, T: Clone> DownloadCache<K, R, T> {
     pub(super) const fn new(now: Moment) -> Self {
         Self {
             slots: BTreeMap::new(),
@@ -219,13 +219,19 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     }
 
     /// Returns a cached value, or else queues its download. Readers must keep polling to keep their place.
-    pub(super) fn want(&mut self, key: K, demand: Demand, reader: R, now: Moment) -> Result<T, Unready> {
+    pub(super) fn want(
+        &mut self,
+        key: K,
+        demand: CacheDemand,
+        reader: R,
+        now: Moment,
+    ) -> Result<T, RemoteReadError> {
         if self.slots.len() >= SLOTS_MAX && !self.slots.contains_key(&key) {
-            return Err(Unready::Pending);
+            return Err(RemoteReadError::Pending);
         }
 
         self.counter += 1;
-        let slot = self.slots.entry(key).or_insert_with(|| Slot {
+        let slot = self.slots.entry(key).or_insert_with(|| CacheSlot {
             reader: reader.clone(),
             state: Download::Queued,
             demand,
@@ -261,7 +267,11 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         };
         self.has_changed |= slot.ticket == self.counter;
         let is_outage = now.since(slot.since) >= OUTAGE_MS && (hangs || slot.failures > 0 || self.is_failing);
-        Err(if slot.is_lost || is_outage { ErrorCode::KAFKA_STORAGE_ERROR.into() } else { Unready::Pending })
+        Err(if slot.is_lost || is_outage {
+            ErrorCode::KAFKA_STORAGE_ERROR.into()
+        } else {
+            RemoteReadError::Pending
+        })
     }
 
     /// Notes that a reader is done with a part.
@@ -293,15 +303,15 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
 
     /// Notes that a download has got more bytes, so that it doesn't time out.
     pub(super) fn note_progress(&mut self, key: &K, now: Moment) {
-        if let Some(Slot { state: Download::Running { since, .. }, .. }) = self.slots.get_mut(key) {
+        if let Some(CacheSlot { state: Download::Running { since, .. }, .. }) = self.slots.get_mut(key) {
             *since = now;
         }
     }
 
     /// Notes the end of a download.
-    pub(super) fn finish(&mut self, key: &K, attempt: u64, result: Result<T, Failure>, now: Moment) {
+    pub(super) fn finish(&mut self, key: &K, attempt: u64, result: Result<T, DownloadFailure>, now: Moment) {
         self.has_changed = true;
-        let is_awaited = |slot: &&mut Slot<R, T>| matches!(slot.state, Download::Running { attempt: running, .. } if running == attempt);
+        let is_awaited = |slot: &&mut CacheSlot<R, T>| matches!(slot.state, Download::Running { attempt: running, .. } if running == attempt);
         let Some(slot) = self.slots.get_mut(key).filter(is_awaited) else {
             self.evicted.extend(result.ok());
             return;
@@ -316,21 +326,21 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
                 self.requests_max = (self.requests_max + 1).min(REQUESTS_MAX);
                 self.is_failing = false;
             }
-            Err(Failure::Store) => {
+            Err(DownloadFailure::Store) => {
                 slot.back_off(attempt, now);
                 self.requests_max = (self.requests_max / 2).max(REQUESTS_MIN);
                 self.is_failing = true;
             }
-            Err(Failure::Lost) => {
+            Err(DownloadFailure::Lost) => {
                 slot.is_lost = true;
                 slot.back_off(attempt, now);
             }
-            Err(Failure::Disk) if slot.in_memory => slot.back_off(attempt, now),
-            Err(Failure::Disk) => {
+            Err(DownloadFailure::Disk) if slot.in_memory => slot.back_off(attempt, now),
+            Err(DownloadFailure::Disk) => {
                 slot.state = Download::Queued;
                 self.disk_failed = Some(now);
             }
-            Err(Failure::Outdated) => drop(self.slots.remove(key)),
+            Err(DownloadFailure::Outdated) => drop(self.slots.remove(key)),
         }
     }
 
@@ -351,7 +361,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
     }
 
     /// The values to remove, and the downloads to begin.
-    pub(super) fn plan(&mut self, limits: CacheLimits, now: Moment) -> (Vec<T>, Vec<Start<K, R>>) {
+    pub(super) fn plan(&mut self, limits: CacheLimits, now: Moment) -> (Vec<T>, Vec<DownloadStart<K, R>>) {
         let in_memory = self.disk_failed.is_some_and(|failed| now.since(failed) < MEMORY.1);
         let capacity = if in_memory { MEMORY.0 } else { limits.bytes };
         self.expire(in_memory, now);
@@ -436,12 +446,12 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         (std::mem::take(&mut self.evicted), starts)
     }
 
-    fn start(&mut self, key: K, in_memory: bool, now: Moment) -> Option<Start<K, R>> {
+    fn start(&mut self, key: K, in_memory: bool, now: Moment) -> Option<DownloadStart<K, R>> {
         let slot = self.slots.get_mut(&key)?;
         self.counter += 1;
         slot.state = Download::Running { attempt: self.counter, since: now };
         slot.in_memory = in_memory;
-        Some(Start { key, reader: slot.reader.clone(), attempt: self.counter, in_memory })
+        Some(DownloadStart { key, reader: slot.reader.clone(), attempt: self.counter, in_memory })
     }
 
     fn refill_quota(&mut self, bytes_per_second: f64, now: Moment) {
@@ -476,11 +486,13 @@ impl<K: Copy + Ord, R: Clone, T: Clone> Cache<K, R, T> {
         }
 
         expired.iter().for_each(|key| self.evict(key));
-        timed_out.iter().for_each(|(key, attempt)| self.finish(key, *attempt, Err(Failure::Store), now));
+        timed_out
+            .iter()
+            .for_each(|(key, attempt)| self.finish(key, *attempt, Err(DownloadFailure::Store), now));
     }
 
     fn evict(&mut self, key: &K) {
-        if let Some(Slot { state: Download::Ready(value), .. }) = self.slots.remove(key) {
+        if let Some(CacheSlot { state: Download::Ready(value), .. }) = self.slots.remove(key) {
             self.evicted.push(value);
         }
     }
@@ -494,11 +506,11 @@ mod tests {
     use super::*;
 
     const PART: u64 = 8 << 20;
-    const FAILED: Result<(), Unready> = Err(Unready::Failed(ErrorCode::KAFKA_STORAGE_ERROR));
+    const FAILED: Result<(), RemoteReadError> = Err(RemoteReadError::Failed(ErrorCode::KAFKA_STORAGE_ERROR));
 
     /// Keys are a reader and the number of its part.
     struct Driver {
-        cache: Cache<(usize, usize), (), ()>,
+        cache: DownloadCache<(usize, usize), (), ()>,
         limits: CacheLimits,
         now: i64,
     }
@@ -506,26 +518,30 @@ mod tests {
     impl Driver {
         fn new(parts: u64) -> Self {
             let limits = CacheLimits { bytes: parts * PART, bytes_per_second: i64::MAX as f64 };
-            Self { cache: Cache::new(Moment::new(0)), limits, now: 0 }
+            Self { cache: DownloadCache::new(Moment::new(0)), limits, now: 0 }
         }
 
-        fn want(&mut self, key: (usize, usize), distance: usize) -> Result<(), Unready> {
-            self.cache.want(key, Demand { bytes: PART, distance }, (), Moment::new(self.now))
+        fn want(&mut self, key: (usize, usize), distance: usize) -> Result<(), RemoteReadError> {
+            self.cache.want(key, CacheDemand { bytes: PART, distance }, (), Moment::new(self.now))
         }
 
-        fn plan_after(&mut self, ms: i64) -> Vec<Start<(usize, usize), ()>> {
+        fn plan_after(&mut self, ms: i64) -> Vec<DownloadStart<(usize, usize), ()>> {
             self.now += ms;
             self.cache.plan(self.limits, Moment::new(self.now)).1
         }
 
-        fn finish(&mut self, starts: Vec<Start<(usize, usize), ()>>, result: Result<(), Failure>) -> usize {
+        fn finish(
+            &mut self,
+            starts: Vec<DownloadStart<(usize, usize), ()>>,
+            result: Result<(), DownloadFailure>,
+        ) -> usize {
             for start in &starts {
                 self.cache.finish(&start.key, start.attempt, result, Moment::new(self.now));
             }
             starts.len()
         }
 
-        fn step(&mut self, ms: i64, result: Result<(), Failure>) -> usize {
+        fn step(&mut self, ms: i64, result: Result<(), DownloadFailure>) -> usize {
             let starts = self.plan_after(ms);
             self.finish(starts, result)
         }
@@ -585,8 +601,8 @@ mod tests {
         let mut driver = Driver::new(100);
         let mut requests = 0;
         while driver.now < OUTAGE_MS {
-            (0..50).for_each(|reader| assert_eq!(driver.want((reader, 0), 0), Err(Unready::Pending)));
-            let started = driver.step(100, Err(Failure::Store));
+            (0..50).for_each(|reader| assert_eq!(driver.want((reader, 0), 0), Err(RemoteReadError::Pending)));
+            let started = driver.step(100, Err(DownloadFailure::Store));
             assert!(started <= if requests == 0 { REQUESTS_MAX } else { REQUESTS_MIN });
             requests += started;
         }
@@ -617,7 +633,10 @@ mod tests {
         driver.plan_after(1);
         while driver.now < 2 * REQUEST_TIMEOUT_MS {
             driver.cache.note_progress(&(0, 0), Moment::new(driver.now));
-            assert_eq!((driver.want((0, 0), 0), driver.step(1000, Ok(()))), (Err(Unready::Pending), 0));
+            assert_eq!(
+                (driver.want((0, 0), 0), driver.step(1000, Ok(()))),
+                (Err(RemoteReadError::Pending), 0)
+            );
         }
     }
 
@@ -637,7 +656,7 @@ mod tests {
     fn a_full_disk_leaves_two_parts_in_memory() {
         let mut driver = Driver::new(100);
         (0..5).for_each(|reader| assert_ne!(driver.want((reader, 0), 0), FAILED));
-        driver.step(1, Err(Failure::Disk));
+        driver.step(1, Err(DownloadFailure::Disk));
         let starts = driver.plan_after(1);
         assert_eq!(starts.iter().map(|start| start.in_memory).collect::<Vec<_>>(), [true, true]);
     }

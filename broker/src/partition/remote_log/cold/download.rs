@@ -7,11 +7,11 @@ use std::sync::{Arc, Weak};
 use loggos_registry::clock;
 use loggos_tier::{Head, TierError, loss, part};
 
-use super::cache::{Failure, Start};
+use super::cache::{DownloadFailure, DownloadStart};
 use super::{ColdReads, Item, Key, Part, Value};
 use crate::log::CachedPart;
 use crate::partition::Partition;
-use crate::partition::remote_log::{Obstacle, UNREADABLE};
+use crate::partition::remote_log::{TieringObstacle, UNREADABLE};
 
 loggos_metrics::declare! {
     TIER_DOWNLOADED_BYTES_TOTAL: Counter(Bytes) = "loggos_tier_downloaded_bytes_total",
@@ -21,12 +21,12 @@ loggos_metrics::declare! {
 }
 
 /// A download or removal for the cache of remote log parts. The job may run on any thread, at any later time.
-pub struct Job(pub(super) Work);
+pub struct CacheJob(pub(super) CacheJobKind);
 
-/// What a [`Job`] does: remove evicted values, or download a value.
-pub(super) enum Work {
+/// What a [`CacheJob`] does: remove evicted values, or download a value.
+pub(super) enum CacheJobKind {
     Remove(Vec<Value>),
-    Download(Arc<ColdReads>, Start<Key, Weak<Partition>>),
+    Download(Arc<ColdReads>, DownloadStart<Key, Weak<Partition>>),
 }
 
 enum DownloadError {
@@ -35,24 +35,24 @@ enum DownloadError {
     Outdated,
 }
 
-impl Job {
+impl CacheJob {
     /// Runs the job, which waits for the store and the disk, and wakes the partition's fetches. Returns the
     /// downloaded part, if any.
     pub fn run(self) -> Option<Weak<CachedPart>> {
         match self.0 {
-            Work::Remove(values) => {
+            CacheJobKind::Remove(values) => {
                 values.iter().filter_map(Value::part).for_each(|part| part.remove());
                 None
             }
-            Work::Download(cold, Start { key, reader, attempt, in_memory }) => {
+            CacheJobKind::Download(cold, DownloadStart { key, reader, attempt, in_memory }) => {
                 let partition = reader.upgrade();
                 let result = match partition.as_deref() {
                     Some(partition) => cold.download(partition, key, in_memory),
-                    None => Err(Failure::Outdated),
+                    None => Err(DownloadFailure::Outdated),
                 };
 
                 let downloaded = result.as_ref().ok().and_then(Value::part).map(Arc::downgrade);
-                let has_news = !matches!(result, Err(Failure::Store | Failure::Disk));
+                let has_news = !matches!(result, Err(DownloadFailure::Store | DownloadFailure::Disk));
                 cold.with_cache(|cache| cache.finish(&key, attempt, result, clock::moment()));
                 if has_news && let Some(partition) = partition {
                     partition.replica.progress.waiters.moved();
@@ -64,10 +64,10 @@ impl Job {
 }
 
 impl ColdReads {
-    fn download(&self, partition: &Partition, key: Key, in_memory: bool) -> Result<Value, Failure> {
+    fn download(&self, partition: &Partition, key: Key, in_memory: bool) -> Result<Value, DownloadFailure> {
         let current =
             || partition.remote.head().filter(|head| head.root.is_some() && head.written == key.manifest);
-        let head = current().ok_or(Failure::Outdated)?;
+        let head = current().ok_or(DownloadFailure::Outdated)?;
 
         let result = match key.item {
             Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
@@ -102,26 +102,26 @@ impl ColdReads {
                 if self.may_warn() {
                     tracing::warn!(%topic, partition = %id, %error, "{UNREADABLE}; retrying");
                 }
-                Err(Failure::Store)
+                Err(DownloadFailure::Store)
             }
             // Report a loss only if the head's start is unchanged. Otherwise the object may have expired or
             // been replaced, and then been garbage-collected.
             Err(DownloadError::Tier(error)) if current().is_some_and(|now| now.start == head.start) => {
                 TIER_CORRUPT_READS_TOTAL.increment(1);
-                let is_news = partition.remote.set_obstacle(Some(Obstacle::LostObject(error.clone())));
+                let is_news = partition.remote.set_obstacle(Some(TieringObstacle::LostObject(error.clone())));
                 let may_warn = self.may_warn();
                 if is_news || may_warn {
                     tracing::error!(%topic, partition = %id, %error, "{UNREADABLE}; consumers wait until the object is restored or its records are deleted");
                 }
-                Err(Failure::Lost)
+                Err(DownloadFailure::Lost)
             }
             Err(DownloadError::Disk(error)) => {
                 if self.may_warn() {
                     tracing::warn!(%error, "can't write to the cache of the tier; reading through memory");
                 }
-                Err(Failure::Disk)
+                Err(DownloadFailure::Disk)
             }
-            Err(DownloadError::Tier(_) | DownloadError::Outdated) => Err(Failure::Outdated),
+            Err(DownloadError::Tier(_) | DownloadError::Outdated) => Err(DownloadFailure::Outdated),
         }
     }
 

@@ -12,9 +12,9 @@ use loggos_protocol::facts::NextRecord;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_tier::Entry;
 
-use super::query::Query;
-use super::{ColdReads, Evicted, Unready};
-use crate::log::{Epochs, LogError, TimedOffset};
+use super::query::ManifestQuery;
+use super::{ColdReads, EvictedRange, RemoteReadError};
+use crate::log::{LeaderEpochCache, LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
 
 impl ColdReads {
@@ -22,7 +22,7 @@ impl ColdReads {
     /// downloaded: unless the record's part is cached, the record gets the part's max timestamp. Waits for
     /// the disk.
     pub fn estimate_next_record(&self, partition: &Arc<Partition>, from: Offset) -> Option<NextRecord> {
-        let evicted = Evicted::of(partition).filter(|evicted| from < evicted.upto)?;
+        let evicted = EvictedRange::of(partition).filter(|evicted| from < evicted.upto)?;
         let offset = from.max(evicted.head.start);
         let cached =
             self.cached(&evicted, offset).and_then(|part| part.offset_at(Timestamp::NONE, offset).ok()?);
@@ -30,7 +30,7 @@ impl ColdReads {
             return Some(NextRecord::Found { offset, timestamp });
         }
 
-        let parts = self.query(&evicted, Query::Parts(offset), 0).unwrap_or_default();
+        let parts = self.query(&evicted, ManifestQuery::Parts(offset), 0).unwrap_or_default();
         let found = |part: &Entry| NextRecord::Found { offset, timestamp: part.max_timestamp };
         Some(parts.entries.first().map_or(NextRecord::Unknown, found))
     }
@@ -43,8 +43,8 @@ impl ColdReads {
         &self,
         partition: &Arc<Partition>,
         epoch: LeaderEpoch,
-    ) -> Result<(LeaderEpoch, Offset), Unready> {
-        let found = match (partition.log.epoch_end(epoch), Evicted::of(partition)) {
+    ) -> Result<(LeaderEpoch, Offset), RemoteReadError> {
+        let found = match (partition.log.epoch_end(epoch), EvictedRange::of(partition)) {
             // All local epochs are above `epoch`, and no remote epoch is. So the last remote epoch is the
             // largest that qualifies, and ends where the remote log ends.
             (None, Some(evicted)) if epoch >= evicted.head.last_epoch => {
@@ -63,8 +63,8 @@ impl ColdReads {
         &self,
         partition: &Arc<Partition>,
         offset: Offset,
-    ) -> Result<Option<LeaderEpoch>, Unready> {
-        match (partition.log.epoch_of(offset), Evicted::of(partition)) {
+    ) -> Result<Option<LeaderEpoch>, RemoteReadError> {
+        match (partition.log.epoch_of(offset), EvictedRange::of(partition)) {
             (None, Some(evicted)) if offset < evicted.upto => match evicted.head.last_epoch {
                 // Epochs never decrease, so if the last remote record has epoch 0, all remote records do.
                 first if first.raw() == 0 => Ok(Some(first)),
@@ -74,9 +74,9 @@ impl ColdReads {
         }
     }
 
-    fn epochs(&self, evicted: &Evicted<'_>) -> Result<Epochs, Unready> {
-        let found = self.query(evicted, Query::Epochs { upto: evicted.upto }, 0)?;
-        Ok(Epochs::new(found.epochs.iter().copied()))
+    fn epochs(&self, evicted: &EvictedRange<'_>) -> Result<LeaderEpochCache, RemoteReadError> {
+        let found = self.query(evicted, ManifestQuery::Epochs { upto: evicted.upto }, 0)?;
+        Ok(LeaderEpochCache::new(found.epochs.iter().copied()))
     }
 
     /// The first record at or after `time` that lies before `upto`. Waits for the disk.
@@ -85,13 +85,15 @@ impl ColdReads {
         partition: &Arc<Partition>,
         time: Timestamp,
         upto: Offset,
-    ) -> Result<Option<TimedOffset>, Unready> {
+    ) -> Result<Option<TimedOffset>, RemoteReadError> {
         at_one_start(partition, || {
-            if let Some(evicted) = Evicted::of(partition).filter(|evicted| evicted.head.newest >= time) {
+            if let Some(evicted) = EvictedRange::of(partition).filter(|evicted| evicted.head.newest >= time) {
                 let mut from = evicted.head.start;
                 // Try further parts, since a part's matching records may be deleted or still local.
-                while let Some(entry) =
-                    self.query(&evicted, Query::Time { time, from, upto: evicted.upto }, 0)?.entries.first()
+                while let Some(entry) = self
+                    .query(&evicted, ManifestQuery::Time { time, from, upto: evicted.upto }, 0)?
+                    .entries
+                    .first()
                 {
                     let found = self.search(&evicted, entry.into(), |part| part.offset_at(time, from))?;
                     if let Some(found) = found.filter(|found| found.offset < evicted.upto) {
@@ -109,18 +111,20 @@ impl ColdReads {
         &self,
         partition: &Arc<Partition>,
         upto: Offset,
-    ) -> Result<Option<TimedOffset>, Unready> {
+    ) -> Result<Option<TimedOffset>, RemoteReadError> {
         at_one_start(partition, || {
             let local = partition.log.segments().latest_by_time(upto).map_err(failed)?;
             let mut greatest = local.map_or(Timestamp::NONE, |local| local.timestamp);
-            let Some(evicted) = Evicted::of(partition).filter(|evicted| evicted.head.newest >= greatest)
+            let Some(evicted) = EvictedRange::of(partition).filter(|evicted| evicted.head.newest >= greatest)
             else {
                 return Ok(local);
             };
 
             let from = evicted.head.start;
             let local_start = evicted.upto;
-            for entry in &self.query(&evicted, Query::GreatestTime { from, upto: local_start }, 0)?.entries {
+            for entry in
+                &self.query(&evicted, ManifestQuery::GreatestTime { from, upto: local_start }, 0)?.entries
+            {
                 // An entry that reaches beyond the evicted offsets may have its greatest time in a deleted or
                 // a local record, so its part has to be searched.
                 if entry.start >= from && entry.end <= local_start {
@@ -141,8 +145,8 @@ impl ColdReads {
 /// start offset meanwhile.
 fn at_one_start(
     partition: &Partition,
-    search: impl Fn() -> Result<Option<TimedOffset>, Unready>,
-) -> Result<Option<TimedOffset>, Unready> {
+    search: impl Fn() -> Result<Option<TimedOffset>, RemoteReadError>,
+) -> Result<Option<TimedOffset>, RemoteReadError> {
     if !partition.remote.has_head() {
         return search();
     }
@@ -152,7 +156,7 @@ fn at_one_start(
         let log_start = partition.log_start();
         if log_start > local_start {
             // Retention has advanced the remote log's start, and the local log has yet to follow.
-            return Err(Unready::Pending);
+            return Err(RemoteReadError::Pending);
         }
 
         let found = search();
@@ -162,6 +166,6 @@ fn at_one_start(
     }
 }
 
-fn failed(error: LogError) -> Unready {
+fn failed(error: LogError) -> RemoteReadError {
     code_of(&error).into()
 }

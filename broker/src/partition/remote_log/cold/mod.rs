@@ -7,7 +7,7 @@
 //! | `lookups` | lookups by leader epoch and by time |
 //! | `cache` | what is downloaded and evicted, and when (pure) |
 //! | `query` | lookups in a manifest (pure) |
-//! | `download` | the [`Job`]s, which wait for the store |
+//! | `download` | the [`CacheJob`]s, which wait for the store |
 //!
 //! No read blocks on the object store. A read that needs a download is *pending*, and its caller repeats the
 //! read. A background task calls [`ColdReads::plan`] and runs the jobs.
@@ -31,14 +31,14 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use crate::log::{CachedPart, LogDir, LogError, PartFiles};
-use crate::partition::{Partition, Read, ReadRequest, code_of};
+use crate::partition::{LogReadResult, Partition, ReadRequest, code_of};
 use crate::planted::Bug;
-use cache::{Cache, Demand};
-use download::Work;
-use query::{AHEAD_PARTS_MAX, Query};
+use cache::{CacheDemand, DownloadCache};
+use download::CacheJobKind;
+use query::{AHEAD_PARTS_MAX, ManifestQuery};
 
-pub use cache::{CacheLimits, REQUESTS_MAX, Unready};
-pub use download::Job;
+pub use cache::{CacheLimits, REQUESTS_MAX, RemoteReadError};
+pub use download::CacheJob;
 
 loggos_metrics::declare! {
     TIER_CACHE_HITS_TOTAL: Counter(Count) = "loggos_tier_cache_hits_total",
@@ -71,7 +71,7 @@ impl From<&Entry> for Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Item {
     Part(Part),
-    Query(Query),
+    Query(ManifestQuery),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,13 +100,13 @@ impl Value {
 }
 
 /// The offsets `head.start..upto` of a partition, which only remote storage has.
-struct Evicted<'a> {
+struct EvictedRange<'a> {
     partition: &'a Arc<Partition>,
     head: Head,
     upto: Offset,
 }
 
-impl<'a> Evicted<'a> {
+impl<'a> EvictedRange<'a> {
     fn of(partition: &'a Arc<Partition>) -> Option<Self> {
         partition.remote.evicted().map(|(head, upto)| Self { partition, head, upto })
     }
@@ -127,7 +127,7 @@ impl<'a> Evicted<'a> {
     /// The cached or requested parts that begin at or before `offset`, in descending order.
     fn known_parts<'c>(&self, cache: &'c PartCache, offset: Offset) -> impl Iterator<Item = Part> + use<'c> {
         // A query sorts after every part.
-        let first = self.key(Item::Query(Query::Parts(offset)));
+        let first = self.key(Item::Query(ManifestQuery::Parts(offset)));
         cache.keys(first..Key { position: offset.max(Offset::ZERO), ..first }).rev().map_while(
             |key| match key.item {
                 Item::Part(part) => Some(part),
@@ -141,7 +141,7 @@ impl<'a> Evicted<'a> {
     }
 }
 
-type PartCache = Cache<Key, Weak<Partition>, Value>;
+type PartCache = DownloadCache<Key, Weak<Partition>, Value>;
 
 /// Serves a broker's reads from remote storage, through one cache for all partitions.
 pub struct ColdReads {
@@ -156,12 +156,13 @@ impl ColdReads {
     /// Creates the cache in `dir`, deleting the files of any earlier cache. Waits for the disk.
     pub fn new(history: Arc<History>, dir: &LogDir) -> Arc<Self> {
         let files = PartFiles::new(dir);
-        let cache = Mutex::new(Cache::new(clock::moment()));
+        let cache = Mutex::new(DownloadCache::new(clock::moment()));
         Arc::new(Self { history, files, cache, changed: Notify::new(), warned: Mutex::default() })
     }
 
     /// As [`Partition::read`], from the local log or remote storage. A read that [is
-    /// pending](Read::is_pending) must be repeated within seconds to keep its place in the download queue.
+    /// pending](LogReadResult::is_pending) must be repeated within seconds to keep its place in the download
+    /// queue.
     ///
     /// # Errors
     /// Also `KAFKA_STORAGE_ERROR`, if the part is missing or corrupt, or after 30 s of an outage.
@@ -170,13 +171,13 @@ impl ColdReads {
         partition: &Arc<Partition>,
         request: ReadRequest,
         current_epoch: LeaderEpoch,
-    ) -> Result<Read, ErrorCode> {
+    ) -> Result<LogReadResult, ErrorCode> {
         let mut read = partition.read(request, current_epoch)?;
         if read.is_pending {
             match self.complete(partition, request, current_epoch, &mut read) {
                 Ok(()) => TIER_CACHE_HITS_TOTAL.increment(1),
-                Err(Unready::Pending) => TIER_CACHE_MISSES_TOTAL.increment(1),
-                Err(Unready::Failed(code)) => {
+                Err(RemoteReadError::Pending) => TIER_CACHE_MISSES_TOTAL.increment(1),
+                Err(RemoteReadError::Failed(code)) => {
                     // Warn here, because a hanging download logs nothing itself.
                     if code == ErrorCode::KAFKA_STORAGE_ERROR && self.may_warn() {
                         let topic = partition.topic();
@@ -196,8 +197,8 @@ impl ColdReads {
         partition: &Arc<Partition>,
         request: ReadRequest,
         current_epoch: LeaderEpoch,
-        read: &mut Read,
-    ) -> Result<(), Unready> {
+        read: &mut LogReadResult,
+    ) -> Result<(), RemoteReadError> {
         if request.last_epoch != LeaderEpoch::NONE && request.offset > read.log_start {
             let (epoch, end) = self.epoch_end(partition, request.last_epoch)?;
             // Unlike `divergence::validate`, this serves a lower epoch that ends exactly at the fetch offset.
@@ -211,8 +212,8 @@ impl ColdReads {
 
         // If a log start offset has moved since the local read, the repeated read finds the records or the
         // error.
-        let evicted = Evicted::of(partition).filter(|evicted| request.offset >= evicted.head.start);
-        let evicted = evicted.ok_or(Unready::Pending)?;
+        let evicted = EvictedRange::of(partition).filter(|evicted| request.offset >= evicted.head.start);
+        let evicted = evicted.ok_or(RemoteReadError::Pending)?;
         let mut from = request.offset;
         // Skip parts without records, as `Log::read_records` does: some clients stall on a response without a
         // record.
@@ -242,11 +243,11 @@ impl ColdReads {
 
     fn slice(
         &self,
-        evicted: &Evicted<'_>,
+        evicted: &EvictedRange<'_>,
         part: Part,
         request: ReadRequest,
-        read: &mut Read,
-    ) -> Result<(), Unready> {
+        read: &mut LogReadResult,
+    ) -> Result<(), RemoteReadError> {
         let from = request.offset;
         let limit = (request.max_bytes, request.at_least_one);
         let found = self.with_part(evicted, part, |cached| {
@@ -274,7 +275,7 @@ impl ColdReads {
     /// Requests the parts after `part`: the more of the preceding parts are still cached, the more are
     /// requested. So a seek downloads only what it needs, and read-ahead shrinks when the cache is short of
     /// space.
-    fn read_ahead(&self, evicted: &Evicted<'_>, part: Part, is_half_read: bool) {
+    fn read_ahead(&self, evicted: &EvictedRange<'_>, part: Part, is_half_read: bool) {
         let behind = self.with_cache(|cache| {
             let mut start = part.end;
             let mut adjoining: usize = 0;
@@ -303,7 +304,7 @@ impl ColdReads {
             let mut part =
                 self.with_cache(|cache| evicted.known_part(cache, next)).or_else(|| in_list(&listed));
             if part.is_none() && next < evicted.upto {
-                listed = self.query(evicted, Query::Parts(next), distance).unwrap_or_default();
+                listed = self.query(evicted, ManifestQuery::Parts(next), distance).unwrap_or_default();
                 part = in_list(&listed);
             }
 
@@ -316,23 +317,33 @@ impl ColdReads {
         }
     }
 
-    fn part_with(&self, evicted: &Evicted<'_>, offset: Offset) -> Result<Part, Unready> {
+    fn part_with(&self, evicted: &EvictedRange<'_>, offset: Offset) -> Result<Part, RemoteReadError> {
         if let Some(part) = self.with_cache(|cache| evicted.known_part(cache, offset)) {
             return Ok(part);
         }
 
-        let found = self.query(evicted, Query::Parts(offset), 0)?;
+        let found = self.query(evicted, ManifestQuery::Parts(offset), 0)?;
         // No part has the offset if retention has deleted it meanwhile.
-        found.entries.first().filter(|entry| entry.start <= offset).map(Part::from).ok_or(Unready::Pending)
+        found
+            .entries
+            .first()
+            .filter(|entry| entry.start <= offset)
+            .map(Part::from)
+            .ok_or(RemoteReadError::Pending)
     }
 
     /// The part that contains `offset`, if that part is cached.
-    fn cached(&self, evicted: &Evicted<'_>, offset: Offset) -> Option<Arc<CachedPart>> {
+    fn cached(&self, evicted: &EvictedRange<'_>, offset: Offset) -> Option<Arc<CachedPart>> {
         let cache = self.cache.lock();
         cache.peek(&evicted.key(Item::Part(evicted.known_part(&cache, offset)?)))?.part().cloned()
     }
 
-    fn query(&self, evicted: &Evicted<'_>, query: Query, distance: usize) -> Result<Arc<Page>, Unready> {
+    fn query(
+        &self,
+        evicted: &EvictedRange<'_>,
+        query: ManifestQuery,
+        distance: usize,
+    ) -> Result<Arc<Page>, RemoteReadError> {
         if let Ok(found) = query.run(&evicted.head, |entry| self.history.cached(&entry.location).ok_or(())) {
             return Ok(Arc::new(found));
         }
@@ -345,10 +356,10 @@ impl ColdReads {
     /// Runs `read` on a cached part. A part whose cached file turns out corrupt is downloaded again.
     fn with_part<T>(
         &self,
-        evicted: &Evicted<'_>,
+        evicted: &EvictedRange<'_>,
         part: Part,
         read: impl FnOnce(&Arc<CachedPart>) -> Result<T, LogError>,
-    ) -> Result<T, Unready> {
+    ) -> Result<T, RemoteReadError> {
         let value = self.want(evicted, Item::Part(part), 0)?;
         let cached = value.part().expect("a part's value is a part");
         if !cached.is_bad() {
@@ -363,32 +374,37 @@ impl ColdReads {
         // Discard only a corrupt copy: another reader may have downloaded a good copy meanwhile.
         let is_bad = |value: &Value| value.part().is_some_and(|cached| cached.is_bad());
         self.with_cache(|cache| cache.discard(&evicted.key(Item::Part(part)), is_bad, clock::moment()));
-        Err(Unready::Pending)
+        Err(RemoteReadError::Pending)
     }
 
     /// Reads from a part and releases it, for a reader that needs the part only once.
     fn search<T>(
         &self,
-        evicted: &Evicted<'_>,
+        evicted: &EvictedRange<'_>,
         part: Part,
         read: impl FnOnce(&Arc<CachedPart>) -> Result<T, LogError>,
-    ) -> Result<T, Unready> {
+    ) -> Result<T, RemoteReadError> {
         let found = self.with_part(evicted, part, read)?;
         self.release(evicted, part);
         Ok(found)
     }
 
-    fn release(&self, evicted: &Evicted<'_>, part: Part) {
+    fn release(&self, evicted: &EvictedRange<'_>, part: Part) {
         self.with_cache(|cache| cache.release(&evicted.key(Item::Part(part))));
     }
 
     /// Returns the cached value of `item`, or else requests its download. `distance` is the number of parts
     /// that the reader will read first.
-    fn want(&self, evicted: &Evicted<'_>, item: Item, distance: usize) -> Result<Value, Unready> {
+    fn want(
+        &self,
+        evicted: &EvictedRange<'_>,
+        item: Item,
+        distance: usize,
+    ) -> Result<Value, RemoteReadError> {
         let bytes = if let Item::Part(part) = item { part.bytes.max(1) } else { 0 };
         let key = evicted.key(item);
         let reader = Arc::downgrade(evicted.partition);
-        self.with_cache(|cache| cache.want(key, Demand { bytes, distance }, reader, clock::moment()))
+        self.with_cache(|cache| cache.want(key, CacheDemand { bytes, distance }, reader, clock::moment()))
     }
 
     fn with_cache<T>(&self, change: impl FnOnce(&mut PartCache) -> T) -> T {
@@ -413,13 +429,13 @@ impl ColdReads {
     }
 
     /// The downloads and removals that are due. The caller must run every job.
-    pub fn plan(self: &Arc<Self>, limits: CacheLimits) -> Vec<Job> {
+    pub fn plan(self: &Arc<Self>, limits: CacheLimits) -> Vec<CacheJob> {
         let mut cache = self.cache.lock();
         let (evicted, starts) = cache.plan(limits, clock::moment());
         TIER_CACHE_BYTES.set(cache.bytes() as f64);
-        let removal = (!evicted.is_empty()).then_some(Work::Remove(evicted));
-        let downloads = starts.into_iter().map(|start| Work::Download(Arc::clone(self), start));
-        removal.into_iter().chain(downloads).map(Job).collect()
+        let removal = (!evicted.is_empty()).then_some(CacheJobKind::Remove(evicted));
+        let downloads = starts.into_iter().map(|start| CacheJobKind::Download(Arc::clone(self), start));
+        removal.into_iter().chain(downloads).map(CacheJob).collect()
     }
 
     /// Waits until a read or a job has made a new plan worthwhile.

@@ -13,7 +13,7 @@ pub(super) const AHEAD_PARTS_MAX: usize = 24;
 /// A lookup in a manifest. The result stays valid for later heads of the same manifest, because remote
 /// storage already has all offsets before `upto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Query {
+pub(super) enum ManifestQuery {
     /// The part that contains this offset, and the following parts that need no other page.
     Parts(Offset),
     /// The first part with offsets in `from..upto` and a record at or after `time`.
@@ -25,7 +25,7 @@ pub(super) enum Query {
     Epochs { upto: Offset },
 }
 
-impl Query {
+impl ManifestQuery {
     /// Runs the lookup by visiting the manifest's entries in offset order. An entry of level 0 is a part. Any
     /// other entry is a page, which `Continue(true)` descends into.
     pub(super) fn run<E>(

@@ -18,7 +18,7 @@ use rand::{RngExt, SeedableRng};
 use super::*;
 use crate::config::{BrokerConfig, TopicConfig};
 use crate::partition::FetchOrigin;
-use crate::partition::remote_log::Settler;
+use crate::partition::remote_log::RemoteLogReconciler;
 use crate::partition::remote_log::leader_tests::{lone_leader, open};
 
 const EPOCH: LeaderEpoch = LeaderEpoch::new(1000);
@@ -90,18 +90,21 @@ impl Twins {
             store.put(&built.name.to_string(), built.content).unwrap();
         }
         let head = builder.head.starting_at(Offset::new(start));
-        assert!(Settler::new(&tiered.remote, EPOCH, StoredHead { head, version: Some(0) }).try_settle());
+        assert!(
+            RemoteLogReconciler::new(&tiered.remote, EPOCH, StoredHead { head, version: Some(0) })
+                .try_settle()
+        );
         let cold = ColdReads::new(Arc::new(History::new(store.clone())), &dir);
         Self { tiered, whole, cold, disk, store, _dir: dir }
     }
 
     /// Repeats `call`, running the download jobs in between, until the result is no longer pending.
-    fn drive<T>(&self, call: impl Fn() -> Result<T, Unready>) -> Result<T, ErrorCode> {
+    fn drive<T>(&self, call: impl Fn() -> Result<T, RemoteReadError>) -> Result<T, ErrorCode> {
         for _ in 0..10_000 {
             match call() {
                 Ok(found) => return Ok(found),
-                Err(Unready::Failed(code)) => return Err(code),
-                Err(Unready::Pending) => {}
+                Err(RemoteReadError::Failed(code)) => return Err(code),
+                Err(RemoteReadError::Pending) => {}
             }
             let jobs = self.cold.plan(CacheLimits { bytes: 2000, bytes_per_second: i64::MAX as f64 });
             if jobs.is_empty() {
@@ -114,7 +117,12 @@ impl Twins {
         panic!("still pending");
     }
 
-    fn read(&self, partition: &Arc<Partition>, offset: i64, last_epoch: i32) -> Result<Read, ErrorCode> {
+    fn read(
+        &self,
+        partition: &Arc<Partition>,
+        offset: i64,
+        last_epoch: i32,
+    ) -> Result<LogReadResult, ErrorCode> {
         let request = ReadRequest {
             offset: Offset::new(offset),
             last_epoch: LeaderEpoch::new(last_epoch),
@@ -128,12 +136,12 @@ impl Twins {
         self.drive(|| {
             Some(self.cold.read(partition, request, EPOCH)?)
                 .filter(|read| !read.is_pending)
-                .ok_or(Unready::Pending)
+                .ok_or(RemoteReadError::Pending)
         })
     }
 }
 
-fn first_batch(read: Read) -> Option<Batch> {
+fn first_batch(read: LogReadResult) -> Option<Batch> {
     batch::split(read.slice?.read().unwrap()).next().map(Result::unwrap)
 }
 

@@ -15,15 +15,15 @@ use crate::metadata::TopicView;
 
 const ME: BrokerId = BrokerId::new(1);
 
-fn table(dir: &Path) -> Table {
+fn table(dir: &Path) -> ReplicaManager {
     let options = LogDirOptions { inline: true, ..LogDirOptions::default() };
     let disk: Arc<dyn Disk> = Arc::new(FsDisk);
     let dir = LogDir::open(disk, dir, options, clock::now).expect("opens");
-    Table::new(ME, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(1))
+    ReplicaManager::new(ME, Arc::new(dir), BrokerConfig::default(), BrokerEpoch::new(1))
 }
 
-fn view(version: u64, topics: &[(&str, u8)]) -> Arc<View> {
-    let mut view = View { version, session: Some(1), ..View::default() };
+fn view(version: u64, topics: &[(&str, u8)]) -> Arc<ClusterView> {
+    let mut view = ClusterView { version, session: Some(1), ..ClusterView::default() };
     for (name, id) in topics {
         let name = TopicName::new(*name);
         let id = TopicId::from_bytes([*id; 16]);
@@ -42,7 +42,7 @@ fn view(version: u64, topics: &[(&str, u8)]) -> Arc<View> {
 }
 
 /// The view with the proof that the topics of these ids are deleted.
-fn after_deleting(ids: &[u8], view: &View) -> Arc<View> {
+fn after_deleting(ids: &[u8], view: &ClusterView) -> Arc<ClusterView> {
     let mut view = view.clone();
     for id in ids {
         let record = TopicId::from_bytes([*id; 16]).to_string();
@@ -51,7 +51,7 @@ fn after_deleting(ids: &[u8], view: &View) -> Arc<View> {
     Arc::new(view)
 }
 
-fn has(table: &Table, topic: &str) -> bool {
+fn has(table: &ReplicaManager, topic: &str) -> bool {
     table.get(&TopicName::new(topic), PartitionId::new(0)).is_some()
 }
 
@@ -61,13 +61,13 @@ fn subscribers_get_all_partitions_once_and_then_only_those_that_change() {
     let table = table(dir.path());
     table.apply(&view(1, &[("a", 1), ("b", 2)])).expect("applied");
     let subscription = table.subscribe();
-    let changed_by = |view: Arc<View>| -> Vec<String> {
+    let changed_by = |view: Arc<ClusterView>| -> Vec<String> {
         table.apply(&view).expect("applied");
         subscription.take().values().map(|partition| partition.topic().to_string()).collect()
     };
     assert_eq!(changed_by(view(2, &[("a", 1), ("b", 2)])), ["a", "b"]);
     assert_eq!(changed_by(view(3, &[("a", 1), ("c", 3)])), ["b", "c"]);
-    let mut elected = View::clone(&view(4, &[("a", 1), ("c", 3)]));
+    let mut elected = ClusterView::clone(&view(4, &[("a", 1), ("c", 3)]));
     let topic = Arc::make_mut(&mut elected.topics[&TopicName::new("a")]);
     topic.partitions[&PartitionId::new(0)].leader = BrokerId::new(2);
     assert_eq!(changed_by(Arc::new(elected.clone())), ["a"]);
@@ -116,7 +116,7 @@ fn a_directory_that_can_not_be_created_blocks_no_other_topic_and_is_retried() {
     assert!(has(&table, "b"));
 }
 
-fn table_with_record(dir: &Path) -> Table {
+fn table_with_record(dir: &Path) -> ReplicaManager {
     let table = table(dir);
     table.apply(&view(1, &[("a", 1)])).expect("made");
     let mut builder = loggos_protocol::batch::BatchBuilder::new(Default::default());
@@ -139,7 +139,7 @@ fn a_stray_keeps_its_path_until_it_is_moved() {
     let table = table_with_record(dir.path());
     let obstacle = dir.path().join("stray");
     std::fs::write(&obstacle, "").expect("a file");
-    let recreated = View { read_whole_at: 2, ..View::clone(&view(2, &[("a", 2)])) };
+    let recreated = ClusterView { read_whole_at: 2, ..ClusterView::clone(&view(2, &[("a", 2)])) };
     table.apply(&Arc::new(recreated)).expect("applied");
     std::fs::remove_dir_all(dir.path().join("a-0")).expect("an operator removes it");
     table.retry(table.dir());
@@ -153,7 +153,9 @@ fn a_stray_keeps_its_path_until_it_is_moved() {
 fn a_replica_that_vanishes_during_a_reconnect_goes_to_stray() {
     let dir = tempfile::tempdir().expect("a directory");
     let table = table_with_record(dir.path());
-    table.apply(&Arc::new(View { read_whole_at: 2, ..View::clone(&view(2, &[])) })).expect("applied");
+    table
+        .apply(&Arc::new(ClusterView { read_whole_at: 2, ..ClusterView::clone(&view(2, &[])) }))
+        .expect("applied");
     assert!(!has(&table, "a") && dir.path().join("stray").exists());
 }
 
@@ -194,7 +196,7 @@ fn roles_do_not_wait_for_a_deletion() {
     let dir = tempfile::tempdir().expect("a directory");
     let table = table(dir.path());
     table.apply(&view(1, &[("a", 1), ("b", 2)])).expect("applied");
-    let mut elected = View::clone(&after_deleting(&[1], &view(2, &[("b", 2)])));
+    let mut elected = ClusterView::clone(&after_deleting(&[1], &view(2, &[("b", 2)])));
     let topic = Arc::make_mut(&mut elected.topics[&TopicName::new("b")]);
     let state = &mut topic.partitions[&PartitionId::new(0)];
     let leader = BrokerId::new(2);

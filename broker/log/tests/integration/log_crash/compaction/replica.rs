@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use loggos_disk_sim::{Faults, SimDisk};
 use loggos_log::{
-    Cleaned, CleanerResources, CleaningBounds, CleanupPolicy, Log, LogDir, LogError, TopicConfig,
+    CleanerResources, CleanerStats, CleaningBounds, CleanupPolicy, Log, LogDir, LogError, TopicConfig,
 };
 use loggos_protocol::ids::{PartitionId, Timestamp, TopicName};
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, OpenMode};
@@ -93,7 +93,7 @@ impl Replica {
         bounds: CleaningBounds,
         has_small_map: bool,
         meanwhile: &mut dyn FnMut(usize),
-    ) -> Result<Option<Cleaned>, LogError> {
+    ) -> Result<Option<CleanerStats>, LogError> {
         let offset_map_bytes = if has_small_map { SMALL_MAP } else { 1 << 20 };
         self.log
             .cleaner()
