@@ -8,7 +8,7 @@ use std::time::Duration;
 use loggos_config::offsets_limit::CoordinatorMemory;
 use loggos_registry::Registry;
 
-use crate::group::ownership::table::GroupCoordinator;
+use crate::group::ownership::group_coordinator::GroupCoordinator;
 
 /// The interval between queries. It is long because each query opens a few connections to every coordination
 /// server.

@@ -18,7 +18,7 @@ pub(crate) async fn expire_records(
         let partitions = table.all_in(&dir);
         // Expire only the partitions listed above. A partition that is added meanwhile has not yet loaded the
         // share groups' holds on its retention.
-        share_delivery::holds::refresh(&registry, &table, &partitions).await;
+        share_delivery::retention_holds::refresh(&registry, &table, &partitions).await;
         let table = Arc::clone(&table);
         let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;
     }

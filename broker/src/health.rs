@@ -11,11 +11,11 @@ use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::config::TopicConfig;
-use crate::facts::Collector;
 use crate::log_dirs::LogDirs;
 use crate::metadata::{ClusterView, Metadata, PartitionView, TopicView};
 use crate::partition::ReplicaManager;
 use crate::partition::changes::ChangedTopic;
+use crate::stats::Collector;
 
 loggos_metrics::declare! {
     PARTITIONS: Gauge(Count) = "loggos_partitions",

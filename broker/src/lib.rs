@@ -35,36 +35,36 @@
 //! | `options` | what a broker is started with |
 //! | [`broker`] | the start, the wiring and the shutdown: [`Broker::start`] |
 
+mod alter_log_dirs;
 pub mod api;
 mod blocking;
 pub mod broker;
 mod cleaner;
-pub mod clock_survey;
-mod cluster_policy;
+pub mod clock_skew;
 mod coordinator_memory;
 pub mod delegation;
 mod dir_balancer;
 pub mod disk_health;
+mod dns_lookups;
 pub mod error;
 mod expiry;
-pub mod facts;
 mod gauges;
+mod hanging_transactions;
 mod health;
 pub mod lifecycle;
 mod links;
 pub mod log_dirs;
-mod lookups;
-mod mover;
 mod offsets_topic;
 mod options;
-mod orphans;
 pub mod partition;
 mod peer_disks;
 mod producer_limit;
 mod repair;
 mod scrubber;
+mod security_policy;
 mod server;
 pub mod share_delivery;
+pub mod stats;
 mod stop_check;
 mod strays;
 mod tasks;

@@ -18,7 +18,7 @@ use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::engine::PaxosEngine;
 use crate::paxos::event::{LedgerRecord, RecoveredPaxosState};
 use crate::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember};
-use crate::paxos::mutation::PlantedBugs;
+use crate::paxos::planted_bugs::PlantedBugs;
 
 /// The server that a data directory belongs to, and its identity file unless the directory is unusable.
 pub(crate) struct DirectoryOwner {

@@ -1,13 +1,13 @@
-//! A broker deletes files only through `broker/log/src/removal.rs`, which takes the evidence.
+//! A broker deletes files only through `broker/log/src/files/removal.rs`, which takes the evidence.
 
 use crate::sources::{code_lines, is_test, names_after, production};
 
-const DOOR: &str = "broker/log/src/removal.rs";
+const DOOR: &str = "broker/log/src/files/removal.rs";
 const REMOVALS: [&str; 3] = ["remove_file(", "remove_dir(", "remove_dir_all("];
 
 /// The files that remove something else than a log directory's contents.
 const OTHER_FILES: &[(&str, &str)] = &[
-    ("broker/src/facts/history.rs", "the console's history"),
+    ("broker/src/stats/history.rs", "the console's history"),
     ("broker/src/tasks.rs", "a debug build's fail points"),
     ("broker/tier/src/store/directory.rs", "the objects of the tier's store"),
 ];
@@ -28,18 +28,32 @@ fn a_broker_removes_files_only_through_one_door() {
 
 /// The files of `broker/log/src` that check each fact. No other crate can name a variant.
 const CHECKERS: &[(&str, &[&str])] = &[
-    ("BeforeLogStart", &["restore/finish.rs", "restore/mod.rs", "segment_list.rs"]),
-    ("Compacted", &["swap.rs"]),
+    ("BeforeLogStart", &["recovery/log_loader/finish.rs", "recovery/log_loader/mod.rs", "segment_list.rs"]),
+    ("Compacted", &["segment/swap.rs"]),
     ("Decided", &["dir/remover.rs", "dir/replicas.rs", "recovery/mod.rs"]),
-    ("Empty", &["dir/future.rs", "duplicate.rs", "replica_dir.rs", "segment_list.rs"]),
+    ("Empty", &["dir/future.rs", "deletion_checks.rs", "replica_dir.rs", "segment_list.rs"]),
     ("HeldByReplicas", &["dir/stray_comparison.rs"]),
-    ("HeldByTier", &["cached_part.rs"]),
-    ("HeldLocally", &["dir/adoption.rs", "dir/future.rs", "dir/journal_location.rs", "duplicate.rs"]),
-    ("NeverFlushed", &["restore/finish.rs"]),
-    ("Truncated", &["aside.rs", "open_files/unsharing.rs", "restore/mod.rs", "segment_list.rs"]),
+    ("HeldByTier", &["read/cached_part.rs"]),
+    ("HeldLocally", &["dir/adoption.rs", "dir/future.rs", "dir/journal_location.rs", "deletion_checks.rs"]),
+    ("NeverFlushed", &["recovery/log_loader/finish.rs"]),
+    (
+        "Truncated",
+        &[
+            "recovery/truncated_copies.rs",
+            "files/open_files/unsharing.rs",
+            "recovery/log_loader/mod.rs",
+            "segment_list.rs",
+        ],
+    ),
     (
         "UnfinishedCopy",
-        &["compaction/output.rs", "dir/future.rs", "open_files/unsharing.rs", "removal.rs", "swap.rs"],
+        &[
+            "compaction/output.rs",
+            "dir/future.rs",
+            "files/open_files/unsharing.rs",
+            "files/removal.rs",
+            "segment/swap.rs",
+        ],
     ),
 ];
 

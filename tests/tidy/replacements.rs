@@ -6,7 +6,7 @@ use crate::sources::{code_lines, is_test, production};
 const EXEMPT: [&str; 3] = [
     "libs/storage/src/disk/replace.rs",
     // It goes on using the open file.
-    "broker/log/src/open_files/unsharing.rs",
+    "broker/log/src/files/open_files/unsharing.rs",
     // It writes a file over many calls, and learns its name last.
     "tools/load/src/local.rs",
 ];

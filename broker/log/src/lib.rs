@@ -39,66 +39,35 @@
 //! Synchronous: no tokio, no socket.
 
 mod acks_one;
-mod activity;
-mod aside;
-mod backlog_credit;
-mod cached_part;
 mod checkpoint;
-mod checksums;
-mod commit;
 mod compaction;
+mod compaction_plan;
+mod deletion_checks;
 mod dir;
-mod direct_read;
-mod duplicate;
-mod entry;
 mod epochs;
-mod erasure;
 mod error;
-mod evidence;
-mod file_names;
-mod file_system_sync;
+mod files;
 mod flush;
 pub mod import;
-mod index;
 mod integrity;
-pub mod inventory;
-mod isolation;
-mod journal_erasure;
-mod keeping;
 mod log_core;
-mod open_files;
-mod parallel;
 mod policy;
 mod producer_limit;
 mod producer_store;
 mod producers;
-mod read_positions;
-mod reader;
+mod read;
 mod recovery;
-mod removal;
 mod repair;
-mod replay_fence;
 mod replica_dir;
-mod restore;
 mod retention;
-mod room;
-mod round_pacing;
-mod scarcity;
-mod scrub;
 mod segment;
 mod segment_list;
-mod slice_batches;
 mod stray;
-mod survey;
-mod swap;
-mod sync_pool;
-mod tail;
-mod throughput;
-mod times;
 #[cfg(test)]
 mod transaction_tests;
 mod transactions;
 mod truncation;
+mod unflushed;
 mod writer;
 
 use std::fmt;
@@ -110,22 +79,21 @@ use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::contention::Device;
 
-pub use cached_part::{CachedPart, PartFiles, PartWriter};
-pub use commit::{AppendBackpressure, JournalMode};
 pub use compaction::{CleanerResources, CleanerStats, CleaningBounds, LogCleaner, LogCompaction};
 pub use dir::{
     CompleteCopy, DiskStatus, FutureLog, JournalGrowth, LeaderRead, LogDir, LogDirOptions, MismatchedJournal,
     ScrubPosition, StrayComparison,
 };
-pub use direct_read::{DirectRead, PrefetchedBatches};
 pub use epochs::LeaderEpochCache;
 pub use error::LogError;
-pub use evidence::{DeletionReason, ReplicaUnassignment};
+pub use files::bulkhead::DiskBulkhead;
+pub use files::deletion_reason::{DeletionReason, ReplicaUnassignment};
+pub use files::open_files::RunBlocking;
+pub use files::removal::remove_metadata;
+pub use files::stray_tracker::StrayOrigin;
+pub use flush::group_commit::{AppendBackpressure, JournalMode};
 pub use integrity::LogIntegrity;
-pub use isolation::DiskBulkhead;
-pub use keeping::StrayOrigin;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
-pub use open_files::RunBlocking;
 pub use policy::LocalRetention;
 pub use producer_limit::{ProducerEvictionStats, ProducerGrowth, ReplicaProgress, limit_producers};
 pub use producer_store::ProducerStore;
@@ -134,23 +102,25 @@ pub use producers::{
     AbortedTransaction, BatchMetadata, LastMarker, MarkerCheck, MarkerSource, OpenTransaction, ProducerState,
     ProducerStateManager, SequenceCheck, SequenceError,
 };
-pub use reader::{LogSlice, ReadAhead};
-pub use removal::remove_metadata;
+pub use read::cached_part::{CachedPart, PartFiles, PartWriter};
+pub use read::direct_read::{DirectRead, PrefetchedBatches};
+pub use read::timestamp_lookup::TimedOffset;
+pub use read::{LogSlice, ReadAhead};
+pub use recovery::inventory;
+pub use repair::hole_scan::UncertainRecords;
+pub use repair::scrub::ScrubResult;
 pub use repair::{BatchSupplier, LogRepairer};
 pub use retention::LogRetention;
-pub use scrub::ScrubResult;
 pub use segment_list::LogSegments;
 pub use stray::{EPOCH_GAP, Stray, StrayKind};
-pub use survey::UncertainRecords;
-pub use times::TimedOffset;
 
 use checkpoint::LogCheckpoint;
-use commit::GroupCommitter;
-use entry::ReplicaIncarnation;
-use flush::UnflushedBatches;
+use files::open_files::OpenFiles;
+use flush::group_commit::GroupCommitter;
+use flush::journal_entry::ReplicaIncarnation;
+use flush::journal_reservation::CheckpointLock;
 use log_core::LogCore;
-use open_files::OpenFiles;
-use room::CheckpointLock;
+use unflushed::UnflushedBatches;
 use writer::LogWriter;
 
 /// The file in which a broker records its last start and clean stop on a log directory (the directory's
@@ -467,7 +437,7 @@ impl Log {
     }
 
     /// Locks the writer for a caller that may be a network thread.
-    fn inspect_writer(&self) -> room::CheckpointGuard<'_, LogWriter> {
+    fn inspect_writer(&self) -> flush::journal_reservation::CheckpointGuard<'_, LogWriter> {
         self.lock_isolated(|| self.writer.try_lock(), || self.writer.lock())
     }
 

@@ -12,7 +12,7 @@ use loggos_storage::journal::{AppendListener, AppendMark, JournalError, Order};
 use loggos_sync::RwLock;
 
 use crate::acks_one::AcksOneMarks;
-use crate::open_files::OpenFiles;
+use crate::files::open_files::OpenFiles;
 use crate::{LogError, LogId, LogListener, TopicConfig};
 
 /// The state of a log that is read without the writer's lock. Invariant: log start offset <= flushed end <=

@@ -19,12 +19,12 @@ use loggos_storage::disk::{Disk, OpenMode};
 use loggos_sync::{Mutex, MutexGuard};
 use memmap2::MmapMut;
 
-use crate::commit::GroupCommitter;
-use crate::file_names::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
+use crate::files::file_names::{ABORTED_SUFFIX, SNAPSHOT_SUFFIX};
+use crate::files::removal::remove_metadata;
+use crate::flush::group_commit::GroupCommitter;
 use crate::producers::{
     self, AbortedTransaction, InlineProducer, ProducerFileId, ProducerState, ProducerStateManager,
 };
-use crate::removal::remove_metadata;
 use crate::segment::{Segment, is_corruption};
 use crate::{LogCore, LogError};
 

@@ -10,9 +10,9 @@ use loggos_storage::disk::{Disk, DiskFile, OpenMode, is_unreadable};
 use serde::{Deserialize, Serialize};
 
 use crate::LogId;
-use crate::entry::ReplicaIncarnation;
-use crate::file_names::{DELETED_FILE, REPLICA_FILE, has_records};
-use crate::removal::{self, DeletionReason, is_replica_file};
+use crate::files::file_names::{DELETED_FILE, REPLICA_FILE, has_records};
+use crate::files::removal::{self, DeletionReason, is_replica_file};
+use crate::flush::journal_entry::ReplicaIncarnation;
 
 const DELETED_SUFFIX: &str = ".deleted";
 /// The suffix for a foreign file or directory that occupied a replica's path.

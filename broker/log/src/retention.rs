@@ -9,9 +9,9 @@ use std::sync::Arc;
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::journal::{Claim, Order};
 
-use crate::entry::{self, LogChange};
+use crate::flush::journal_entry::{self, LogChange};
+use crate::flush::journal_reservation::JournalReservation;
 use crate::policy::LocalRetention;
-use crate::room::JournalReservation;
 use crate::{Log, LogError, LogWriter, TopicConfig, policy};
 
 /// The most log start offsets in one journal write. This bounds the write's size, and the number of logs that
@@ -228,7 +228,7 @@ impl Log {
                 if offset > log.flushed_end() && log.core.order_after_entries() == Order::Last {
                     order = Order::Last;
                 }
-                entries.push(entry::change(&log.core.id, &LogChange::LogStart(offset)));
+                entries.push(journal_entry::change(&log.core.id, &LogChange::LogStart(offset)));
                 moving.push((writer, log, offset));
             }
             results.push(moves);

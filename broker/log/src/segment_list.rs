@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering;
 use loggos_protocol::ids::Offset;
 use loggos_sync::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 
-use crate::commit::GroupCommitter;
+use crate::files::removal::DeletionReason;
+use crate::flush::group_commit::GroupCommitter;
 use crate::policy::{RollParams, SegmentSummary};
-use crate::read_positions::{BatchLocation, LayoutVersion, ReadableEnd};
-use crate::removal::DeletionReason;
-use crate::segment::{Hole, Segment, is_corruption};
-use crate::tail::BatchPositionCache;
-use crate::{LogCore, LogError, TopicConfig, policy, swap};
+use crate::segment::position_cache::BatchPositionCache;
+use crate::segment::read_positions::{BatchLocation, LayoutVersion, ReadableEnd};
+use crate::segment::{Hole, Segment, is_corruption, swap};
+use crate::{LogCore, LogError, TopicConfig, policy};
 
 /// A log's segments, in order of their base offsets. Lock order: the log's writer, `swap`, `list`, `tail`.
 pub struct LogSegments {

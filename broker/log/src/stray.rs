@@ -18,8 +18,8 @@ use loggos_storage::disk::{Disk, OpenMode};
 use serde::{Deserialize, Serialize};
 
 use crate::checkpoint::LogCheckpoint;
-use crate::file_names::STRAY_FILE;
-use crate::keeping::StrayOrigin;
+use crate::files::file_names::STRAY_FILE;
+use crate::files::stray_tracker::StrayOrigin;
 use crate::replica_dir::{self, ReplicaFile};
 use crate::{Log, LogId};
 

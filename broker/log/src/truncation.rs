@@ -5,9 +5,9 @@
 use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Claim;
 
-use crate::entry::{self, LogChange};
 use crate::epochs::LeaderEpochCache;
-use crate::room::JournalReservation;
+use crate::flush::journal_entry::{self, LogChange};
+use crate::flush::journal_reservation::JournalReservation;
 use crate::segment_list::TruncationPoint;
 use crate::{Log, LogError, LogWriter};
 
@@ -38,7 +38,7 @@ impl LogWriter {
             kept.unshare().map_err(|error| LogError::io("copy", kept.path(), error))?;
         }
 
-        let entry = entry::change(&log.core.id, &LogChange::Truncate { end, segment, position });
+        let entry = journal_entry::change(&log.core.id, &LogChange::Truncate { end, segment, position });
         let lsn = room.write(vec![entry], log.core.order_after_entries())?;
 
         self.unflushed.reset(log, lsn, end);
@@ -119,7 +119,7 @@ impl Log {
             writer.truncate_at(self, room, TruncationPoint { end: offset, segment: first, position: 0 })?;
         }
 
-        let entry = entry::change(&self.core.id, &LogChange::LogStart(offset));
+        let entry = journal_entry::change(&self.core.id, &LogChange::LogStart(offset));
         let lsn = room.write(vec![entry], self.core.order_after_entries())?;
 
         debug_assert!(self.log_start() <= offset, "replay never lowers the log start without a truncation");

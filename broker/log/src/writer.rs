@@ -5,11 +5,11 @@ use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Timestamp};
 
 use crate::checkpoint::LogCheckpoint;
-use crate::entry::UnjournalledBatch;
 use crate::epochs::LeaderEpochCache;
-use crate::flush::UnflushedBatches;
+use crate::flush::journal_entry::UnjournalledBatch;
 use crate::policy::RollParams;
 use crate::segment::BatchToAppend;
+use crate::unflushed::UnflushedBatches;
 use crate::{CapturedLogState, Log, LogAppendInfo, LogError, TopicConfig, producer_store};
 
 /// The state that appends and truncations change: the leader epochs, and the batches that wait for a flush.

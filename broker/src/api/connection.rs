@@ -12,17 +12,17 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::LocalEndpoint;
-use super::departed::KnownSilences;
-use super::fetch_backlog::ConsumerBacklog;
-use super::fetch_overtaking::FetchInterrupter;
-use super::fetch_pipeline::FetchPipeline;
-use super::fetch_session_cache::FetchSessions;
+use super::departed_brokers::KnownSilences;
+use super::fetch::backlog::ConsumerBacklog;
+use super::fetch::interruption::FetchInterrupter;
+use super::fetch::pipeline::FetchPipeline;
+use super::fetch::session_cache::FetchSessions;
 use super::request_order::RequestOrder;
-use crate::facts::clients::ConnectionStats;
 use crate::group::ClientConnection;
 use crate::partition::ProducerOrder;
 use crate::security::{ClientIdentity, ConnectionThrottle};
 use crate::share_delivery::{ShareSession, ShareSessionGuard};
+use crate::stats::clients::ConnectionStats;
 
 /// The API's state for one client connection. The socket itself belongs to `server`.
 pub struct ApiConnection {

@@ -17,8 +17,7 @@ use crate::balancer::Balancer;
 use crate::config::{ConfigValue, Configs, keys, layers};
 use crate::controller::{Admin, AdminError, ConfigEntity};
 use crate::dialer::Dialer;
-use crate::facts::Collector;
-use crate::group::ownership::table::GroupCoordinator;
+use crate::group::ownership::group_coordinator::GroupCoordinator;
 use crate::group::{CommittingClient, GroupCreator};
 use crate::listeners::ListenerSpec;
 use crate::metadata::Metadata;
@@ -27,6 +26,7 @@ use crate::partition::{Partition, ReplicaManager};
 use crate::security::audit::AuditedChanges;
 use crate::security::{ClientAccess, ConnectionThrottle, Security};
 use crate::share_delivery::SharePartitionManager;
+use crate::stats::Collector;
 use crate::tier_tasks::{RemoteLogManager, SharedPreDeletionSnapshot, TierStatusReporter, disabling};
 use crate::transaction::TransactionCoordinator;
 
@@ -134,7 +134,7 @@ impl BrokerContext {
             ConfigEntity::Broker(_) => change(before),
             ConfigEntity::Group(_) => {
                 let after = change(before.clone())?;
-                super::group_configs::check(self, &before, &after)?;
+                super::admin::group_configs::check(self, &before, &after)?;
                 Ok(after)
             }
             ConfigEntity::Topic(name) => {
@@ -153,9 +153,9 @@ impl BrokerContext {
         };
 
         if let ConfigEntity::Group(group) = entity
-            && super::group_configs::sets_pause(self, group, change)
+            && super::admin::group_configs::sets_pause(self, group, change)
         {
-            super::group_configs::check_pausable(self, group).await?;
+            super::admin::group_configs::check_pausable(self, group).await?;
         }
 
         let mut undo = None;

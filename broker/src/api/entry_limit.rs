@@ -10,7 +10,7 @@ use loggos_budget::{Budget, Lane};
 use loggos_protocol::kafka::{ApiKey, Request};
 
 use super::BrokerContext;
-use super::lease::MemoryLease;
+use super::memory_lease::MemoryLease;
 use crate::security::{ClientAccess, Principal};
 
 /// How often a request may name each partition of the cluster. A fetch can both add and forget partitions.

@@ -6,112 +6,35 @@
 //! disk, the registry or more records while later requests begin. That future starts when all earlier
 //! requests have their responses, or sooner if `request_order` allows.
 
-mod acls;
-mod add_offsets_to_txn;
-mod add_partitions_to_txn;
 mod addresses;
-mod alter_configs;
-mod alter_partition_reassignments;
-mod alter_replica_log_dirs;
-mod alter_share_group_offsets;
-mod alter_user_scram_credentials;
-mod api_versions;
-mod audit;
-mod broker_loggers;
+mod admin;
 mod call;
-mod client_quotas;
-mod cold_lookups;
+mod cluster;
 mod connection;
-mod consumer_group_describe;
-mod consumer_group_heartbeat;
 mod context;
-mod converted_response;
-mod create_partitions;
-mod create_topics;
-mod delete_groups;
-mod delete_records;
-mod delete_share_group_offsets;
-mod delete_topics;
-mod departed;
-mod describe_cluster;
-mod describe_configs;
-mod describe_groups;
-mod describe_log_dirs;
-mod describe_producers;
-mod describe_quorum;
-mod describe_share_group_offsets;
-mod describe_topic_partitions;
-mod describe_transactions;
-mod describe_user_scram_credentials;
-mod elect_leaders;
-mod end_txn;
+mod departed_brokers;
 mod entry_counts;
 mod entry_limit;
 mod error_log;
-mod fetch;
-mod fetch_backlog;
-mod fetch_consumer;
-mod fetch_follower;
-mod fetch_overtaking;
-mod fetch_pacing;
-mod fetch_pipeline;
-mod fetch_read;
-mod fetch_redirect;
-mod fetch_request;
-pub mod fetch_result;
-pub mod fetch_session;
-mod fetch_session_cache;
-mod find_coordinator;
-mod group_configs;
-mod group_describe;
+pub mod fetch;
+mod group;
 mod guard;
-mod heartbeat;
-mod incremental_alter_configs;
-mod init_producer_id;
-mod join_group;
 mod leader_change;
 mod leader_hints;
-mod lease;
-mod leave_group;
-mod list_config_resources;
-mod list_groups;
-mod list_offsets;
-mod list_partition_reassignments;
-mod list_transactions;
-mod metadata;
+mod memory_lease;
 mod names;
-mod offset_commit;
-mod offset_delete;
-mod offset_fetch;
-mod offset_for_leader_epoch;
-mod older;
+mod offset_lookup;
+mod old_versions;
 mod operations;
 mod produce;
-mod produce_checks;
-mod produce_response;
-mod produce_transaction;
 mod replicas;
 mod request_order;
 mod results;
-mod schema_validation;
-mod share_acknowledge;
-mod share_fetch;
-mod share_group_describe;
-mod share_group_heartbeat;
-mod share_requests;
-mod stale_clients;
-mod strays;
-mod streams_group_describe;
-mod streams_group_heartbeat;
-mod sync_group;
+mod security;
+mod share;
 mod table;
-mod telemetry;
 mod throttling;
-mod transactional;
-mod txn_offset_commit;
-mod unregister_broker;
-mod update_features;
-mod write_txn_markers;
+mod transaction;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -123,24 +46,50 @@ use loggos_protocol::kafka::api::{APIS, Api};
 use crate::controller::AdminError;
 
 pub use addresses::LocalEndpoint;
-pub use broker_loggers::LogLevels;
+pub use admin::broker_loggers::LogLevels;
 use call::{EarlyExit, RequestAttempt};
 pub use call::{HandlerResult, PendingResponse, ResponseAction, begin};
 pub use connection::ApiConnection;
 use context::RequestContext;
 pub use context::{BrokerContext, RequestSource};
-pub use converted_response::ConvertedResponse;
-pub use departed::DepartedBrokers;
-pub use fetch_pipeline::FarFollowers;
-pub use fetch_session_cache::ConsumerSessions;
-pub(crate) use lease::MemoryLease;
+pub use departed_brokers::DepartedBrokers;
+pub use fetch::pipeline::FarFollowers;
+pub use fetch::session_cache::ConsumerSessions;
+pub use fetch::stale_clients::must_reconnect;
+pub(crate) use memory_lease::MemoryLease;
 pub use names::detached;
-pub use older::begin_older;
-pub(crate) use produce_checks::ValidationPool;
-pub use schema_validation::{RecordCheck, SchemaValidator, SchemaViolation};
-pub use stale_clients::must_reconnect;
+pub use old_versions::begin_older;
+pub use old_versions::converted_response::ConvertedResponse;
+pub(crate) use produce::checks::ValidationPool;
+pub use produce::schema_validation::{RecordCheck, SchemaValidator, SchemaViolation};
 use table::ServedRequest;
 pub use throttling::throttle_time;
+
+// The modules that the table below names.
+use admin::{
+    alter_configs, alter_partition_reassignments, alter_replica_log_dirs, audit, create_partitions,
+    create_topics, delete_records, delete_topics, describe_configs, describe_log_dirs, elect_leaders,
+    incremental_alter_configs, list_config_resources, list_partition_reassignments, telemetry,
+};
+use cluster::{
+    api_versions, describe_cluster, describe_quorum, describe_topic_partitions, find_coordinator, metadata,
+    unregister_broker, update_features,
+};
+use group::{
+    consumer_group_describe, consumer_group_heartbeat, delete_groups, describe_groups, heartbeat, join_group,
+    leave_group, list_groups, offset_commit, offset_delete, offset_fetch, streams_group_describe,
+    streams_group_heartbeat, sync_group,
+};
+use offset_lookup::{list_offsets, offset_for_leader_epoch};
+use security::{acls, alter_user_scram_credentials, client_quotas, describe_user_scram_credentials};
+use share::{
+    alter_share_group_offsets, delete_share_group_offsets, describe_share_group_offsets, share_acknowledge,
+    share_fetch, share_group_describe, share_group_heartbeat,
+};
+use transaction::{
+    add_offsets_to_txn, add_partitions_to_txn, describe_producers, describe_transactions, end_txn,
+    init_producer_id, list_transactions, txn_offset_commit, write_txn_markers,
+};
 
 table::api_keys! {
     login: SaslHandshakeRequest, SaslAuthenticateRequest;
@@ -232,7 +181,7 @@ fn admin_timeout(timeout_ms: i32) -> Duration {
 pub(crate) fn local_markers(context: Arc<BrokerContext>) -> crate::transaction::LocalMarkers {
     Arc::new(move |request| {
         let context = Arc::clone(&context);
-        Box::pin(async move { write_txn_markers::handle(&context, request).await })
+        Box::pin(async move { transaction::write_txn_markers::handle(&context, request).await })
     })
 }
 

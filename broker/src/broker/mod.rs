@@ -32,12 +32,12 @@ use crate::authentication::Authentication;
 use crate::dialer::Dialer;
 use crate::disk_health::DiskWatchdog;
 use crate::error::BrokerError;
-use crate::facts::Collector;
 use crate::health::ReplicaSync;
 use crate::lifecycle::directories::RegisteredDirectories;
 use crate::listeners::ListenerSpec;
 use crate::options::BrokerOptions;
 use crate::security::Security;
+use crate::stats::Collector;
 use crate::stop_check::StopCheck;
 use crate::tasks::{SupervisedTasks, TaskFailure};
 

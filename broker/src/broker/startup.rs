@@ -27,7 +27,7 @@ use crate::security::{Security, SecurityConfig};
 use crate::server::{BoundListeners, DescriptorBudget};
 use crate::tasks::SupervisedTasks;
 use crate::transaction::BrokerConnectionPool;
-use crate::{clock_survey, cluster_policy};
+use crate::{clock_skew, security_policy};
 
 /// How long startup waits for each of these: the leader elections, the opening of the logs, and the lease.
 const READY_DEADLINE: Duration = Duration::from_secs(10);
@@ -63,7 +63,7 @@ pub(super) async fn start(
         hang_timeout,
     };
     let (OpenedDirectories { dirs, unfinished_moves }, registry, joined) =
-        join::join(&startup, cluster_policy::connect(&options, &trust)).await?;
+        join::join(&startup, security_policy::connect(&options, &trust)).await?;
     let ClusterMembership { registration, registered, epoch, session, metadata, balance_default } = joined;
     let me = registration.identity.broker_id;
     // Apply the cluster's dynamic configs before any task starts, so that no task sees this broker's own
@@ -103,7 +103,7 @@ pub(super) async fn start(
     let repaired = wiring.await_repairs(&mut tasks, &options, log_options);
     wiring.start_replicas(&mut tasks, options.session_timeout);
     let tier = wiring.start_tier(&mut tasks, store, &options);
-    tokio::join!(await_ready(&wiring.metadata, &wiring.table, me, epoch), clock_survey::await_first());
+    tokio::join!(await_ready(&wiring.metadata, &wiring.table, me, epoch), clock_skew::await_first());
     let context =
         wiring.start_coordinators(&mut tasks, tier, listeners, authentication.clone(), options).await;
 

@@ -11,7 +11,7 @@ use crate::error::BrokerError;
 use crate::lifecycle::deferred_logs;
 use crate::listeners::ListenerSpec;
 use crate::log::{JournalGrowth, JournalMode, LogDirOptions};
-use crate::log_dirs::windows;
+use crate::log_dirs::write_windows;
 use crate::options::BrokerOptions;
 use crate::server::DescriptorBudget;
 
@@ -60,7 +60,7 @@ pub(super) fn log_options(
         journal_growth: if is_size_configured { None } else { Some(JournalGrowth::among(dirs)) },
         checkpoint_interval: configs.loggos_checkpoint_interval,
         open_files: descriptors.segments(0),
-        window_bytes_max: windows::bytes_max(dirs),
+        window_bytes_max: write_windows::bytes_max(dirs),
         defer_from: deferred_logs::DEFER_FROM,
         inline: false,
     }

@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 use super::leader_changes::follow;
+use crate::alter_log_dirs::LogDirMover;
 use crate::api::{self, BrokerContext};
 use crate::authentication::{Authentication, AuthenticationSettings};
 use crate::balancer::Balancer;
@@ -24,31 +25,30 @@ use crate::controller::{Admin, Controller};
 use crate::dialer::Dialer;
 use crate::disk_health::{self, DiskDemotionTask, DiskWatchdog};
 use crate::error::BrokerError;
-use crate::facts::Collector;
-use crate::group::ownership::table::GroupCoordinator;
+use crate::group::ownership::group_coordinator::GroupCoordinator;
 use crate::health::{self, ReplicaSync};
 use crate::lifecycle::deferred_logs;
 use crate::lifecycle::hung_disks::hang_timeout;
-use crate::lifecycle::late_disks::RepairWatch;
 use crate::lifecycle::registration::{BrokerRegistrant, LeaseRenewer};
+use crate::lifecycle::repaired_disks::RepairWatch;
 use crate::listeners::ListenerSpec;
 use crate::log::LogDirOptions;
 use crate::log_dirs::OnlineDirectory;
 use crate::metadata::{Metadata, TopicDefaults};
-use crate::mover::LogDirMover;
 use crate::offsets_topic::OffsetsTopic;
 use crate::options::BrokerOptions;
-use crate::partition::{ReplicaManager, follower, isr};
+use crate::partition::{ReplicaManager, isr, replica_fetcher};
 use crate::repair::CorruptionRepairTask;
 use crate::security::Security;
 use crate::security::audit::topic::TopicWriter;
 use crate::server::OpenConnections;
 use crate::share_delivery::{SharePartitionManager, ShareServices};
+use crate::stats::Collector;
 use crate::strays::StraySweeper;
 use crate::tasks::{self, SupervisedTasks};
 use crate::tier_tasks::{BackupTasks, RemoteLogManager, TierStatusReporter};
 use crate::transaction::{BrokerConnectionPool, TransactionCoordinator};
-use crate::{cleaner, clock_survey, cluster_policy, expiry};
+use crate::{cleaner, clock_skew, expiry, security_policy};
 
 /// Starts a watchdog for each log directory. Returns the watchdogs, and the set of connections that they
 /// close when a disk hangs.
@@ -102,8 +102,8 @@ impl BrokerComponents {
         tasks
             .spawn("lease", async { loggos_scheduler::on_coordination_thread(tasks::child(renewing)).await });
 
-        tasks.spawn("lookups", crate::lookups::run(me, metadata.clone()));
-        tasks.spawn("clock-survey", clock_survey::start(me, metadata, self.peers()));
+        tasks.spawn("lookups", crate::dns_lookups::run(me, metadata.clone()));
+        tasks.spawn("clock-survey", clock_skew::start(me, metadata, self.peers()));
         tasks.spawn("balancer", balancer.run());
         controlling
     }
@@ -120,12 +120,12 @@ impl BrokerComponents {
         tasks.spawn_finite("authentication", authentication.clone().run());
 
         let is_standalone = options.local_coordinator.is_none();
-        tasks.spawn_finite("security-policy", cluster_policy::follow(me, registry, trust, is_standalone));
+        tasks.spawn_finite("security-policy", security_policy::follow(me, registry, trust, is_standalone));
         authentication
     }
 
     pub(super) fn start_disk_health(&self, tasks: &mut SupervisedTasks, watchdogs: &[DiskWatchdog]) {
-        let watching = disk_health::canary::run(self.table.clone(), Handle::current());
+        let watching = disk_health::blocked_threads::run(self.table.clone(), Handle::current());
         tasks.spawn("canary", loggos_scheduler::on_coordination_thread(watching.boxed()));
 
         for (dir, watchdog) in self.table.dirs().open.iter().cloned().zip(watchdogs) {
@@ -172,7 +172,7 @@ impl BrokerComponents {
 
         tasks.spawn("offline-replicas", table.clone().report_offline(registry.clone(), metadata.clone()));
         tasks.spawn("producer-limit", crate::producer_limit::run(table.clone()));
-        tasks.spawn("replica-fetchers", follower::run(me, metadata.clone(), table.clone(), dialer));
+        tasks.spawn("replica-fetchers", replica_fetcher::run(me, metadata.clone(), table.clone(), dialer));
         tasks.spawn("isr", isr::run(registry, metadata, table, session_timeout));
     }
 
@@ -311,7 +311,7 @@ impl BrokerComponents {
 
         tasks.spawn("offsets-topic", context.offsets_topic.clone().run());
         tasks.spawn("departed-brokers", context.departed.clone().follow(metadata, dialer));
-        tasks.spawn("orphaned-transactions", crate::orphans::run(table, transactions.clone()));
+        tasks.spawn("orphaned-transactions", crate::hanging_transactions::run(table, transactions.clone()));
         tasks.spawn("transactions", transactions.run(queue, api::local_markers(context.clone())));
         context
     }

@@ -13,7 +13,7 @@
 //!
 //! No decision here takes a lock that is held during I/O, so a hung disk can't block its own detection.
 
-pub(crate) mod canary;
+pub(crate) mod blocked_threads;
 mod demotion;
 mod log_starts;
 mod monitor;

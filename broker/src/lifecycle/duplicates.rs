@@ -7,7 +7,7 @@ use std::sync::Arc;
 use loggos_protocol::ids::{BrokerId, TopicName};
 use loggos_registry::{Registry, RegistryError};
 
-use super::custody::ReplicaInventory;
+use super::completeness::ReplicaInventory;
 use crate::error::{BrokerError, DirectoryError};
 use crate::log::{DeletionReason, Log};
 use crate::log_dirs::{LogDirs, OnlineDirectory, ReplicaKey};

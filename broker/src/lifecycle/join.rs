@@ -21,17 +21,17 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 
 use super::age::{DirectoryAge, StopState};
-use super::custody::{LogCondition, ReplicaInventory};
+use super::completeness::{LogCondition, ReplicaInventory};
 use super::decision::{StartInspection, StartPlan, decide};
 use super::directories::{self, OpenedDirectories, RegisteredDirectories};
 use super::file_id::FileProvenance;
 use super::identity::{DirectoryIdentity, DuplicateIdRejection, IdentityFiles};
+use super::incarnation_change::{self, IncarnationChange};
 use super::previous_session::PreviousSession;
 use super::registration::BrokerRegistrant;
 use super::replaced_directory::ReplicaWithdrawal;
 use super::server_names::ServerNames;
-use super::succession::{self, IncarnationChange};
-use super::{deferred_logs, duplicate_id, outdated_brokers, replaced_directory, survey};
+use super::{deferred_logs, duplicate_id, inspection, outdated_brokers, replaced_directory};
 use crate::balancer::DefaultMode;
 use crate::config::agreement;
 use crate::error::{BrokerError, DirectoryError};
@@ -40,7 +40,7 @@ use crate::log::{LogDirOptions, StrayOrigin};
 use crate::log_dirs::{LogDirs, OfflineDirectory, OnlineDirectory};
 use crate::metadata::{BrokerStates, ClusterView, Metadata, TopicDefaults};
 use crate::options::BrokerOptions;
-use crate::{cluster_policy, tasks};
+use crate::{security_policy, tasks};
 
 /// How long a start tries to read the registry, and then to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
@@ -77,10 +77,10 @@ pub(crate) async fn join(
     start: &StartupContext<'_>,
     connecting: impl Future<Output = Result<Registry, BrokerError>>,
 ) -> Result<(OpenedDirectories, Registry, ClusterMembership), BrokerError> {
-    let mut surveyed = survey::disks(start.options, start.hang_timeout, &[]).await?;
+    let mut surveyed = inspection::disks(start.options, start.hang_timeout, &[]).await?;
     decide(&surveyed)?;
     let registry = connecting.await?;
-    retrying(start, &registry, || cluster_policy::adopt(start.options, start.trust, &registry)).await?;
+    retrying(start, &registry, || security_policy::adopt(start.options, start.trust, &registry)).await?;
 
     let mut failed = Vec::new();
     loop {
@@ -92,7 +92,8 @@ pub(crate) async fn join(
         if retrying(start, &registry, find_outdated).await?.is_some() {
             renewing(&registry, outdated_brokers::await_departure(&registry, plan.broker_id)).await?;
             // The cluster may have changed during the wait, so plan the start again.
-            surveyed = renewing(&registry, survey::disks(start.options, start.hang_timeout, &failed)).await?;
+            surveyed =
+                renewing(&registry, inspection::disks(start.options, start.hang_timeout, &failed)).await?;
             continue;
         }
 
@@ -109,7 +110,7 @@ pub(crate) async fn join(
         failed.push(OfflineDirectory { path: path.clone(), cause: source.to_string() });
         let closing = tasks::spawn_blocking(move || drop(opened));
         renewing(&registry, closing).await.map_err(|_| BrokerError::Interrupted)?;
-        surveyed = renewing(&registry, survey::disks(start.options, start.hang_timeout, &failed)).await?;
+        surveyed = renewing(&registry, inspection::disks(start.options, start.hang_timeout, &failed)).await?;
     }
 }
 
@@ -181,7 +182,7 @@ async fn plan(
     mut surveyed: StartInspection,
 ) -> Result<StartPlan, BrokerError> {
     let remembered =
-        retrying(start, registry, || survey::registry(start.options, registry, &surveyed)).await?;
+        retrying(start, registry, || inspection::registry(start.options, registry, &surveyed)).await?;
 
     // Bind the session, so that no reconnection reaches another cluster's registry than the plan assumes.
     if let Some(cluster_id) = &remembered.cluster_id {
@@ -301,7 +302,7 @@ async fn try_register(
     let (epoch, session) = registered?;
 
     BrokerStates::note_start(registry, id, succession.is_newcomer).await?;
-    succession::commit(&files)?;
+    incarnation_change::commit(&files)?;
     let age = begin_incarnation(plan, dirs, succession.incarnation());
     server_names.record(registry, id, server).await?;
 

@@ -27,8 +27,8 @@
 
 mod age;
 pub mod clean_stop;
+pub mod completeness;
 pub(crate) mod controlled_shutdown;
-pub mod custody;
 mod decision;
 pub mod deferred_logs;
 pub(crate) mod directories;
@@ -37,17 +37,17 @@ mod duplicates;
 mod file_id;
 pub(crate) mod hung_disks;
 mod identity;
+mod incarnation_change;
 pub mod incarnations;
+pub(crate) mod inspection;
 pub(crate) mod join;
-pub(crate) mod late_disks;
 mod mounts;
 mod older_registry;
 mod outdated_brokers;
 mod previous_session;
 pub(crate) mod registration;
+pub(crate) mod repaired_disks;
 pub mod replaced_directory;
 mod server_names;
-mod succession;
-pub(crate) mod survey;
 
-pub use survey::{check_coordinator_directory, check_directory_paths};
+pub use inspection::{check_coordinator_directory, check_directory_paths};

@@ -14,7 +14,7 @@ use loggos_trust::Trust;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::custody::ReplicaInventory;
+use super::completeness::ReplicaInventory;
 use super::duplicate_id;
 use super::identity::DirectoryIdentity;
 use super::previous_session::PreviousSession;

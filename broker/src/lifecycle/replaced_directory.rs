@@ -29,7 +29,7 @@ use loggos_protocol::ids::{BrokerId, LeaderEpoch, PartitionId, TopicName};
 use loggos_protocol::registry::record::PartitionState;
 use loggos_registry::{BrokerNumber, NewState, Op, Registry, RegistryError};
 
-use super::custody::{ReplicaCompleteness, ReplicaInventory};
+use super::completeness::{ReplicaCompleteness, ReplicaInventory};
 use super::incarnations;
 use crate::controller::election;
 use crate::log::{EPOCH_GAP, Log};

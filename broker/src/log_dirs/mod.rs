@@ -3,7 +3,7 @@
 
 pub(crate) mod placement;
 pub(crate) mod relief;
-pub(crate) mod windows;
+pub(crate) mod write_windows;
 
 use std::collections::BTreeSet;
 use std::ops::Deref;

@@ -14,9 +14,9 @@ use tokio::task::coop::consume_budget;
 use tokio::time::Instant;
 
 use super::changes::{self, ReplicaMap};
+use super::failure_detector::FailingFollowers;
 use super::replication::IsrChange;
-use super::silence::FailingFollowers;
-use super::{Partition, ReplicaManager, survey};
+use super::{Partition, ReplicaManager, follower_monitor};
 use crate::controller::MANY_PARTITIONS;
 use crate::metadata::{ClusterView, Metadata};
 use crate::planted::Bug;
@@ -56,7 +56,7 @@ pub async fn run(
     let (publish, surveys) = watch::channel(FailingFollowers::default());
     tokio::select! {
         biased;
-        () = survey::run(&metadata, &table, session_timeout, publish) => {}
+        () = follower_monitor::run(&metadata, &table, session_timeout, publish) => {}
         () = maintain(&registry, &metadata, &table, surveys) => {}
     }
 }

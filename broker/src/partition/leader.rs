@@ -12,11 +12,11 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, LeaderEpoch, Offset};
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
+use super::failure_detector::{FailingFollowers, FollowerProgress};
 use super::fencing::UnleasedPhase;
 use super::remote_log::RemoteLog;
 use super::replica::{LocalReplica, check_epoch};
 use super::replication::{FollowerPosition, IsrChange, ReplicaRole};
-use super::silence::{FailingFollowers, FollowerProgress};
 
 pub struct Leader {
     replica: Arc<LocalReplica>,

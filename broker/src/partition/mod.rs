@@ -41,43 +41,39 @@
 //!
 //! Calls go only from the partition to the log. The log's results return through futures.
 
-pub mod admission;
-#[cfg(test)]
-mod admission_tests;
 pub(crate) mod append_policy;
 mod appender;
-pub mod arrival;
-mod catch_up;
 pub mod changes;
 mod compaction;
 mod creation;
 pub mod divergence;
 mod errors;
+pub mod failure_detector;
 pub mod fencing;
-mod fetcher_share;
-pub mod follower;
+pub mod fetch_arrival;
 mod follower_log;
-pub mod follower_session;
-mod follower_window;
-pub mod holds;
+pub mod follower_monitor;
 pub mod isr;
 mod leader;
 pub mod pipelining;
 mod producer_order;
 mod producer_pauses;
+pub mod purgatory;
 mod read;
 pub mod remote_log;
 mod repair;
 mod replica;
+pub mod replica_fetcher;
 #[cfg(test)]
 mod replica_tests;
 pub mod replication;
 pub mod retention;
-pub mod silence;
-pub mod survey;
+pub mod retention_holds;
 pub mod table;
 pub mod traffic;
-pub mod waiters;
+pub mod transaction_verification;
+#[cfg(test)]
+mod transaction_verification_tests;
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -88,10 +84,10 @@ use loggos_registry::clock;
 
 use crate::log::{Log, TopicConfig};
 use fencing::LeaderFencing;
+use purgatory::FetchWatch;
 use remote_log::RemoteLog;
 use replication::{ReplicaRole, ReplicationState};
 use retention::PartitionRetention;
-use waiters::FetchWatch;
 
 pub use appender::{Acks, Appender, DelayedProduce, RETRY_BATCH, TransactionVerifier, TransactionalBatch};
 pub use compaction::ReplicaCleaner;

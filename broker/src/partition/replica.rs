@@ -12,8 +12,8 @@ use parking_lot::{Mutex, MutexGuard, RwLock, RwLockReadGuard};
 use tokio::sync::oneshot;
 
 use super::fencing::LeaderFencing;
+use super::purgatory::{AckCondition, ProduceAck, Purgatory};
 use super::replication::{self, CommitPolicy, ReplicaRole, ReplicationState};
-use super::waiters::{AckCondition, ProduceAck, Purgatory};
 use crate::log::{Log, LogError, LogId, LogListener, TopicConfig};
 
 /// The minimum interval between logged errors about a failed truncation.

@@ -15,10 +15,10 @@ use loggos_tier::{Head, History};
 use parking_lot::Mutex;
 
 use super::code_of;
-use super::holds::{RetentionHold, RetentionHolds};
 use super::leader::Leader;
 use super::remote_log::{RemoteLog, TieringError};
 use super::replica::LocalReplica;
+use super::retention_holds::{RetentionHold, RetentionHolds};
 use crate::log::{Log, LogError, TopicConfig};
 use crate::planted::Bug;
 

@@ -15,7 +15,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::gate::{AuthenticationContext, ConnectionAuthenticator};
+use super::authenticator::{AuthenticationContext, ConnectionAuthenticator};
 use super::limits::ConnectionSlot;
 use super::open_connections::OpenConnections;
 use super::pipeline::{self, ConnectionEnd};

@@ -16,20 +16,20 @@
 //! | `output` | finished responses, until they are sent together |
 //! | `send` | a response's parts onto the socket, file slices by sendfile |
 
+mod authenticator;
 mod connection;
 mod descriptors;
 mod diagnosis;
-mod gate;
+mod in_flight;
 mod limits;
 mod listener;
 mod login;
 mod open_connections;
-mod output;
 mod pipeline;
 mod request_metrics;
+mod response_buffer;
 mod send;
 mod sockets;
-mod window;
 
 pub(crate) use descriptors::DescriptorBudget;
 pub(crate) use listener::BoundListeners;

@@ -17,10 +17,10 @@ use tokio::io::Interest;
 use tokio::net::TcpStream;
 use tokio::time::sleep;
 
-use super::gate::{ConnectionAuthenticator, FrameDisposition};
-use super::output::{JOINED_BYTES, ResponseBuffer};
+use super::authenticator::{ConnectionAuthenticator, FrameDisposition};
+use super::in_flight::{InFlightRequests, InFlightSlot, PRODUCE_REQUESTS_MAX, REQUESTS_MAX};
+use super::response_buffer::{JOINED_BYTES, ResponseBuffer};
 use super::send::ResponseSender;
-use super::window::{InFlightRequests, InFlightSlot, PRODUCE_REQUESTS_MAX, REQUESTS_MAX};
 use super::{diagnosis, request_metrics};
 use crate::api::{
     self, ApiConnection, BrokerContext, HandlerResult, MemoryLease, RequestSource, ResponseAction,

@@ -30,7 +30,7 @@ use super::account::{ShareGroupAccount, ShareStateMemory};
 use super::close_counts::UnloadedCloseCounts;
 use super::{ClaimKey, REPORT_INTERVAL, TICK, now};
 
-use crate::partition::waiters::FetchWatch;
+use crate::partition::purgatory::FetchWatch;
 use crate::partition::{HandoverHold, Partition};
 
 /// How long an acknowledgement waits for the registry; less than the request timeout of clients.

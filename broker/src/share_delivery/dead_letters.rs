@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
 use super::claim::{DeadLetterAttempts, SharePartitionClaim};
-use super::letter::{self, LetterBatch, LetterError, LetterLimits};
+use super::dead_letter_batch::{self, LetterBatch, LetterError, LetterLimits};
 use super::{SharePartitionManager, ShareServices};
 use crate::config::TopicConfig;
 use crate::config::keys::topic::{errors_deadletterqueue_group_enable as ENABLE, max_message_bytes};
@@ -71,12 +71,12 @@ impl DeadLetters {
         if attempts.is_running || attempts.failed_at.is_some_and(|at| at.elapsed() < RETRY_PAUSE) {
             return;
         }
-        if letter::due(claim, 1).is_none() {
+        if dead_letter_batch::due(claim, 1).is_none() {
             *attempts = DeadLetterAttempts::default();
             return;
         }
 
-        let Some(name) = letter::target(&claim.account.config(table), &claim.partition) else {
+        let Some(name) = dead_letter_batch::target(&claim.account.config(table), &claim.partition) else {
             // The group no longer has a dead-letter topic for these records, so they count as dropped.
             let _ = claim.change(|state| {
                 while let letters = state.letters(usize::MAX)

@@ -26,20 +26,20 @@ mod account;
 mod acquire;
 mod claim;
 mod close_counts;
+pub mod dead_letter_batch;
 mod dead_letters;
 mod decoded;
 mod drain;
 mod excerpts;
-pub mod holds;
-pub mod letter;
+mod lag_monitor;
 mod loader;
 mod lock_write;
+mod poison_records;
 mod read_ahead;
+pub mod retention_holds;
 mod session;
 pub(crate) mod states;
 mod store;
-mod survey;
-mod suspects;
 mod sweep;
 
 use std::collections::BTreeMap;
@@ -59,7 +59,7 @@ use tokio::sync::mpsc;
 
 use crate::config::{DeliveryOrder, GroupConfig};
 use crate::controller::Admin;
-use crate::group::ownership::table::GroupCoordinator;
+use crate::group::ownership::group_coordinator::GroupCoordinator;
 use crate::partition::remote_log::cold::ColdReads;
 use crate::partition::{Partition, ReplicaManager};
 use crate::transaction::BrokerConnectionPool;
@@ -189,7 +189,7 @@ impl SharePartitionManager {
             tokio::join!(
                 sweep::run(&shares, &own),
                 shares.close_accounts(&own.registry),
-                survey::run(&shares, &own)
+                lag_monitor::run(&shares, &own)
             );
         }));
 
@@ -332,7 +332,7 @@ impl SharePartitionManager {
             allows_renewal: config.share_renew_acknowledge_enable,
             backoff_ms: millis(config.loggos_share_retry_backoff),
             backoff_max_ms: millis(config.loggos_share_retry_backoff_max),
-            has_dead_letters: letter::target(&config, &claim.partition).is_some(),
+            has_dead_letters: dead_letter_batch::target(&config, &claim.partition).is_some(),
             waiting_max,
             extra_attempts: config.loggos_share_extra_attempts as u16,
             turn: Turn {

@@ -18,8 +18,8 @@ use parking_lot::Mutex;
 use super::claim::{ClaimAttachment, LOST, SharePartitionClaim, ShareRequestError};
 use super::{SharePartitionKey, SharePartitionManager, now};
 use crate::partition::Partition;
+use crate::partition::purgatory::FetchWatch;
 use crate::partition::remote_log::cold::RemoteReadError;
-use crate::partition::waiters::FetchWatch;
 use crate::planted::Bug;
 
 /// A session may name this many partitions more than the broker has replicas.

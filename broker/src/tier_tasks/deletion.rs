@@ -17,9 +17,9 @@ use loggos_tier::unsaved::{self, LastSnapshot};
 use tokio::time::{Instant, sleep};
 
 use super::RemoteLogManager;
-use super::facts::FENCE_LEASE;
 use super::peers::TierPeers;
-use super::safeguard::{PreDeletionSnapshot, SNAPSHOT_TIMEOUT};
+use super::pre_deletion_snapshot::{PreDeletionSnapshot, SNAPSHOT_TIMEOUT};
+use super::status::FENCE_LEASE;
 use crate::metadata::Metadata;
 
 /// How long a fence waits for all leaders to confirm.

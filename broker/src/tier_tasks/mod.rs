@@ -22,13 +22,13 @@ mod cache_writeback;
 mod deletion;
 pub(crate) mod disabling;
 mod downloader;
-mod facts;
 mod fork;
 mod memory;
 mod peers;
+mod pre_deletion_snapshot;
+mod reconciliation;
 mod retention;
-mod safeguard;
-mod settling;
+mod status;
 mod uploader;
 mod window;
 
@@ -52,10 +52,10 @@ use crate::tasks::{self, SupervisedTasks};
 
 pub use backup::{BackupTasks, is_tiered};
 pub use deletion::DeletionSnapshot;
-pub use facts::{SnapshotRequestError, TierStatusReporter};
 pub use fork::{ForkSource, Forker};
 pub use peers::TierPeers;
-pub use safeguard::{PreDeletionSnapshot, SharedPreDeletionSnapshot, log_undo};
+pub use pre_deletion_snapshot::{PreDeletionSnapshot, SharedPreDeletionSnapshot, log_undo};
+pub use status::{SnapshotRequestError, TierStatusReporter};
 
 /// The most attempts to commit a head, which give this broker time to learn of a new partition state.
 const COMMIT_ATTEMPTS: usize = 5;
@@ -136,7 +136,7 @@ impl RemoteLogManager {
 
     /// Starts the tasks, which run until they are aborted.
     pub(crate) fn spawn(self: &Arc<Self>, tasks: &mut SupervisedTasks) {
-        tasks.spawn("tier-settling", settling::run(Arc::clone(self)));
+        tasks.spawn("tier-settling", reconciliation::run(Arc::clone(self)));
         tasks.spawn("tier-uploader", uploader::run(Arc::clone(self)));
         tasks.spawn("tier-downloader", downloader::run(Arc::clone(self)));
         tasks.spawn("tier-retention", retention::run(Arc::clone(self)));

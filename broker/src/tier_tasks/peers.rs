@@ -9,7 +9,7 @@ use loggos_protocol::kafka::messages::DescribeClusterRequest;
 use loggos_protocol::tiering::{self, Tagged, TierFacts, TierQuery};
 use tokio::time::{Instant, timeout_at};
 
-use super::facts::TierStatusReporter;
+use super::status::TierStatusReporter;
 use crate::dialer::Dialer;
 
 pub struct TierPeers<'a> {

@@ -12,7 +12,7 @@ use loggos_tier::retention::newest_before;
 use loggos_tier::{Head, History};
 use parking_lot::Mutex;
 
-use super::{RemoteLogManager, TaskError, blocking, report, settling};
+use super::{RemoteLogManager, TaskError, blocking, reconciliation, report};
 use crate::disk_health::{UNKNOWN_DISK, usage};
 use crate::log_dirs::OnlineDirectory;
 use crate::partition::Partition;
@@ -47,7 +47,7 @@ async fn run_in(tier: Arc<RemoteLogManager>, dir: Arc<OnlineDirectory>) {
                 // On a full disk followers evict too, but only up to the head that they know, so refresh
                 // their heads.
                 let followed = partitions.iter().filter(|partition| !partition.leads()).cloned().collect();
-                let _ = tokio::time::timeout(EVICTION_INTERVAL, settling::read(&tier, followed)).await;
+                let _ = tokio::time::timeout(EVICTION_INTERVAL, reconciliation::read(&tier, followed)).await;
             }
 
             let listing = *tier.incomplete_listing.lock();
@@ -70,7 +70,7 @@ async fn run_in(tier: Arc<RemoteLogManager>, dir: Arc<OnlineDirectory>) {
         loop {
             let partitions =
                 tier.next_round_in(&dir, tier.table.configs().log_retention_check_interval).await;
-            crate::share_delivery::holds::refresh(&tier.registry, &tier.table, &partitions).await;
+            crate::share_delivery::retention_holds::refresh(&tier.registry, &tier.table, &partitions).await;
             tier.expire(partitions, rule).await;
             tier.table.log_starts.notify_one();
         }

@@ -1,7 +1,7 @@
 //! One broker's wall clock is wrong and steps, beside the scenario's faults. Only what is due by the true
 //! time may expire.
 
-use loggos_broker::clock_survey;
+use loggos_broker::clock_skew;
 use loggos_broker::metadata::ClusterView;
 use loggos_clock::{Reading, Reference};
 use loggos_protocol::ids::{BrokerId, Timestamp};
@@ -39,7 +39,7 @@ impl World {
     /// Runs `work` with a broker's clock.
     pub fn on_clock_of(&mut self, broker: BrokerId, work: impl FnOnce(&mut Self)) {
         let reference = match self.running.get(&broker) {
-            Some(process) if self.wrong_clock.is_some() => clock_survey::reference_of(&process.agreement),
+            Some(process) if self.wrong_clock.is_some() => clock_skew::reference_of(&process.agreement),
             _ => Reference::Unchecked,
         };
         let before = clock::VIRTUAL_WALL.replace((self.ahead_ms(broker), reference));
@@ -63,9 +63,9 @@ impl World {
 
         let agreement = &mut self.process(broker).agreement;
         if agreement.is_due(clock::reading()) {
-            agreement.begin(clock_survey::servers(broker, view), clock::reading());
+            agreement.begin(clock_skew::servers(broker, view), clock::reading());
             for (wall, is_confirmed) in responses {
-                clock_survey::record(agreement, wall, is_confirmed);
+                clock_skew::record(agreement, wall, is_confirmed);
             }
         }
     }

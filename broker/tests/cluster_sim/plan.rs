@@ -7,7 +7,7 @@ use std::fmt::Debug;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
 use loggos_broker::partition::Acks;
-use loggos_broker::partition::silence::FollowerTimeouts;
+use loggos_broker::partition::failure_detector::FollowerTimeouts;
 use loggos_seeds::FRESH_SEEDS;
 use rand::prelude::*;
 use rand::rngs::SmallRng;

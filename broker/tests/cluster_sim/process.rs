@@ -10,14 +10,14 @@ use futures::FutureExt;
 use loggos_broker::config::BrokerConfig;
 use loggos_broker::controller::states::{self, ElectionWrite};
 use loggos_broker::controller::{election, reassignment, unclean};
-use loggos_broker::lifecycle::custody::{DirectoryContents, ReplicaInventory};
+use loggos_broker::lifecycle::completeness::{DirectoryContents, ReplicaInventory};
 use loggos_broker::lifecycle::deferred_logs::recover_contested;
 use loggos_broker::lifecycle::replaced_directory::{ReplicaWithdrawal, running_state};
 use loggos_broker::log::{
     CleanerResources, JournalMode, LogDir, LogDirOptions, PrefetchedBatches, ScrubResult,
 };
 use loggos_broker::metadata::{BrokerLink, ClusterView, LinkFailure, LinkReport};
-use loggos_broker::partition::survey::FollowerMonitor;
+use loggos_broker::partition::follower_monitor::FollowerMonitor;
 use loggos_broker::partition::{Partition, ReplicaManager, isr};
 use loggos_clock::Agreement;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, Offset, PartitionId};

@@ -7,15 +7,16 @@ use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use loggos_broker::api::fetch_result::{self, FetchResult};
-use loggos_broker::api::fetch_session::{CachedFetchSession, FetchPartition, FetchPartitionKey, is_full};
+use loggos_broker::api::fetch::result::{self, FetchResult};
+use loggos_broker::api::fetch::session::{CachedFetchSession, FetchPartition, FetchPartitionKey, is_full};
 use loggos_broker::log::Log;
 use loggos_broker::partition::changes::PartitionSubscription;
 use loggos_broker::partition::fencing::IDLE_FETCH_INTERVAL;
-use loggos_broker::partition::follower_session::FollowerSession;
 use loggos_broker::partition::pipelining::{LeaderPipeline, PipelineHeader};
+use loggos_broker::partition::replica_fetcher::follower_session::FollowerSession;
 use loggos_broker::partition::{
-    FetchOrigin, LogReadResult, Partition, ReadRequest, RepairResponse, ReplicaManager, arrival, follower,
+    FetchOrigin, LogReadResult, Partition, ReadRequest, RepairResponse, ReplicaManager, fetch_arrival,
+    replica_fetcher,
 };
 use loggos_broker::repair_request;
 use loggos_protocol::frame::PREFIX_LEN;
@@ -117,7 +118,7 @@ impl Reads {
             let cached = session.slot(token).unwrap();
             let id = cached.requested.partition;
             let Some(partition) = &cached.partition else {
-                let absent = fetch_result::without_records(id, ErrorCode::NOT_LEADER_OR_FOLLOWER);
+                let absent = result::without_records(id, ErrorCode::NOT_LEADER_OR_FOLLOWER);
                 reads.results.insert(cached.key.clone(), absent);
                 continue;
             };
@@ -131,7 +132,7 @@ impl Reads {
                 reads.is_ahead |= request.is_ahead;
             }
 
-            let result = fetch_result::result_of(id, partition, &request, found.map(|(read, _)| read), me);
+            let result = result::result_of(id, partition, &request, found.map(|(read, _)| read), me);
             reads.results.insert(cached.key.clone(), result);
         }
         reads
@@ -144,7 +145,7 @@ impl Reads {
         let header = RequestHeader { api, version: FETCH_VERSION, correlation_id: 0, client_id: None };
 
         let mut frame: Vec<u8> = Vec::new();
-        for part in fetch_result::encode_response(&header, request, session, results, &[]) {
+        for part in result::encode_response(&header, request, session, results, &[]) {
             let bytes = match part {
                 Part::Bytes(bytes) => bytes,
                 // The slice may have lost a partial batch since it was read.
@@ -192,7 +193,7 @@ impl World {
     pub fn fetch(&mut self, broker: BrokerId) {
         let (now, process) = (self.now, self.process(broker));
         let Some(view) = &process.view else { return };
-        let leaders = follower::leaders(broker, &process.table, view);
+        let leaders = replica_fetcher::leaders(broker, &process.table, view);
         let leaders: Vec<_> = leaders.into_iter().map(|(leader, known)| (leader, known.epoch)).collect();
         process.fetchers.retain(|leader, fetcher| {
             let is_waiting = fetcher.in_flight > 0 || fetcher.is_stuck;
@@ -270,8 +271,8 @@ impl World {
         while let Some(request) = session.requests.pop() {
             let table = &process.table;
             let header = PipelineHeader::of(&request).expect("a follower's request has a header");
-            let number = arrival::note_request(table, &mut session.pipeline, from.broker, header);
-            arrival::apply_reports(table, &request, session.origin(&request));
+            let number = fetch_arrival::note_request(table, &mut session.pipeline, from.broker, header);
+            fetch_arrival::apply_reports(table, &request, session.origin(&request));
             session.queue.push_back((request, number));
         }
         self.serve(leader, connection, None);
@@ -344,14 +345,13 @@ impl World {
         let mut reads = Reads::default();
         if request.max_bytes > 0 {
             reads = Reads::of(partitions, &process.table, leader, origin, max_bytes);
-            let has_news =
-                reads.results.values().any(|(result, _)| fetch_result::has_more_than_offsets(result));
+            let has_news = reads.results.values().any(|(result, _)| result::has_more_than_offsets(result));
             if !is_due && !has_news {
                 return false;
             }
         }
 
-        fetch_result::select_for_response(partitions, &mut reads.results, is_full(request));
+        result::select_for_response(partitions, &mut reads.results, is_full(request));
         if reads.results.is_empty()
             && request.max_bytes > 0
             && let Some(left) = session.pipeline.idle_wait_left(process.table.fencing(), clock::moment())
@@ -362,8 +362,8 @@ impl World {
             return false;
         }
 
-        fetch_result::keep_whole_batches(partitions, &mut reads.results);
-        fetch_result::advance_cursors(partitions, &reads.results);
+        result::keep_whole_batches(partitions, &mut reads.results);
+        result::advance_cursors(partitions, &reads.results);
         let is_ahead = reads.is_ahead;
         let is_large = !reads.records.is_empty();
         let response = Box::new(reads.into_response(request, partitions));
@@ -400,7 +400,7 @@ impl World {
             let Some(response) = fetcher.responses.pop().filter(|_| !fetcher.is_stuck) else { return };
             (fetcher.in_flight, fetcher.waits_since) = (fetcher.in_flight - 1, now);
             let parts = fetcher.session.parts_of(response, instant(now));
-            if is_hung && !follower::is_small(&parts) {
+            if is_hung && !replica_fetcher::is_small(&parts) {
                 fetcher.is_stuck = true;
                 return;
             }
@@ -408,7 +408,7 @@ impl World {
             let before: Vec<_> =
                 parts.iter().map(|part| (part.partition.clone(), ends(part.partition.log()))).collect();
             // Brokers are busy in every other second.
-            fetcher.session.applied(follower::take(parts), instant(now), |_| now / 1000 % 2 == 1);
+            fetcher.session.applied(replica_fetcher::take(parts), instant(now), |_| now / 1000 % 2 == 1);
             for (partition, (end, flushed)) in before {
                 if partition.log().log_end() < end {
                     self.trace(format_args!("broker {broker} truncates {:?} from {end}", partition.log()));

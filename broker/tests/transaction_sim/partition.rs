@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use loggos_broker::log::{MarkerCheck, MarkerSource, ProducerStateManager, SequenceCheck};
-use loggos_broker::partition::admission::VerificationGuard;
+use loggos_broker::partition::transaction_verification::VerificationGuard;
 use loggos_broker::transaction::machine::{TransactionOperation, TransactionVersion};
 use loggos_protocol::batch::{self, Batch, BatchBuilder, BatchOptions, BatchProducer, RecordView};
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Sequence, Timestamp};

@@ -11,7 +11,7 @@ use crate::paxos::ballot::Slot;
 use crate::paxos::engine::PaxosEngine;
 use crate::paxos::event::{LeaderView, ServerIdentity};
 use crate::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember};
-use crate::paxos::moment::{ClockReadings, MonotonicTime};
+use crate::paxos::monotonic_time::{ClockReadings, MonotonicTime};
 use crate::tree::{CONFIG, Tree};
 
 /// A server without a leader for this long assumes that it is partitioned from its ensemble.

@@ -11,7 +11,7 @@ use super::ballot::{Ballot, Slot};
 use super::event::SafetyViolation;
 use super::membership::ConfigHistory;
 use super::message::SlotReport;
-use super::mutation::{PlantedBug, PlantedBugs};
+use super::planted_bugs::{PlantedBug, PlantedBugs};
 use super::value::SlotValue;
 
 /// An acceptor's decision on a prepare request (phase 1).

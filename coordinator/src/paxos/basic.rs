@@ -142,10 +142,10 @@ mod tests {
     use super::super::acceptor::{AcceptDecision, Acceptor as ManySlots, PrepareDecision};
     use super::super::ballot::Slot;
     use super::super::message::{Promise, SlotReport};
-    use super::super::mutation::PlantedBugs;
     use super::super::value::SlotValue;
     use super::super::value_choice::{Promises, ValueConstraint};
     use super::*;
+    use crate::paxos::planted_bugs::PlantedBugs;
     use proptest::prelude::*;
     use std::collections::btree_map::Entry;
 

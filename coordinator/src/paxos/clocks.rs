@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use super::ballot::ServerId;
 use super::event::PaxosOptions;
-use super::moment::MonotonicTime;
+use super::monotonic_time::MonotonicTime;
 
 /// The length of one window of observation.
 const WINDOW: Duration = Duration::from_secs(30);

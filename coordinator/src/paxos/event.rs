@@ -15,7 +15,7 @@ use super::digests::StateDigest;
 pub use super::membership::ChangeError;
 use super::membership::{ConfigHistory, EnsembleConfig, MembershipChange};
 use super::message::Envelope;
-use super::moment::MonotonicTime;
+use super::monotonic_time::MonotonicTime;
 use super::value::SlotValue;
 
 /// The sequence number of a ledger write, from 1 on in each process. `Persisted` returns it when the write is

@@ -12,8 +12,8 @@ use super::ballot::{Ballot, ServerId};
 use super::clocks::ClockRateMonitor;
 use super::event::PaxosOptions;
 use super::membership::EnsembleConfig;
-use super::moment::MonotonicTime;
-use super::mutation::{PlantedBug, PlantedBugs};
+use super::monotonic_time::MonotonicTime;
+use super::planted_bugs::{PlantedBug, PlantedBugs};
 use super::quorum::reached_by_majority;
 
 /// Subtracted from every lease, for the leader's work between reading the clock and responding.

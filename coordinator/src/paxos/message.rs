@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::ballot::{Ballot, EnsembleId, Incarnation, ServerId, Slot, SlotRange};
 use super::digests::StateDigest;
-use super::moment::MonotonicTime;
+use super::monotonic_time::MonotonicTime;
 use super::value::SlotValue;
 
 /// A flag in the id of a `ReadIndex`: the sender extends the lease that it grants when the response arrives,

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use super::ballot::{Ballot, Slot};
 use super::event::{LedgerRecord, LedgerWriteId, PaxosWrite};
 use super::message::Envelope;
-use super::moment::MonotonicTime;
+use super::monotonic_time::MonotonicTime;
 
 /// An output of the engine that is held back until a disk write is durable.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::event::PaxosOptions;
-use super::moment::MonotonicTime;
+use super::monotonic_time::MonotonicTime;
 
 /// Estimates the round trip from the last two samples.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::ballot::{Ballot, Incarnation, Slot};
 use super::message::{Envelope, Heartbeat, PaxosMessage};
-use super::moment::MonotonicTime;
+use super::monotonic_time::MonotonicTime;
 
 /// Fewer bytes than this are cheap enough to be resent on every timeout.
 pub const PAYLOAD_BYTES_MIN: usize = 4 << 10;

@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::ballot::{Ballot, ServerId, Slot};
 use super::message::{Promise, SlotReport};
-use super::mutation::{PlantedBug, PlantedBugs};
+use super::planted_bugs::{PlantedBug, PlantedBugs};
 use super::quorum::majority;
 use super::value::SlotValue;
 

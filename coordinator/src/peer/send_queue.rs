@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 
 use crate::paxos::codec::encode_envelope;
 use crate::paxos::message::{Envelope, PaxosMessage};
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 use crate::paxos::traffic::ResendFilter;
 
 /// The most queued bytes. Further frames are dropped.

@@ -21,7 +21,7 @@ mod acl;
 mod apply;
 mod command;
 mod import;
-mod linger;
+mod lock_delay;
 mod node;
 mod path;
 mod quota;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use loggos_coordinator::paxos::ballot::Slot;
 use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions, ReadId};
 use loggos_coordinator::paxos::membership::EnsembleRole;
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 use loggos_coordinator::paxos::value::SlotValue;
 
 use crate::support::hand::{Ensemble, entry, id, member};

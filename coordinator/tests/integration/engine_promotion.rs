@@ -8,7 +8,7 @@ use loggos_coordinator::paxos::engine::PromotionBlocker;
 use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions, ReadId};
 use loggos_coordinator::paxos::membership::{ChangeError, EnsembleMember, EnsembleRole};
 use loggos_coordinator::paxos::message::PaxosMessage;
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 
 use crate::support::hand::{Ensemble, entry, id, member};
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions, ReadId};
 use loggos_coordinator::paxos::membership::{EnsembleRole, MembershipChange};
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 
 use crate::support::hand::{Ensemble, entry, id, member};
 

@@ -11,7 +11,7 @@ use loggos_coordinator::paxos::event::{
 };
 use loggos_coordinator::paxos::membership::EnsembleRole;
 use loggos_coordinator::paxos::message::PaxosMessage;
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 
 use crate::support::hand::{Ensemble, id, member};
 

@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use loggos_coordinator::paxos::displacement::SILENCE_MIN;
 use loggos_coordinator::paxos::event::{ChangeError, PaxosEvent};
 use loggos_coordinator::paxos::membership::{EnsembleMember, EnsembleRole, MEMBERS_LIMIT, MembershipChange};
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
+use loggos_coordinator::paxos::spare_eviction::SILENCE_MIN;
 
 use crate::membership::{change, manual};
 use crate::support::hand::{Ensemble, id, member};

@@ -9,7 +9,7 @@ use loggos_coordinator::paxos::event::{
     ChangeError, MembershipChangeId, PaxosAction, PaxosEvent, PaxosOptions, ReadId,
 };
 use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleRole, MembershipChange};
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 
 use crate::support::hand::{Ensemble, Node, entry, id, member};
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions};
 use loggos_coordinator::paxos::membership::MembershipChange;
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 
 use crate::membership::{change, full, join, manual, voters};
 use crate::support::hand::{Ensemble, id};

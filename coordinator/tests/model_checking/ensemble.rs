@@ -16,8 +16,8 @@ use loggos_coordinator::paxos::ballot::{Ballot, EnsembleId, Incarnation, ServerI
 use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions};
 use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole};
 use loggos_coordinator::paxos::message::{Envelope, Heartbeat, PaxosMessage};
-use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
-use loggos_coordinator::paxos::mutation::{PlantedBug, PlantedBugs};
+use loggos_coordinator::paxos::monotonic_time::{ClockReadings, MonotonicTime};
+use loggos_coordinator::paxos::planted_bugs::{PlantedBug, PlantedBugs};
 use loggos_coordinator::paxos::value::SlotValue;
 use loggos_coordinator::paxos::value_choice::{Promises, ValueConstraint};
 use loggos_protocol::ids::Timestamp;

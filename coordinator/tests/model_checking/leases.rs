@@ -9,8 +9,8 @@ use loggos_coordinator::paxos::ballot::{Ballot, ServerId, Slot};
 use loggos_coordinator::paxos::event::PaxosOptions;
 use loggos_coordinator::paxos::lease::{LeaderLease, LeaseGrant};
 use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole};
-use loggos_coordinator::paxos::moment::MonotonicTime;
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::monotonic_time::MonotonicTime;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 use loggos_coordinator::paxos::quorum::VoteTally;
 use stateright::{Model, Property};
 

@@ -38,7 +38,7 @@ use ensemble::{Ensemble, Step};
 use leases::{I14, I15, Leases};
 use loggos_coordinator::paxos::event::LedgerRecord;
 use loggos_coordinator::paxos::membership::EnsembleRole;
-use loggos_coordinator::paxos::mutation::{PlantedBug, PlantedBugs};
+use loggos_coordinator::paxos::planted_bugs::{PlantedBug, PlantedBugs};
 use loggos_coordinator::paxos::value::SlotValue;
 use loggos_protocol::ids::Timestamp;
 use pairs::{AHEAD, DEPOSED, I16, Pairs, SERVED, WRITTEN};

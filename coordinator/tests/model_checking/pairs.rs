@@ -15,8 +15,8 @@ use loggos_coordinator::paxos::event::{
 };
 use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig, EnsembleRole, has_live_majority};
 use loggos_coordinator::paxos::message::{Envelope, PaxosMessage};
-use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::monotonic_time::{ClockReadings, MonotonicTime};
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 use loggos_coordinator::paxos::value::SlotValue;
 use stateright::{Model, Property};
 

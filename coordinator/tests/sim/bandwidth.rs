@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use loggos_coordinator::paxos::ballot::ServerId;
 use loggos_coordinator::paxos::message::Envelope;
-use loggos_coordinator::paxos::moment::MonotonicTime;
+use loggos_coordinator::paxos::monotonic_time::MonotonicTime;
 use loggos_coordinator::paxos::traffic::ResendFilter;
 
 use crate::clocks::True;

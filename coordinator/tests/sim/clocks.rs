@@ -3,7 +3,7 @@
 //! A server's monotonic clock is a line over true time; a jump moves it forward, never back. The wall clock
 //! is the monotonic one plus an offset that may change in either direction.
 
-use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
+use loggos_coordinator::paxos::monotonic_time::{ClockReadings, MonotonicTime};
 use loggos_protocol::ids::Timestamp;
 
 /// True time of the world, in microseconds since its beginning.

@@ -10,7 +10,7 @@ use loggos_coordinator::paxos::event::{
     LedgerRecord, PaxosAction, PaxosEvent, PaxosStatus, PaxosWrite, RecoveredPaxosState,
 };
 use loggos_coordinator::paxos::membership::{ConfigHistory, EnsembleConfig};
-use loggos_coordinator::paxos::moment::MonotonicTime;
+use loggos_coordinator::paxos::monotonic_time::MonotonicTime;
 use loggos_coordinator::paxos::quorum::majority;
 use loggos_coordinator::paxos::value::SlotValue;
 use loggos_protocol::ids::{SessionId, Zxid};

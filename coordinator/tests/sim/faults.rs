@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_coordinator::paxos::ballot::{ServerId, Slot};
 use loggos_coordinator::paxos::event::{ChangeError, MembershipChangeId, PaxosEvent};
 use loggos_coordinator::paxos::membership::{EnsembleMember, EnsembleRole, MembershipChange};
-use loggos_coordinator::paxos::mutation::PlantedBug;
+use loggos_coordinator::paxos::planted_bugs::PlantedBug;
 use loggos_coordinator::paxos::quorum::majority;
 use rand::RngExt;
 

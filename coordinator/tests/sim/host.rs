@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use loggos_coordinator::paxos::ballot::{Ballot, Slot};
 use loggos_coordinator::paxos::event::{LeaderView, PaxosEvent, PaxosStatus, ReadId};
-use loggos_coordinator::paxos::moment::MonotonicTime;
+use loggos_coordinator::paxos::monotonic_time::MonotonicTime;
 use loggos_coordinator::session_expiry::SessionExpiry;
 use loggos_coordinator::tree::{AppliedEntry, CommandResult, Tree, TreeCommand, TreeWrite};
 use loggos_coordinator::watches::{ConnectionId, WatchKind, ZkWatchManager};

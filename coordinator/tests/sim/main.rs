@@ -49,7 +49,7 @@ mod world;
 use std::ops::Range;
 use std::panic::AssertUnwindSafe;
 
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 use loggos_seeds::{FRESH_SEEDS, Seeds, sized};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use loggos_coordinator::paxos::mutation::{PlantedBug, PlantedBugs};
+use loggos_coordinator::paxos::planted_bugs::{PlantedBug, PlantedBugs};
 use loggos_seeds::assert_bugs_are_caught;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use loggos_coordinator::paxos::ballot::ServerId;
 use loggos_coordinator::paxos::event::{PaxosEvent, PaxosOptions};
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 use loggos_coordinator::tree::{TreeCommand, TreeWrite};
 use loggos_protocol::ids::SessionId;
 use rand::SeedableRng;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use loggos_coordinator::paxos::event::PaxosOptions;
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 

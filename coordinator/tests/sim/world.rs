@@ -13,7 +13,7 @@ use loggos_coordinator::paxos::digests::StateDigest;
 use loggos_coordinator::paxos::event::{PaxosAction, PaxosActions, PaxosEvent, PaxosStatus};
 use loggos_coordinator::paxos::membership::{EnsembleConfig, EnsembleMember, EnsembleRole};
 use loggos_coordinator::paxos::message::Envelope;
-use loggos_coordinator::paxos::moment::MonotonicTime;
+use loggos_coordinator::paxos::monotonic_time::MonotonicTime;
 use loggos_coordinator::tree::TreeCommand;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};

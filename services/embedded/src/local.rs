@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Weak};
 
 use axum::http::Extensions;
-use loggos_broker::facts::Collector;
+use loggos_broker::stats::Collector;
 use loggos_broker::{BrokerHandle, Dialer, delegation, security};
 use loggos_client::{Cluster, ClusterConfig};
 use loggos_console::{Backend, BrokerStopping, Console, Ensemble, Policy, User, cluster_config, routes};

@@ -104,7 +104,7 @@ pub const SOAK: &[Entry] = &[
     simulation("compaction", 6, LOG, "log_crash::compaction::replicas_that_clean_by_themselves_keep_the_invariants"),
     simulation("corruption", 6, LOG, "log_crash::corruption::any_corruption_is_noticed_and_repaired"),
     simulation("producer-state", 4, Lib("loggos-log"), "transaction_tests::the_state_is_that_of_a_scan_through_truncations_and_crashes"),
-    simulation("custody", 2, Lib("loggos-broker"), "lifecycle::custody::tests::no_replica_leads_without_its_records_and_each_returns_with_its_disk"),
+    simulation("custody", 2, Lib("loggos-broker"), "lifecycle::completeness::tests::no_replica_leads_without_its_records_and_each_returns_with_its_disk"),
     simulation("balancer", 8, CONTROL, "balancer_sim::the_balancer_loses_nothing_and_converges_with_many_seeds"),
     simulation("planner", 2, Lib("loggos-planner"), "tests::properties::the_planner_ends_and_does_no_harm"),
     simulation("classic-groups", 2, CONTROL, "group_sim::classic_generations_have_one_owner_per_partition_with_many_seeds"),

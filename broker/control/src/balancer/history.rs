@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use super::absences::BrokerAbsences;
-use super::departures::RecentMoves;
-use super::quotas::InferredDiskQuotas;
+use super::disk_quotas::InferredDiskQuotas;
+use super::recent_moves::RecentMoves;
 use crate::metadata::ClusterView;
 
 /// What the balancer has observed over time: absent brokers, recent moves and disk quotas.

@@ -18,10 +18,10 @@
 
 pub mod absences;
 pub mod decision;
-pub mod departures;
+pub mod disk_quotas;
 pub mod history;
 mod progress;
-pub mod quotas;
+pub mod recent_moves;
 pub mod report;
 mod reports;
 mod requests;
@@ -45,9 +45,9 @@ use crate::controller::{Admin, AdminError};
 use crate::metadata::{ClusterView, Metadata};
 use crate::transaction::BrokerConnectionPool;
 use decision::{BalancerDecision, BalancerInputs, BalancerSettings};
+use disk_quotas::{DiskQuotaSample, InferredDiskQuotas};
 use history::BalancerHistory;
 use progress::ReassignmentTracker;
-use quotas::{DiskQuotaSample, InferredDiskQuotas};
 use report::BrokerDiskReports;
 pub use reports::{DiskCondition, reserved_field};
 use stalls::ReplicaStalls;

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use loggos_planner::BrokerState;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, PartitionId, TopicId};
 
-use super::departures::KEPT_FOR;
+use super::recent_moves::KEPT_FOR;
 use super::report::{BrokerDiskReports, GAP_MAX};
 use crate::metadata::ClusterView;
 

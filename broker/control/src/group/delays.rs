@@ -10,7 +10,7 @@ use super::classic::state::{ClassicPhase, ClassicState};
 use super::consumer::member::{ConsumerMember, ConsumerMemberState};
 use super::event::MemberInfo;
 use super::machine::GroupStateMachine;
-use super::roster::ExpiringMember;
+use super::member_table::ExpiringMember;
 
 /// The step of the group protocol that a late member has missed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

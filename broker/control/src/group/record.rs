@@ -10,7 +10,7 @@ use loggos_protocol::registry::group::{ConsumerRecord, RunBy};
 use loggos_protocol::registry::record::Record;
 use serde::{Deserialize, Serialize};
 
-use super::holdings::GroupCreator;
+use super::usage_by_user::GroupCreator;
 
 pub use loggos_protocol::kafka::group_names::GroupKind as Kind;
 

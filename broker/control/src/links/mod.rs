@@ -12,7 +12,7 @@
 //! | `choice` | Which brokers are demoted (pure) |
 
 mod choice;
-mod judge;
+mod failure_detector;
 mod probe;
 mod prober;
 mod suspicions;
@@ -27,11 +27,11 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId, Timestamp};
 use loggos_registry::{Op, Registry, RegistryError};
 use tokio::sync::watch;
 
-use self::judge::LinkFailureDetector;
 pub use self::probe::{PADDING_BYTES, PADDING_TAG};
 use self::prober::LinkProber;
 use crate::dialer::Dialer;
 use crate::metadata::{ClusterView, LinkFailure, LinkReport, LinkVerdict, Metadata};
+use failure_detector::LinkFailureDetector;
 
 loggos_metrics::declare! {
     LINK_BAD: Gauge(Number) = "loggos_broker_link_bad",

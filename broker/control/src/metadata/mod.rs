@@ -7,12 +7,12 @@ mod broker_states;
 mod brokers;
 mod changes;
 mod deleted_topics;
-mod fitness;
 #[cfg(test)]
 mod incremental_tests;
 pub(crate) mod links;
 mod offline;
 mod partition;
+mod placement_eligibility;
 #[cfg(test)]
 mod tests;
 mod topic_defaults;
@@ -37,10 +37,10 @@ pub use broker_states::BrokerStates;
 use changes::{ViewChanges, ViewPart};
 pub use deleted_topics::DeletedTopics;
 pub(crate) use deleted_topics::complete_deletion;
-pub use fitness::PlacementEligibility;
 pub use links::{BrokerLink, BrokerLinks, LinkFailure, LinkReport, LinkVerdict};
 pub use offline::OfflineReplicas;
 pub use partition::PartitionView;
+pub use placement_eligibility::PlacementEligibility;
 pub use topic_defaults::TopicDefaults;
 pub use view::{BrokerView, ClusterView, Partitions, ReplicaCounts, TopicChange, TopicView};
 use watcher::{MetadataWatcher, MetadataWatches};

@@ -16,7 +16,7 @@
 mod delivery;
 mod driver;
 mod forwarder;
-mod inventory;
+mod id_scans;
 pub mod machine;
 mod offsets;
 mod peers;
@@ -25,7 +25,7 @@ mod service;
 
 pub use delivery::{LocalMarkers, is_for_groups};
 pub use forwarder::EnlistMode;
-pub use inventory::SuspectedHangingTransaction;
+pub use id_scans::SuspectedHangingTransaction;
 pub use loggos_protocol::registry::transaction::{Outcome, Participant, Producer};
 pub use offsets::{FetchedOffsets, TransactionalCommit};
 pub use peers::{BrokerConnectionPool, PeerError};

@@ -19,7 +19,7 @@ use super::machine::{TransactionOperation, TransactionReply, TransactionRequest}
 use super::peers::BrokerConnectionPool;
 use super::routing;
 use crate::controller::Admin;
-use crate::group::ownership::table::GroupCoordinator;
+use crate::group::ownership::group_coordinator::GroupCoordinator;
 use crate::metadata::{ClusterView, Metadata};
 
 /// How long a producer's request waits for the markers of its last transaction.

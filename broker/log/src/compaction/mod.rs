@@ -15,11 +15,11 @@
 //! halfway, which is why its guard is sometimes dropped at once. A checkpoint records only the logs that have
 //! changed, so a step that must be recorded increments the writer's `changes`.
 
+mod erasure;
 mod filter;
 mod offset_map;
 mod output;
 mod pass;
-mod plan;
 
 use std::path::Path;
 use std::sync::Arc;
@@ -29,13 +29,14 @@ use loggos_protocol::kafka::compaction::CompactionStatus;
 use loggos_storage::journal::Lsn;
 use loggos_sync::Mutex;
 
+pub use crate::compaction_plan::CleaningBounds;
+use crate::compaction_plan::CompactionPlanner;
+pub(super) use crate::compaction_plan::CompactionProgress;
+use crate::files::replay_fence;
 use crate::segment_list::{LogSegments, SegmentSwap};
-use crate::{CapturedLogState, Log, LogCore, LogError, LogWriter, TopicConfig, replay_fence};
+use crate::{CapturedLogState, Log, LogCore, LogError, LogWriter, TopicConfig};
 pub(super) use output::CleanedSegmentWriter;
 use pass::CompactionPass;
-pub use plan::CleaningBounds;
-use plan::CompactionPlanner;
-pub(super) use plan::CompactionProgress;
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
 

@@ -11,11 +11,11 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{DiskFile, OpenMode};
 
 use crate::Log;
+use crate::files::removal::{self, DeletionReason};
 use crate::policy::SegmentSummary;
-use crate::removal::{self, DeletionReason};
+use crate::segment::swap::CLEANED_SUFFIX;
 use crate::segment::{BatchPosition, Hole, Segment, file_name};
 use crate::segment_list::SegmentSwap;
-use crate::swap::CLEANED_SUFFIX;
 
 /// How many bytes are written at once, which bounds the delay for the journal's writes.
 const WRITE_BYTES: usize = 256 << 10;

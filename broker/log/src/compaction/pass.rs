@@ -14,9 +14,9 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use super::filter::{BatchRetention, CompactionFilter, InvisibleBatches, TombstoneExpiry};
 use super::offset_map::OffsetMap;
 use super::output::CleanedSegmentWriter;
-use super::plan::{self, CleaningBounds, CompactionProgress};
 use super::{CleanerResources, CleanerStats, CleaningState};
 use crate::TopicConfig;
+use crate::compaction_plan::{self, CleaningBounds, CompactionProgress};
 use crate::segment::Segment;
 use crate::segment_list::{SegmentSwap, scan_error};
 use crate::{Log, LogError};
@@ -157,7 +157,9 @@ impl CompactionPass<'_, '_> {
 
         for source in sources.iter().take(MERGED_MAX) {
             let facts = source.segment.facts();
-            if !swap.old.is_empty() && !plan::may_merge(&output.facts(), &facts, source.end, &config) {
+            if !swap.old.is_empty()
+                && !compaction_plan::may_merge(&output.facts(), &facts, source.end, &config)
+            {
                 break;
             }
 

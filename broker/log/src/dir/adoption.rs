@@ -9,13 +9,13 @@ use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 use super::{LogDir, LogDirState};
 use crate::checkpoint::LogCheckpoint;
-use crate::file_names::STRAY_FILE;
-use crate::removal::{self, DeletionReason};
-use crate::replica_dir;
-use crate::restore::{LogLoader, segments_among};
+use crate::files::file_names::STRAY_FILE;
+use crate::files::removal::{self, DeletionReason};
+use crate::files::replay_fence;
+use crate::recovery::log_loader::{LogLoader, segments_among};
 use crate::segment::SegmentScanner;
 use crate::stray::{Stray, StrayMetadata};
-use crate::{Log, LogError, LogId, recovery, replay_fence};
+use crate::{Log, LogError, LogId, recovery, replica_dir};
 
 impl LogDir {
     /// Turns these strays into logs, and returns the logs. If adopting a stray fails, the error is logged and

@@ -10,10 +10,11 @@ use loggos_sync::Instant;
 
 use super::LogDirState;
 use crate::checkpoint::Checkpoint;
-use crate::entry::ReplicaIncarnation;
-use crate::file_system_sync::FileSystemSync;
+use crate::files::file_system_sync::FileSystemSync;
+use crate::files::replay_fence;
+use crate::flush::journal_entry::ReplicaIncarnation;
 use crate::segment::Segment;
-use crate::{CapturedLogState, Log, LogError, replay_fence, replica_dir};
+use crate::{CapturedLogState, Log, LogError, replica_dir};
 
 /// A checkpoint is due when this share of the journal is in use.
 pub(super) const JOURNAL_USED_MAX: f64 = 0.5;

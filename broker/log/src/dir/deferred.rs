@@ -11,8 +11,9 @@ use loggos_sync::{Mutex, RwLock};
 
 use super::{LogDir, LogDirState};
 use crate::checkpoint::LogCheckpoint;
-use crate::entry::ReplicaIncarnation;
-use crate::{CapturedLogState, LogError, LogId, parallel, recovery};
+use crate::files::parallel;
+use crate::flush::journal_entry::ReplicaIncarnation;
+use crate::{CapturedLogState, LogError, LogId, recovery};
 
 /// The logs of a log directory whose recovery is deferred until after startup.
 pub(super) struct DeferredLogs {

@@ -25,7 +25,7 @@ use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
 
 use super::{LogDir, LogDirState};
 use crate::checkpoint::LogCheckpoint;
-use crate::removal::{self, DeletionReason};
+use crate::files::removal::{self, DeletionReason};
 use crate::replica_dir::{self, ReplicaFile};
 use crate::segment::{BatchToAppend, Segment, SegmentScanner, WriteMode};
 use crate::segment_list::corrupt;

@@ -21,9 +21,10 @@ use serde::{Deserialize, Serialize};
 
 use super::journal_age::{self, JournalAge, JournalAgeRelation, MismatchedJournal};
 use crate::checkpoint::Checkpoint;
+use crate::files::removal::{self, DeletionReason};
+use crate::files::replay_fence;
 use crate::recovery::SUSPECT_FILE;
-use crate::removal::{self, DeletionReason};
-use crate::{LogError, replay_fence, replica_dir};
+use crate::{LogError, replica_dir};
 
 pub(super) const JOURNAL: &str = "journal";
 pub(super) const NEW_JOURNAL: &str = "journal.moving-in";

@@ -9,7 +9,7 @@ use loggos_sync::thread::{self, JoinHandle};
 
 use super::LogDirState;
 use crate::LogError;
-use crate::flush::BUFFER_LIFETIME;
+use crate::unflushed::BUFFER_LIFETIME;
 
 /// The maintenance thread's sleep: `TICK` while a flush or writeback is pending, `TICK_ACTIVE` while logs are
 /// written, and `TICK_IDLE` otherwise.

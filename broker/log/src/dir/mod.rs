@@ -21,6 +21,7 @@
 mod adoption;
 mod checkpointing;
 mod deferred;
+mod full_disk_start;
 mod future;
 mod journal_age;
 mod journal_location;
@@ -39,7 +40,6 @@ mod strays;
 mod suspicion;
 #[cfg(test)]
 mod tests;
-mod without_space;
 mod writeback;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,10 +54,10 @@ use loggos_storage::disk::Disk;
 use loggos_sync::thread::JoinHandle;
 use loggos_sync::{Condvar, Instant, Mutex, RwLock};
 
-use crate::commit::{AppendBackpressure, GroupCommitter, JournalMode};
-use crate::entry::ReplicaIncarnation;
-use crate::open_files::{OpenFiles, RunBlocking};
-use crate::room::CheckpointLock;
+use crate::files::open_files::{OpenFiles, RunBlocking};
+use crate::flush::group_commit::{AppendBackpressure, GroupCommitter, JournalMode};
+use crate::flush::journal_entry::ReplicaIncarnation;
+use crate::flush::journal_reservation::CheckpointLock;
 use crate::{CapturedLogState, Log, LogError};
 pub use future::{CompleteCopy, FutureLog};
 pub use journal_age::MismatchedJournal;

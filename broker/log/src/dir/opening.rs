@@ -16,15 +16,16 @@ use loggos_sync::{Condvar, Mutex, RwLock};
 use super::journal_age::{JournalAgeRelation, MismatchedJournal};
 use super::journal_location::{JOURNAL, JournalLocation, LOCK_FILE, NEW_JOURNAL};
 use super::{
-    LogDir, LogDirOptions, LogDirState, deferred, probing, remover, strays, without_space, writeback,
+    LogDir, LogDirOptions, LogDirState, deferred, full_disk_start, probing, remover, strays, writeback,
 };
+use crate::LogError;
 use crate::checkpoint::{self, Checkpoint};
-use crate::commit::GroupCommitter;
-use crate::open_files::OpenFiles;
+use crate::files::open_files::OpenFiles;
+use crate::files::replay_fence;
+use crate::flush::group_commit::GroupCommitter;
+use crate::flush::journal_reservation::CheckpointLock;
 use crate::recovery::{CheckpointStatus, LogDirRecovery, RecoveredLogs};
-use crate::room::CheckpointLock;
 use crate::segment::is_corruption;
-use crate::{LogError, replay_fence};
 
 /// A new journal is split into at least this many files, so that a small journal has small files.
 const RING_FILES: u64 = 8;
@@ -67,7 +68,7 @@ impl LogDir {
         let reserve = Reserve::new(Arc::clone(&disk), path);
         let dir = reserve
             .spend_on(|| Self::try_open(Arc::clone(&disk), path, journal_dir, &reserve, options, clock))
-            .map_err(|error| without_space::with_remedy(error, disk.as_ref(), path, options))?;
+            .map_err(|error| full_disk_start::with_remedy(error, disk.as_ref(), path, options))?;
         dir.inner.keep_reserve();
         Ok(dir)
     }

@@ -11,7 +11,7 @@ use loggos_storage::reserve;
 use loggos_sync::Mutex;
 
 use super::{LogDir, LogDirState};
-use crate::file_system_sync::FileSystemSync;
+use crate::files::file_system_sync::FileSystemSync;
 use crate::{LogError, checkpoint};
 
 /// The part of the reserve that is for startup, and for the indexes that a checkpoint or retention writes.

@@ -7,8 +7,8 @@ use std::sync::Arc;
 use loggos_storage::disk::Disk;
 use loggos_sync::{Mutex, thread};
 
-use crate::entry::ReplicaIncarnation;
-use crate::removal::{self, DeletionReason};
+use crate::files::removal::{self, DeletionReason};
+use crate::flush::journal_entry::ReplicaIncarnation;
 
 /// Removes the directories of deleted replicas in the background.
 pub(super) struct DirectoryRemover {

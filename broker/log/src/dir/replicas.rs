@@ -10,10 +10,10 @@ use loggos_protocol::ids::{PartitionId, TopicId, TopicName};
 use loggos_storage::journal::{Claim, Order};
 
 use super::{LogDir, LogDirState};
-use crate::entry::{self, LogChange, ReplicaIncarnation};
-use crate::removal::{self, DeletionReason};
+use crate::files::removal::{self, DeletionReason};
+use crate::flush::journal_entry::{self, LogChange, ReplicaIncarnation};
+use crate::flush::journal_reservation::JournalReservation;
 use crate::replica_dir::ReplicaFile;
-use crate::room::JournalReservation;
 use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 
 /// The most logs that one journal write deletes, so that their entries fit into the reserved space of the
@@ -110,7 +110,7 @@ impl LogDir {
                 failure.get_or_insert(error);
                 continue;
             }
-            entries.push(entry::change(&id, &LogChange::Create(topic.as_str().to_owned())));
+            entries.push(journal_entry::change(&id, &LogChange::Create(topic.as_str().to_owned())));
             made.push(id);
         }
 
@@ -189,7 +189,7 @@ impl LogDirState {
         }
 
         // The deletion may overtake the logs' appends, because a replay skips the entries of unknown logs.
-        let entries = logs.iter().map(|log| entry::change(log.id(), &LogChange::Delete)).collect();
+        let entries = logs.iter().map(|log| journal_entry::change(log.id(), &LogChange::Delete)).collect();
         room.write(entries, Order::First)?;
         self.commit.erasure.request();
 

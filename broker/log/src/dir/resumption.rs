@@ -9,9 +9,9 @@ use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::OpenMode;
 
 use super::LogDirState;
-use crate::entry::UnjournalledBatch;
+use crate::files::removal::remove_metadata;
+use crate::flush::journal_entry::UnjournalledBatch;
 use crate::recovery::UnjournalledTail;
-use crate::removal::remove_metadata;
 use crate::segment::Segment;
 use crate::{LogError, checkpoint};
 

@@ -9,7 +9,7 @@ use loggos_protocol::ids::Offset;
 use loggos_storage::journal::Replayed;
 
 use super::LogDirState;
-use crate::entry::{self, LogChange, ReplicaIncarnation};
+use crate::flush::journal_entry::{self, LogChange, ReplicaIncarnation};
 use crate::segment::{Segment, UncheckedRanges};
 use crate::{Log, LogError};
 
@@ -114,7 +114,7 @@ impl LogDirState {
     fn for_each_change(&self, mut visit: impl FnMut(ReplicaIncarnation, LogChange)) -> Result<(), LogError> {
         let mut visit_group = |replayed| {
             if let Replayed::Group { entries, .. } = replayed {
-                for (replica, change) in entries.iter().filter_map(entry::decode) {
+                for (replica, change) in entries.iter().filter_map(journal_entry::decode) {
                     visit(replica, change);
                 }
             }

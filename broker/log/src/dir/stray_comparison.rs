@@ -14,11 +14,12 @@ use loggos_protocol::batch::{self, BatchHeader};
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 use super::LogDir;
-use crate::removal::DeletionReason;
-use crate::restore::segments_among;
-use crate::segment::{Segment, SegmentScanner};
+use crate::LogError;
+use crate::files::removal::DeletionReason;
+use crate::recovery::log_loader::segments_among;
+use crate::recovery::truncated_copies;
+use crate::segment::{Segment, SegmentScanner, swap};
 use crate::stray::{Stray, StrayMetadata};
-use crate::{LogError, aside, swap};
 
 /// How many bytes at a stray's end are compared, and the most bytes that may be kept in `aside/` as a
 /// truncated copy.
@@ -108,7 +109,7 @@ impl LogDir {
                 record.is_some_and(|record| record.was_acknowledged(next_offset, unclean_epoch));
             let note = StrayMetadata { origin: stray.origin.clone(), is_acknowledged, record: None };
             let end = (&*segments[first], &segments[first + 1..]);
-            let kept = aside::keep_end(self.path(), id, end, (position, next_offset), &note, now);
+            let kept = truncated_copies::keep_end(self.path(), id, end, (position, next_offset), &note, now);
             self.inner.commit.keeping.announce_truncation(kept.map_err(failed)?);
         }
 

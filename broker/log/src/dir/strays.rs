@@ -10,11 +10,12 @@ use loggos_protocol::ids::{PartitionId, Timestamp, TopicId};
 use loggos_sync::Mutex;
 
 use super::{LogDir, LogDirState};
-use crate::keeping::StrayOrigin;
-use crate::removal::{self, DeletionReason};
+use crate::files::removal::{self, DeletionReason};
+use crate::files::stray_tracker::StrayOrigin;
+use crate::recovery::truncated_copies;
 use crate::replica_dir::ReplicaFile;
 use crate::stray::{Stray, StrayKind, StrayMetadata};
-use crate::{Log, LogError, aside, replica_dir};
+use crate::{Log, LogError, replica_dir};
 
 type PartitionKey = (TopicId, PartitionId);
 
@@ -115,7 +116,7 @@ impl LogDir {
         let inner = &self.inner;
         // List the truncated copies before taking the lock: there can be many, and no leadership change may
         // wait for their listing.
-        let truncations = aside::list(inner.disk.as_ref(), &inner.path);
+        let truncations = truncated_copies::list(inner.disk.as_ref(), &inner.path);
         let _changing = inner.strays.changing.lock();
         let before = inner.strays.all();
 
@@ -140,7 +141,7 @@ impl LogDir {
         let changed = std::mem::take(&mut *inner.commit.keeping.changed_truncations.lock());
         for path in changed {
             inner.strays.forget(&path);
-            if let Some(truncation) = aside::read(inner.disk.as_ref(), path) {
+            if let Some(truncation) = truncated_copies::read(inner.disk.as_ref(), path) {
                 inner.strays.insert(truncation);
             }
         }

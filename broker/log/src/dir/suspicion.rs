@@ -9,8 +9,8 @@ use loggos_protocol::ids::{Offset, PartitionId, TopicId};
 use loggos_storage::disk::OpenMode;
 
 use super::LogDir;
+use crate::files::removal::remove_metadata;
 use crate::recovery::SUSPECT_FILE;
-use crate::removal::remove_metadata;
 use crate::{Log, LogError};
 
 /// The file with the position at which the scrubber continues: topic id, partition and offset, as text. The

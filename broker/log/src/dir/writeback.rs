@@ -10,7 +10,8 @@ use loggos_sync::{Instant, Mutex};
 
 use super::LogDirState;
 use super::checkpointing::JOURNAL_USED_MAX;
-use crate::{LogError, parallel};
+use crate::LogError;
+use crate::files::parallel;
 
 const DEPTH_MAX: usize = 32;
 /// The concurrency rises to its maximum while this further share of the journal fills, beyond

@@ -26,7 +26,7 @@ use loggos_storage::disk::{Disk, DiskFile};
 
 use super::batches::KafkaSegmentReader;
 use super::source::{self, KafkaSegmentFile};
-use crate::index::IndexEntry;
+use crate::segment::index::IndexEntry;
 
 /// The smallest distance from the segment's end at which an index entry is sampled, apart from the last
 /// entry. The distance doubles with each earlier entry, because consumers mostly continue near the end.

@@ -16,9 +16,9 @@ mod batches;
 mod error;
 mod formats;
 mod indexes;
+mod log_scan;
 mod partition;
 mod source;
-mod survey;
 #[cfg(test)]
 mod tests;
 
@@ -32,7 +32,7 @@ use loggos_storage::journal::Lsn;
 use loggos_sync::thread;
 
 use crate::checkpoint::Checkpoint;
-use crate::removal::remove_unfinished_import;
+use crate::files::removal::remove_unfinished_import;
 use crate::segment::INDEX_SUFFIX;
 use crate::{LogId, replica_dir};
 pub use batches::KafkaBatches;

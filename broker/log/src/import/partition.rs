@@ -14,13 +14,13 @@ use loggos_storage::journal::Lsn;
 use super::batches::KafkaSegmentReader;
 use super::error::LogImportError;
 use super::indexes::SegmentOutline;
+use super::log_scan::{self, KafkaLogScan, ScannedSegment};
 use super::source::{KafkaPartition, KafkaSegmentFile};
-use super::survey::{self, KafkaLogScan, ScannedSegment};
 use crate::checkpoint::LogCheckpoint;
 use crate::compaction::CompactionProgress;
 use crate::epochs::LeaderEpochCache;
-use crate::index::SegmentIndex;
 use crate::integrity::KnownCorruption;
+use crate::segment::index::SegmentIndex;
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, SegmentIndexState, file_name};
 use crate::{LogId, TopicConfig, producer_store};
 
@@ -65,7 +65,7 @@ pub(super) fn write(
     now: Timestamp,
 ) -> Result<(LogCheckpoint, ImportedLog), LogImportError> {
     let failed = LogImportError::io("write in", dir);
-    let survey = survey::survey(disk, source, now)?;
+    let survey = log_scan::survey(disk, source, now)?;
     let start = survey.segments.first().map_or(survey.end, |first| first.outline.base).max(source.log_start);
     // After a crash, the log can end before its start offset, if the lost records were already deleted.
     let end = survey.end.max(start);
@@ -171,7 +171,7 @@ pub fn estimate(
     source: &KafkaPartition,
     now: Timestamp,
 ) -> Result<(u64, u64), LogImportError> {
-    let segments = survey::survey(disk, source, now)?.segments;
+    let segments = log_scan::survey(disk, source, now)?.segments;
     let mut linked = 0;
     for (at, segment) in segments.iter().enumerate() {
         linked += linked_part(segment, at + 1 == segments.len(), source).map_or(0, |part| part.len);
@@ -323,7 +323,7 @@ impl ReplicaImporter<'_> {
 
         output.fill_to(offsets.end, self.epochs).map_err(&failed)?;
         output.write().map_err(&failed)?;
-        Ok(survey::outline_of(output.indexed, offsets, output.written))
+        Ok(log_scan::outline_of(output.indexed, offsets, output.written))
     }
 }
 
@@ -353,7 +353,7 @@ impl CopiedSegmentWriter {
 
     fn push(&mut self, batch: &Batch) -> io::Result<()> {
         let position = self.written + self.buffer.len() as u64;
-        survey::note(&mut self.indexed, self.offsets.start, position, batch, self.index_interval);
+        log_scan::note(&mut self.indexed, self.offsets.start, position, batch, self.index_interval);
         self.buffer.extend_from_slice(&batch.header.encode());
         self.buffer.extend_from_slice(&batch.payload);
         self.offsets.end = batch.header.next_offset();

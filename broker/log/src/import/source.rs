@@ -8,8 +8,7 @@ use loggos_storage::disk::{DirEntry, Disk, OpenMode};
 
 use super::error::LogImportError;
 use super::formats::{self, DirName, KafkaFileError, OFFSET_MAX};
-use crate::segment::LOG_SUFFIX;
-use crate::swap;
+use crate::segment::{LOG_SUFFIX, swap};
 
 pub(super) const EPOCHS_FILE: &str = "leader-epoch-checkpoint";
 const CLEAN_SHUTDOWN_FILE: &str = ".kafka_cleanshutdown";

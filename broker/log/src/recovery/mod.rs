@@ -7,7 +7,10 @@
 //! scan of its segments. A *suspect* log may have lost its last records, and must not be elected while there
 //! is another candidate.
 
+pub mod inventory;
+pub(super) mod log_loader;
 mod one_log;
+pub(super) mod truncated_copies;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::ffi::OsString;
@@ -20,13 +23,14 @@ use loggos_storage::disk::{OpenMode, is_full};
 use loggos_storage::journal::{Lsn, Replayed};
 
 use crate::checkpoint::{Checkpoint, LogCheckpoint};
-use crate::commit::GroupCommitter;
-use crate::entry::{self, LogChange, ReplicaIncarnation};
-use crate::open_files::OpenFiles;
-use crate::removal::{self, DeletionReason};
+use crate::files::open_files::OpenFiles;
+use crate::files::parallel;
+use crate::files::removal::{self, DeletionReason};
+use crate::flush::group_commit::GroupCommitter;
+use crate::flush::journal_entry::{self, LogChange, ReplicaIncarnation};
 use crate::replica_dir::{self, ReplicaFile};
-use crate::restore::LogLoader;
-use crate::{Log, LogDirOptions, LogError, LogId, parallel};
+use crate::{Log, LogDirOptions, LogError, LogId};
+use log_loader::LogLoader;
 use one_log::{ListedSegments, LoadedLog};
 pub(super) use one_log::{recover, scan};
 
@@ -335,7 +339,7 @@ impl LogDirRecovery {
         match replayed {
             _ if self.is_newer => {}
             Replayed::Corruption { .. } if self.has_new_journal => {}
-            Replayed::Group { entries, .. } if entries.iter().any(|bytes| entry::is_newer(bytes)) => {
+            Replayed::Group { entries, .. } if entries.iter().any(|bytes| journal_entry::is_newer(bytes)) => {
                 self.is_newer = true
             }
             Replayed::Corruption { path, position } => {
@@ -345,7 +349,7 @@ impl LogDirRecovery {
             Replayed::Group { entries, end } => {
                 self.changed = true;
                 for bytes in entries {
-                    let Some((replica, change)) = entry::decode(&bytes) else {
+                    let Some((replica, change)) = journal_entry::decode(&bytes) else {
                         tracing::error!(
                             "skipping a malformed journal entry; treating the journal as corrupt"
                         );

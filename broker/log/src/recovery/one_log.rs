@@ -12,15 +12,16 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{Disk, is_full};
 use loggos_storage::journal::Lsn;
 
+use super::log_loader::{LogLoader, MissingBytes, open_segments, segments_among};
 use crate::checkpoint::LogCheckpoint;
-use crate::entry::{LogChange, ReplicaIncarnation};
 use crate::epochs::LeaderEpochCache;
-use crate::open_files::OpenFiles;
+use crate::files::open_files::OpenFiles;
+use crate::files::replay_fence;
+use crate::flush::journal_entry::{LogChange, ReplicaIncarnation};
 use crate::producers::ProducerStateManager;
 use crate::replica_dir::{self, ReplicaFile};
-use crate::restore::{LogLoader, MissingBytes, open_segments, segments_among};
-use crate::segment::Segment;
-use crate::{LogError, LogId, producer_store, replay_fence, swap};
+use crate::segment::{Segment, swap};
+use crate::{LogError, LogId, producer_store};
 
 /// The segments in the directory of a replica that no checkpoint describes.
 pub(super) struct ListedSegments {

@@ -14,9 +14,9 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::DiskFile;
 
 use super::Segment;
-use crate::index::{IndexEntry, NotCached, SegmentIndex, is_before};
+use super::index::{IndexEntry, NotCached, SegmentIndex, is_before};
+use crate::files::removal::remove_metadata;
 use crate::policy::SegmentSummary;
-use crate::removal::remove_metadata;
 
 /// How many bytes a walk over small batches reads at once. For the first batch, and after a large batch, the
 /// walk reads only one header.

@@ -3,10 +3,15 @@
 //!
 //! Only the log's writer writes to a segment. Any thread may read the segment up to its published length.
 
+pub(super) mod checksums;
 mod cleaned;
 mod holes;
+pub(super) mod index;
 mod lookup;
+pub(super) mod position_cache;
 mod postponed;
+pub(super) mod read_positions;
+pub(super) mod swap;
 
 use std::fmt;
 use std::io::{self, IoSlice};
@@ -21,15 +26,15 @@ use loggos_storage::contention::Device;
 use loggos_storage::disk::{DirEntry, Disk, DiskFile, is_full, is_out_of_descriptors};
 use loggos_sync::Mutex;
 
-pub(super) use crate::file_names::{INDEX_SUFFIX, LOG_SUFFIX};
-use crate::file_system_sync::FileSystemSync;
-use crate::index::SegmentIndex;
-use crate::open_files::{FileSyncPoint, OpenFiles, SegmentFile};
+pub(super) use crate::files::file_names::{INDEX_SUFFIX, LOG_SUFFIX};
+use crate::files::file_system_sync::FileSystemSync;
+use crate::files::open_files::{FileSyncPoint, OpenFiles, SegmentFile};
+use crate::files::removal::{self, DeletionReason};
+use crate::files::throughput::ByteCount;
 use crate::policy::SegmentSummary;
-use crate::removal::{self, DeletionReason};
-use crate::throughput::ByteCount;
 pub(super) use cleaned::EmptyPairs;
 pub(super) use holes::{Hole, SegmentScanner};
+use index::SegmentIndex;
 pub(super) use lookup::{BatchPosition, SegmentIndexState, is_corruption};
 
 /// A segment preallocates disk space in steps of its own current size, within these bounds. So a full disk

@@ -19,7 +19,7 @@ use loggos_storage::disk::{DiskFile, is_full};
 use loggos_sync::Mutex;
 
 use super::{Segment, UncheckedRanges};
-use crate::open_files::OpenFiles;
+use crate::files::open_files::OpenFiles;
 
 /// A segment's postponed writes. Only the log's recovery adds writes, and only a checkpoint performs them.
 #[derive(Default)]

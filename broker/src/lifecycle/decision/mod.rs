@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
 use super::age::{DirectoryAge, StopState};
-use super::custody::{DirectoryContents, ReplicaInventory, most_common};
+use super::completeness::{DirectoryContents, ReplicaInventory, most_common};
 use super::file_id::{FileFingerprint, FileProvenance, ObservedFile};
 use super::identity::{DirectoryIdentity, IdentityFiles, StoredIdentities};
 use super::incarnations::{self, Incarnations};

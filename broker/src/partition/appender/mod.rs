@@ -18,15 +18,15 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
-use super::admission::ParkedBatches;
 use super::append_policy::AppendPolicy;
 use super::errors::{AppendError, code_of};
 use super::leader::Leader;
 use super::producer_order::{PartitionOrder, skips_sequences};
+use super::purgatory::{AckCondition, ProduceAck};
 use super::remote_log::RemoteLog;
 use super::replica::LocalReplica;
 use super::replication::LeaderAck;
-use super::waiters::{AckCondition, ProduceAck};
+use super::transaction_verification::ParkedBatches;
 use crate::log::{Log, LogAppendInfo, LogError, TopicConfig};
 
 pub use transactions::{RETRY_BATCH, TransactionVerifier, TransactionalBatch};

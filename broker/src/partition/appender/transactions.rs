@@ -17,7 +17,7 @@ use tokio::time::{Instant, timeout_at};
 use super::{AckCondition, Acks, AppendError, Appender, DelayedProduce, code_of};
 use crate::log::{MarkerSource, ProducerState};
 use crate::partition::ProducerOrder;
-use crate::partition::admission::VerificationGuard;
+use crate::partition::transaction_verification::VerificationGuard;
 
 /// How long a batch waits for verification by the transaction coordinator.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);

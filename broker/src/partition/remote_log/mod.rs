@@ -26,7 +26,7 @@ mod eviction;
 mod leader_tests;
 mod losses;
 mod producers;
-mod settling;
+mod reconciliation;
 mod tail;
 mod upload;
 
@@ -43,7 +43,7 @@ use crate::log::{Log, LogError, LogId, TopicConfig};
 use crate::planted::Bug;
 
 pub use eviction::DiskSpace;
-pub use settling::{ReconciliationStep, RemoteLogReconciler};
+pub use reconciliation::{ReconciliationStep, RemoteLogReconciler};
 pub use upload::{PartUpload, UploadBacklog, UploadKind};
 
 /// The prefix of messages about a failed read from the object store.

@@ -8,7 +8,7 @@ use loggos_protocol::registry::record::Elr;
 use loggos_registry::lease::Moment;
 
 use super::{ACKNOWLEDGEMENT_WAIT_MS, IsrChange, ReplicationState};
-use crate::partition::silence::FailingFollowers;
+use crate::partition::failure_detector::FailingFollowers;
 
 /// How long a new leader with too small an ISR waits for a replica in the ELR, before committing its log
 /// without the ELR.

@@ -4,7 +4,7 @@
 use loggos_protocol::ids::BrokerId;
 
 use super::{FIRST_EPOCH, ReplicationState};
-use crate::partition::silence::FollowerProgress;
+use crate::partition::failure_detector::FollowerProgress;
 
 impl ReplicationState {
     /// Adds `step_ms` to each stall, and passes each follower's state to `note`.

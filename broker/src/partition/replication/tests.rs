@@ -1,7 +1,7 @@
 //! Tests of a single replica, change by change; N replicas together are in `tests/cluster_sim`.
 
 use super::*;
-use crate::partition::silence::{FailingFollowers, FollowerProgress};
+use crate::partition::failure_detector::{FailingFollowers, FollowerProgress};
 
 const ME: BrokerId = BrokerId::new(1);
 const TWO: BrokerId = BrokerId::new(2);

@@ -23,8 +23,8 @@ use loggos_tier::{Head, Stamp, heads, walk};
 use loggos_trust::Trust;
 use tokio::time::{Instant, sleep};
 
-use super::facts::{TierStatusReporter, snapshot_facts};
 use super::peers::TierPeers;
+use super::status::{TierStatusReporter, snapshot_facts};
 use crate::config::keys::topic as keys;
 use crate::config::{Configs, layers};
 use crate::controller::{Admin, AdminError, CheckedTopic, TopicPlacement, TopicSpec};

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use loggos_broker::partition::Partition;
 use loggos_broker::partition::remote_log::cold::ColdReads;
-use loggos_broker::share_delivery::letter::{LetterBatch, LetterLimits};
+use loggos_broker::share_delivery::dead_letter_batch::{LetterBatch, LetterLimits};
 use loggos_broker::share_delivery::{
     ClaimReceivers, LockWrite, ShareDelivery, ShareFetchBudget, SharePartitionClaim, SharePartitionManager,
-    ShareSessionGuard, holds,
+    ShareSessionGuard, retention_holds,
 };
 use loggos_broker::transaction::PeerError;
 use loggos_protocol::ids::{BrokerId, PartitionId, ProducerId, Sequence, TopicName};
@@ -137,13 +137,13 @@ impl Queue {
         let config = self.world.registry.view.group_config(&self.group, &table.configs());
         let id = partition.id();
         let local = BTreeMap::from([(TOPIC_ID, vec![id])]);
-        if holds::held_partitions(&config, table, &local).is_empty() {
+        if retention_holds::held_partitions(&config, table, &local).is_empty() {
             return;
         }
 
         let key = (TOPIC_ID, id);
         let states = BTreeMap::from([(key, Ok(Some(self.books[&id].stored())))]);
-        let hold = holds::hold_on(key, &self.group, &config, Some(&states), false);
+        let hold = retention_holds::hold_on(key, &self.group, &config, Some(&states), false);
         partition.retention.set_holds(Vec::from_iter(hold));
     }
 

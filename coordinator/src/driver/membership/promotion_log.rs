@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::paxos::ballot::ServerId;
 use crate::paxos::engine::{PaxosEngine, PromotionBlocker};
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 
 /// The interval between checks. A member that gets its vote sooner is not logged.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -9,8 +9,8 @@ use loggos_protocol::coding::BufExt;
 use super::super::ballot::{EnsembleId, Incarnation, SlotRange};
 use super::super::digests::StateDigest;
 use super::super::message::{Envelope, Heartbeat, HeartbeatAck, PaxosMessage, Promise, SlotReport};
-use super::super::moment::MonotonicTime;
 use super::{CodecError, PaxosFields, VERSION, put_bytes, put_list, put_value, take_entries, take_value};
+use crate::paxos::monotonic_time::MonotonicTime;
 
 /// A frame's bytes besides the message: version, ensemble id, two addresses, the membership's slot, the
 /// checksum.

@@ -7,7 +7,7 @@ use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::LedgerRecord;
 use crate::paxos::membership::EnsembleRole;
 use crate::paxos::message::PaxosMessage;
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 use crate::paxos::value::SlotValue;
 
 /// The approximate bytes of values in one response.

@@ -10,7 +10,7 @@ use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::PaxosOptions;
 use crate::paxos::message::{Heartbeat, PaxosMessage};
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 
 /// After a member has forwarded a client's request, the member gets each new commit index at once, for this
 /// many heartbeat intervals.

@@ -12,7 +12,7 @@ use crate::paxos::acceptor::PrepareDecision;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::{LeaderView, LedgerWriteId};
 use crate::paxos::message::{PaxosMessage, Promise};
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 use crate::paxos::outbox::HeldOutput;
 use crate::paxos::quorum::VoteTally;
 use crate::paxos::value_choice::Promises;

@@ -12,8 +12,8 @@ use crate::paxos::acceptor::{AcceptDecision, PrepareDecision};
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::{LeaderView, LedgerRecord, PaxosAction, SafetyViolation};
 use crate::paxos::message::{Heartbeat, HeartbeatAck, PaxosMessage};
-use crate::paxos::mutation::PlantedBug;
 use crate::paxos::outbox::HeldOutput;
+use crate::paxos::planted_bugs::PlantedBug;
 use crate::paxos::value::SlotValue;
 
 /// How many slots beyond its chosen prefix a server votes in. A server that lags further catches up first.

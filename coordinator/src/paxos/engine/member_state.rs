@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::{PaxosEngine, Phase};
 use crate::paxos::membership::EnsembleMember;
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 
 /// Whether a member responds to the leader and keeps up with the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -72,15 +72,15 @@ use super::event::{
 };
 use super::learner::Learner;
 use super::lease::LeaseGrant;
+use super::member_downtime::MemberDowntime;
 use super::membership::{ConfigHistory, EnsembleConfig};
 use super::message::{Envelope, PaxosMessage};
-use super::moment::{ClockReadings, MonotonicTime};
-use super::mutation::PlantedBugs;
+use super::monotonic_time::{ClockReadings, MonotonicTime};
 use super::outbox::DurabilityOutbox;
+use super::pause_monitor::PauseMonitor;
+use super::planted_bugs::PlantedBugs;
 use super::quorum::VoteTally;
 use super::round_trip::RoundTrip;
-use super::silences::MemberDowntime;
-use super::stalls::PauseMonitor;
 
 /// A step either succeeds or proves a safety violation.
 type StepResult = Result<(), SafetyViolation>;

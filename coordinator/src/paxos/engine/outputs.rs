@@ -9,8 +9,8 @@ use super::{PaxosEngine, Step, StepResult};
 use crate::paxos::ballot::{Ballot, Slot, SlotRange};
 use crate::paxos::event::{PaxosAction, SafetyViolation};
 use crate::paxos::message::PaxosMessage;
-use crate::paxos::mutation::PlantedBug;
 use crate::paxos::outbox::HeldOutput;
+use crate::paxos::planted_bugs::PlantedBug;
 use crate::paxos::value::SlotValue;
 
 impl PaxosEngine {

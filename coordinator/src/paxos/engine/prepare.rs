@@ -10,8 +10,8 @@ use super::{PaxosEngine, Step};
 use crate::paxos::acceptor::PrepareDecision;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::message::{PaxosMessage, Promise, SlotReport};
-use crate::paxos::mutation::PlantedBug;
 use crate::paxos::outbox::HeldOutput;
+use crate::paxos::planted_bugs::PlantedBug;
 
 /// About how many bytes of values go into one part of a promise.
 const PART_BYTES: usize = 512 * 1024;

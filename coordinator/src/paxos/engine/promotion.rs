@@ -13,7 +13,7 @@ use super::{PaxosEngine, Phase, Step};
 use crate::paxos::automatic_changes::{MembershipHealth, automatic_change, is_growth_harmful};
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::membership::{ChangeError, MembershipChange, VoteProvenance, apply_change};
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 
 /// Why the leader does not give a member a vote.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -21,8 +21,8 @@ use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::event::{PaxosAction, PaxosActions, ReadId};
 use crate::paxos::message::{EXTENDS_GRANT, PaxosMessage};
-use crate::paxos::moment::MonotonicTime;
-use crate::paxos::mutation::PlantedBug;
+use crate::paxos::monotonic_time::MonotonicTime;
+use crate::paxos::planted_bugs::PlantedBug;
 
 /// The most reads in one queue. Further ones are rejected.
 const READS_LIMIT: usize = 65_536;

@@ -14,14 +14,14 @@ use std::sync::Arc;
 
 use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{ServerId, Slot};
-use crate::paxos::displacement::{self, SILENCE_MIN};
 use crate::paxos::event::{ChangeError, MembershipChangeId, PaxosAction, PaxosActions};
 use crate::paxos::membership::{
     EnsembleConfig, EnsembleRole, MembershipChange, apply_change, has_live_majority,
 };
 use crate::paxos::message::PaxosMessage;
-use crate::paxos::moment::MonotonicTime;
-use crate::paxos::mutation::PlantedBug;
+use crate::paxos::monotonic_time::MonotonicTime;
+use crate::paxos::planted_bugs::PlantedBug;
+use crate::paxos::spare_eviction::{self, SILENCE_MIN};
 use crate::paxos::value::SlotValue;
 
 /// A membership change that this leader has begun.
@@ -77,7 +77,7 @@ impl PaxosEngine {
                     Some(_) => config.record_requested_change(before),
                     None => config.record_automatic_change(before),
                 }
-                displacement::pass_on_records(before, change, &mut config);
+                spare_eviction::pass_on_records(before, change, &mut config);
 
                 let config = Arc::new(config);
                 leading.proposer.enqueue_config(config.clone());
@@ -117,7 +117,7 @@ impl PaxosEngine {
         let mut config = match change {
             MembershipChange::Join { member } => {
                 let silent = self.silences.witnessed_for(SILENCE_MIN.max(self.options.election_max));
-                displacement::admit(latest, member, &silent)?
+                spare_eviction::admit(latest, member, &silent)?
             }
             _ => apply_change(latest, change)?,
         };

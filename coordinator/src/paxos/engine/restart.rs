@@ -11,7 +11,7 @@ use crate::paxos::acceptor::Acceptor;
 use crate::paxos::ballot::{Ballot, ServerId, Slot};
 use crate::paxos::event::{LedgerRecord, RecoveredPaxosState};
 use crate::paxos::learner::Learner;
-use crate::paxos::mutation::{PlantedBug, PlantedBugs};
+use crate::paxos::planted_bugs::{PlantedBug, PlantedBugs};
 use crate::paxos::value::SlotValue;
 
 /// Rebuilds acceptor and learner from the records, the commit hint and the snapshot.

@@ -17,8 +17,8 @@ use super::{PaxosEngine, Phase, Step, StepResult};
 use crate::paxos::ballot::{Ballot, ServerId, Slot, SlotRange};
 use crate::paxos::membership::EnsembleConfig;
 use crate::paxos::message::PaxosMessage;
-use crate::paxos::moment::MonotonicTime;
-use crate::paxos::mutation::PlantedBug;
+use crate::paxos::monotonic_time::MonotonicTime;
+use crate::paxos::planted_bugs::PlantedBug;
 use crate::paxos::proposer::Proposer;
 use crate::paxos::quorum::VoteTally;
 

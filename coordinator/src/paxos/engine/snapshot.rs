@@ -10,7 +10,7 @@ use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::codec::{decode_history, encode_history};
 use crate::paxos::event::{PaxosAction, SnapshotMeta};
 use crate::paxos::message::PaxosMessage;
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 
 /// How many snapshots are kept available to peers. A peer may still be fetching a snapshot when the next is
 /// stored.

@@ -7,7 +7,7 @@
 use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId};
 use crate::paxos::message::PaxosMessage;
-use crate::paxos::moment::MonotonicTime;
+use crate::paxos::monotonic_time::MonotonicTime;
 
 /// A transfer in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

@@ -14,8 +14,8 @@ pub use loggos_coordinator::paxos::membership::{
     ConfigHistory, EnsembleConfig, EnsembleMember, EnsembleRole, MembershipChange,
 };
 pub use loggos_coordinator::paxos::message::*;
-use loggos_coordinator::paxos::moment::{ClockReadings, MonotonicTime};
-use loggos_coordinator::paxos::mutation::PlantedBugs;
+use loggos_coordinator::paxos::monotonic_time::{ClockReadings, MonotonicTime};
+use loggos_coordinator::paxos::planted_bugs::PlantedBugs;
 pub use loggos_coordinator::paxos::value::SlotValue;
 use loggos_protocol::ids::Timestamp;
 

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_coordinator::paxos::ballot::{Ballot, Incarnation, ServerId};
 use loggos_coordinator::paxos::event::{PaxosAction, PaxosEvent};
 use loggos_coordinator::paxos::message::{Envelope, PaxosMessage};
-use loggos_coordinator::paxos::moment::MonotonicTime;
+use loggos_coordinator::paxos::monotonic_time::MonotonicTime;
 
 use super::{Invariant, ensure};
 use crate::facts::{Facts, Observation};

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use loggos_broker::facts::Collector;
+use loggos_broker::stats::Collector;
 use loggos_client::Cluster;
 use loggos_inspect::model::broker::BrokerSummary;
 use loggos_inspect::model::humanize::elapsed_ms;

@@ -4,8 +4,8 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use loggos_broker::client_metrics::ClientMetricValues;
-use loggos_broker::facts::{TopicTotals, Totals};
 use loggos_broker::share_delivery::{SharePartitionManager, counters};
+use loggos_broker::stats::{TopicTotals, Totals};
 use loggos_inspect::model::group::Group;
 use loggos_inspect::model::{share, stuck};
 use loggos_protocol::facts::{ClientFacts, ShareFacts};

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use loggos_broker::facts::{Collector, Lag, PartitionSample};
+use loggos_broker::stats::{Collector, Lag, PartitionSample};
 use loggos_client::Cluster;
 use loggos_inspect::model::group::{Group, PartitionLag};
 use loggos_inspect::{Inspector, Scope, SeenCommits};

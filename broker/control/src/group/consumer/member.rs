@@ -9,7 +9,7 @@ use loggos_protocol::ids::{MemberId, TopicId, TopicName};
 
 use crate::group::assignor::{Assignor, TopicIdPartition, TopicIdPartitionSet};
 use crate::group::event::{JOINING, MemberInfo, MemberProtocol};
-use crate::group::roster::ExpiringMember;
+use crate::group::member_table::ExpiringMember;
 
 /// A member's reconciliation state, as Kafka's `MemberState`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

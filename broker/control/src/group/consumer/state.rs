@@ -18,8 +18,8 @@ use super::new_members::NewMembers;
 use crate::group::assignor::{AssignableTopics, Assignor, Subscriber, TopicIdPartition, TopicIdPartitionSet};
 use crate::group::config::ConsumerLimits;
 use crate::group::event::{CallingMember, INITIAL_EPOCH, next_epoch};
+use crate::group::member_table::MemberTable;
 use crate::group::record::PauseStage;
-use crate::group::roster::MemberTable;
 use crate::group::static_members::{check_instance, release_instance};
 
 /// The most memory that a compiled subscription regex may take, in bytes.

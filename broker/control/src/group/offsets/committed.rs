@@ -13,7 +13,7 @@ use loggos_registry::GroupFence;
 use parking_lot::Mutex;
 
 use crate::group::TopicNamePartition;
-use crate::group::holdings::{GroupCreator, GroupUsage};
+use crate::group::usage_by_user::{GroupCreator, GroupUsage};
 use crate::metadata::ClusterView;
 
 /// A commit that repeats the stored offset is written only if the stored record is older than this age.

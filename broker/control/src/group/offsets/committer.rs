@@ -16,8 +16,8 @@ use loggos_registry::{CommitPart, GroupStore, RegistryError, RoundFailure};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot, watch};
 
+use super::commit_queue::{OffsetCommitQueue, OffsetCommitTicket, QueuedOffset};
 use super::committed::{InFlightGuard, OffsetCache};
-use super::round::{OffsetCommitQueue, OffsetCommitTicket, QueuedOffset};
 use crate::group::TopicNamePartition;
 use crate::group::errors::code_of;
 

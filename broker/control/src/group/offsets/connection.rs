@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use crate::group::holdings::GroupCreator;
+use crate::group::usage_by_user::GroupCreator;
 
 /// The user and the connection that sent an offset commit.
 #[derive(Clone, Debug, Default)]

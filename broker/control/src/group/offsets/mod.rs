@@ -11,11 +11,11 @@
 //! | `resets` | the commits that would undo a reset under a pause |
 //! | `former` | logs the offsets that a reset or a deletion replaces |
 
+mod commit_queue;
 pub(super) mod committed;
 pub(super) mod committer;
 pub(super) mod connection;
 pub(super) mod former;
 pub(super) mod guards;
-pub(super) mod outsiders;
 pub(super) mod resets;
-mod round;
+pub(super) mod standalone_consumers;

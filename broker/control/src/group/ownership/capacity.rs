@@ -7,9 +7,9 @@ use loggos_protocol::ids::GroupId;
 use loggos_protocol::internal::COPIED_PREFIX;
 use loggos_protocol::kafka::ErrorCode;
 
-use super::table::{Group, GroupCoordinator};
-use crate::group::holdings::{GroupCreator, UsageByUser};
+use super::group_coordinator::{Group, GroupCoordinator};
 use crate::group::offsets::committed::OffsetsByPartition;
+use crate::group::usage_by_user::{GroupCreator, UsageByUser};
 
 loggos_metrics::declare! {
     pub(super) GROUP_COMMITS_REFUSED_TOTAL: Counter(Count) = "loggos_group_commits_refused_total",

@@ -8,7 +8,7 @@ use loggos_boxed::boxed;
 use loggos_protocol::ids::GroupId;
 use loggos_protocol::kafka::ErrorCode;
 
-use super::table::{GroupCoordinator, code_of};
+use super::group_coordinator::{GroupCoordinator, code_of};
 use crate::group::classic::state::ClassicPhase;
 use crate::group::machine::GroupStateMachine;
 use crate::group::member_run;

@@ -12,9 +12,9 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 
 use super::capacity::GROUP_COMMITS_REFUSED_TOTAL;
+use super::group_coordinator::{Group, GroupCoordinator, LockedGroup};
 use super::offset_requests::expired;
 use super::pauses::GROUP_COMMITS_DROPPED_TOTAL;
-use super::table::{Group, GroupCoordinator, LockedGroup};
 use super::timer::{CONCURRENT_GROUPS, RETRY_BACKOFF};
 use crate::group::TopicNamePartition;
 use crate::group::assignor::AssignableTopics;

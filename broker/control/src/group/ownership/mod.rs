@@ -20,8 +20,8 @@
 //! | `listing` | lists and describes groups without loading them |
 
 mod capacity;
-mod facts;
-mod inventory;
+mod empty_groups;
+pub mod group_coordinator;
 pub mod listing;
 mod liveness;
 mod maintenance;
@@ -33,5 +33,5 @@ mod persistence;
 pub mod routing;
 mod share_groups;
 mod slot;
-pub mod table;
+mod stats;
 mod timer;

@@ -16,16 +16,16 @@ use loggos_protocol::registry::record::Record;
 use loggos_registry::RegistryError;
 use tokio::sync::oneshot;
 
-use super::table::{GroupCoordinator, LockedGroup, code_of};
+use super::group_coordinator::{GroupCoordinator, LockedGroup, code_of};
 use crate::group::TopicNamePartition;
 use crate::group::classic::state::ClassicPhase;
 use crate::group::event::CallingMember;
-use crate::group::holdings::GroupCreator;
 use crate::group::member_run;
 use crate::group::offsets::committed::{OffsetCache, OffsetsByPartition, is_current};
 use crate::group::offsets::connection::{ClientConnection, CommittingClient};
 use crate::group::offsets::former::{self, OffsetChangeCause};
 use crate::group::record::{CONSUMER, GroupRecordChange, Kind};
+use crate::group::usage_by_user::GroupCreator;
 
 /// How long a request waits for the commits in flight.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);

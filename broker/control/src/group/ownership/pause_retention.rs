@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_registry::{RegistryError, clock};
 
-use super::table::{Group, GroupCoordinator};
+use super::group_coordinator::{Group, GroupCoordinator};
 use crate::group::classic::state::ClassicPhase;
 use crate::group::pause::PauseObstacle;
 use crate::group::record::GroupRecordChange;

@@ -13,7 +13,7 @@ use loggos_protocol::registry::path;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{RegistryError, clock};
 
-use super::table::{Group, GroupCoordinator};
+use super::group_coordinator::{Group, GroupCoordinator};
 use crate::group::TopicNamePartition;
 use crate::group::event::{CallingMember, GroupEvent};
 use crate::group::offsets::committed::{OffsetsByPartition, is_current};

@@ -14,15 +14,15 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::registry::group::{OffsetRecord, PendingOffset, TransactionKey};
 use loggos_protocol::registry::transaction::Outcome;
 
+use super::group_coordinator::{GroupCoordinator, LockedGroup};
 use super::offset_requests::is_member_of_missing;
-use super::table::{GroupCoordinator, LockedGroup};
 use crate::group::TopicNamePartition;
 use crate::group::event::CallingMember;
-use crate::group::holdings::GroupCreator;
 use crate::group::offsets::committed::OffsetsByPartition;
 use crate::group::offsets::connection::CommittingClient;
 use crate::group::offsets::guards::CommitGuard;
 use crate::group::record::Kind;
+use crate::group::usage_by_user::GroupCreator;
 
 /// The most bytes of pending offsets for one partition: enough for a few hundred transactions.
 const PENDING_BYTES_MAX: usize = 128 << 10;

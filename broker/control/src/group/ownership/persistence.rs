@@ -8,11 +8,11 @@ use loggos_protocol::ids::MemberId;
 use loggos_protocol::registry::record::Record;
 use loggos_registry::{GroupChange, RegistryError, clock};
 
-use super::table::{Group, GroupCoordinator, IN_USE};
+use super::group_coordinator::{Group, GroupCoordinator, IN_USE};
 use crate::group::TopicNamePartition;
 use crate::group::machine::GroupStateMachine;
 use crate::group::offsets::committed::OffsetCache;
-use crate::group::offsets::outsiders::StandaloneConsumers;
+use crate::group::offsets::standalone_consumers::StandaloneConsumers;
 use crate::group::record::{GroupRecordChange, Kind, PauseStage};
 
 /// How long a group that has run for longer than [`IN_USE`] stays loaded after its last member has left.

@@ -6,7 +6,7 @@ use loggos_boxed::boxed;
 use loggos_protocol::ids::{GroupId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
 
-use super::table::{Group, GroupCoordinator};
+use super::group_coordinator::{Group, GroupCoordinator};
 use crate::group::machine::GroupStateMachine;
 use crate::group::record::Kind;
 

@@ -11,9 +11,9 @@ use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::clock;
 use parking_lot::Mutex;
 
-use super::inventory::UnloadedGroup;
+use super::empty_groups::UnloadedGroup;
+use super::group_coordinator::{Group, GroupCoordinator, VISIT_DELAY};
 use super::slot::{GroupSlot, SlotGuard};
-use super::table::{Group, GroupCoordinator, VISIT_DELAY};
 use crate::group::event::GroupEvent;
 use crate::group::record::Kind;
 

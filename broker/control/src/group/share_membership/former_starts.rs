@@ -8,9 +8,9 @@ use loggos_share::{Stored, StoredError};
 
 use super::nodes::ShareNodes;
 use crate::group::assignor::TopicIdPartition;
-use crate::group::holdings::GroupUsage;
 use crate::group::offsets::former::{self, OffsetChangeCause};
-use crate::group::ownership::table::GroupCoordinator;
+use crate::group::ownership::group_coordinator::GroupCoordinator;
+use crate::group::usage_by_user::GroupUsage;
 
 /// How many share partitions' states are read concurrently.
 const READS: usize = 64;

@@ -11,7 +11,7 @@ use loggos_registry::{GroupNodes, GroupStore, Op, RegistryError};
 use serde::{Deserialize, Serialize};
 
 use crate::group::assignor::{AssignableTopics, TopicIdPartition};
-use crate::group::holdings::GroupUsage;
+use crate::group::usage_by_user::GroupUsage;
 use crate::metadata::DeletedTopics;
 
 /// The share partition nodes to create, each with its initial value.

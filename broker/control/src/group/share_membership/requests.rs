@@ -27,11 +27,11 @@ use super::state::{ShareHeartbeat, ShareState};
 use super::tombstone::{self, ShareGroupTombstone};
 use crate::group::assignor::{AssignableTopics, TopicIdPartition};
 use crate::group::event::{GroupRejection, HeartbeatReply, JOINING, LEAVING};
-use crate::group::holdings::{GroupCreator, GroupUsage};
 use crate::group::machine::GroupStateMachine;
 use crate::group::offsets::former::OffsetChangeCause;
-use crate::group::ownership::table::{Group, GroupCoordinator, LockedGroup, code_of};
+use crate::group::ownership::group_coordinator::{Group, GroupCoordinator, LockedGroup, code_of};
 use crate::group::record::{GroupRecordChange, Kind};
+use crate::group::usage_by_user::{GroupCreator, GroupUsage};
 
 /// How many start offsets a reset writes concurrently.
 const RESETS: usize = 64;

@@ -18,8 +18,8 @@ use crate::group::event::{
     GroupAction, GroupEvent, GroupRejection, HeartbeatReply, JOINING, LEAVING, MemberInfo, fenced,
     next_epoch, unknown,
 };
+use crate::group::member_table::{ExpiringMember, MemberTable};
 use crate::group::record::{ConsumerPart, GroupRecordChange, HeadRecord, Kind, MemberRecord, PauseStage};
-use crate::group::roster::{ExpiringMember, MemberTable};
 
 /// The protocol type of share groups.
 pub const SHARE: &str = "share";

@@ -6,7 +6,7 @@ use std::time::Instant;
 use super::assignor::{TaskAssignment, TaskId, TaskRole};
 use super::record::StreamsPart;
 use crate::group::event::{LEAVING_STATIC, MemberInfo};
-use crate::group::roster::ExpiringMember;
+use crate::group::member_table::ExpiringMember;
 
 #[derive(Clone, Debug)]
 pub(crate) struct StreamsMember {

@@ -21,8 +21,8 @@ use crate::group::TopicNamePartition;
 use crate::group::assignor::AssignableTopics;
 use crate::group::config::GroupConfig;
 use crate::group::event::{CallingMember, GroupAction, GroupEvent, GroupReply, MemberInfo, next_epoch};
+use crate::group::member_table::MemberTable;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
-use crate::group::roster::MemberTable;
 use crate::group::static_members::{StaticMembers, check_instance, release_instance};
 
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@
 mod controller;
 mod world;
 
-use loggos_control::balancer::departures::KEPT_FOR;
+use loggos_control::balancer::recent_moves::KEPT_FOR;
 use loggos_planner::BrokerState;
 use loggos_protocol::ids::BrokerId;
 use loggos_seeds::{Seeds, reached, sized};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use loggos_config::BrokerConfig;
 use loggos_control::group::TopicNamePartition;
-use loggos_control::group::ownership::table::GroupCoordinator;
+use loggos_control::group::ownership::group_coordinator::GroupCoordinator;
 use loggos_control::metadata::{BrokerView, ClusterView, TopicView};
 use loggos_protocol::ids::{BrokerEpoch, BrokerId, Generation, GroupId, Offset, TopicId};
 use loggos_protocol::kafka::ErrorCode;

@@ -1,0 +1,202 @@
+//! An index of the groups without members: a summary of each unloaded group, and the order in which the
+//! groups expire and were last used. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use loggos_protocol::ids::{Generation, GroupId, Offset, PartitionId, Timestamp, TopicName};
+
+use crate::deadlines::Deadlines;
+use crate::group::record::{HeadRecord, Kind};
+use crate::group::usage_by_user::{GroupCreator, UsageByUser};
+
+/// The committed offsets of one topic, each with its commit time.
+pub(super) type TopicCommits = Box<[(PartitionId, Offset, Timestamp)]>;
+
+/// What stays in memory of an unloaded group: enough to list the group and to show its lag.
+#[derive(Debug)]
+pub(super) struct UnloadedGroup {
+    pub kind: Kind,
+    pub creator: GroupCreator,
+    pub generation: Generation,
+    pub protocol_type: Box<str>,
+    pub empty_since: Timestamp,
+    /// The version of the group's registry node when the group was unloaded.
+    pub version: i32,
+    /// The registry session and connection in which this broker claimed the group.
+    pub session: u64,
+    pub connection: u64,
+    /// The number of the group's committed offsets, or of its share partitions.
+    pub offsets: usize,
+    pub topics: Box<[(TopicName, TopicCommits)]>,
+}
+
+impl UnloadedGroup {
+    pub fn head(&self) -> HeadRecord {
+        let mut head = HeadRecord::new(self.kind, self.generation);
+        head.protocol_type = self.protocol_type.to_string();
+        head
+    }
+
+    /// When the retention of the group's oldest offset began; `None` for a share group. A group without
+    /// offsets expires at once.
+    fn retained_since(&self) -> Option<Timestamp> {
+        if self.kind == Kind::Share {
+            return None;
+        }
+
+        let oldest = self.topics.iter().flat_map(|(_, commits)| commits).map(|(.., at)| *at).min();
+        Some(oldest.map_or(Timestamp::new(i64::MIN), |oldest| oldest.max(self.empty_since)))
+    }
+}
+
+/// This broker's groups without members, indexed by last use and by expiry.
+#[derive(Debug, Default)]
+pub(super) struct EmptyGroupIndex {
+    /// All empty groups, including loaded groups, ordered by when they last had a member or a commit.
+    by_last_use: Deadlines<GroupId, Timestamp>,
+    /// Whether this broker has read every group that it coordinates since the set of brokers last changed.
+    pub is_complete: bool,
+    unloaded: BTreeMap<GroupId, Box<UnloadedGroup>>,
+    by_retention: BTreeSet<(Timestamp, GroupId)>,
+    /// For each topic, the number of summaries that mention the topic.
+    topics: BTreeMap<TopicName, usize>,
+    /// The numbers of committed offsets and of share partitions in the unloaded groups, by user.
+    pub offsets: UsageByUser,
+    pub share_partitions: UsageByUser,
+    /// The unloaded share groups.
+    pub share_groups: BTreeSet<GroupId>,
+}
+
+impl EmptyGroupIndex {
+    fn holdings_of(&mut self, kind: Kind) -> &mut UsageByUser {
+        if kind == Kind::Share { &mut self.share_partitions } else { &mut self.offsets }
+    }
+
+    pub fn get(&self, id: &GroupId) -> Option<&UnloadedGroup> {
+        self.unloaded.get(id).map(AsRef::as_ref)
+    }
+
+    /// The unloaded groups.
+    pub fn ids(&self) -> impl ExactSizeIterator<Item = &GroupId> {
+        self.unloaded.keys()
+    }
+
+    /// All empty groups, the most recently used first.
+    pub fn most_recently_used(&self) -> impl Iterator<Item = &GroupId> {
+        self.by_last_use.iter().rev().map(|(_, id)| id)
+    }
+
+    /// Sets when an empty group was last used. `None` removes the group from the order of last use.
+    pub fn set_last_use(&mut self, id: &GroupId, last_use: Option<Timestamp>) {
+        self.by_last_use.set(id, last_use);
+    }
+
+    pub fn insert(&mut self, id: &GroupId, mut summary: UnloadedGroup) {
+        for (topic, _) in &mut summary.topics {
+            let entry = self.topics.entry(topic.clone());
+            // All summaries share one allocation of the topic's name.
+            topic.clone_from(entry.key());
+            *entry.or_default() += 1;
+        }
+
+        self.holdings_of(summary.kind).add(&summary.creator, summary.offsets);
+        if summary.kind == Kind::Share {
+            self.share_groups.insert(id.clone());
+        }
+        if let Some(since) = summary.retained_since() {
+            self.by_retention.insert((since, id.clone()));
+        }
+
+        let replaced = self.unloaded.insert(id.clone(), Box::new(summary));
+        assert!(replaced.is_none(), "a loaded group has no summary");
+    }
+
+    /// Removes the summary of a group that is loaded again.
+    pub fn take(&mut self, id: &GroupId) -> Option<UnloadedGroup> {
+        let summary = self.unloaded.remove(id)?;
+        for (topic, _) in &summary.topics {
+            let count = self.topics.get_mut(topic).expect("counted at insertion");
+            *count -= 1;
+            if *count == 0 {
+                self.topics.remove(topic);
+            }
+        }
+
+        self.holdings_of(summary.kind).subtract(&summary.creator, summary.offsets);
+        self.share_groups.remove(id);
+        if let Some(since) = summary.retained_since() {
+            self.by_retention.remove(&(since, id.clone()));
+        }
+        Some(*summary)
+    }
+
+    /// Forgets a group that was deleted or has moved to another broker.
+    pub fn remove(&mut self, id: &GroupId) {
+        self.take(id);
+        self.set_last_use(id, None);
+    }
+
+    /// The unloaded groups that have an offset unused since `oldest`, or have no offsets at all.
+    pub fn expired(&self, oldest: Timestamp) -> Vec<GroupId> {
+        self.by_retention.iter().take_while(|(since, _)| *since <= oldest).map(|(_, id)| id.clone()).collect()
+    }
+
+    /// The unloaded groups with offsets in any of these topics.
+    pub fn readers(&self, topics: &BTreeSet<TopicName>) -> Vec<GroupId> {
+        if !topics.iter().any(|topic| self.topics.contains_key(topic)) {
+            return Vec::new();
+        }
+        let reads = |summary: &UnloadedGroup| summary.topics.iter().any(|(topic, _)| topics.contains(topic));
+        self.unloaded.iter().filter(|(_, summary)| reads(summary)).map(|(id, _)| id.clone()).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(inventory: &mut EmptyGroupIndex, id: &str, kind: Kind, topic: &str, times: &[i64]) {
+        let commits = times.iter().map(|at| (PartitionId::new(0), Offset::new(0), Timestamp::new(*at)));
+        let summary = UnloadedGroup {
+            kind,
+            creator: GroupCreator::default(),
+            generation: Generation::new(0),
+            protocol_type: Box::default(),
+            empty_since: Timestamp::new(10),
+            version: 0,
+            session: 0,
+            connection: 0,
+            offsets: times.len(),
+            topics: [(topic.into(), commits.collect())].into(),
+        };
+        inventory.insert(&id.into(), summary);
+        let last_use = Timestamp::new(times.iter().copied().fold(10, i64::max));
+        inventory.set_last_use(&id.into(), Some(last_use));
+    }
+
+    fn inventory() -> EmptyGroupIndex {
+        let mut inventory = EmptyGroupIndex::default();
+        add(&mut inventory, "a", Kind::Classic, "t", &[5, 40]);
+        add(&mut inventory, "b", Kind::Consumer, "u", &[20]);
+        add(&mut inventory, "queue", Kind::Share, "u", &[]);
+        inventory
+    }
+
+    #[test]
+    fn retention_counts_from_the_oldest_commit_but_not_before_the_last_member() {
+        let expired = [9, 10, 20, i64::MAX].map(|oldest| inventory().expired(Timestamp::new(oldest)).len());
+        assert_eq!(expired, [0, 1, 2, 2]);
+    }
+
+    #[test]
+    fn a_removed_group_leaves_nothing() {
+        let mut inventory = inventory();
+        inventory.remove(&"b".into());
+        assert_eq!(
+            (inventory.offsets.total(), inventory.readers(&["u".into()].into())),
+            (2, vec!["queue".into()])
+        );
+        ["a", "queue"].into_iter().for_each(|id| inventory.remove(&id.into()));
+        assert_eq!(format!("{inventory:?}"), format!("{:?}", EmptyGroupIndex::default()));
+    }
+}

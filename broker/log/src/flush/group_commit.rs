@@ -1,0 +1,411 @@
+//! Group commit for all logs of a log directory: the journal, the segment syncs that bypass the journal, and
+//! the logs that wait for a timed flush.
+
+use std::collections::{BTreeSet, VecDeque};
+use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock, Weak};
+use std::time::Duration;
+
+use loggos_protocol::ids::Offset;
+use loggos_storage::journal::{self, AppendListener, AppendMark, Entries, Journal, Lsn};
+use loggos_storage::reserve::Reserve;
+use loggos_sync::{Instant, Mutex};
+
+use super::journal_entry::{HeldBatches, ReplicaIncarnation, UnjournalledBatch};
+use super::journal_erasure::JournalErasure;
+use super::maintenance_signal::MaintenanceSignal;
+use super::sync_pool::SyncPool;
+use crate::files::stray_tracker::StrayTracker;
+use crate::files::throughput::DiskThroughput;
+use crate::{Log, LogCore, LogDirOptions, LogError, ProducerGrowth};
+
+loggos_metrics::declare! {
+    FLUSHED_BYTES_TOTAL: Counter(Bytes) = "loggos_flushed_bytes_total",
+        "Bytes flushed through the journal, and by syncs that bypass it";
+    JOURNAL_BYPASS_THRESHOLD_BYTES: Gauge(Bytes) = "loggos_journal_bypass_threshold_bytes",
+        "The backlog from which a log bypasses the journal";
+    JOURNAL_ENTRIES: Histogram(Count) = "loggos_journal_entries",
+        "Entries in one write of the commit journal";
+    JOURNAL_WRITE_SECONDS: Histogram(Seconds) = "loggos_journal_write_seconds",
+        "The duration of one flushed write of the commit journal";
+}
+
+/// The backlog from which a log bypasses the journal. At about this size, writing the bytes a second time
+/// into the journal costs as much as a separate sync of the segment.
+const BYPASS_BYTES: usize = 256 << 10;
+/// Batches go to the journal in pieces of about this size, which is well below the size of the smallest
+/// journal file.
+const PIECE_BYTES: usize = 256 << 10;
+
+/// Whether appends go through the journal (`loggos.journal`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum JournalMode {
+    /// Small appends go through the journal, in one write for all partitions.
+    #[default]
+    Journal,
+    /// Appends of every size bypass the journal, and are flushed by a sync of their segment.
+    None,
+}
+
+/// Makes the appends of all logs in a log directory durable, and holds the write state that those logs share.
+pub(crate) struct GroupCommitter {
+    /// The log directory.
+    path: PathBuf,
+    pub is_inline: bool,
+    opened_at: Instant,
+    journal: Journal,
+    pub reserve: Reserve,
+    syncs: Arc<SyncPool>,
+    /// The backlog from which a log bypasses the journal.
+    pub bypass_threshold: usize,
+    pub throughput: Arc<DiskThroughput>,
+    pub producer_growth: Arc<ProducerGrowth>,
+    pub erasure: JournalErasure,
+    pub keeping: StrayTracker,
+    /// The replay fence: recovery never applies a journal entry before this position to the segments.
+    fence: Mutex<Lsn>,
+    /// Bytes that have bypassed the journal since the last checkpoint.
+    bypassed: AtomicUsize,
+    journalled_total: loggos_metrics::Counter,
+    bypassed_total: loggos_metrics::Counter,
+    /// Logs that wait for a timed flush.
+    watched: Mutex<Vec<Weak<Log>>>,
+    /// Logs that wait for a writeback. A log is in this list at most once, as in `watched`.
+    dirty: Mutex<VecDeque<Weak<Log>>>,
+    failed: OnceLock<LogError>,
+    /// Whether a write found the disk full, and no probe has found space since.
+    is_full: AtomicBool,
+    /// Whether a log waits for a checkpoint.
+    wants_checkpoint: AtomicBool,
+    /// Whether a log's replication stands still until a checkpoint.
+    wants_urgent_checkpoint: AtomicBool,
+    /// The logs that need a repair. A log may stay listed for a while after its repair.
+    pub to_repair: Mutex<BTreeSet<ReplicaIncarnation>>,
+    pub activity: MaintenanceSignal,
+}
+
+/// Tells producers' connections whether a log directory can take more appends, and lets them wait until it
+/// can.
+pub struct AppendBackpressure(pub(crate) Arc<GroupCommitter>);
+
+impl AppendBackpressure {
+    /// The most bytes of requests that a connection may have in flight. A faster disk needs more.
+    #[inline]
+    pub fn connection_bytes_max(&self) -> usize {
+        self.0.throughput.window_bytes()
+    }
+
+    /// Whether an append can proceed without waiting. An append to a full disk doesn't wait, but is refused
+    /// at once.
+    #[inline]
+    pub fn has_capacity(&self) -> bool {
+        self.0.syncs.has_capacity() && self.has_journal_capacity()
+    }
+
+    /// Whether a [small append](crate::Log::is_small_append) needn't wait.
+    #[inline]
+    pub fn has_journal_capacity(&self) -> bool {
+        self.0.journal.has_capacity() || self.0.is_full()
+    }
+
+    /// Waits until the sync pool, and then the journal, has had capacity. Other appends may have used the
+    /// capacity up again by the return.
+    pub async fn wait(&self) {
+        self.0.syncs.wait_for_capacity().await;
+        if !self.has_journal_capacity() {
+            let (wake, woken) = futures::channel::oneshot::channel::<()>();
+            self.0.journal.on_capacity(Box::new(move || drop(wake)));
+            let _ = woken.await;
+        }
+    }
+}
+
+impl GroupCommitter {
+    pub(crate) fn new(
+        path: &Path,
+        journal: Journal,
+        is_journal_shared: bool,
+        reserve: Reserve,
+        fence: Lsn,
+        options: &LogDirOptions,
+    ) -> Result<Self, LogError> {
+        let throughput = observe(&journal, is_journal_shared, options);
+        let syncs = SyncPool::start(Arc::clone(&throughput), options.inline)
+            .map_err(|error| LogError::io("start a thread for", Path::new("syncs"), error))?;
+
+        let default_threshold = if options.inline { usize::MAX } else { BYPASS_BYTES };
+        let bypass_threshold = match options.journal {
+            JournalMode::None => 0,
+            JournalMode::Journal => options.bypass_bytes.unwrap_or(default_threshold),
+        };
+        JOURNAL_BYPASS_THRESHOLD_BYTES.set(bypass_threshold as f64);
+
+        Ok(Self {
+            path: path.to_owned(),
+            is_inline: options.inline,
+            opened_at: Instant::now(),
+            journal,
+            reserve,
+            syncs,
+            bypass_threshold,
+            throughput,
+            producer_growth: Arc::default(),
+            erasure: JournalErasure::default(),
+            keeping: StrayTracker::default(),
+            fence: Mutex::new(fence),
+            bypassed: AtomicUsize::new(0),
+            journalled_total: FLUSHED_BYTES_TOTAL.with([("route", "journal")]),
+            bypassed_total: FLUSHED_BYTES_TOTAL.with([("route", "bypass")]),
+            watched: Mutex::default(),
+            dirty: Mutex::default(),
+            failed: OnceLock::new(),
+            is_full: AtomicBool::new(false),
+            wants_checkpoint: AtomicBool::new(false),
+            wants_urgent_checkpoint: AtomicBool::new(false),
+            to_repair: Mutex::default(),
+            activity: MaintenanceSignal::default(),
+        })
+    }
+
+    /// The time since the log directory was opened. The clock stands still in an inline directory, so that
+    /// seeded tests are deterministic.
+    pub(crate) fn now(&self) -> Duration {
+        if self.is_inline { Duration::ZERO } else { self.opened_at.elapsed() }
+    }
+
+    pub(crate) fn want_checkpoint(&self) {
+        self.wants_checkpoint.store(true, Ordering::Release);
+        self.activity.note();
+    }
+
+    pub(crate) fn take_checkpoint_request(&self) -> bool {
+        self.wants_checkpoint.swap(false, Ordering::AcqRel)
+    }
+
+    /// Requests a checkpoint that skips the usual pause after the previous checkpoint. Only rare events may
+    /// call this.
+    pub(crate) fn want_urgent_checkpoint(&self) {
+        self.wants_urgent_checkpoint.store(true, Ordering::Release);
+        self.activity.note();
+    }
+
+    pub(crate) fn take_urgent_checkpoint_request(&self) -> bool {
+        self.wants_urgent_checkpoint.swap(false, Ordering::AcqRel)
+    }
+
+    pub(crate) const fn journal(&self) -> &Journal {
+        &self.journal
+    }
+
+    pub(crate) fn syncs(&self) -> &Arc<SyncPool> {
+        &self.syncs
+    }
+
+    /// Whether a log that was created or last truncated at `reset_at` may sync its segments instead of
+    /// journalling. If not, requests the checkpoint that will allow it.
+    ///
+    /// A replay of that creation or truncation discards the later batches, and the journal could not restore
+    /// those that have bypassed it. So the replay fence must have passed `reset_at`.
+    pub(crate) fn may_bypass(&self, reset_at: Lsn) -> bool {
+        let is_checkpointed = self.is_checkpointed(reset_at);
+        if !is_checkpointed {
+            self.want_checkpoint();
+        }
+        is_checkpointed
+    }
+
+    pub(crate) fn is_checkpointed(&self, lsn: Lsn) -> bool {
+        *self.fence.lock() >= lsn
+    }
+
+    /// Notes that a checkpoint at `lsn` and its replay fence are durable.
+    pub(crate) fn checkpointed(&self, lsn: Lsn) {
+        debug_assert!(lsn <= self.journal.durable_end(), "a checkpoint names a durable position");
+        debug_assert!(lsn <= self.journal.released(), "the fence follows the checkpoint");
+        *self.fence.lock() = lsn;
+        self.bypassed.store(0, Ordering::Relaxed);
+    }
+
+    pub(crate) fn bypassed_bytes(&self) -> usize {
+        self.bypassed.load(Ordering::Relaxed)
+    }
+
+    /// Copies batches into the journal. The batches count as flushed when the journal's write returns.
+    pub(crate) fn journal_batches(&self, core: &Arc<LogCore>, batches: HeldBatches) {
+        let Some((end, bytes)) = extent(&batches) else { return };
+        self.journalled_total.increment(bytes as u64);
+        self.throughput.counts.journalled.add(bytes as u64);
+
+        let mut entries = Entries::with_capacity(batches.len());
+        for written in batches {
+            written.copy_into(&mut entries, &core.id, PIECE_BYTES);
+        }
+        self.append(core, entries, end, bytes);
+    }
+
+    /// Journals references to batches that are already durable in their segments. The batches count as
+    /// flushed when the journal's write returns.
+    pub(crate) fn journal_references(&self, core: &Arc<LogCore>, batches: HeldBatches) {
+        let Some((end, bytes)) = extent(&batches) else { return };
+        self.bypassed_total.increment(bytes as u64);
+        self.throughput.counts.bypassed.add(bytes as u64);
+        self.bypassed.fetch_add(bytes, Ordering::Relaxed);
+
+        let entries: Entries = batches.into_iter().map(|written| written.into_reference(&core.id)).collect();
+        let backlog = entries.iter().map(|entry| entry.head.len()).sum();
+        self.append(core, entries, end, backlog);
+    }
+
+    /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
+    ///
+    /// Only the last piece advances the flushed end, which acknowledges the records. The journal reports an
+    /// append as durable only when all earlier ones are, so the other pieces are durable by then.
+    fn append(&self, core: &Arc<LogCore>, mut entries: Entries, end: Offset, backlog: usize) {
+        assert!(!entries.is_empty(), "the flushed end advances only with a journal entry");
+        debug_assert!(backlog > 0, "the backlog shows whether a log has entries in the queue");
+        debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
+
+        // Only errors outside the journal need this check: a journal that has failed rejects the append by
+        // itself.
+        if let Some(error) = self.failed.get() {
+            core.fail(error);
+            return;
+        }
+
+        core.journal_backlog.fetch_add(backlog, Ordering::Relaxed);
+        self.activity.note();
+
+        while !entries.is_empty() {
+            let rest = entries.split_off(first_piece(&entries));
+            let piece = std::mem::replace(&mut entries, rest);
+            let mark = entries.is_empty().then_some(AppendMark { end: end.raw(), bytes: backlog });
+            let listener = Arc::clone(core) as Arc<dyn AppendListener>;
+
+            if let Err(error) = self.journal.append_cumulative(piece, listener, mark) {
+                core.fail(&error.into());
+                return;
+            }
+        }
+    }
+
+    pub(crate) fn watch(&self, log: Weak<Log>) {
+        self.watched.lock().push(log);
+        self.activity.note();
+    }
+
+    /// Performs the timed flushes that are due; returns whether any log still waits.
+    pub(crate) fn tick(&self) -> bool {
+        let mut waiting = std::mem::take(&mut *self.watched.lock());
+        waiting.retain(|log| log.upgrade().is_some_and(|log| log.tick()));
+
+        let mut watched = self.watched.lock();
+        watched.append(&mut waiting);
+        !watched.is_empty()
+    }
+
+    /// Queues `log` for a writeback, because the log has enough dirty pages.
+    pub(crate) fn want_writeback(&self, log: Weak<Log>) {
+        self.dirty.lock().push_back(log);
+        self.activity.note();
+    }
+
+    pub(crate) fn waiting_writebacks(&self) -> usize {
+        self.dirty.lock().len()
+    }
+
+    /// The log that has waited longest for a writeback.
+    pub(crate) fn next_writeback(&self) -> Option<Arc<Log>> {
+        std::iter::from_fn(|| self.dirty.lock().pop_front()).find_map(|log| log.upgrade())
+    }
+
+    /// Records whether a write error means that the disk has failed or is full. After a disk failure, nothing
+    /// more is written.
+    pub(crate) fn note(&self, error: &LogError) {
+        if error.takes_offline() {
+            self.failed.get_or_init(|| error.clone());
+        } else if matches!(error, LogError::Full { .. }) {
+            self.is_full.store(true, Ordering::Release);
+            self.journal.dismiss_capacity_waiters();
+        }
+    }
+
+    /// Records that the disk is no longer full: the reserve file has its whole size, and there is more free
+    /// space.
+    pub(crate) fn note_space(&self) {
+        self.is_full.store(false, Ordering::Release);
+    }
+
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_full.load(Ordering::Acquire)
+    }
+
+    /// Refuses new records and logs while the disk is full. They would use up the space that the reserve has
+    /// released, and would fill the journal while no checkpoint may be able to free it.
+    #[inline]
+    pub(crate) fn check_space(&self) -> Result<(), LogError> {
+        if self.is_full() { Err(self.full_error()) } else { Ok(()) }
+    }
+
+    pub(crate) fn full_error(&self) -> LogError {
+        LogError::Full { path: self.path.clone() }
+    }
+
+    pub(crate) fn failure(&self) -> Option<LogError> {
+        self.failed.get().cloned().or_else(|| self.journal.failure().map(LogError::from))
+    }
+
+    /// Finishes the queued work and stops the threads.
+    pub(crate) fn close(&self) {
+        // The syncs end first, because each of them still appends to the journal.
+        self.syncs.close();
+        self.journal.close();
+    }
+}
+
+impl Drop for GroupCommitter {
+    fn drop(&mut self) {
+        self.close();
+    }
+}
+
+/// Feeds the journal's writes to the metrics and to a new throughput measurement, which is returned.
+fn observe(journal: &Journal, is_journal_shared: bool, options: &LogDirOptions) -> Arc<DiskThroughput> {
+    let is_measured = options.bypass_bytes.is_none() && !options.inline;
+    let throughput = Arc::new(if is_measured {
+        DiskThroughput::new(is_journal_shared, options.window_bytes_max)
+    } else {
+        DiskThroughput::assumed(options.is_bandwidth_scarce)
+    });
+
+    let sizes = JOURNAL_ENTRIES.handle();
+    let times = JOURNAL_WRITE_SECONDS.handle();
+    let measurement = Arc::clone(&throughput);
+    journal.observe(Box::new(move |write| {
+        sizes.record(write.entries as f64);
+        times.record(write.took);
+        if is_measured {
+            measurement.note_journal_write(write, Instant::now());
+        }
+    }));
+    throughput
+}
+
+/// The offset after the last of these batches, and their total size in bytes.
+fn extent(batches: &[UnjournalledBatch]) -> Option<(Offset, usize)> {
+    Some((
+        batches.last()?.batch.header.next_offset(),
+        batches.iter().map(|written| written.batch.len()).sum(),
+    ))
+}
+
+/// How many of the entries go into the next append to the journal.
+fn first_piece(entries: &[journal::Entry]) -> usize {
+    let mut bytes = 0;
+    let fills = |entry: &journal::Entry| {
+        bytes += entry.head.len() + entry.body.len();
+        bytes >= PIECE_BYTES
+    };
+    entries.iter().position(fills).map_or(entries.len(), |last| last + 1)
+}

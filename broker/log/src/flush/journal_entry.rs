@@ -1,0 +1,267 @@
+//! The format of a log's entries in the commit journal: appends, and every other change to which bytes belong
+//! to the log (rule 1 of write-path.md). Each entry names its replica by topic id, partition and incarnation,
+//! so that a deleted replica's records never reappear under a reused topic name.
+//!
+//! ```text
+//! kind u8 | topic id 16 | partition i32 | incarnation u64 | a i64 | b u64 | then, for an append: the batch
+//! ```
+//! For an append, `a` is the segment's base offset and `b` the position in the file. A truncation gives its
+//! truncation point in the same way, followed by the new log end offset. For a moved log start, `a` is the
+//! new offset. A reference is an append with the batch's header and maximum timestamp (i64) in place of the
+//! batch. A fragment is an append of a part of a batch.
+
+use bytes::{Buf, Bytes};
+use loggos_protocol::batch::{Batch, BatchHeader};
+use loggos_protocol::coding::BufExt;
+use loggos_protocol::ids::{Offset, PartitionId, Timestamp, TopicId};
+use loggos_storage::journal;
+use smallvec::SmallVec;
+
+use crate::LogId;
+
+/// The size of an entry's fixed header, which precedes the batch.
+const HEAD: usize = 1 + 16 + 4 + 8 + 8 + 8;
+const APPEND: u8 = 1;
+const TRUNCATE: u8 = 2;
+const LOG_START: u8 = 3;
+const CREATE: u8 = 4;
+const DELETE: u8 = 5;
+const REFERENCE: u8 = 6;
+const FRAGMENT: u8 = 7;
+
+/// A change to a log, as one journal entry records it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum LogChange {
+    /// A batch was written at this position.
+    Append {
+        segment: Offset,
+        position: u64,
+        /// The batch as it is stored.
+        batch: Bytes,
+    },
+    /// A batch is at this position, and needn't be restored: its segment was synced, or earlier entries hold
+    /// its fragments.
+    Reference {
+        segment: Offset,
+        position: u64,
+        /// The batch's header, with its length and checksum.
+        header: BatchHeader,
+        /// The maximum timestamp of the batch's records.
+        time: Timestamp,
+    },
+    /// A part of a batch that is too large for one entry was written at this position.
+    Fragment {
+        segment: Offset,
+        position: u64,
+        bytes: Bytes,
+    },
+    /// The log was truncated at this position.
+    Truncate {
+        /// The log end offset after the truncation.
+        end: Offset,
+        /// The base offset of the last segment after the truncation.
+        segment: Offset,
+        /// The last segment's length after the truncation.
+        position: u64,
+    },
+    /// The log start moved to this offset.
+    LogStart(Offset),
+    /// The log was created, for the topic of this name.
+    Create(String),
+    Delete,
+}
+
+/// A batch that was appended to a segment, and is yet to be journalled.
+#[derive(Debug)]
+pub(crate) struct UnjournalledBatch {
+    pub segment: Offset,
+    pub position: u64,
+    pub batch: Batch,
+    /// The maximum timestamp of the batch's records.
+    pub time: Timestamp,
+}
+
+/// The batches of a log that wait for a flush. Usually each is flushed by itself, and needs no allocation.
+pub(crate) type HeldBatches = SmallVec<UnjournalledBatch, 1>;
+
+impl UnjournalledBatch {
+    /// Adds the entries from which replay can restore the batch, none with a body above `body_max` bytes.
+    pub(super) fn copy_into(self, entries: &mut journal::Entries, id: &LogId, body_max: usize) {
+        let payload = &self.batch.payload;
+        if payload.len() <= body_max {
+            entries.push(self.into_append(id));
+            return;
+        }
+
+        let header = Bytes::copy_from_slice(&self.batch.header.encode());
+        let mut position = self.position;
+        for bytes in [header].into_iter().chain(payload.chunks(body_max).map(|part| payload.slice_ref(part)))
+        {
+            let len = bytes.len() as u64;
+            entries.push(change(id, &LogChange::Fragment { segment: self.segment, position, bytes }));
+            position += len;
+        }
+
+        debug_assert_eq!(position, self.position + self.batch.len() as u64, "the fragments cover the batch");
+        // Fragments restore only bytes. The reference makes a replay add the batch to the log, so the
+        // reference comes last.
+        entries.push(self.into_reference(id));
+    }
+
+    /// The entry for a batch whose bytes replay needn't restore.
+    pub(super) fn into_reference(self, id: &LogId) -> journal::Entry {
+        if self.batch.header.is_control() {
+            // A transaction marker is journalled whole, because only its record says whether the transaction
+            // commits or aborts.
+            return self.into_append(id);
+        }
+        let Self { segment, position, batch, time } = self;
+        change(id, &LogChange::Reference { segment, position, header: batch.header, time })
+    }
+
+    fn into_append(self, id: &LogId) -> journal::Entry {
+        let mut head = head(APPEND, id, self.segment.raw(), self.position);
+        head.extend_from_slice_copy(&self.batch.header.encode());
+        journal::Entry { head, body: self.batch.payload }
+    }
+}
+
+pub(crate) fn change(id: &LogId, change: &LogChange) -> journal::Entry {
+    let (kind, offset, body) = match change {
+        LogChange::Append { segment, position, batch } => {
+            return journal::Entry { head: head(APPEND, id, segment.raw(), *position), body: batch.clone() };
+        }
+        LogChange::Fragment { segment, position, bytes } => {
+            return journal::Entry {
+                head: head(FRAGMENT, id, segment.raw(), *position),
+                body: bytes.clone(),
+            };
+        }
+        LogChange::Reference { segment, position, header, time } => {
+            let mut head = head(REFERENCE, id, segment.raw(), *position);
+            head.extend_from_slice_copy(&header.encode());
+            head.extend_from_slice_copy(&time.raw().to_be_bytes());
+            return journal::Entry { head, body: Bytes::new() };
+        }
+        LogChange::Truncate { end, segment, position } => {
+            let body = Bytes::copy_from_slice(&end.raw().to_be_bytes());
+            return journal::Entry { head: head(TRUNCATE, id, segment.raw(), *position), body };
+        }
+        LogChange::LogStart(offset) => (LOG_START, offset.raw(), Bytes::new()),
+        LogChange::Create(topic) => (CREATE, 0, Bytes::from(topic.clone())),
+        LogChange::Delete => (DELETE, 0, Bytes::new()),
+    };
+    journal::Entry { head: head(kind, id, offset, 0), body }
+}
+
+fn head(kind: u8, id: &LogId, a: i64, b: u64) -> journal::EntryHead {
+    let mut bytes = journal::EntryHead::new();
+    bytes.push(kind);
+    bytes.extend_from_slice_copy(&id.topic_id.to_bytes());
+    bytes.extend_from_slice_copy(&id.partition.raw().to_be_bytes());
+    bytes.extend_from_slice_copy(&id.incarnation.to_be_bytes());
+    bytes.extend_from_slice_copy(&a.to_be_bytes());
+    bytes.extend_from_slice_copy(&b.to_be_bytes());
+
+    debug_assert_eq!(bytes.len(), HEAD, "replay finds the body after the head");
+    debug_assert!(!is_newer(&bytes), "this version replays every kind that it writes");
+    bytes
+}
+
+/// Identifies one incarnation of a partition's replica, in journal entries and in the log directory.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct ReplicaIncarnation {
+    pub topic_id: TopicId,
+    pub partition: PartitionId,
+    /// Distinguishes replicas of the same partition over time.
+    pub incarnation: u64,
+}
+
+impl ReplicaIncarnation {
+    /// All incarnations of a topic partition.
+    pub(crate) const fn all_of(topic_id: TopicId, partition: PartitionId) -> std::ops::RangeInclusive<Self> {
+        Self { topic_id, partition, incarnation: 0 }..=Self { topic_id, partition, incarnation: u64::MAX }
+    }
+}
+
+/// Whether an entry is of a kind that a later version has added.
+pub(crate) fn is_newer(bytes: &[u8]) -> bool {
+    bytes.first().is_some_and(|kind| *kind > FRAGMENT)
+}
+
+/// Decodes a journal entry. Returns `None` for bytes that no version of Loggos writes.
+pub(crate) fn decode(bytes: &Bytes) -> Option<(ReplicaIncarnation, LogChange)> {
+    let mut head = &bytes[..];
+    let kind = head.try_get_u8().ok()?;
+    let topic_id = TopicId::from_bytes(head.try_get_array().ok()?);
+    let partition = PartitionId::new(head.try_get_i32().ok()?);
+    let incarnation = head.try_get_u64().ok()?;
+    let a = Offset::new(head.try_get_i64().ok()?);
+    let b = head.try_get_u64().ok()?;
+    let rest = bytes.slice(HEAD..);
+
+    let change = match kind {
+        APPEND => LogChange::Append { segment: a, position: b, batch: rest },
+        FRAGMENT => LogChange::Fragment { segment: a, position: b, bytes: rest },
+        REFERENCE => {
+            let (header, time) = rest.split_last_chunk()?;
+            let header = BatchHeader::decode(header).ok()?;
+            let time = Timestamp::new(i64::from_be_bytes(*time));
+            LogChange::Reference { segment: a, position: b, header, time }
+        }
+        TRUNCATE => {
+            let end = Offset::new(i64::from_be_bytes(rest.as_ref().try_into().ok()?));
+            LogChange::Truncate { end, segment: a, position: b }
+        }
+        LOG_START => LogChange::LogStart(a),
+        CREATE => LogChange::Create(String::from_utf8(rest.to_vec()).ok()?),
+        DELETE => LogChange::Delete,
+        _ => return None,
+    };
+    Some((ReplicaIncarnation { topic_id, partition, incarnation }, change))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use loggos_protocol::batch::{BatchBuilder, BatchOptions, RecordView};
+    use proptest::prelude::*;
+
+    fn id() -> LogId {
+        LogId {
+            topic_id: TopicId::from_bytes([7; 16]),
+            topic: "t".into(),
+            partition: PartitionId::new(3),
+            incarnation: 9,
+        }
+    }
+
+    #[test]
+    fn every_change_reads_back() {
+        let mut builder = BatchBuilder::new(BatchOptions::default());
+        builder.push(&RecordView { key: None, value: None, headers: &[], timestamp: Timestamp::new(8) });
+        let header = builder.build().header;
+        let changes = [
+            LogChange::Append { segment: Offset::new(5), position: 77, batch: Bytes::from_static(b"batch") },
+            LogChange::Truncate { end: Offset::new(4), segment: Offset::new(2), position: 90 },
+            LogChange::Fragment { segment: Offset::new(5), position: 78, bytes: Bytes::from_static(b"at") },
+            LogChange::Reference { segment: Offset::new(5), position: 77, header, time: Timestamp::new(8) },
+            LogChange::LogStart(Offset::new(2)),
+            LogChange::Create("orders".to_owned()),
+            LogChange::Delete,
+        ];
+        for expected in changes {
+            let entry = change(&id(), &expected);
+            let bytes = Bytes::from([&entry.head[..], &entry.body].concat());
+            let (replica, found) = decode(&bytes).expect("ours");
+            assert_eq!((replica, found), (id().replica(), expected));
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn any_bytes_are_read_without_harm(bytes in proptest::collection::vec(any::<u8>(), 0..130)) {
+            decode(&Bytes::from(bytes));
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! Repairs a log by filling its holes (decision 0028). A corrupt segment is rewritten from its intact batches
+//! and the batches that another replica supplies, and is then swapped in as a compacted segment is.
+
+pub(super) mod hole_scan;
+mod reread;
+pub(super) mod scrub;
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use loggos_protocol::batch::{Batch, BatchHeader, HEADER_LEN, LENGTH_PREFIX, MAGIC, Marker};
+use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
+
+use crate::compaction::CleanedSegmentWriter;
+use crate::recovery::truncated_copies;
+use crate::segment::{Hole, Segment, SegmentScanner};
+use crate::{Log, LogDir, LogError};
+use reread::RereadResult;
+
+/// A hole larger than this is not tried as a single batch with a corrupt header.
+const RESTAMPED_BYTES_MAX: u64 = 128 << 20;
+/// The position of the magic byte in a batch's header.
+const MAGIC_POSITION: usize = 16;
+
+/// A source of batches for a hole. Returns batches from the start of the given offset range on, as
+/// [`LogRepairer::matching_prefix`] or [`LogRepairer::placeholders`] produce them, or no batches if none are
+/// available.
+pub type BatchSupplier<'a> = dyn FnMut(Range<Offset>) -> Vec<Batch> + 'a;
+
+/// Finds the corruption in one log, and repairs it.
+pub struct LogRepairer<'a> {
+    pub(super) log: &'a Log,
+}
+
+impl LogRepairer<'_> {
+    /// Rereads the holes if a reread is due, and fills them as far as `supply` can. Returns whether a segment
+    /// was rewritten. Appends and reads continue meanwhile. Waits for the disk.
+    ///
+    /// # Errors
+    /// Disk errors, and `Closed` after a truncation. The log stays usable.
+    pub fn repair(
+        &self,
+        dir: &LogDir,
+        now: Timestamp,
+        supply: &mut BatchSupplier<'_>,
+    ) -> Result<bool, LogError> {
+        self.log.core.check()?;
+
+        let mut has_rewritten = false;
+        for segment in self.log.integrity.segments_with_holes() {
+            let reread = self.reread_if_due(&segment, now)?;
+            match reread {
+                // The reread has found intact batches, so the next scan will update the segment's holes.
+                Some(RereadResult::Intact) => continue,
+                // The disk may still return these bytes, which would abort a rewrite. So a rewrite is tried
+                // only as often as the rereads.
+                None if self.awaits_disk(&segment) => continue,
+                _ => {}
+            }
+
+            // A segment is rewritten only if that fills some hole. Rebuilding a batch's header reads the
+            // hole, and so shares the back-off of the rereads.
+            for hole in segment.holes() {
+                let missing = self.missing(&hole);
+                if missing.is_empty()
+                    || (reread.is_some() && self.restamped(&segment, &hole).is_some())
+                    || !supply(missing).is_empty()
+                {
+                    let rewritten = self.rewrite(dir, &segment, now, supply);
+                    has_rewritten |= rewritten.inspect_err(|error| self.log.integrity.report(error))?;
+                    break;
+                }
+            }
+        }
+
+        self.refresh_integrity(now)?;
+        Ok(has_rewritten)
+    }
+
+    fn missing(&self, hole: &Hole) -> Range<Offset> {
+        hole.offsets.start.max(self.log.log_start()).min(hole.offsets.end)..hole.offsets.end
+    }
+
+    /// The longest prefix of another replica's `batches` that is certainly what this log had at `missing`.
+    pub fn matching_prefix(&self, missing: Range<Offset>, mut batches: Vec<Batch>) -> Vec<Batch> {
+        // If either replica has compacted these offsets, the other replica's batches could lack a tombstone,
+        // or bring back a record that a tombstone has deleted.
+        if self.log.compaction.is_compacted() {
+            if self.log.compaction.has_cleaned_from(missing.start)
+                || self.log.compaction.has_removed_from(missing.start)
+            {
+                return Vec::new();
+            }
+            batches.truncate(batches.iter().take_while(|batch| !batch.header.is_sparse()).count());
+        }
+
+        if let Some(first) = batches.first_mut()
+            && first.header.base_offset < missing.start
+            && (first.header.record_count == 0 || missing.start == self.log.log_start())
+            && let Some(rest) = first.starting_at(missing.start)
+        {
+            *first = rest;
+        }
+
+        let epochs = self.log.epochs();
+        let mut expected = missing.start;
+        let fits = |Batch { header, .. }: &Batch| {
+            let is_next = header.base_offset == expected;
+            expected = header.next_offset();
+            is_next && header.next_offset() <= missing.end && epochs.identifies(header, missing.end)
+        };
+        batches.into_iter().take_while(fits).collect()
+    }
+
+    /// Batches without records for the start of `missing`. Filling a hole with them gives up its records for
+    /// good.
+    pub fn placeholders(&self, missing: Range<Offset>, now: Timestamp) -> Vec<Batch> {
+        let epochs = self.log.epochs();
+        let epoch = epochs.of(missing.start).unwrap_or(LeaderEpoch::NONE);
+
+        // An abort marker in the hole is recreated. Without its marker, an aborted transaction would hide its
+        // producer's next transaction, or become part of it.
+        let Ok(aborted) = self.log.producers.aborted_transactions(missing.clone()) else { return Vec::new() };
+        let abort = aborted.iter().find(|aborted| missing.contains(&aborted.last_offset));
+        if let Some(abort) = abort
+            && abort.last_offset == missing.start
+        {
+            let producer_id = abort.producer_id;
+            let producer_epoch =
+                self.log.producers().state(producer_id).map(|state| state.epoch).unwrap_or_default();
+            let marker = Marker { producer_id, producer_epoch, committed: false, coordinator_epoch: 0 };
+            let mut batch = marker.to_batch(now);
+            batch.header.base_offset = missing.start;
+            batch.header.leader_epoch = epoch;
+            return vec![batch];
+        }
+
+        let next_epoch = epochs.pairs().iter().map(|(_, start)| *start).find(|start| *start > missing.start);
+        let end =
+            next_epoch.into_iter().chain(abort.map(|abort| abort.last_offset)).fold(missing.end, Ord::min);
+        assert!(end <= missing.end, "a placeholder hides no intact record");
+        let last_offset_delta = i32::try_from(end.raw() - missing.start.raw()).unwrap_or(i32::MAX) - 1;
+        vec![Batch::placeholder(missing.start, last_offset_delta, epoch)]
+    }
+
+    /// Rebuilds the batch in a hole, if only header fields outside the checksum are corrupt. The hole's
+    /// offsets and size determine all those fields.
+    fn restamped(&self, segment: &Segment, hole: &Hole) -> Option<Batch> {
+        let len = hole.bytes.end - hole.bytes.start;
+        if !(HEADER_LEN as u64..=RESTAMPED_BYTES_MAX).contains(&len) {
+            return None;
+        }
+
+        let mut scanner = SegmentScanner::without_retries(segment, hole.bytes.end);
+        let payload_at = hole.bytes.start + HEADER_LEN as u64;
+        let mut head = BytesMut::from(scanner.bytes(hole.bytes.start, HEADER_LEN).ok()??);
+        head[size_of::<i64>()..LENGTH_PREFIX]
+            .copy_from_slice(&(len as i32 - LENGTH_PREFIX as i32).to_be_bytes());
+        head[MAGIC_POSITION] = MAGIC as u8;
+        let header = BatchHeader { base_offset: hole.offsets.start, ..BatchHeader::decode(&head).ok()? };
+        let header = BatchHeader { leader_epoch: self.log.epoch_of(header.last_offset())?, ..header };
+        if header.next_offset() != hole.offsets.end {
+            return None;
+        }
+
+        let batch = Batch { header, payload: scanner.bytes(payload_at, len as usize - HEADER_LEN).ok()?? };
+        debug_assert_eq!(batch.len() as u64, len, "a restamped batch fills its hole");
+        batch.check_crc().is_ok().then_some(batch)
+    }
+
+    /// Replaces `segment` by a copy whose holes are filled as far as possible. Returns whether the segment
+    /// was replaced.
+    ///
+    /// Every intact batch is copied. If a hole stays in the copy, or is filled by placeholders, the hole is
+    /// first read again, and its corrupt bytes are copied to `aside/`. If the reread doesn't confirm the
+    /// hole, the segment is not replaced.
+    fn rewrite(
+        &self,
+        dir: &LogDir,
+        segment: &Arc<Segment>,
+        now: Timestamp,
+        supply: &mut BatchSupplier<'_>,
+    ) -> Result<bool, LogError> {
+        let log = self.log;
+        // A compaction pass holds `rewriting`, and ends early once it is cancelled.
+        log.compaction.cancel_cleaning(&mut log.writer.lock())?;
+        let _rewriting = log.compaction.rewriting.lock();
+        if log.segments.base_after(segment).is_none() {
+            log.close_active(Offset::new(i64::MAX))?;
+        }
+        // A journal replay writes at the old file positions, so a segment is replaced only after a checkpoint
+        // has recorded it as sealed.
+        dir.checkpoint()?;
+        let mut end = log.segments.base_after(segment).ok_or(LogError::Closed)?;
+        let truncated_at = log.compaction.allow_swap_before(end)?;
+
+        let config = log.config();
+        let failed = |error| LogError::io("repair", segment.path(), error);
+        let mut output = CleanedSegmentWriter::create(log, segment.base).map_err(failed)?;
+        let mut scanner = SegmentScanner::new(segment, segment.len());
+        let mut position = 0;
+        let mut expected = segment.base;
+        let mut holes = segment.holes().into_iter().peekable();
+
+        while expected < end || holes.peek().is_some() {
+            let Some(hole) = holes.next_if(|hole| hole.bytes.start == position) else {
+                let batch = scanner.following(position, expected, failed)?;
+                output.keep(&batch).map_err(failed)?;
+                position += batch.len() as u64;
+                expected = batch.header.next_offset();
+                continue;
+            };
+
+            let mut missing = self.missing(&hole);
+            let mut has_records = true;
+            if let Some(batch) = self.restamped(segment, &hole) {
+                output.keep(&batch).map_err(failed)?;
+                missing.start = missing.end;
+            }
+
+            while !missing.is_empty() {
+                if missing.end == end && missing.start > segment.base && output.len() >= config.segment_bytes
+                {
+                    // The segment that is inserted below hides this segment's bytes for these offsets, so
+                    // confirm first that they are lost.
+                    if !self.confirm_hole(segment, &hole)? {
+                        return Ok(false);
+                    }
+
+                    // The hole covers later segments that are lost too, and their records don't fit into this
+                    // segment.
+                    self.insert_segment(missing.clone(), truncated_at)?;
+                    end = missing.start;
+                    missing.end = missing.start;
+                    break;
+                }
+
+                let batches = supply(missing.clone());
+                if batches.is_empty() {
+                    output.leave_hole(missing.clone());
+                    break;
+                }
+                has_records &= batches.iter().all(|batch| batch.header.record_count > 0);
+                output.fill(&mut missing, &batches).map_err(failed)?;
+            }
+
+            if !has_records || !missing.is_empty() {
+                if !self.confirm_hole(segment, &hole)? {
+                    return Ok(false);
+                }
+                let kept = truncated_copies::keep_hole((log.id(), &log.core.dir), segment, &hole, now)?;
+                kept.into_iter().for_each(|path| log.commit.keeping.announce_truncation(path));
+            }
+            position = hole.bytes.end;
+            expected = hole.offsets.end;
+        }
+
+        output.finish(segment.facts().changed.max(segment.facts().begun)).map_err(failed)?;
+        let swap = output.swap_for(segment, end);
+        log.compaction.commit_swap(&output.path, swap, truncated_at)?;
+        log.writer.lock().changes += 1;
+        log.commit.want_checkpoint();
+        Ok(true)
+    }
+
+    /// Creates an empty segment for the end of a hole.
+    fn insert_segment(&self, missing: Range<Offset>, truncated_at: u64) -> Result<(), LogError> {
+        let _files = self.log.segments.lock_files()?;
+        self.log.compaction.check_not_truncated(truncated_at)?;
+        if missing.start <= self.log.log_start() {
+            return Err(LogError::Closed);
+        }
+
+        self.log.segments.insert_hole(missing.clone(), |previous| {
+            let mut integrity = self.log.integrity.lock();
+            integrity.with_holes.insert(missing.start);
+            // The previous segment's hole now ends earlier. Have that segment scanned again, in case the swap
+            // fails.
+            integrity.reported.insert(previous);
+        })
+    }
+}

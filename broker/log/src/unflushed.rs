@@ -1,0 +1,533 @@
+//! How appended batches become durable (write-path.md). There are three routes:
+//!
+//! | route | for | the journal gets |
+//! |---|---|---|
+//! | journal | small appends | the batches |
+//! | bypass | a large backlog, or a modest one if bandwidth is scarce | references, after a sync of the segments |
+//! | checkpoint | topics that never flush | nothing |
+//!
+//! A log uses one route at a time, and holds later batches back meanwhile. So the log's journal entries have
+//! no gaps, and replay never has to scan a segment for batches between two entries.
+
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::{Offset, Timestamp};
+use loggos_storage::contention::Bulk;
+use loggos_storage::journal::Lsn;
+use loggos_sync::Instant;
+
+use crate::flush::backlog_credit::{BACKLOGGED_FROM, BacklogCredit};
+use crate::flush::journal_entry::{HeldBatches, UnjournalledBatch};
+use crate::policy::FlushPolicy;
+use crate::segment::{Segment, WriteMode};
+use crate::{CapturedLogState, Log, LogError, TopicConfig};
+
+/// A log with more unflushed bytes than this starts a flush, whatever `flush.messages` and `flush.ms` say.
+const HELD_BYTES_MAX: usize = 4 << 20;
+/// Once a log has journalled this many bytes, its dirty pages are written back ahead of the next checkpoint.
+const WRITEBACK_BYTES: usize = loggos_storage::contention::STEP_BYTES;
+/// After a fetch, this many appended bytes go through the page cache, so that the next fetches needn't read
+/// the disk.
+const CACHED_AFTER_FETCH: usize = 256 << 20;
+/// Before a direct write, the segment preallocates this many times the write's size, up to
+/// `RESERVED_BYTES_MAX`.
+const RESERVED_WRITES: usize = 4;
+const RESERVED_BYTES_MAX: usize = 16 << 20;
+/// The interval at which write buffers are released. A log with longer pauses could join no appends in one.
+pub(super) const BUFFER_LIFETIME: Duration = Duration::from_millis(100);
+
+/// A log's appended batches that have not been handed to the journal yet, and the state of their flush.
+#[derive(Debug, Default)]
+pub(super) struct UnflushedBatches {
+    held: HeldBatches,
+    bytes: usize,
+    /// The number of records for which no flush was requested yet. `since` is when the first of them was
+    /// appended.
+    records: u64,
+    since: Option<Instant>,
+    /// Whether a flush was requested and has not begun.
+    is_due: bool,
+    /// Whether the log is registered for timed flushes.
+    is_watched: bool,
+    /// Bytes journalled since the last writeback.
+    dirty_bytes: usize,
+    backlog_credit: BacklogCredit,
+    sync: SegmentSync,
+    /// The end offset of the batches that skipped the journal, and that only a checkpoint can therefore
+    /// flush.
+    gap: Option<Offset>,
+    /// How the current append is written to its segment.
+    pub write_mode: WriteMode,
+    appended_at: Option<Timestamp>,
+    /// Whether the active segment may have batches that wait for a direct write.
+    has_direct_writes: bool,
+    /// The bytes that this log currently adds to the sync pool's backlog.
+    charged: usize,
+    /// The journal position of the log's creation or last truncation. Replaying either entry discards all
+    /// later bytes in the segments, so no batch may bypass the journal until a checkpoint has passed this
+    /// position.
+    pub reset_at: Lsn,
+}
+
+/// The state of the segment sync by which a log's batches bypass the journal.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum SegmentSync {
+    #[default]
+    Idle,
+    Queued,
+    /// The sync covers this many of the held batches.
+    Running(usize),
+}
+
+impl UnflushedBatches {
+    pub(super) fn new(reset_at: Lsn) -> Self {
+        Self { reset_at, ..Self::default() }
+    }
+
+    fn waited(&self) -> Duration {
+        self.since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Takes all held batches, including those that a running sync covers.
+    fn take(&mut self) -> HeldBatches {
+        self.check_invariants();
+        self.bytes = 0;
+        self.records = 0;
+        self.is_due = false;
+        if let SegmentSync::Running(covered) = &mut self.sync {
+            *covered = 0;
+        }
+        std::mem::take(&mut self.held)
+    }
+
+    /// Stops holding the batches below `end`: the next checkpoint will flush them instead of the journal.
+    fn leave_to_checkpoint(&mut self, end: Offset) {
+        debug_assert!(self.gap <= Some(end), "only a truncation lowers the end of a gap");
+        self.take();
+        self.gap = Some(end);
+    }
+
+    /// Notes that the journal entry at `lsn` has moved the log's end to `end`.
+    pub(super) fn reset(&mut self, log: &Log, lsn: Lsn, end: Offset) {
+        assert!(self.held.is_empty(), "no batch is journalled after its truncation");
+        debug_assert!(lsn > self.reset_at, "truncations are journalled in order");
+        self.reset_at = lsn;
+        log.core.is_reset_in_journal.store(true, Ordering::Release);
+
+        if self.gap.is_some() {
+            self.gap = Some(end);
+            // Only a checkpoint flushes or exposes the records that the truncation has kept. A follower
+            // doesn't fetch until then, so its partition stalls, and no append would request the checkpoint.
+            log.commit.want_urgent_checkpoint();
+        }
+    }
+
+    /// Decides how the next `bytes` are written to their segment. `config` must have been read under the
+    /// writer's lock, or it could predate a change that has called [`Self::cancel_write_behind`].
+    pub(super) fn plan_append(&mut self, log: &Log, bytes: usize, config: &TopicConfig, now: Timestamp) {
+        let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
+        let is_read = log.cache_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
+        let pause =
+            self.appended_at.replace(now).map(|last| Duration::from_millis(now.raw().abs_diff(last.raw())));
+
+        self.write_mode = if !config.flushes_each_append() {
+            // Records that wait for a later flush must survive a kill of the process.
+            WriteMode::Immediate
+        } else if !is_read
+            && log.commit.throughput.is_fast()
+            && (self.sync != SegmentSync::Idle || self.may_bypass(log, bytes))
+        {
+            WriteMode::Direct
+        } else if pause.is_some_and(|pause| pause < BUFFER_LIFETIME) {
+            WriteMode::Buffered
+        } else {
+            WriteMode::Immediate
+        };
+        self.has_direct_writes |= self.write_mode == WriteMode::Direct;
+    }
+
+    /// Moves the batches that are only in memory to the page cache. Those that were waiting for a direct
+    /// write go to the journal.
+    pub(super) fn cancel_write_behind(&mut self, log: &Log) {
+        if self.write_mode == WriteMode::Direct {
+            self.journal_held(log);
+        }
+        log.drain_active();
+    }
+
+    /// The bytes that wait for a flush, here or in the journal's queue.
+    fn backlog(&self, log: &Log) -> usize {
+        log.core.journal_backlog.load(Ordering::Relaxed) + self.bytes
+    }
+
+    fn may_bypass(&self, log: &Log, more_bytes: usize) -> bool {
+        self.may_bypass_with(self.backlog_credit, log, more_bytes)
+    }
+
+    fn may_bypass_with(&self, credit: BacklogCredit, log: &Log, more_bytes: usize) -> bool {
+        let commit = &log.commit;
+        let is_large = self.backlog(log) + more_bytes >= commit.bypass_threshold;
+        let saves_bandwidth = credit.is_left() && commit.throughput.is_bandwidth_scarce();
+        (is_large || saves_bandwidth) && self.gap.is_none() && commit.may_bypass(self.reset_at)
+    }
+
+    /// Keeps an appended batch until its flush.
+    pub(super) fn hold(&mut self, log: &Log, written: UnjournalledBatch, config: &TopicConfig) {
+        let header = &written.batch.header;
+        debug_assert!(self.gap <= Some(header.base_offset), "held batches follow a gap");
+        if config.never_flushes() && log.exposes_appended(config) {
+            self.leave_to_checkpoint(header.next_offset());
+            return;
+        }
+
+        if self.records == 0 {
+            self.since = if config.flushes_each_append() { None } else { Some(Instant::now()) };
+        }
+        // A batch that compaction has emptied must be flushed too.
+        self.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
+        self.bytes += written.batch.len();
+
+        self.backlog_credit.note_append(written.batch.len(), self.backlog(log), || log.commit.now());
+        self.held.push(written);
+    }
+
+    pub(super) fn flush_if_due(&mut self, log: &Log, config: &TopicConfig) {
+        if self.records == 0 {
+            return;
+        }
+
+        if config.exposes_appended() && !log.exposes_appended(config) {
+            // The log may expose unflushed records only after its next checkpoint. Until then, flush every
+            // append.
+            log.commit.want_checkpoint();
+            self.start_flush(log);
+        } else if config.flush_due(self.records, self.waited()) || self.bytes > HELD_BYTES_MAX {
+            self.start_flush(log);
+        } else if config.flush_ms != i64::MAX && !self.is_watched {
+            self.is_watched = true;
+            log.commit.watch(log.me.clone());
+        }
+    }
+
+    /// Chooses a flush route for the held batches, unless they have to wait for the flush of earlier batches.
+    fn start_flush(&mut self, log: &Log) {
+        self.records = 0;
+        self.is_due = !self.held.is_empty();
+
+        if self.gap.is_some() {
+            if self.bytes > HELD_BYTES_MAX {
+                self.leave_to_checkpoint(log.log_end());
+            }
+            log.commit.want_checkpoint();
+        } else if self.is_due && self.sync == SegmentSync::Idle {
+            if self.may_bypass(log, 0) && log.commit.syncs().request(&log.me) {
+                self.sync = SegmentSync::Queued;
+                // A log without a backlog makes small appends, which bulk reads must yield to. Such appends
+                // are synced here with `loggos.journal=none`.
+                if !self.backlog_credit.is_left() {
+                    log.device().limit(Bulk::Read);
+                }
+            } else {
+                self.journal_held(log);
+            }
+        }
+
+        debug_assert!(
+            !self.is_due || self.gap.is_some() || self.sync != SegmentSync::Idle,
+            "no flush is lost"
+        );
+        self.charge(log);
+    }
+
+    /// Hands the held batches to the journal at once, so that the log's next entry can't overtake them.
+    pub(super) fn journal_held(&mut self, log: &Log) {
+        if self.held.is_empty() {
+            return;
+        }
+        if self.gap.is_some() {
+            self.leave_to_checkpoint(log.log_end());
+            log.commit.want_checkpoint();
+            return;
+        }
+
+        // No sync will come for these batches, and nothing else bounds the memory of direct writes.
+        if std::mem::take(&mut self.has_direct_writes) {
+            log.drain_active();
+        }
+
+        // A new log can't bypass the journal yet, so its bytes don't count in the comparison of the two
+        // routes.
+        if self.backlog_credit.is_left() && log.commit.is_checkpointed(self.reset_at) {
+            log.commit.throughput.counts.backlogged.add(self.bytes as u64);
+        }
+        self.limit_bulk_work(log);
+        self.note_dirty(log, self.bytes);
+        log.commit.journal_batches(&log.core, self.take());
+    }
+
+    /// Throttles background I/O on the journal's device, so that journal writes don't queue behind it. Bulk
+    /// writes are throttled only for small appends: a log with a backlog needs bandwidth, not low latency.
+    fn limit_bulk_work(&self, log: &Log) {
+        let device = log.commit.journal().device();
+        device.limit(Bulk::Read);
+        if !self.backlog_credit.is_left() {
+            device.limit(Bulk::Write);
+        }
+    }
+
+    fn note_dirty(&mut self, log: &Log, bytes: usize) {
+        let was_due = self.dirty_bytes >= WRITEBACK_BYTES;
+        self.dirty_bytes += bytes;
+        if !was_due && self.dirty_bytes >= WRITEBACK_BYTES {
+            log.commit.want_writeback(log.me.clone());
+        }
+    }
+
+    fn charge(&mut self, log: &Log) {
+        let bytes = if self.sync == SegmentSync::Idle { 0 } else { self.bytes };
+        log.commit.syncs().change_backlog(self.charged, bytes);
+        self.charged = bytes;
+    }
+
+    fn check_invariants(&self) {
+        let batches = || self.held.iter().map(|written| &written.batch);
+        debug_assert_eq!(self.bytes, batches().map(Batch::len).sum::<usize>(), "held bytes are counted");
+        debug_assert!(
+            batches().is_sorted_by(|a, b| a.header.next_offset() == b.header.base_offset),
+            "the journal gets batches without gaps"
+        );
+        debug_assert!(!self.held.is_empty() || (self.records == 0 && !self.is_due), "only held batches wait");
+        if let SegmentSync::Running(covered) = self.sync {
+            debug_assert!(covered <= self.held.len(), "a sync covers only held batches");
+        }
+    }
+}
+
+impl Log {
+    /// Notes that a consumer or follower reads this log, so that appends are worth caching.
+    #[inline]
+    pub fn note_fetch(&self) {
+        self.cache_credit.store(CACHED_AFTER_FETCH, Ordering::Relaxed);
+    }
+
+    /// Whether records may be acknowledged and read before their flush. `loggos.expose=appended` promises
+    /// that such records survive a kill, so the config takes effect only when no journal replay would discard
+    /// them.
+    #[inline]
+    pub fn exposes_appended(&self, config: &TopicConfig) -> bool {
+        config.exposes_appended() && !self.core.is_reset_in_journal.load(Ordering::Acquire)
+    }
+
+    /// Starts flushing everything now.
+    pub fn flush(&self) {
+        self.writer.lock().unflushed.start_flush(self);
+    }
+
+    /// Starts flushing now, because a request waits for the log's last records. `flush.messages` and
+    /// `flush.ms` apply only to records that no request waits for. The caller may be a network thread.
+    #[inline]
+    pub fn flush_for_waiter(&self) {
+        if !self.core.with_config(TopicConfig::postpones_exposure) {
+            return;
+        }
+
+        self.write_isolated(|| {
+            let unflushed = &mut self.writer.lock().unflushed;
+            if unflushed.records > 0 {
+                unflushed.start_flush(self);
+            }
+        });
+    }
+
+    /// Whether an append of `bytes` is small and would go straight to the journal. Such an append adds
+    /// nothing to the backlog of the syncs, and so needn't wait for that backlog. Never blocks.
+    pub fn is_small_append(&self, bytes: usize) -> bool {
+        if bytes >= BACKLOGGED_FROM {
+            return false;
+        }
+
+        let Some(writer) = self.writer.try_lock() else { return false };
+        let unflushed = &writer.unflushed;
+
+        // Only an append grants or expires the backlog credit, so compute the credit as it would be after
+        // this append.
+        let mut credit = unflushed.backlog_credit;
+        credit.note_append(bytes, unflushed.backlog(self) + bytes, || self.commit.now());
+
+        unflushed.sync == SegmentSync::Idle && !unflushed.may_bypass_with(credit, self, bytes)
+    }
+
+    /// Starts a timed flush if one is due. Returns whether records still wait for a timed flush.
+    pub(super) fn tick(&self) -> bool {
+        let config = self.config();
+        let unflushed = &mut self.writer.lock().unflushed;
+        if unflushed.records > 0 && config.flush_due(unflushed.records, unflushed.waited()) {
+            unflushed.start_flush(self);
+        }
+        unflushed.is_watched = unflushed.records > 0;
+        unflushed.is_watched
+    }
+
+    /// While the device serves small appends, writes the held batches to disk in steps, so that those appends
+    /// don't wait behind one large write. Makes nothing durable.
+    fn write_out_held(&self) -> Result<(), LogError> {
+        if !self.device().limits(Bulk::Write) {
+            return Ok(());
+        }
+
+        let first_segment = self.writer.lock().unflushed.held.first().map(|first| first.segment);
+        for segment in first_segment.map(|first| self.segments_from(first)).unwrap_or_default() {
+            segment.write_out_within_budget().map_err(|error| LogError::io("sync", segment.path(), error))?;
+        }
+        Ok(())
+    }
+
+    /// Runs [`Log::write_out_held`] ahead of a sync. The file remembers a write error, so the following sync
+    /// fails too and acknowledges nothing.
+    pub(super) fn write_out_held_ahead(&self) {
+        if let Err(error) = self.write_out_held() {
+            self.note_failure(&error);
+        }
+    }
+
+    /// Moves the appends that wait in memory to the page cache.
+    fn drain_active(&self) {
+        if let Some(active) = self.segments.active()
+            && let Err(error) = active.drain()
+        {
+            self.note_failure(&LogError::io("append to", active.path(), error));
+        }
+    }
+
+    fn segments_from(&self, base: Offset) -> Vec<Arc<Segment>> {
+        let segments = self.segments.read();
+        segments[segments.partition_point(|segment| segment.base < base)..].to_vec()
+    }
+
+    /// The first half of a bypass: makes the held batches durable in their segments. Appends go on meanwhile.
+    pub(super) fn sync_held(&self) -> Result<(), LogError> {
+        // The write-out comes first, so that the sync also covers the batches that arrive during the
+        // write-out.
+        self.write_out_held()?;
+
+        let first_segment = {
+            let unflushed = &mut self.writer.lock().unflushed;
+            assert_eq!(unflushed.sync, SegmentSync::Queued, "a log has one bypass at a time");
+            // The log may have been truncated, or have left batches to a checkpoint, since it was queued.
+            let is_allowed = unflushed.gap.is_none() && self.commit.is_checkpointed(unflushed.reset_at);
+            if !is_allowed {
+                return Ok(());
+            }
+            let Some(first) = unflushed.held.first() else { return Ok(()) };
+            let first_segment = first.segment;
+
+            unflushed.sync = SegmentSync::Running(unflushed.held.len());
+            unflushed.records = 0;
+            unflushed.is_due = false;
+            if let Some(active) = self.segments.active()
+                && unflushed.write_mode == WriteMode::Direct
+            {
+                let bytes = (unflushed.bytes * RESERVED_WRITES).min(RESERVED_BYTES_MAX);
+                active.reserve_ahead(bytes as u64, self.config().segment_bytes);
+            }
+            first_segment
+        };
+
+        for segment in self.segments_from(first_segment) {
+            segment.sync().map_err(|error| LogError::io("sync", segment.path(), error))?;
+        }
+        Ok(())
+    }
+
+    /// The second half of a bypass: journals references to the synced batches, and starts the next flush.
+    ///
+    /// A reference acknowledges its batch without a copy in the journal. So only the batches that were held
+    /// when the sync began get a reference. If the held batches were taken during the sync, `take` has set
+    /// the covered count to zero.
+    pub(super) fn finish_sync(&self, synced: Result<(), LogError>) {
+        let unflushed = &mut self.writer.lock().unflushed;
+        assert_ne!(unflushed.sync, SegmentSync::Idle, "only its own thread ends a bypass");
+        unflushed.check_invariants();
+
+        match (synced, std::mem::take(&mut unflushed.sync)) {
+            (Ok(()), SegmentSync::Running(covered)) => {
+                debug_assert!(covered == 0 || unflushed.gap.is_none(), "no reference overtakes a gap");
+                unflushed.backlog_credit.note_sync(unflushed.bytes, || self.commit.now());
+
+                let later = unflushed.held.split_off(covered);
+                unflushed.bytes = later.iter().map(|written| written.batch.len()).sum();
+                let durable = std::mem::replace(&mut unflushed.held, later);
+                self.commit.journal_references(&self.core, durable);
+            }
+            (Ok(()), _) => {}
+            // The log was deleted, with its directory.
+            (Err(LogError::Io { source, .. }), _)
+                if self.is_closed() && source.kind() == ErrorKind::NotFound =>
+            {
+                unflushed.take();
+            }
+            (Err(error), _) => {
+                self.note_failure(&error);
+                // Fall back to the journal, which needs no new disk space. A checkpoint later restores from
+                // the journal the bytes that a full disk has dropped.
+                unflushed.journal_held(self);
+            }
+        }
+
+        if unflushed.is_due {
+            unflushed.start_flush(self);
+        }
+        unflushed.charge(self);
+    }
+
+    /// Handles a write error. The log directory goes offline, unless the error is only a lack of disk space
+    /// or file descriptors.
+    pub(super) fn note_failure(&self, error: &LogError) {
+        self.commit.note(error);
+        if error.takes_offline() {
+            self.core.fail(error);
+        } else if self.segments.has_lost() {
+            self.commit.want_checkpoint();
+        }
+    }
+
+    /// Notes that a checkpoint has become durable.
+    pub(super) fn checkpointed(&self, recorded: &CapturedLogState) {
+        let mut writer = self.writer.lock();
+        writer.awaits_checkpoint = false;
+
+        let unflushed = &mut writer.unflushed;
+        // If the log was truncated after the checkpoint captured it, the recorded offsets now belong to other
+        // records, which are not flushed yet.
+        if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
+            self.core.is_reset_in_journal.store(false, Ordering::Release);
+            self.core.advance(recorded.record.end);
+            if unflushed.gap.is_some_and(|gap| gap <= recorded.record.end) {
+                unflushed.gap = None;
+            }
+        }
+
+        if unflushed.is_due {
+            unflushed.start_flush(self);
+        }
+    }
+
+    /// Writes back the dirty pages of the log's segments. Waits for the disk.
+    pub(super) fn write_back(&self) {
+        self.writer.lock().unflushed.dirty_bytes = 0;
+        for segment in self.segments.dirty() {
+            match segment.write_back(&self.commit.throughput.counts.written_back) {
+                Ok(false) => {}
+                Ok(true) => {
+                    self.writer.lock().unflushed.note_dirty(self, WRITEBACK_BYTES);
+                    return;
+                }
+                Err(error) => self.note_failure(&LogError::io("write back", segment.path(), error)),
+            }
+        }
+    }
+}

@@ -1,0 +1,282 @@
+//! Checks all batches of a Produce request before any is appended. Slow checks run on a bounded pool, because
+//! the network threads serve other connections too.
+//!
+//! The connection begins no other request during the checks, so slow checks can't reorder batches.
+
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use loggos_protocol::batch::Batch;
+use loggos_protocol::ids::Timestamp;
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::produce_in_place::Target;
+use tokio::sync::{Semaphore, SemaphorePermit};
+
+use super::schema_validation::{self, SchemaValidator};
+use crate::api::{RequestContext, throttling};
+use crate::partition::append_policy::{
+    AppendPolicy, BatchRejection, BatchValidation, InlineValidationBudget, NAMED_MAX,
+};
+use crate::partition::{Partition, RETRY_BATCH};
+
+/// How long a request waits for schemas that this broker has yet to read.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// The pool has a thread for each processor, within these bounds.
+const THREADS_MIN: usize = 2;
+const THREADS_MAX: usize = 16;
+/// After this time on the pool, a request's remaining batches queue behind other requests.
+const TIME_SLICE: Duration = Duration::from_millis(20);
+/// Once recompression has added this many bytes to a request, its remaining batches that could grow get a
+/// retriable error.
+const GROWTH_BYTES_MAX: usize = 32 << 20;
+
+/// The thread pool for slow record checks, and the schema validator once the broker has been given one.
+pub(crate) struct ValidationPool {
+    pub validator: OnceLock<Arc<dyn SchemaValidator>>,
+    threads: Arc<Semaphore>,
+    /// Limits the requests that recompress at the same time, because the request memory budget doesn't count
+    /// the bytes by which their batches grow.
+    expansions: Semaphore,
+}
+
+impl Default for ValidationPool {
+    fn default() -> Self {
+        let threads =
+            std::thread::available_parallelism().map_or(1, usize::from).clamp(THREADS_MIN, THREADS_MAX);
+        Self {
+            validator: OnceLock::new(),
+            threads: Arc::new(Semaphore::new(threads)),
+            expansions: Semaphore::new(threads),
+        }
+    }
+}
+
+impl ValidationPool {
+    /// Waits for the permit that a request needs if its batches [may expand](ProduceChecks::may_expand). The
+    /// caller must hold the permit until the append.
+    pub(super) async fn expansion_turn(&self) -> SemaphorePermit<'_> {
+        self.expansions.acquire().await.expect("nothing closes the semaphore")
+    }
+
+    /// Runs `work` on the pool. Returns `None` if the work panicked or was cancelled.
+    pub(crate) async fn run<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let permit = Arc::clone(&self.threads).acquire_owned().await.ok()?;
+        let work = move || {
+            let _permit = permit;
+            work()
+        };
+        tokio::task::spawn_blocking(work).await.ok()
+    }
+}
+
+/// The records that a Produce request carries for one partition, and the local replica that they are for.
+pub(super) struct ProducePartition {
+    pub target: Target,
+    pub records: Bytes,
+    pub candidate: Result<AppendCandidate, UnservedReason>,
+}
+
+/// Why a partition of a Produce request has no replica to append to.
+pub(super) enum UnservedReason {
+    Denied(ErrorCode),
+    /// This broker has no such replica.
+    Absent(ErrorCode),
+}
+
+/// The local replica that a batch is for, with the topic's append policy and the progress of the batch's
+/// checks.
+pub(super) struct AppendCandidate {
+    pub partition: Arc<Partition>,
+    pub policy: AppendPolicy,
+    pub state: CheckStage,
+}
+
+pub(super) enum CheckStage {
+    Unchecked,
+    /// The batch has passed all checks except schema validation, which is still to do.
+    AwaitsSchemas(Batch),
+    ViolatesSchemas(Batch, Box<BatchRejection>),
+    Checked(BatchValidation),
+}
+
+impl CheckStage {
+    fn after(policy: &AppendPolicy, checked: BatchValidation) -> Self {
+        match checked {
+            Ok(batch) if policy.needs_schemas => Self::AwaitsSchemas(batch),
+            checked => Self::Checked(checked),
+        }
+    }
+
+    /// The batch to append to `partition`, or the reason why it is rejected.
+    pub(super) fn into_batch(self, partition: &Partition) -> BatchValidation {
+        match self {
+            Self::Checked(checked) => checked,
+            Self::AwaitsSchemas(batch) => schema_validation::reject(partition, batch, None),
+            Self::ViolatesSchemas(batch, rejection) => {
+                schema_validation::reject(partition, batch, Some(*rejection))
+            }
+            Self::Unchecked => unreachable!("a pass checks every batch against its policy"),
+        }
+    }
+
+    fn limit_records(&mut self, nameable: &mut usize) {
+        match self {
+            Self::Checked(Err(rejection)) => rejection.limit_records(nameable),
+            Self::ViolatesSchemas(_, rejection) => rejection.limit_records(nameable),
+            _ => {}
+        }
+    }
+}
+
+/// The state of validating all batches of one Produce request.
+pub(super) struct ProduceChecks {
+    /// In the order of the request, which may name a partition twice.
+    pub batches: Vec<ProducePartition>,
+    pub now: Timestamp,
+    /// How many more invalid records the response may list in its record errors.
+    nameable: usize,
+    pub quick: InlineValidationBudget,
+    /// The bytes by which the request's batches have grown through recompression with their topics' codecs.
+    growth_bytes: usize,
+    schemas: schema_validation::SchemaCheckState,
+}
+
+impl ProduceChecks {
+    pub(super) fn new(batches: Vec<ProducePartition>, now: Timestamp) -> Self {
+        Self {
+            batches,
+            now,
+            nameable: NAMED_MAX,
+            quick: InlineValidationBudget::default(),
+            growth_bytes: 0,
+            schemas: schema_validation::SchemaCheckState::default(),
+        }
+    }
+
+    pub(super) fn candidates(&self) -> impl Iterator<Item = &AppendCandidate> {
+        self.batches.iter().flat_map(|batch| &batch.candidate)
+    }
+
+    /// The bytes that the request will append, including the growth from recompression so far.
+    pub(super) fn record_bytes(&self) -> usize {
+        self.growth_bytes + self.batches.iter().map(|batch| batch.records.len()).sum::<usize>()
+    }
+
+    /// Whether a change of codec may multiply the size of a batch that is yet to be checked.
+    pub(super) fn may_expand(&self) -> bool {
+        self.batches.iter().any(|ProducePartition { records, candidate, .. }| {
+            candidate
+                .as_ref()
+                .is_ok_and(|one| matches!(one.state, CheckStage::Unchecked) && one.policy.may_expand(records))
+        })
+    }
+
+    /// Runs the checks that are cheap enough for the network thread. Schemas are validated later.
+    pub(super) fn begin(&mut self) {
+        for ProducePartition { records: bytes, candidate, .. } in &mut self.batches {
+            if let Ok(AppendCandidate { policy, state, .. }) = candidate
+                && let Some(checked) = policy.check_quickly(bytes, self.now, &mut self.quick)
+            {
+                *state = CheckStage::after(policy, checked);
+                state.limit_records(&mut self.nameable);
+            }
+        }
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        !self
+            .candidates()
+            .any(|one| matches!(one.state, CheckStage::Unchecked | CheckStage::AwaitsSchemas(_)))
+    }
+
+    /// Checks the batches that `begin` has left unchecked. If a batch names an unknown schema, lets the
+    /// validator catch up and checks that batch again. Returns `None` if work on the pool panicked or was
+    /// cancelled.
+    pub(super) async fn finish(mut self, context: &RequestContext) -> Option<Self> {
+        self = self.pass(context).await?;
+
+        if !self.is_complete()
+            && let Some(validator) = context.validation.validator.get()
+            && tokio::time::timeout(CATCH_UP_TIMEOUT, validator.catch_up()).await == Ok(true)
+        {
+            self.schemas.is_caught_up = true;
+            self = self.pass(context).await?;
+        }
+        Some(self)
+    }
+
+    /// Goes over all batches once, on the pool if any check is slow.
+    async fn pass(mut self, context: &RequestContext) -> Option<Self> {
+        let is_slow = self.candidates().any(|one| match &one.state {
+            CheckStage::Unchecked => true,
+            CheckStage::AwaitsSchemas(batch) => schema_validation::is_slow(&one.partition.config(), batch),
+            CheckStage::ViolatesSchemas(..) | CheckStage::Checked(_) => false,
+        });
+
+        let mut next = 0;
+        while next < self.batches.len() {
+            let validation = Arc::clone(&context.validation);
+            let throttle = context.throttle.clone();
+            let work = move || {
+                let next = throttling::timed(&throttle, || self.check_from(next, &validation));
+                (next, self)
+            };
+            (next, self) = if is_slow { context.validation.run(work).await? } else { work() };
+        }
+        Some(self)
+    }
+
+    /// Checks batches from index `first` for one time slice. Returns the index of the next batch to check.
+    fn check_from(&mut self, first: usize, validation: &ValidationPool) -> usize {
+        let began = Instant::now();
+        for (index, ProducePartition { records: bytes, candidate, .. }) in
+            self.batches.iter_mut().enumerate().skip(first)
+        {
+            let Ok(AppendCandidate { partition, policy, state }) = candidate else { continue };
+            if matches!(state, CheckStage::Unchecked) {
+                let checked = if self.growth_bytes >= GROWTH_BYTES_MAX && policy.may_expand(bytes) {
+                    Err(outgrown())
+                } else {
+                    policy.check(bytes, self.now)
+                };
+                if let Ok(batch) = &checked {
+                    self.growth_bytes += batch.len().saturating_sub(bytes.len());
+                }
+
+                *state = CheckStage::after(policy, checked);
+                state.limit_records(&mut self.nameable);
+            }
+
+            if let CheckStage::AwaitsSchemas(batch) = state
+                && let Some(validator) = validation.validator.get()
+                && let Some(verdict) = self.schemas.check(validator.as_ref(), partition, batch, self.nameable)
+            {
+                *state = match verdict {
+                    Ok(()) => CheckStage::Checked(Ok(batch.clone())),
+                    Err(rejection) => CheckStage::ViolatesSchemas(batch.clone(), Box::new(rejection)),
+                };
+                state.limit_records(&mut self.nameable);
+            }
+
+            if began.elapsed() > TIME_SLICE {
+                return index + 1;
+            }
+        }
+        self.batches.len()
+    }
+}
+
+/// The error for a batch beyond `GROWTH_BYTES_MAX`. A retry makes progress, because the first batch of a
+/// request never gets this error.
+fn outgrown() -> BatchRejection {
+    let message =
+        format!("the request has grown by over {} MiB in its topics' codecs", GROWTH_BYTES_MAX >> 20);
+    BatchRejection {
+        remedy: Some("let it compress with the topic's compression.type, or send smaller requests"),
+        ..BatchRejection::new(RETRY_BATCH, message)
+    }
+}

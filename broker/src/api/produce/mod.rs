@@ -1,0 +1,342 @@
+//! Produce: validates each partition's batch and appends it in request order. The response is sent later,
+//! after the flushes that `acks` requires. See walk 1 of docs/ARCHITECTURE.md.
+
+pub(super) mod checks;
+mod response;
+pub(super) mod schema_validation;
+mod transaction;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use loggos_protocol::acl::Operation::Write;
+use loggos_protocol::acl::Resource;
+use loggos_protocol::batch::BatchHeader;
+use loggos_protocol::error::WireError;
+use loggos_protocol::ids::{LeaderEpoch, Timestamp, TopicName};
+use loggos_protocol::kafka::ErrorCode;
+use loggos_protocol::kafka::produce_in_place::{ProduceReader, Target, Topic};
+use loggos_registry::clock;
+use tokio::time::Instant;
+
+use super::guard::{Denial, RequestAuthorizer};
+use super::{
+    EarlyExit, HandlerResult, RequestAttempt, RequestContext, ResponseAction, leader_change, replicas,
+};
+use crate::blocking::blocking_if;
+use crate::log::LogId;
+use crate::log_dirs::{OnlineDirectory, ReplicaKey};
+use crate::offsets_topic;
+use crate::partition::append_policy::{AppendPolicy, BatchRejection};
+use crate::partition::{Acks, Partition};
+use checks::{AppendCandidate, CheckStage, ProduceChecks, ProducePartition, UnservedReason};
+use response::{AcceptedBatch, ProducePartitionStatus, respond};
+use transaction::ProduceTransaction;
+
+/// The upper bound on `timeout_ms`.
+const MAX_WAIT: Duration = Duration::from_secs(120);
+/// A request with more partitions than this runs as blocking work, so that it doesn't delay the other tasks
+/// of the network thread.
+const INLINE_PARTITIONS: usize = 256;
+
+/// The parameters of a Produce request, which apply to all of its batches.
+struct ProduceParams {
+    acks: Acks,
+    timeout: Duration,
+    /// The transaction, if the request has a transactional id. An error here fails every batch.
+    transaction: Result<Option<ProduceTransaction>, ErrorCode>,
+}
+
+pub(super) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
+    let context = call.context;
+    let (terms, batches) = call.admit_in_place(|request, check| {
+        read(context, ProduceReader::new(request, call.entries_max)?, check)
+    })?;
+    if let Some(partition) = paused_partition(context, &batches) {
+        return Err(EarlyExit::Moving(partition));
+    }
+
+    let mut checks = ProduceChecks::new(batches, clock::now());
+    let candidates = leader_change::candidates(checks.candidates().map(|batch| &batch.partition));
+    if !candidates.is_empty() && !call.is_final {
+        return Err(EarlyExit::MayLead(candidates));
+    }
+
+    blocking_if(checks.batches.len() > INLINE_PARTITIONS, || checks.begin());
+    let must_wait = context.table.dirs().open.iter().any(|dir| is_delayed_by(dir, &checks));
+    if checks.is_complete() && !must_wait && !checks.quick.has_decompressed_much() {
+        return Ok(append_all(context, &terms, checks));
+    }
+    Err(EarlyExit::Paused(Box::pin(check_and_append(context.clone(), terms, checks))))
+}
+
+/// Finishes checking and appending for a request that must wait for slow checks or a backlogged disk.
+async fn check_and_append(
+    context: RequestContext,
+    terms: ProduceParams,
+    mut checks: ProduceChecks,
+) -> HandlerResult {
+    if checks.quick.has_decompressed_much() {
+        tokio::task::yield_now().await;
+    }
+
+    let mut _expansion_turn = None;
+    if checks.may_expand() {
+        // Few requests may recompress at a time, so a request must not hold that permit while it waits for a
+        // slow disk.
+        wait_for_disks(&context, &mut checks).await;
+        _expansion_turn = Some(context.validation.expansion_turn().await);
+    }
+
+    if !checks.is_complete() {
+        let Some(finished) = checks.finish(&context).await else {
+            return HandlerResult::Complete(ResponseAction::Close(
+                "its records could not be checked".to_owned(),
+            ));
+        };
+        checks = finished;
+    }
+
+    wait_for_disks(&context, &mut checks).await;
+    // During these waits, a move between log directories may have paused a partition's producers.
+    if let Some(partition) = paused_partition(&context, &checks.batches) {
+        context.table.producer_pauses.wait(partition).await;
+    }
+
+    checks.now = clock::now();
+    append_all(&context, &terms, checks)
+}
+
+/// A partition of the request whose producers are paused while its replica switches to another log directory.
+fn paused_partition(context: &RequestContext, batches: &[ProducePartition]) -> Option<ReplicaKey> {
+    if !context.table.dirs().are_several() {
+        return None;
+    }
+    context.table.producer_pauses.find(|log| batches.iter().any(|batch| is_for(&batch.target, log)))
+}
+
+fn is_for(target: &Target, log: &LogId) -> bool {
+    let is_topic = match &target.topic {
+        Topic::Name(name) => *name == log.topic,
+        Topic::Id(id) => *id == log.topic_id,
+    };
+    is_topic && target.partition == log.partition
+}
+
+fn is_delayed_by(dir: &OnlineDirectory, checks: &ProduceChecks) -> bool {
+    if dir.has_capacity() {
+        return false;
+    }
+
+    let mut logs = checks.candidates().map(|batch| batch.partition.log()).filter(|log| dir.owns(log));
+    if dir.has_journal_capacity() {
+        // Only the segments' syncs lag. Small appends need not wait for those: they go to the journal, which
+        // bounds their memory by its own capacity.
+        let bytes = checks.record_bytes();
+        logs.any(|log| !log.is_small_append(bytes))
+    } else {
+        logs.next().is_some()
+    }
+}
+
+/// Waits until the log directories that the request writes to have capacity. Batches for a directory that
+/// refuses the request fail with `KAFKA_STORAGE_ERROR`.
+async fn wait_for_disks(context: &RequestContext, checks: &mut ProduceChecks) {
+    let bytes = checks.record_bytes();
+    for dir in &context.table.dirs().open {
+        if !is_delayed_by(dir, checks) || dir.admit(bytes).await {
+            continue;
+        }
+
+        let candidates = checks.batches.iter_mut().flat_map(|batch| &mut batch.candidate);
+        for candidate in candidates.filter(|candidate| dir.owns(candidate.partition.log())) {
+            candidate.state = CheckStage::Checked(Err(ErrorCode::KAFKA_STORAGE_ERROR.into()));
+        }
+    }
+}
+
+/// Parses and authorizes the request. Returns its parameters, and its batches in order, each with the local
+/// replica if the client may write to the topic.
+fn read(
+    context: &RequestContext,
+    reader: ProduceReader<'_>,
+    mut check: Option<&mut RequestAuthorizer<'_>>,
+) -> Result<(ProduceParams, Vec<ProducePartition>), WireError> {
+    let id = reader.transactional_id.filter(|id| !id.is_empty());
+    let acks = Acks::from_wire(reader.acks);
+    let timeout = Duration::from_millis(u64::try_from(reader.timeout_ms).unwrap_or(0)).min(MAX_WAIT);
+
+    let request_denial = match (id, check.as_mut()) {
+        (Some(id), Some(check)) => check.deny(Write, Resource::transactional_id(id)),
+        _ => None,
+    };
+    let request_denial = request_denial.map(|denial| ErrorCode::new(denial.code));
+    let of_topic = |topic| {
+        let denial = request_denial.or_else(|| deny(check.as_mut()?, topic));
+        match topic {
+            Topic::Name(name) => {
+                let name = TopicName::new(name);
+                let local_id = context.table.topic_id(&name);
+                (Topic::Name(name), local_id, denial)
+            }
+            Topic::Id(id) => (Topic::Id(id), Some(id), denial),
+        }
+    };
+
+    let batches = reader.read(of_topic, |(topic, local_id, denial), partition, records| {
+        let find = |topic| {
+            let found = local_id.and_then(|id| context.table.get_by_id(id, partition));
+            found.ok_or_else(|| UnservedReason::Absent(context.absent(topic, partition).code))
+        };
+        let replica = match (topic, denial) {
+            (_, Some(code)) => Err(UnservedReason::Denied(*code)),
+            (Topic::Name(name), None) => find(replicas::RequestedTopicRef::Name(name)),
+            (Topic::Id(id), None) => find(replicas::RequestedTopicRef::Id(*id)),
+        };
+        let candidate = replica.map(|partition| AppendCandidate {
+            policy: partition.appender.policy(),
+            state: CheckStage::Unchecked,
+            partition,
+        });
+        ProducePartition { target: Target { topic: topic.clone(), partition }, records, candidate }
+    })?;
+
+    let transaction = match acks {
+        Some(_) => id.map(|id| ProduceTransaction::of(id, &batches, context.version())).transpose(),
+        None => Err(ErrorCode::INVALID_REQUIRED_ACKS),
+    };
+    // With invalid acks every batch fails. `All` only ensures that the errors get a response.
+    Ok((ProduceParams { acks: acks.unwrap_or(Acks::All), timeout, transaction }, batches))
+}
+
+fn deny(check: &mut RequestAuthorizer<'_>, topic: Topic<&str>) -> Option<ErrorCode> {
+    let denial = match topic {
+        Topic::Name(name) => check.deny_topic(Write, name),
+        Topic::Id(id) => match check.topic_name(id.raw()) {
+            Some(name) => check.deny_topic(Write, name.as_str()),
+            None => Some(Denial::UNKNOWN_ID),
+        },
+    };
+    denial.map(|denial| ErrorCode::new(denial.code))
+}
+
+fn append_all(context: &RequestContext, terms: &ProduceParams, checks: ProduceChecks) -> HandlerResult {
+    let appender = ProduceAppender { context, terms, now: checks.now };
+    // Appending consumes the batches, so their records are freed without waiting for the response.
+    let mut appended = Vec::with_capacity(checks.batches.len());
+    // Each append may open or create a file, and thousands of appends must not delay other connections. With
+    // several log directories, every append would switch to blocking mode separately, which costs more than
+    // switching once for the request.
+    blocking_if(checks.batches.len() > INLINE_PARTITIONS || context.table.dirs().are_several(), || {
+        appended.extend(checks.batches.into_iter().map(|one| appender.take(one)))
+    });
+
+    if terms.acks == Acks::None {
+        // Without a response, only closing the connection can report an error, as in Kafka.
+        let failed = appended.iter().find_map(|done| done.result.as_ref().err());
+        return HandlerResult::Complete(match failed {
+            Some(BatchRejection { code, .. }) => {
+                ResponseAction::Close(format!("an append with acks=0 failed: {code:?}"))
+            }
+            None => ResponseAction::NoResponse,
+        });
+    }
+
+    HandlerResult::Pending(respond(context.clone(), appended, Instant::now() + terms.timeout))
+}
+
+/// Appends the checked batches of one Produce request to their partitions.
+#[derive(Clone, Copy)]
+struct ProduceAppender<'a> {
+    context: &'a RequestContext,
+    terms: &'a ProduceParams,
+    now: Timestamp,
+}
+
+impl ProduceAppender<'_> {
+    fn take(
+        &self,
+        ProducePartition { target, records, candidate }: ProducePartition,
+    ) -> ProducePartitionStatus {
+        let (result, partition) = match candidate {
+            Ok(AppendCandidate { partition, policy, state }) => {
+                (self.append(&target, &partition, &policy, state), Some(partition))
+            }
+            Err(UnservedReason::Absent(code)) => (Err(self.reject_absent(&target, code)), None),
+            // The authorizer has reported the denial already.
+            Err(UnservedReason::Denied(code)) => {
+                self.note_refusal(&target, &records, code, None);
+                return ProducePartitionStatus { target, result: Err(code.into()), partition: None };
+            }
+        };
+
+        if let Err(rejection) = &result {
+            self.note_refusal(&target, &records, rejection.code, partition.as_deref());
+            self.log(rejection, partition.as_deref());
+        }
+        ProducePartitionStatus { target, result, partition }
+    }
+
+    fn append(
+        &self,
+        target: &Target,
+        partition: &Arc<Partition>,
+        policy: &AppendPolicy,
+        state: CheckStage,
+    ) -> Result<AcceptedBatch, BatchRejection> {
+        let Self { context, terms, now } = *self;
+        let acks = self.terms.acks;
+        let transaction = terms.transaction.as_ref().map_err(|code| *code)?.as_ref();
+        let mut batch = state.into_batch(partition)?;
+        partition.replica.check_responsive()?;
+        policy.imply_offset(&mut batch.header);
+        let records = batch.header.record_count;
+        let bytes = batch.len();
+
+        let accepted = if batch.header.is_transactional() {
+            let batch = ProduceTransaction::batch(transaction, context, target, partition, batch, acks)?;
+            AcceptedBatch::Transactional(partition.appender.append_transactional(batch))
+        } else {
+            let order = context.connection.producer_order.of(target);
+            AcceptedBatch::Plain(partition.appender.append_in_order(order, batch, acks, now)?)
+        };
+
+        partition.traffic.produced(records, bytes);
+        partition.log().device().note_append(bytes);
+        Ok(accepted)
+    }
+
+    fn reject_absent(&self, target: &Target, code: ErrorCode) -> BatchRejection {
+        match (&self.terms.transaction, &target.topic) {
+            (Err(code), _) => (*code).into(),
+            (_, Topic::Name(name)) if name.as_str() == offsets_topic::TOPIC => {
+                BatchRejection::of_offsets_topic()
+            }
+            (_, Topic::Id(id)) if *id == offsets_topic::ID => BatchRejection::of_offsets_topic(),
+            _ => code.into(),
+        }
+    }
+
+    /// Records that a batch was refused, so that the producer's later batches can't overtake its retry.
+    fn note_refusal(&self, target: &Target, records: &[u8], code: ErrorCode, partition: Option<&Partition>) {
+        let Ok(header) = BatchHeader::decode(records) else { return };
+        let leader_epoch = partition.map_or(LeaderEpoch::NONE, |partition| partition.replica.leader().1);
+        self.context.connection.producer_order.of(target).refused(&header, code, leader_epoch);
+    }
+
+    fn log(&self, rejection: &BatchRejection, partition: Option<&Partition>) {
+        let what = fmt::from_fn(|f| {
+            f.write_str("a batch")?;
+            if let Some(partition) = partition {
+                write!(f, " of {}-{}", partition.topic(), partition.id())?;
+            }
+            rejection.message.as_ref().map_or(Ok(()), |message| write!(f, " ({message})"))
+        });
+
+        match rejection.remedy {
+            Some(remedy) => self.context.log_error_with(rejection.code, what, remedy),
+            None => self.context.log_error(rejection.code, what),
+        }
+    }
+}

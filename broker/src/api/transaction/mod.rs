@@ -1,0 +1,13 @@
+//! The requests of idempotent and transactional producers, the coordinator's request for markers, and the
+//! requests that describe producers and transactions.
+
+pub(super) mod add_offsets_to_txn;
+pub(super) mod add_partitions_to_txn;
+mod coordinator_calls;
+pub(super) mod describe_producers;
+pub(super) mod describe_transactions;
+pub(super) mod end_txn;
+pub(super) mod init_producer_id;
+pub(super) mod list_transactions;
+pub(super) mod txn_offset_commit;
+pub(super) mod write_txn_markers;
