@@ -4,13 +4,13 @@
 //! | module | responsibility |
 //! |---|---|
 //! | [`partition`] | a replica's log, role and waiting requests |
-//! | [`log_dirs`], `mover` | the log directories, and the moves of replicas between them |
+//! | [`log_dirs`], `alter_log_dirs` | the log directories, and the moves of replicas between them |
 //! | `dir_balancer` | moves replicas off a nearly full log directory |
 //! | [`api`] | one handler per API key |
 //! | `server` | sockets, framing and response order |
 //! | [`delegation`] | requests that a broker sends for a user of its console |
-//! | `cluster_policy` | follows the cluster's security mode and secret |
-//! | [`clock_survey`] | checks the wall clock against the other brokers' |
+//! | `security_policy` | follows the cluster's security mode and secret |
+//! | [`clock_skew`] | checks the wall clock against the other brokers' |
 //! | `cleaner` | schedules log compaction |
 //! | `producer_limit` | evicts the longest idle producers |
 //! | `coordinator_memory` | finds the memory that the default limit of offsets follows |
@@ -22,14 +22,14 @@
 //! | [`tier_tasks`] | tiered storage: uploads, eviction, cold reads and snapshots |
 //! | [`share_delivery`] | delivery to share groups: locks, retries and dead letters |
 //! | `offsets_topic` | writes `__consumer_offsets` while it has readers |
-//! | `orphans` | ends transactions that no coordinator will end |
+//! | `hanging_transactions` | ends transactions that no coordinator will end |
 //! | [`lifecycle`] | joining the cluster, staying registered and leaving |
 //! | `expiry` | the timers of retention and of idle producers |
 //! | `health` | partition health: metrics and messages |
 //! | `stop_check` | whether the partitions can spare this broker |
-//! | `lookups` | looks up the other brokers' names ahead of a failover |
+//! | `dns_lookups` | looks up the other brokers' names ahead of a failover |
 //! | `gauges` | the number, size and lag of this broker's replicas |
-//! | [`facts`] | traffic, clients and history, for the console and the metrics |
+//! | [`stats`] | traffic, clients and history, for the console and the metrics |
 //! | `blocking` | lets a task wait for the disk without holding up the others of its thread |
 //! | `tasks` | supervises the background tasks |
 //! | `options` | what a broker is started with |

@@ -4,35 +4,35 @@
 //! | file | job |
 //! |---|---|
 //! | `lib`, `log_core` | [`Log`]; the offsets, configs and health that its parts share |
-//! | `writer`, `flush`, `backlog_credit` | appends, and the route by which they are flushed |
-//! | `segment_list`, `tail` | [`LogSegments`]; the positions of the last batches |
+//! | `writer`, `unflushed`, `backlog_credit` | appends, and the route by which they are flushed |
+//! | `segment_list`, `segment::position_cache` | [`LogSegments`]; the positions of the last batches |
 //! | `sync_pool` | the threads that sync appends which bypass the journal |
 //! | `round_pacing` | when the next round of those syncs may begin |
-//! | `throughput`, `scarcity` | what the disk sustains, and whether it lacks bandwidth or operations |
+//! | `throughput`, `files::bottleneck` | what the disk sustains, and whether it lacks bandwidth or operations |
 //! | `truncation` | truncation at the end |
 //! | `retention` | expired and deleted records at the start; those that the tier has |
 //! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
 //! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
-//! | `aside` | copies of truncated records |
+//! | `recovery::truncated_copies` | copies of truncated records |
 //! | `acks_one` | which records may have been acknowledged alone |
-//! | `evidence`, `duplicate`, `removal`, `stray`, `keeping` | the evidence with which records are deleted; those that are kept for lack of it |
-//! | `scrub`, `integrity`, `survey`, `repair` | scanning for corruption; what is known of it; finding and filling holes |
-//! | `reader`, `checksums` | reads, which return slices of files; checking what comes from the disk |
+//! | `files::deletion_reason`, `deletion_checks`, `removal`, `stray`, `files::stray_tracker` | the evidence with which records are deleted; those that are kept for lack of it |
+//! | `scrub`, `integrity`, `repair::hole_scan`, `repair` | scanning for corruption; what is known of it; finding and filling holes |
+//! | `read`, `checksums` | reads, which return slices of files; checking what comes from the disk |
 //! | `read_positions` | where readers will continue |
 //! | `cached_part` | local copies of the tier's parts, which are read like segments |
-//! | `times` | lookups by timestamp |
+//! | `read::timestamp_lookup` | lookups by timestamp |
 //! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
 //! | `open_files`, `file_system_sync` | the segments' files, of which a bounded number is open; one sync for all |
 //! | `direct_read` | the first read of a backlog, around the page cache |
 //! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
 //! | `transactions`, `producer_store` | markers and committed reads; producer state on disk |
 //! | `producer_limit` | the bound on the producer state of all logs |
-//! | `entry`, `commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
-//! | `room` | the lock order, and how a change gets room in the journal |
+//! | `flush::journal_entry`, `flush::group_commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
+//! | `flush::journal_reservation` | the lock order, and how a change gets room in the journal |
 //! | `dir`, `replica_dir`, `file_names` | the log directory, the directories of its replicas, and their files |
-//! | `isolation` | keeps a hung disk from blocking the threads of other log directories |
-//! | `activity` | wakes the maintenance thread of an idle directory |
-//! | `recovery`, `restore`, `parallel` | recovery of the directory, and of one log; its threads |
+//! | `files::bulkhead` | keeps a hung disk from blocking the threads of other log directories |
+//! | `flush::maintenance_signal` | wakes the maintenance thread of an idle directory |
+//! | `recovery`, `recovery::log_loader`, `parallel` | recovery of the directory, and of one log; its threads |
 //! | `import` | a log directory out of Kafka's partition directories |
 //! | `inventory` | the replicas of a stopped log directory, read without a recovery |
 //!

@@ -7,7 +7,7 @@
 //! | `mod` | Which partitions the broker leaves |
 //! | `monitor` | The disk's state, and its duration (pure) |
 //! | `watchdog` | The threads that sample and probe the disk |
-//! | `canary` | stops the heartbeats while all network threads are blocked |
+//! | `blocked_threads` | stops the heartbeats while all network threads are blocked |
 //! | `demotion` | Queries the other brokers' disk health, and writes to the registry |
 //! | `log_starts` | Frees space on a full disk while the broker is not replicating |
 //!

@@ -1,5 +1,6 @@
 //! Withdraws a broker's incomplete replicas from the partition states, according to their
-//! [completeness](super::custody::ReplicaCompleteness), before the broker registers and could be elected.
+//! [completeness](super::completeness::ReplicaCompleteness), before the broker registers and could be
+//! elected.
 //!
 //! | Completeness | The replica |
 //! |---|---|

@@ -1,7 +1,7 @@
 //! Tracks which partitions a new metadata view changes, so that unchanged partitions cost nothing.
 //!
 //! `table` compares two views with `changed_topics`, and passes the result to the [`PartitionSubscription`]s
-//! of `follower` and `isr`.
+//! of `replica_fetcher` and `isr`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

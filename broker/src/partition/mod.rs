@@ -19,23 +19,23 @@
 //! |---|---|
 //! | `append_policy`, `errors` | What the topic requires of a batch (pure); why an append is refused |
 //! | `read` | Reads for consumers and followers |
-//! | `holds` | How far retention waits for share groups |
+//! | `retention_holds` | How far retention waits for share groups |
 //! | `replication` | The high watermark, the ISR and the ELR (pure) |
 //! | `fencing` | Whether a leader may act, with or without a lease (pure) |
-//! | `silence` | Which followers make no progress (pure) |
-//! | `survey` | Samples the followers' progress, and ends waits when the lease has ended |
+//! | `failure_detector` | Which followers make no progress (pure) |
+//! | `follower_monitor` | Samples the followers' progress, and ends waits when the lease has ended |
 //! | `divergence` | Log divergence between a follower and its leader (pure) |
-//! | `waiters` | Parked produces and fetches |
+//! | `purgatory` | Parked produces and fetches |
 //! | `producer_order` | Keeps a producer's batches behind one that it will retry (pure) |
 //! | `producer_pauses` | Holds producers back while a leader changes its log directory |
-//! | `admission` | The verification of transactional batches (pure) |
+//! | `transaction_verification` | The verification of transactional batches (pure) |
 //! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
 //! | `creation` | Opens or creates the logs of new replicas |
-//! | `follower`, `follower_session` | The replica fetchers and their fetch sessions |
-//! | `fetcher_share` | Which partitions each of a leader's fetchers copies (pure) |
+//! | `replica_fetcher`, `follower_session` | The replica fetchers and their fetch sessions |
+//! | `replica_fetcher::assignment` | Which partitions each of a leader's fetchers copies (pure) |
 //! | `catch_up` | When a replica that is behind copies in steps (pure) |
 //! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
-//! | `arrival` | Applies a pipelined fetch on arrival, before the response |
+//! | `fetch_arrival` | Applies a pipelined fetch on arrival, before the response |
 //! | `repair` | Repair of a corrupt replica |
 //! | `isr` | Writes ISR changes to the registry |
 //!

@@ -7,13 +7,13 @@
 //! | `sockets` | a listener's sockets, in both families for `localhost` |
 //! | `descriptors` | how many file descriptors are for connections, and how many for segments |
 //! | `connection` | TLS, deadlines and closing of one connection |
-//! | `gate`, `login` | which requests pass before and after a login; the SASL state machine (pure) |
+//! | `authenticator`, `login` | which requests pass before and after a login; the SASL state machine (pure) |
 //! | `pipeline` | requests begun in order, responses sent in order |
 //! | `diagnosis` | what is wrong with bytes that aren't Kafka's, in words (pure) |
 //! | `request_metrics` | how many requests there were, how large, how long |
-//! | `window` | the requests in flight on a connection, and their bounds |
+//! | `in_flight` | the requests in flight on a connection, and their bounds |
 //! | `open_connections` | closing all of them from another thread |
-//! | `output` | finished responses, until they are sent together |
+//! | `response_buffer` | finished responses, until they are sent together |
 //! | `send` | a response's parts onto the socket, file slices by sendfile |
 
 mod authenticator;

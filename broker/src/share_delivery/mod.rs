@@ -11,13 +11,13 @@
 //! | `excerpts`, `decoded` | Sending only the acquired records of a batch; the cache for that |
 //! | `read_ahead`, `lock_write` | For the order by key: reading keys; storing locks before a response |
 //! | `drain` | For the order by key: awaiting acknowledgements before a handover or a stop |
-//! | `suspects` | Isolating a possible poison record on a member of its own |
+//! | `poison_records` | Isolating a possible poison record on a member of its own |
 //! | `close_counts` | The clean closes per record, kept after a claim has ended |
 //! | `loader`, `store`, `states` | Claiming and writing states in the registry; reading them without a claim |
-//! | `letter`, `dead_letters` | Building and writing dead letters |
+//! | `dead_letter_batch`, `dead_letters` | Building and writing dead letters |
 //! | `account` | A group's configs, memory, counters and log lines |
-//! | `sweep`, `holds` | A leader's work for groups without members; what retention keeps for them |
-//! | `survey` | A coordinator's work that needs the lag: assignment by backlog, and expiry |
+//! | `sweep`, `retention_holds` | A leader's work for groups without members; what retention keeps for them |
+//! | `lag_monitor` | A coordinator's work that needs the lag: assignment by backlog, and expiry |
 //!
 //! [`SharePartitionManager`] itself uses neither the registry nor a socket, so that the cluster simulation
 //! can run it.

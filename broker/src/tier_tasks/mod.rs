@@ -4,17 +4,17 @@
 //! | file | job |
 //! |---|---|
 //! | `mod` | [`RemoteLogManager`]: what the tasks share; commits of heads |
-//! | `settling` | follows the tiered partitions, and reads their heads |
+//! | `reconciliation` | follows the tiered partitions, and reads their heads |
 //! | `uploader` | uploads parts, in turns |
 //! | `memory`, `window` | how many parts the machine affords in flight, and how many the link carries |
 //! | `downloader`, `cache_writeback` | run the downloads of cold reads, and write out those that stay |
 //! | `retention` | evicts and expires |
 //! | `disabling` | keeps a topic's configs until its history is deleted |
-//! | `safeguard` | the snapshots for which deletions and shutdowns wait |
+//! | `pre_deletion_snapshot` | the snapshots for which deletions and shutdowns wait |
 //! | `deletion` | stops a topic's appends, so that its last snapshot has every record |
 //! | `backup` | ownership of the bucket, snapshots and garbage collection |
 //! | `fork` | creates a topic with another's heads |
-//! | `facts` | what tools and the console show |
+//! | `status` | what tools and the console show |
 //! | `peers` | asks other brokers for their facts |
 
 mod backup;

@@ -1,5 +1,5 @@
 //! Fetch sessions between brokers: the production `FollowerSession` on one side, and the production
-//! `CachedFetchSession` and `fetch_result` on the other. A connection keeps its messages in order, so a lost
+//! `CachedFetchSession` and `fetch::result` on the other. A connection keeps its messages in order, so a lost
 //! one stalls it.
 
 use std::collections::{BTreeMap, VecDeque};

@@ -10,12 +10,12 @@
 //! | `sessions`, `touch_batches` | owner of keep-alives and expiry |
 //! | `membership` | owner of membership changes, and of this server's removal |
 //! | `storage` | owner of the ledger: votes, snapshots, scrubbing, digests |
-//! | `clock_survey`, `lock_delays` | the time that the voters agree on; the timers of lingering nodes |
+//! | `ensemble_clock`, `lock_delays` | the time that the voters agree on; the timers of lingering nodes |
 //! | `policy_feed` | passes the members and the policy to the secret exchange |
 //! | `health` | the leader's report on its members |
 //! | `listed_servers` | compares `--servers` with the members |
 //! | `network_reports` | every member's closed ports and slow lookups |
-//! | `roster`, `fingerprints` | detect peers with an old copy of a directory, or a diverged history |
+//! | `peer_introductions`, `fingerprints` | detect peers with an old copy of a directory, or a diverged history |
 //! | `peer_events` | handles what other servers send |
 //! | `actions` | routes the engine's actions, and applies chosen values |
 //! | `report`, `status` | figures for four-letter words and for operators |

@@ -98,7 +98,7 @@ pub enum PaxosEvent {
     CorruptionFound,
     /// The digest of this server's state after a slot (see `digests`).
     Digest(StateDigest),
-    /// The process was stalled for this long until now (see `stalls`).
+    /// The process was stalled for this long until now (see `pause_monitor`).
     Stalled(Duration),
     /// Transfer the leadership to the given server, or to the most up-to-date one.
     Transfer(Option<ServerId>),
@@ -107,7 +107,7 @@ pub enum PaxosEvent {
     Unreachable(ServerId),
     /// A part of a large response from this peer has arrived, so the catch-up must not time out yet.
     Receiving(ServerId),
-    /// The leader at `ballot` reports for how long each member has not responded (see `silences`).
+    /// The leader at `ballot` reports for how long each member has not responded (see `member_downtime`).
     Silences { ballot: Ballot, silences: BTreeMap<ServerId, Duration> },
 }
 

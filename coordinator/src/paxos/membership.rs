@@ -70,7 +70,7 @@ pub enum VoteProvenance {
     Promoted,
     /// Records that a leader has automatically removed the silent server with this id, which may therefore
     /// return as a spare. A voter with this standing got its vote from a leader; a spare only holds the
-    /// record (see `displacement`).
+    /// record (see `spare_eviction`).
     Replaces(ServerId),
     /// An operator has removed this server under a former id, so only an operator may promote it.
     Dismissed,

@@ -7,7 +7,7 @@
 //! | `apply` | applies one entry, and returns its outcome and watch events |
 //! | `acl`, `path`, `node` | access control, valid paths, one node |
 //! | `import` | builds a tree from another system's nodes and sessions |
-//! | `linger` | ephemeral nodes that outlive their session for a while |
+//! | `lock_delay` | ephemeral nodes that outlive their session for a while |
 //! | `quota` | how much a subtree may hold |
 //! | `recovery` | offline changes after the loss of a majority |
 //! | `rewind` | sets back a time that a wrong clock has put ahead |

@@ -14,7 +14,7 @@ const LINGER_MAX_MS: u32 = 60_000;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SessionSetting {
     /// The lock-delay: the session's ephemeral nodes stay for this many milliseconds after the session
-    /// expires (see `linger`).
+    /// expires (see `lock_delay`).
     Linger,
     /// The id of the server in whose process the client runs, as a combined server's broker does, or 0.
     /// Client and server fail together, so the successor of a silent leader may expire such a session sooner.

@@ -14,7 +14,7 @@
 //! - I12, that no identity is given out again (here no server joins): `identities_are_new.rs`
 //! - I17 to I23 speak of states and sessions: `mod.rs` lists them
 //!
-//! mutants-covered: sixteen of `paxos::mutation::PlantedBug`. Each is switched on below and found by the
+//! mutants-covered: sixteen of `paxos::planted_bugs::PlantedBug`. Each is switched on below and found by the
 //! checker: PromiseNotDurable, VoteNotDurable, PromiseInRecordOnly, CommitIndexIgnoresBallot,
 //! RecoveryPicksLowest, CorruptionCountsAsEmpty, RejoinAfterOneInstance, NoPhaseOneAtNewVoters,
 //! LeaseFromReceipt, NoWaitAfterRestart, LeaseKeptDuringTransfer, AcceptBelowPromise, OwnVoteCountsEarly,

@@ -1,5 +1,5 @@
-//! Deliberate bugs (`paxos::mutation`). Each must violate its rule with its seed, or the simulation proves
-//! nothing.
+//! Deliberate bugs (`paxos::planted_bugs`). Each must violate its rule with its seed, or the simulation
+//! proves nothing.
 
 use std::time::Duration;
 

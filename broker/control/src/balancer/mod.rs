@@ -11,8 +11,8 @@
 //! | [`decision`] | What a round moves (pure) |
 //! | [`history`] | What is observed over time: the next three (pure) |
 //! | [`absences`] | The delay and the brokers' timeouts |
-//! | [`departures`] | The moves that must not be undone |
-//! | [`quotas`] | The limits of disks that their file systems don't show |
+//! | [`recent_moves`] | The moves that must not be undone |
+//! | [`disk_quotas`] | The limits of disks that their file systems don't show |
 //! | [`stalls`] | The timeouts of replicas that don't advance (pure) |
 //! | `status`, `progress` | What commands and the console show (pure) |
 

@@ -9,13 +9,13 @@
 //! | `streams` | the machine of streams groups (KIP-1071) |
 //! | `conversion` | online migration between classic and consumer groups |
 //! | `share_membership` | the membership of share groups (KIP-932) |
-//! | `roster` | the members of consumer, share and streams groups |
+//! | `member_table` | the members of consumer, share and streams groups |
 //! | `pause` | how the machines follow a pause, and which groups can't be paused |
 //! | `static_members` | who has an instance id in a consumer or streams group, and who may take it over |
 //! | `delays` | the members that a group waits for, and why |
 //! | `activity` | a group's recent rebalances and departures |
 //! | `record`, `config` | a group's records in the registry; the configs of the machines |
-//! | `holdings` | how many offsets and share partitions each user's groups hold |
+//! | `usage_by_user` | how many offsets and share partitions each user's groups hold |
 //! | `offsets` | committed offsets |
 //! | `offsets_topic` | the offsets' copy in `__consumer_offsets` |
 //! | `ownership` | the groups that this broker coordinates: claims, I/O, timers |

@@ -8,7 +8,7 @@
 //! | `probe` | One probe of a link |
 //! | `prober` | When to probe which peer |
 //! | `suspicions` | How long a repeated suspicion waits for its probe (pure) |
-//! | `judge` | Which links count as bad, and for how long (pure) |
+//! | `failure_detector` | Which links count as bad, and for how long (pure) |
 //! | `choice` | Which brokers are demoted (pure) |
 
 mod choice;

@@ -11,7 +11,7 @@
 //! | `forwarder` | batched AddPartitionsToTxn requests to other coordinators |
 //! | `peers` | connections to other brokers |
 //! | `offsets` | offsets that are committed in a transaction |
-//! | `inventory` | scans of all ids: takeover, eviction, listing, orphans |
+//! | `id_scans` | scans of all ids: takeover, eviction, listing, orphans |
 
 mod delivery;
 mod driver;

@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `mod` | the steps of a cleaning, and how it is kept apart from truncation, retention and readers |
-//! | `plan` | when and how far to clean (pure) |
+//! | `compaction_plan` | when and how far to clean (pure) |
 //! | `offset_map` | the latest offset of each key |
 //! | `filter` | what remains of a batch (pure) |
 //! | `pass`, `output` | reading the old segments, writing the new ones |

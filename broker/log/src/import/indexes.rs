@@ -13,7 +13,7 @@
 //! Neither file has a checksum, so no offset or position is copied from them. The files only say where to
 //! read batch headers: our index entries and the segment's end offset come from those headers. Timestamps are
 //! trusted if they ascend, and no header that was read exceeds the maximum. After any disagreement there is
-//! no outline, and `survey` reads the whole partition instead. `survey` also looks for missing offsets
+//! no outline, and `log_scan` reads the whole partition instead. `log_scan` also looks for missing offsets
 //! between the batches that are read here.
 
 use std::io;

@@ -9,7 +9,7 @@
 //! | `source` | which partitions and segments Kafka's directories hold |
 //! | `batches` | reading segments; what is a torn tail, and what is corruption |
 //! | `indexes` | what Kafka's indexes say of a segment, so that it needn't be read |
-//! | `survey` | a partition's segments, epochs and producers |
+//! | `log_scan` | a partition's segments, epochs and producers |
 //! | `partition` | linking and copying them |
 
 mod batches;

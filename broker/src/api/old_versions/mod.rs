@@ -74,8 +74,8 @@ pub async fn begin_older(
             limit.raise(&request).await?;
         }
 
-        // If `older::survey` has not counted the request's entries, the up-converted request must be limited
-        // like a client's own.
+        // If `old_versions::survey` has not counted the request's entries, the up-converted request must be
+        // limited like a client's own.
         let source = if partitions.is_some() { RequestSource::Converter } else { RequestSource::Client };
         let progress = match request.header.key() {
             ApiKey::Fetch => converter.begin_fetch(&request)?,

@@ -1,6 +1,6 @@
-//! Appends transactional batches, which `admission` verifies first, and transaction markers on the leader.
-//! Both are appended under the lock of the parked batches, so that no marker comes between a batch's check
-//! and its append.
+//! Appends transactional batches, which `transaction_verification` verifies first, and transaction markers on
+//! the leader. Both are appended under the lock of the parked batches, so that no marker comes between a
+//! batch's check and its append.
 
 use std::sync::Arc;
 use std::time::Duration;

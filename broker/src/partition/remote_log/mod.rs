@@ -10,7 +10,7 @@
 //! | file | job |
 //! |---|---|
 //! | `mod` | [`RemoteLog`]: the head as this replica knows it |
-//! | `settling` | a new leader compares its log with the head |
+//! | `reconciliation` | a new leader compares its log with the head |
 //! | `producers` | the producer state of evicted batches |
 //! | `upload` | when the log goes into parts, and making them |
 //! | `losses` | what the store has lost, and what of that the log has |

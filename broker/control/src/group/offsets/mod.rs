@@ -4,10 +4,10 @@
 //! |---|---|
 //! | `committed` | the offsets of one group |
 //! | `guards` | defences against late transactional commits |
-//! | `round` | commits of many groups, gathered for one write |
+//! | `commit_queue` | commits of many groups, gathered for one write |
 //! | `committer` | the task that writes a round at a time |
 //! | `connection` | whether a client still waits for its response |
-//! | `outsiders` | the clients that commit without being members |
+//! | `standalone_consumers` | the clients that commit without being members |
 //! | `resets` | the commits that would undo a reset under a pause |
 //! | `former` | logs the offsets that a reset or a deletion replaces |
 

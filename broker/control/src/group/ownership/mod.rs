@@ -3,7 +3,7 @@
 //! | file | job |
 //! |---|---|
 //! | `routing` | rendezvous hashing of groups over the live brokers |
-//! | `table` | claims groups, steps their machines and replies |
+//! | `group_coordinator` | claims groups, steps their machines and replies |
 //! | `slot` | a group's lock, which drops the group after a panic |
 //! | `persistence` | writes their changes to the registry |
 //! | `offset_requests` | commit, fetch, deletion and expiry of their offsets |
@@ -11,11 +11,11 @@
 //! | `pauses` | the status of a pause, and the commits and resets that it admits |
 //! | `pause_retention` | keeps offsets from expiring during a pause, and after it |
 //! | `liveness` | whether this broker may still act as their coordinator |
-//! | `facts` | what the console shows about them |
+//! | `stats` | what the console shows about them |
 //! | `maintenance` | takeovers, changes of topics, expiry |
 //! | `share_groups` | counts and selects share groups |
 //! | `timer` | sessions and rebalance timeouts; unloads groups without members |
-//! | `inventory` | summaries of the unloaded groups, and the order in which empty ones expire |
+//! | `empty_groups` | summaries of the unloaded groups, and the order in which empty ones expire |
 //! | `capacity` | the limits of offsets and share partitions |
 //! | `listing` | lists and describes groups without loading them |
 

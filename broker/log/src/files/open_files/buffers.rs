@@ -36,8 +36,8 @@ impl OpenFiles {
         self.buffers.pool.has_memory()
     }
 
-    /// Writes all buffers to their files, which frees their memory for the segments that are busy next. Returns
-    /// the errors, which the files remember too.
+    /// Writes all buffers to their files, which frees their memory for the segments that are busy next.
+    /// Returns the errors, which the files remember too.
     pub(crate) fn release_buffers(&self) -> Vec<LogError> {
         let holders = std::mem::take(&mut *self.buffers.holders.lock());
         if holders.is_empty() {
@@ -57,8 +57,8 @@ impl OpenFiles {
 }
 
 impl SegmentFile {
-    /// Copies an append into the buffer of the open `file`, after writing a buffer that is full. Returns false
-    /// if the append has to be written by itself.
+    /// Copies an append into the buffer of the open `file`, after writing a buffer that is full. Returns
+    /// false if the append has to be written by itself.
     pub(crate) fn buffer(self: &Arc<Self>, file: &WriteBehind, parts: &[&[u8]]) -> io::Result<bool> {
         let WriteBuffers { pool, holders } = &self.files.buffers;
         let mut is_buffered = file.try_buffer(parts, self.len(), pool);
