@@ -36,6 +36,7 @@ const CHECKERS: &[(&str, &[&str])] = &[
     ("HeldByTier", &["read/cached_part.rs"]),
     ("HeldLocally", &["dir/adoption.rs", "dir/future.rs", "dir/journal_location.rs", "deletion_checks.rs"]),
     ("NeverFlushed", &["recovery/log_loader/finish.rs"]),
+    ("Reassigned", &["deletion_checks.rs"]),
     (
         "Truncated",
         &[

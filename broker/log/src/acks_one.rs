@@ -4,39 +4,10 @@
 //! A checkpoint for each batch would cost too much. So a running log records only the batches' leader epoch,
 //! and after a crash all records of that epoch count. A clean stop adds the exact end offset.
 
-use std::sync::atomic::{AtomicI32, AtomicI64, Ordering};
-
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
 use crate::Log;
 use crate::checkpoint::LogCheckpoint;
-
-/// The values of a checkpoint's `acks_one_epoch` and `acks_one_end`, each -1 if it is absent.
-pub(crate) struct AcksOneMarks {
-    epoch: AtomicI32,
-    end: AtomicI64,
-}
-
-impl AcksOneMarks {
-    pub const fn new() -> Self {
-        Self { epoch: AtomicI32::new(-1), end: AtomicI64::new(-1) }
-    }
-
-    pub fn set(&self, epoch: Option<LeaderEpoch>, end: Option<Offset>) {
-        self.epoch.store(epoch.map_or(-1, LeaderEpoch::raw), Ordering::Relaxed);
-        self.end.store(end.map_or(-1, Offset::raw), Ordering::Relaxed);
-    }
-
-    pub fn epoch(&self) -> Option<LeaderEpoch> {
-        let epoch = self.epoch.load(Ordering::Relaxed);
-        (epoch >= 0).then_some(LeaderEpoch::new(epoch))
-    }
-
-    pub fn end(&self) -> Option<Offset> {
-        let end = self.end.load(Ordering::Relaxed);
-        (end >= 0).then_some(Offset::new(end))
-    }
-}
 
 impl LogCheckpoint {
     /// Whether the records from `offset` on, which the leader lacks, may have been acknowledged to a
@@ -74,7 +45,7 @@ impl Log {
             return;
         }
 
-        marks.end.store(end.raw(), Ordering::Relaxed);
+        marks.set_end(end);
         self.write_isolated(|| self.writer.lock().changes += 1);
     }
 

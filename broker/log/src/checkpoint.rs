@@ -12,7 +12,7 @@ use loggos_storage::journal::Lsn;
 use serde::{Deserialize, Serialize};
 
 use crate::LogId;
-use crate::compaction::CompactionProgress;
+use crate::compaction_plan::CompactionProgress;
 use crate::integrity::KnownCorruption;
 use crate::producers::{InlineProducer, ProducerFileId};
 

@@ -1,13 +1,42 @@
-//! Compares two local logs of the same partition, to prove that deleting one of them loses nothing.
+//! The checks of whole logs and strays which prove that deleting them loses nothing.
 
 use std::io;
 use std::sync::Arc;
 
+use loggos_protocol::ids::{BrokerId, Offset};
+
 use crate::files::deletion_reason::DeletionReason;
 use crate::segment::{Segment, SegmentScanner};
-use crate::{Log, LogError};
+use crate::{Log, LogError, Stray};
+
+/// A replica's removal from a partition's assignment, which its broker has observed without a reconnect in
+/// between.
+pub struct ReplicaUnassignment<'a> {
+    pub broker: BrokerId,
+    /// The replica's high watermark, if it was being served.
+    pub high_watermark: Option<Offset>,
+    /// The partition's ISR after the removal.
+    pub isr: &'a [BrokerId],
+}
 
 impl DeletionReason {
+    /// The reason to delete a log whose replica a reassignment has removed, if that is safe.
+    ///
+    /// A reassignment removes a replica from the assignment and the ISR at once, and only when the other
+    /// replicas are in sync. Those replicas then have all committed records of the leader's history. The log
+    /// shares that history if it has been the leader, or a leader has confirmed its records.
+    pub fn of_reassignment(log: &Log, after: &ReplicaUnassignment<'_>) -> Option<Self> {
+        let is_left_to_others = !after.isr.is_empty() && !after.isr.contains(&after.broker);
+        let is_confirmed = after.high_watermark.is_some_and(|confirmed| confirmed > log.log_start());
+        (is_left_to_others && (is_confirmed || log.size() == 0)).then_some(Self::Reassigned)
+    }
+
+    /// The reason to delete a stray that has no records. An empty stray that an outdated registry has caused
+    /// is kept, because it shows that no records are lost.
+    pub fn of_empty_stray(stray: &Stray) -> Option<Self> {
+        (stray.bytes == 0 && !stray.origin.is_registry_behind).then_some(Self::Empty)
+    }
+
     /// The reason to delete `duplicate` if the `kept` log holds all its batches, as after an interrupted move
     /// between log directories. Neither log may take appends meanwhile. Waits for the disks.
     ///

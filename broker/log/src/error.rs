@@ -4,13 +4,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use loggos_protocol::ids::Offset;
+use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence};
 use loggos_storage::disk::is_out_of_descriptors;
 use loggos_storage::journal::JournalError;
 use loggos_storage::reserve::SpaceError;
 use thiserror::Error;
-
-use crate::producers::SequenceError;
 
 #[derive(Clone, Debug, Error)]
 pub enum LogError {
@@ -117,4 +115,26 @@ impl LogError {
             _ => None,
         }
     }
+}
+
+/// Why a log rejects a producer's batch or marker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SequenceError {
+    /// An earlier batch is missing, and the producer must send that batch first.
+    #[error("sequence {found} of producer {producer} doesn't follow {expected}")]
+    OutOfOrder { producer: ProducerId, expected: Sequence, found: Sequence },
+    /// The producer has appended with a newer epoch.
+    #[error("epoch {found} of producer {producer} is older than {current}")]
+    Fenced { producer: ProducerId, current: ProducerEpoch, found: ProducerEpoch },
+    /// The batch is not transactional, or is of a later epoch than the open transaction.
+    #[error("producer {producer} has an open transaction that the batch is not part of")]
+    TransactionOpen { producer: ProducerId },
+    /// The log already has the marker of a later coordinator decision.
+    #[error("coordinator epoch {found} is older than {current}")]
+    CoordinatorFenced {
+        /// The coordinator epoch of the producer's latest marker.
+        current: i32,
+        /// The coordinator epoch of the rejected marker.
+        found: i32,
+    },
 }

@@ -42,6 +42,7 @@ mod acks_one;
 mod checkpoint;
 mod compaction;
 mod compaction_plan;
+mod compaction_state;
 mod deletion_checks;
 mod dir;
 mod epochs;
@@ -51,6 +52,7 @@ mod flush;
 pub mod import;
 mod integrity;
 mod log_core;
+mod options;
 mod policy;
 mod producer_limit;
 mod producer_store;
@@ -79,28 +81,33 @@ use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{LeaderEpoch, Offset, PartitionId, Timestamp, TopicId, TopicName};
 use loggos_storage::contention::Device;
 
-pub use compaction::{CleanerResources, CleanerStats, CleaningBounds, LogCleaner, LogCompaction};
+pub use compaction::{CleanerResources, CleanerStats, LogCleaner};
+pub use compaction_plan::CleaningBounds;
+pub use compaction_state::LogCompaction;
+pub use deletion_checks::ReplicaUnassignment;
 pub use dir::{
-    CompleteCopy, DiskStatus, FutureLog, JournalGrowth, LeaderRead, LogDir, LogDirOptions, MismatchedJournal,
-    ScrubPosition, StrayComparison,
+    CompleteCopy, DiskStatus, FutureLog, LeaderRead, LogDir, MismatchedJournal, ScrubPosition,
+    StrayComparison,
 };
 pub use epochs::LeaderEpochCache;
-pub use error::LogError;
+pub use error::{LogError, SequenceError};
 pub use files::bulkhead::DiskBulkhead;
-pub use files::deletion_reason::{DeletionReason, ReplicaUnassignment};
+pub use files::deletion_reason::DeletionReason;
 pub use files::open_files::RunBlocking;
 pub use files::removal::remove_metadata;
 pub use files::stray_tracker::StrayOrigin;
-pub use flush::group_commit::{AppendBackpressure, JournalMode};
+pub use flush::group_commit::AppendBackpressure;
+pub use flush::producer_growth::ProducerGrowth;
 pub use integrity::LogIntegrity;
 pub use loggos_config::{CleanupPolicy, Expose, TopicConfig};
+pub use options::{JournalGrowth, JournalMode, LogDirOptions};
 pub use policy::LocalRetention;
-pub use producer_limit::{ProducerEvictionStats, ProducerGrowth, ReplicaProgress, limit_producers};
+pub use producer_limit::{ProducerEvictionStats, ReplicaProgress, limit_producers};
 pub use producer_store::ProducerStore;
 pub use producers::precedes;
 pub use producers::{
     AbortedTransaction, BatchMetadata, LastMarker, MarkerCheck, MarkerSource, OpenTransaction, ProducerState,
-    ProducerStateManager, SequenceCheck, SequenceError,
+    ProducerStateManager, SequenceCheck,
 };
 pub use read::cached_part::{CachedPart, PartFiles, PartWriter};
 pub use read::direct_read::{DirectRead, PrefetchedBatches};
@@ -259,16 +266,8 @@ impl Log {
         &self.producers
     }
 
-    pub const fn cleaner(&self) -> LogCleaner<'_> {
-        LogCleaner { log: self }
-    }
-
     pub const fn retention(&self) -> LogRetention<'_> {
         LogRetention { log: self }
-    }
-
-    pub const fn repairer(&self) -> LogRepairer<'_> {
-        LogRepairer { log: self }
     }
 
     #[inline]
@@ -465,5 +464,35 @@ impl Log {
 impl fmt::Debug for Log {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Log").field("id", &self.core.id).field("end", &self.log_end()).finish_non_exhaustive()
+    }
+}
+
+impl Log {
+    /// The hung-disk isolation of this log's directory.
+    #[inline]
+    pub fn isolation(&self) -> &DiskBulkhead {
+        &self.core.files.isolation
+    }
+
+    /// Runs a write to this log. In an isolated directory, the calling thread's other tasks move to another
+    /// thread meanwhile.
+    #[inline]
+    pub fn write_isolated<T>(&self, write: impl FnOnce() -> T) -> T {
+        let isolation = self.isolation();
+        if !isolation.is_enabled() {
+            return write();
+        }
+
+        let _writing = isolation.count_writer();
+        self.core.files.blocking(write)
+    }
+
+    /// Takes a lock that a write to this log may hold for as long as the disk hangs.
+    #[inline]
+    pub fn lock_isolated<G>(&self, try_lock: impl FnOnce() -> Option<G>, lock: impl FnOnce() -> G) -> G {
+        if !self.isolation().is_enabled() {
+            return lock();
+        }
+        try_lock().unwrap_or_else(|| self.core.files.blocking(lock))
     }
 }

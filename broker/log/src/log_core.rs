@@ -3,15 +3,14 @@
 
 use std::ops::Range;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI32, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use loggos_protocol::ids::Offset;
+use loggos_protocol::ids::{LeaderEpoch, Offset};
 use loggos_storage::disk::Disk;
 use loggos_storage::journal::{AppendListener, AppendMark, JournalError, Order};
 use loggos_sync::RwLock;
 
-use crate::acks_one::AcksOneMarks;
 use crate::files::open_files::OpenFiles;
 use crate::{LogError, LogId, LogListener, TopicConfig};
 
@@ -211,5 +210,36 @@ impl AppendListener for LogCore {
 
     fn failed(&self, error: JournalError) {
         self.fail(&error.into());
+    }
+}
+
+/// The values of a checkpoint's `acks_one_epoch` and `acks_one_end`, each -1 if it is absent.
+pub(crate) struct AcksOneMarks {
+    epoch: AtomicI32,
+    end: AtomicI64,
+}
+
+impl AcksOneMarks {
+    pub const fn new() -> Self {
+        Self { epoch: AtomicI32::new(-1), end: AtomicI64::new(-1) }
+    }
+
+    pub fn set(&self, epoch: Option<LeaderEpoch>, end: Option<Offset>) {
+        self.epoch.store(epoch.map_or(-1, LeaderEpoch::raw), Ordering::Relaxed);
+        self.end.store(end.map_or(-1, Offset::raw), Ordering::Relaxed);
+    }
+
+    pub fn set_end(&self, end: Offset) {
+        self.end.store(end.raw(), Ordering::Relaxed);
+    }
+
+    pub fn epoch(&self) -> Option<LeaderEpoch> {
+        let epoch = self.epoch.load(Ordering::Relaxed);
+        (epoch >= 0).then_some(LeaderEpoch::new(epoch))
+    }
+
+    pub fn end(&self) -> Option<Offset> {
+        let end = self.end.load(Ordering::Relaxed);
+        (end >= 0).then_some(Offset::new(end))
     }
 }

@@ -6,12 +6,8 @@
 //! writing.
 
 use std::cmp::Reverse;
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
-use std::task::Poll;
 
-use futures::task::AtomicWaker;
 use loggos_protocol::ids::{Offset, Timestamp};
 
 use crate::{Log, ProducerState};
@@ -23,33 +19,6 @@ const RETRY_MS: i64 = 120_000;
 const MARKER_MS: i64 = 10_000;
 /// The limit on the states that a retry can still need, as a multiple of the limit on the other states.
 const RECENT_FACTOR: usize = 4;
-
-/// Counts new producer states, and wakes the task that waits to enforce the limit.
-#[derive(Default)]
-pub struct ProducerGrowth {
-    added: AtomicUsize,
-    awaited: AtomicUsize,
-    waker: AtomicWaker,
-}
-
-impl ProducerGrowth {
-    /// Waits until `count` states have been added since the last wait ended.
-    pub async fn wait(&self, count: usize) {
-        self.awaited.store(count, Ordering::SeqCst);
-        poll_fn(|task| {
-            self.waker.register(task.waker());
-            if self.added.load(Ordering::SeqCst) < count { Poll::Pending } else { Poll::Ready(()) }
-        })
-        .await;
-        self.added.store(0, Ordering::SeqCst);
-    }
-
-    pub(super) fn add(&self) {
-        if self.added.fetch_add(1, Ordering::SeqCst) + 1 >= self.awaited.load(Ordering::SeqCst) {
-            self.waker.wake();
-        }
-    }
-}
 
 /// The outcome of [`limit_producers`].
 #[derive(Debug, Default)]

@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use loggos_protocol::batch::Batch;
 use loggos_protocol::ids::{Offset, Timestamp};
-use loggos_storage::contention::Bulk;
+use loggos_storage::contention::{Bulk, Device};
 use loggos_storage::journal::Lsn;
 use loggos_sync::Instant;
 
+use crate::flush::FlushTarget;
 use crate::flush::backlog_credit::{BACKLOGGED_FROM, BacklogCredit};
 use crate::flush::journal_entry::{HeldBatches, UnjournalledBatch};
 use crate::policy::FlushPolicy;
@@ -224,7 +225,7 @@ impl UnflushedBatches {
             }
             log.commit.want_checkpoint();
         } else if self.is_due && self.sync == SegmentSync::Idle {
-            if self.may_bypass(log, 0) && log.commit.syncs().request(&log.me) {
+            if self.may_bypass(log, 0) && log.commit.syncs().request(log.me.clone()) {
                 self.sync = SegmentSync::Queued;
                 // A log without a backlog makes small appends, which bulk reads must yield to. Such appends
                 // are synced here with `loggos.journal=none`.
@@ -361,17 +362,6 @@ impl Log {
         unflushed.sync == SegmentSync::Idle && !unflushed.may_bypass_with(credit, self, bytes)
     }
 
-    /// Starts a timed flush if one is due. Returns whether records still wait for a timed flush.
-    pub(super) fn tick(&self) -> bool {
-        let config = self.config();
-        let unflushed = &mut self.writer.lock().unflushed;
-        if unflushed.records > 0 && config.flush_due(unflushed.records, unflushed.waited()) {
-            unflushed.start_flush(self);
-        }
-        unflushed.is_watched = unflushed.records > 0;
-        unflushed.is_watched
-    }
-
     /// While the device serves small appends, writes the held batches to disk in steps, so that those appends
     /// don't wait behind one large write. Makes nothing durable.
     fn write_out_held(&self) -> Result<(), LogError> {
@@ -384,14 +374,6 @@ impl Log {
             segment.write_out_within_budget().map_err(|error| LogError::io("sync", segment.path(), error))?;
         }
         Ok(())
-    }
-
-    /// Runs [`Log::write_out_held`] ahead of a sync. The file remembers a write error, so the following sync
-    /// fails too and acknowledges nothing.
-    pub(super) fn write_out_held_ahead(&self) {
-        if let Err(error) = self.write_out_held() {
-            self.note_failure(&error);
-        }
     }
 
     /// Moves the appends that wait in memory to the page cache.
@@ -408,8 +390,83 @@ impl Log {
         segments[segments.partition_point(|segment| segment.base < base)..].to_vec()
     }
 
-    /// The first half of a bypass: makes the held batches durable in their segments. Appends go on meanwhile.
-    pub(super) fn sync_held(&self) -> Result<(), LogError> {
+    /// Handles a write error. The log directory goes offline, unless the error is only a lack of disk space
+    /// or file descriptors.
+    pub(super) fn note_failure(&self, error: &LogError) {
+        self.commit.note(error);
+        if error.takes_offline() {
+            self.core.fail(error);
+        } else if self.segments.has_lost() {
+            self.commit.want_checkpoint();
+        }
+    }
+
+    /// Notes that a checkpoint has become durable.
+    pub(super) fn checkpointed(&self, recorded: &CapturedLogState) {
+        let mut writer = self.writer.lock();
+        writer.awaits_checkpoint = false;
+
+        let unflushed = &mut writer.unflushed;
+        // If the log was truncated after the checkpoint captured it, the recorded offsets now belong to other
+        // records, which are not flushed yet.
+        if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
+            self.core.is_reset_in_journal.store(false, Ordering::Release);
+            self.core.advance(recorded.record.end);
+            if unflushed.gap.is_some_and(|gap| gap <= recorded.record.end) {
+                unflushed.gap = None;
+            }
+        }
+
+        if unflushed.is_due {
+            unflushed.start_flush(self);
+        }
+    }
+}
+
+impl FlushTarget for Log {
+    fn device(&self) -> Device {
+        Self::device(self)
+    }
+
+    fn tick(&self) -> bool {
+        let config = self.config();
+        let unflushed = &mut self.writer.lock().unflushed;
+        if unflushed.records > 0 && config.flush_due(unflushed.records, unflushed.waited()) {
+            unflushed.start_flush(self);
+        }
+        unflushed.is_watched = unflushed.records > 0;
+        unflushed.is_watched
+    }
+
+    fn write_back(&self) {
+        self.writer.lock().unflushed.dirty_bytes = 0;
+        for segment in self.segments.dirty() {
+            match segment.write_back(&self.commit.throughput.counts.written_back) {
+                Ok(false) => {}
+                Ok(true) => {
+                    self.writer.lock().unflushed.note_dirty(self, WRITEBACK_BYTES);
+                    return;
+                }
+                Err(error) => self.note_failure(&LogError::io("write back", segment.path(), error)),
+            }
+        }
+    }
+
+    fn start_writeback(&self) {
+        if let Some(active) = self.segments.active() {
+            active.start_writeback();
+        }
+    }
+
+    /// Runs [`Log::write_out_held`] ahead of a sync. The file remembers a write error, so the following sync
+    /// fails too and acknowledges nothing.
+    fn write_out_held_ahead(&self) {
+        if let Err(error) = self.write_out_held() {
+            self.note_failure(&error);
+        }
+    }
+
+    fn sync_held(&self) -> Result<(), LogError> {
         // The write-out comes first, so that the sync also covers the batches that arrive during the
         // write-out.
         self.write_out_held()?;
@@ -448,7 +505,7 @@ impl Log {
     /// A reference acknowledges its batch without a copy in the journal. So only the batches that were held
     /// when the sync began get a reference. If the held batches were taken during the sync, `take` has set
     /// the covered count to zero.
-    pub(super) fn finish_sync(&self, synced: Result<(), LogError>) {
+    fn finish_sync(&self, synced: Result<(), LogError>) {
         let unflushed = &mut self.writer.lock().unflushed;
         assert_ne!(unflushed.sync, SegmentSync::Idle, "only its own thread ends a bypass");
         unflushed.check_invariants();
@@ -482,52 +539,5 @@ impl Log {
             unflushed.start_flush(self);
         }
         unflushed.charge(self);
-    }
-
-    /// Handles a write error. The log directory goes offline, unless the error is only a lack of disk space
-    /// or file descriptors.
-    pub(super) fn note_failure(&self, error: &LogError) {
-        self.commit.note(error);
-        if error.takes_offline() {
-            self.core.fail(error);
-        } else if self.segments.has_lost() {
-            self.commit.want_checkpoint();
-        }
-    }
-
-    /// Notes that a checkpoint has become durable.
-    pub(super) fn checkpointed(&self, recorded: &CapturedLogState) {
-        let mut writer = self.writer.lock();
-        writer.awaits_checkpoint = false;
-
-        let unflushed = &mut writer.unflushed;
-        // If the log was truncated after the checkpoint captured it, the recorded offsets now belong to other
-        // records, which are not flushed yet.
-        if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
-            self.core.is_reset_in_journal.store(false, Ordering::Release);
-            self.core.advance(recorded.record.end);
-            if unflushed.gap.is_some_and(|gap| gap <= recorded.record.end) {
-                unflushed.gap = None;
-            }
-        }
-
-        if unflushed.is_due {
-            unflushed.start_flush(self);
-        }
-    }
-
-    /// Writes back the dirty pages of the log's segments. Waits for the disk.
-    pub(super) fn write_back(&self) {
-        self.writer.lock().unflushed.dirty_bytes = 0;
-        for segment in self.segments.dirty() {
-            match segment.write_back(&self.commit.throughput.counts.written_back) {
-                Ok(false) => {}
-                Ok(true) => {
-                    self.writer.lock().unflushed.note_dirty(self, WRITEBACK_BYTES);
-                    return;
-                }
-                Err(error) => self.note_failure(&LogError::io("write back", segment.path(), error)),
-            }
-        }
     }
 }

@@ -12,6 +12,7 @@ use super::LogDirState;
 use crate::checkpoint::Checkpoint;
 use crate::files::file_system_sync::FileSystemSync;
 use crate::files::replay_fence;
+use crate::flush::FlushTarget;
 use crate::flush::journal_entry::ReplicaIncarnation;
 use crate::segment::Segment;
 use crate::{CapturedLogState, Log, LogError, replica_dir};

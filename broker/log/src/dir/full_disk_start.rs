@@ -13,10 +13,10 @@ use std::sync::atomic::Ordering;
 use loggos_storage::disk::{Disk, OpenMode, is_full};
 use loggos_storage::reserve::{HEADROOM_BYTES, SpaceError};
 
-use super::{LogDir, LogDirOptions, LogDirState, journal_size};
+use super::{LogDir, LogDirState, journal_size};
 use crate::checkpoint::{self, Checkpoint};
 use crate::flush::journal_entry::ReplicaIncarnation;
-use crate::{Log, LogError, replica_dir};
+use crate::{Log, LogDirOptions, LogError, replica_dir};
 
 impl LogDirState {
     /// Lets recovered logs be served although their checkpoint has found the disk full.

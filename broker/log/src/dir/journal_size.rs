@@ -12,6 +12,7 @@ use loggos_sync::Instant;
 
 use super::journal_location::JOURNAL;
 use super::{LogDir, LogDirState};
+use crate::JournalGrowth;
 
 /// All journals together take at most the free space divided by this number.
 const FREE_SPACE_PARTS: u64 = 10;
@@ -21,16 +22,6 @@ const STATES_PER_REPLICA: usize = 128;
 /// Including its producer states, a log counts as at most this many replicas. So a broker with few partitions
 /// never grows its journal.
 const REPLICAS_PER_LOG_MAX: usize = 16;
-
-/// How a journal grows beyond [`journal_bytes`](super::LogDirOptions::journal_bytes).
-#[derive(Clone, Copy, Debug)]
-pub struct JournalGrowth {
-    pub bytes_per_replica: u64,
-    /// The largest size, which bounds the time of a replay.
-    pub bytes_max: u64,
-    /// How many journals the broker has. All of them may share one file system.
-    pub journals: usize,
-}
 
 /// The sizes of the journal's ring of files at one moment, in bytes.
 #[derive(Clone, Copy, Debug)]

@@ -47,7 +47,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
-use std::time::Duration;
 
 use loggos_protocol::ids::Timestamp;
 use loggos_storage::disk::Disk;
@@ -55,60 +54,16 @@ use loggos_sync::thread::JoinHandle;
 use loggos_sync::{Condvar, Instant, Mutex, RwLock};
 
 use crate::files::open_files::{OpenFiles, RunBlocking};
-use crate::flush::group_commit::{AppendBackpressure, GroupCommitter, JournalMode};
+use crate::flush::group_commit::{AppendBackpressure, GroupCommitter};
 use crate::flush::journal_entry::ReplicaIncarnation;
 use crate::flush::journal_reservation::CheckpointLock;
-use crate::{CapturedLogState, Log, LogError};
+use crate::{CapturedLogState, Log, LogDirOptions, LogError};
 pub use future::{CompleteCopy, FutureLog};
 pub use journal_age::MismatchedJournal;
 use journal_location::JournalLocation;
-pub use journal_size::JournalGrowth;
 pub use probing::DiskStatus;
 pub use stray_comparison::{LeaderRead, StrayComparison};
 pub use suspicion::ScrubPosition;
-
-#[derive(Clone, Copy, Debug)]
-pub struct LogDirOptions {
-    pub journal: JournalMode,
-    /// `loggos.journal.bytes`: the journal's size.
-    pub journal_bytes: u64,
-    /// Lets a journal inside its log directory grow beyond `journal_bytes`.
-    pub journal_growth: Option<JournalGrowth>,
-    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the default.
-    pub bypass_bytes: Option<usize>,
-    /// With `bypass_bytes` set, the disk isn't measured. The disk then counts as fast, unless this flag says
-    /// that its bandwidth is scarce.
-    pub is_bandwidth_scarce: bool,
-    /// The interval between checkpoints, if anything has changed.
-    pub checkpoint_interval: Duration,
-    /// The most segment files that are open at once, except for those in use.
-    pub open_files: usize,
-    /// This directory's share of the most bytes that may be in flight to disks. The queues of the journal and
-    /// the syncs shrink with this value.
-    pub window_bytes_max: usize,
-    /// From this many logs on, logs without journal entries are not recovered at startup, but later by
-    /// [`LogDir::recover`].
-    pub defer_from: usize,
-    /// Runs everything on the caller's thread, without background threads. For simulations.
-    pub inline: bool,
-}
-
-impl Default for LogDirOptions {
-    fn default() -> Self {
-        Self {
-            journal: JournalMode::Journal,
-            journal_bytes: 256 << 20,
-            journal_growth: None,
-            bypass_bytes: None,
-            is_bandwidth_scarce: false,
-            checkpoint_interval: Duration::from_secs(60),
-            open_files: 1024,
-            window_bytes_max: usize::MAX,
-            defer_from: usize::MAX,
-            inline: false,
-        }
-    }
-}
 
 pub struct LogDir {
     inner: Arc<LogDirState>,

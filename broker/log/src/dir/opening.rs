@@ -15,10 +15,7 @@ use loggos_sync::{Condvar, Mutex, RwLock};
 
 use super::journal_age::{JournalAgeRelation, MismatchedJournal};
 use super::journal_location::{JOURNAL, JournalLocation, LOCK_FILE, NEW_JOURNAL};
-use super::{
-    LogDir, LogDirOptions, LogDirState, deferred, full_disk_start, probing, remover, strays, writeback,
-};
-use crate::LogError;
+use super::{LogDir, LogDirState, deferred, full_disk_start, probing, remover, strays, writeback};
 use crate::checkpoint::{self, Checkpoint};
 use crate::files::open_files::OpenFiles;
 use crate::files::replay_fence;
@@ -26,6 +23,7 @@ use crate::flush::group_commit::GroupCommitter;
 use crate::flush::journal_reservation::CheckpointLock;
 use crate::recovery::{CheckpointStatus, LogDirRecovery, RecoveredLogs};
 use crate::segment::is_corruption;
+use crate::{LogDirOptions, LogError};
 
 /// A new journal is split into at least this many files, so that a small journal has small files.
 const RING_FILES: u64 = 8;

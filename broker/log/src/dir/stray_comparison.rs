@@ -16,7 +16,7 @@ use loggos_protocol::ids::{LeaderEpoch, Offset};
 use super::LogDir;
 use crate::LogError;
 use crate::files::removal::DeletionReason;
-use crate::recovery::log_loader::segments_among;
+use crate::recovery::segment_files::segments_among;
 use crate::recovery::truncated_copies;
 use crate::segment::{Segment, SegmentScanner, swap};
 use crate::stray::{Stray, StrayMetadata};

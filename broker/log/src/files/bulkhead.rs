@@ -3,8 +3,6 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use crate::{Log, LogSlice};
-
 /// A directory with this many threads in writes is crowded, and further writers wait without a thread. This
 /// bounds the threads that a hung disk can block.
 const WRITERS_MAX: usize = 16;
@@ -55,13 +53,18 @@ impl DiskBulkhead {
         self.blocked.load(Ordering::Relaxed) >= BLOCKED_MAX
     }
 
+    #[inline]
+    pub(crate) fn count_writer(&self) -> CallCountGuard<'_> {
+        CallCountGuard::new(&self.writers)
+    }
+
     pub(super) fn count_blocked(&self) -> Option<CallCountGuard<'_>> {
         self.is_enabled().then(|| CallCountGuard::new(&self.blocked))
     }
 }
 
 /// Counts a call as in progress until the call returns or panics.
-pub(super) struct CallCountGuard<'a>(&'a AtomicUsize);
+pub(crate) struct CallCountGuard<'a>(&'a AtomicUsize);
 
 impl<'a> CallCountGuard<'a> {
     fn new(calls: &'a AtomicUsize) -> Self {
@@ -73,43 +76,6 @@ impl<'a> CallCountGuard<'a> {
 impl Drop for CallCountGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
-    }
-}
-
-impl Log {
-    /// The hung-disk isolation of this log's directory.
-    #[inline]
-    pub fn isolation(&self) -> &DiskBulkhead {
-        &self.core.files.isolation
-    }
-
-    /// Runs a write to this log. In an isolated directory, the calling thread's other tasks move to another
-    /// thread meanwhile.
-    #[inline]
-    pub fn write_isolated<T>(&self, write: impl FnOnce() -> T) -> T {
-        let isolation = self.isolation();
-        if !isolation.is_enabled() {
-            return write();
-        }
-
-        let _writing = CallCountGuard::new(&isolation.writers);
-        self.core.files.blocking(write)
-    }
-
-    /// Takes a lock that a write to this log may hold for as long as the disk hangs.
-    #[inline]
-    pub fn lock_isolated<G>(&self, try_lock: impl FnOnce() -> Option<G>, lock: impl FnOnce() -> G) -> G {
-        if !self.isolation().is_enabled() {
-            return lock();
-        }
-        try_lock().unwrap_or_else(|| self.core.files.blocking(lock))
-    }
-}
-
-impl LogSlice {
-    /// Runs a read of this slice's file, which counts towards [`DiskBulkhead::is_saturated`].
-    pub fn read_isolated<T>(&self, read: impl FnOnce() -> T) -> T {
-        self.segment.blocking(read)
     }
 }
 

@@ -7,11 +7,10 @@
 //! These facts don't justify a deletion: absence from the registry or from a checkpoint, a directory's name,
 //! and a later leader epoch. Records about which no more is known are kept as [strays](crate::Stray).
 
-use loggos_protocol::ids::{BrokerId, Offset};
 use loggos_protocol::kafka::strays::StrayFacts;
 use loggos_protocol::registry::deletion::Deletion;
 
-use crate::{Log, LogId, Stray};
+use crate::LogId;
 
 /// A checked fact that makes it safe to delete records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,37 +58,10 @@ pub enum DeletionReason {
     Operator,
 }
 
-/// A replica's removal from a partition's assignment, which its broker has observed without a reconnect in
-/// between.
-pub struct ReplicaUnassignment<'a> {
-    pub broker: BrokerId,
-    /// The replica's high watermark, if it was being served.
-    pub high_watermark: Option<Offset>,
-    /// The partition's ISR after the removal.
-    pub isr: &'a [BrokerId],
-}
-
 impl DeletionReason {
     /// The reason to delete a log or a stray, if `deletion` is that of the same topic id.
     pub fn of_deletion(log: &LogId, deletion: Deletion) -> Option<Self> {
         (deletion.topic_id() == log.topic_id).then_some(Self::TopicDeleted)
-    }
-
-    /// The reason to delete a log whose replica a reassignment has removed, if that is safe.
-    ///
-    /// A reassignment removes a replica from the assignment and the ISR at once, and only when the other
-    /// replicas are in sync. Those replicas then have all committed records of the leader's history. The log
-    /// shares that history if it has been the leader, or a leader has confirmed its records.
-    pub fn of_reassignment(log: &Log, after: &ReplicaUnassignment<'_>) -> Option<Self> {
-        let is_left_to_others = !after.isr.is_empty() && !after.isr.contains(&after.broker);
-        let is_confirmed = after.high_watermark.is_some_and(|confirmed| confirmed > log.log_start());
-        (is_left_to_others && (is_confirmed || log.size() == 0)).then_some(Self::Reassigned)
-    }
-
-    /// The reason to delete a stray that has no records. An empty stray that an outdated registry has caused
-    /// is kept, because it shows that no records are lost.
-    pub fn of_empty_stray(stray: &Stray) -> Option<Self> {
-        (stray.bytes == 0 && !stray.origin.is_registry_behind).then_some(Self::Empty)
     }
 
     /// The reason to delete a stray at an operator's request, if the stray as `found` now is exactly what the

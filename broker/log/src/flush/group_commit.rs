@@ -12,13 +12,15 @@ use loggos_storage::journal::{self, AppendListener, AppendMark, Entries, Journal
 use loggos_storage::reserve::Reserve;
 use loggos_sync::{Instant, Mutex};
 
+use super::FlushTarget;
 use super::journal_entry::{HeldBatches, ReplicaIncarnation, UnjournalledBatch};
 use super::journal_erasure::JournalErasure;
 use super::maintenance_signal::MaintenanceSignal;
+use super::producer_growth::ProducerGrowth;
 use super::sync_pool::SyncPool;
 use crate::files::stray_tracker::StrayTracker;
 use crate::files::throughput::DiskThroughput;
-use crate::{Log, LogCore, LogDirOptions, LogError, ProducerGrowth};
+use crate::{JournalMode, LogCore, LogDirOptions, LogError};
 
 loggos_metrics::declare! {
     FLUSHED_BYTES_TOTAL: Counter(Bytes) = "loggos_flushed_bytes_total",
@@ -37,16 +39,6 @@ const BYPASS_BYTES: usize = 256 << 10;
 /// Batches go to the journal in pieces of about this size, which is well below the size of the smallest
 /// journal file.
 const PIECE_BYTES: usize = 256 << 10;
-
-/// Whether appends go through the journal (`loggos.journal`).
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum JournalMode {
-    /// Small appends go through the journal, in one write for all partitions.
-    #[default]
-    Journal,
-    /// Appends of every size bypass the journal, and are flushed by a sync of their segment.
-    None,
-}
 
 /// Makes the appends of all logs in a log directory durable, and holds the write state that those logs share.
 pub(crate) struct GroupCommitter {
@@ -70,9 +62,9 @@ pub(crate) struct GroupCommitter {
     journalled_total: loggos_metrics::Counter,
     bypassed_total: loggos_metrics::Counter,
     /// Logs that wait for a timed flush.
-    watched: Mutex<Vec<Weak<Log>>>,
+    watched: Mutex<Vec<Weak<dyn FlushTarget>>>,
     /// Logs that wait for a writeback. A log is in this list at most once, as in `watched`.
-    dirty: Mutex<VecDeque<Weak<Log>>>,
+    dirty: Mutex<VecDeque<Weak<dyn FlushTarget>>>,
     failed: OnceLock<LogError>,
     /// Whether a write found the disk full, and no probe has found space since.
     is_full: AtomicBool,
@@ -289,7 +281,7 @@ impl GroupCommitter {
         }
     }
 
-    pub(crate) fn watch(&self, log: Weak<Log>) {
+    pub(crate) fn watch(&self, log: Weak<dyn FlushTarget>) {
         self.watched.lock().push(log);
         self.activity.note();
     }
@@ -305,7 +297,7 @@ impl GroupCommitter {
     }
 
     /// Queues `log` for a writeback, because the log has enough dirty pages.
-    pub(crate) fn want_writeback(&self, log: Weak<Log>) {
+    pub(crate) fn want_writeback(&self, log: Weak<dyn FlushTarget>) {
         self.dirty.lock().push_back(log);
         self.activity.note();
     }
@@ -315,7 +307,7 @@ impl GroupCommitter {
     }
 
     /// The log that has waited longest for a writeback.
-    pub(crate) fn next_writeback(&self) -> Option<Arc<Log>> {
+    pub(crate) fn next_writeback(&self) -> Option<Arc<dyn FlushTarget>> {
         std::iter::from_fn(|| self.dirty.lock().pop_front()).find_map(|log| log.upgrade())
     }
 

@@ -21,10 +21,11 @@ use loggos_storage::sizing::WINDOW_BYTES_MIN;
 use loggos_sync::thread::{self, JoinHandle};
 use loggos_sync::{Condvar, Instant, Mutex, MutexGuard, unlocked};
 
+use super::FlushTarget;
 use super::round_pacing::RoundPacing;
+use crate::LogError;
 use crate::files::parallel::WAITING_STACK_BYTES;
 use crate::files::throughput::DiskThroughput;
-use crate::{Log, LogError};
 
 loggos_metrics::declare! {
     SEGMENT_SYNC_SECONDS: Histogram(Seconds) = "loggos_segment_sync_seconds",
@@ -41,7 +42,7 @@ const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;
 const BACKLOG_WINDOWS_MAX: usize = 2;
 
 /// A log whose segment sync has returned, with the result, but whose references are not journalled yet.
-type SyncedLog = (Arc<Log>, Result<(), LogError>);
+type SyncedLog = (Arc<dyn FlushTarget>, Result<(), LogError>);
 
 /// Syncs the segments of queued logs on its own threads. Each log is in the queue at most once.
 pub(crate) struct SyncPool {
@@ -55,7 +56,7 @@ pub(crate) struct SyncPool {
 
 #[derive(Default)]
 struct SyncQueue {
-    queue: VecDeque<Arc<Log>>,
+    queue: VecDeque<Arc<dyn FlushTarget>>,
     round: Option<SyncRound>,
     pacing: RoundPacing,
     /// Whether a thread is waiting for the time at which the next round may begin.
@@ -79,10 +80,10 @@ struct SyncRound {
     size: usize,
     /// While the device throttles bulk writes: the logs that have yet to be written out. `written` has the
     /// logs that are done.
-    unwritten: Vec<Arc<Log>>,
-    written: Vec<Arc<Log>>,
+    unwritten: Vec<Arc<dyn FlushTarget>>,
+    written: Vec<Arc<dyn FlushTarget>>,
     /// The logs whose sync may begin. `synced` has the logs whose sync has returned.
-    ready: Vec<Arc<Log>>,
+    ready: Vec<Arc<dyn FlushTarget>>,
     synced: Vec<SyncedLog>,
 }
 
@@ -122,7 +123,7 @@ impl SyncPool {
     }
 
     /// Queues a sync of the log's segments. Returns false if the pool is closed or the log is gone.
-    pub(crate) fn request(self: &Arc<Self>, log: &Weak<Log>) -> bool {
+    pub(crate) fn request(self: &Arc<Self>, log: Weak<dyn FlushTarget>) -> bool {
         let mut state = self.state.lock();
         if state.is_closed {
             return false;
@@ -179,7 +180,7 @@ impl SyncPool {
         if !state.queue.is_empty() {
             self.requested.notify_one();
         }
-        watched(state, move || log.finish_sync(self.timed_sync(&log)));
+        watched(state, move || log.finish_sync(self.timed_sync(&*log)));
     }
 
     /// Waits until the next round may begin, and begins the round with all logs that are queued by then.
@@ -202,11 +203,7 @@ impl SyncPool {
             SyncRound { size, unwritten: logs, ..SyncRound::default() }
         } else {
             for log in &logs {
-                watched(state, || {
-                    if let Some(active) = log.segments.active() {
-                        active.start_writeback();
-                    }
-                });
+                watched(state, || log.start_writeback());
             }
             SyncRound { size, ready: logs, ..SyncRound::default() }
         };
@@ -217,7 +214,7 @@ impl SyncPool {
     }
 
     /// Writes out one log of the round. The thread that finishes the last log lets all syncs begin.
-    fn write_out_in_round(&self, state: &mut SyncQueueGuard<'_>, log: Arc<Log>) {
+    fn write_out_in_round(&self, state: &mut SyncQueueGuard<'_>, log: Arc<dyn FlushTarget>) {
         watched(state, || {
             let began = Instant::now();
             log.write_out_held_ahead();
@@ -233,8 +230,8 @@ impl SyncPool {
     }
 
     /// Syncs one log of the round. The thread that finishes the last log journals the references of all logs.
-    fn sync_in_round(&self, state: &mut SyncQueueGuard<'_>, log: Arc<Log>) {
-        let result = watched(state, || self.timed_sync(&log));
+    fn sync_in_round(&self, state: &mut SyncQueueGuard<'_>, log: Arc<dyn FlushTarget>) {
+        let result = watched(state, || self.timed_sync(&*log));
         let round = state.round.as_mut().expect("a round lasts until all its syncs have returned");
         round.synced.push((log, result));
         if round.synced.len() < round.size {
@@ -253,7 +250,7 @@ impl SyncPool {
         state.pacing.note_end(backlog, Instant::now());
     }
 
-    fn timed_sync(&self, log: &Log) -> Result<(), LogError> {
+    fn timed_sync(&self, log: &dyn FlushTarget) -> Result<(), LogError> {
         let began = Instant::now();
         let result = log.sync_held();
 

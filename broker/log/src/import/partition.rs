@@ -17,7 +17,7 @@ use super::indexes::SegmentOutline;
 use super::log_scan::{self, KafkaLogScan, ScannedSegment};
 use super::source::{KafkaPartition, KafkaSegmentFile};
 use crate::checkpoint::LogCheckpoint;
-use crate::compaction::CompactionProgress;
+use crate::compaction_plan::CompactionProgress;
 use crate::epochs::LeaderEpochCache;
 use crate::integrity::KnownCorruption;
 use crate::segment::index::SegmentIndex;

@@ -24,6 +24,7 @@ use std::ops::Range;
 use loggos_protocol::batch::{Batch, BatchHeader, Marker};
 use loggos_protocol::ids::{Offset, ProducerId, Sequence, Timestamp};
 
+use crate::SequenceError;
 pub use aborted::AbortedTransaction;
 pub(super) use aborted::{AbortedIndex, ProducerFileId};
 pub(super) use snapshot::{InlineProducer, decode_aborted, encode_aborted};
@@ -31,7 +32,6 @@ pub(super) use state::NO_SEQUENCE;
 pub use state::precedes;
 pub use state::{
     BatchMetadata, LastMarker, MarkerCheck, MarkerSource, OpenTransaction, ProducerState, SequenceCheck,
-    SequenceError,
 };
 
 /// The most markers that a truncation can undo. Older markers count as replicated, which is safe because it

@@ -5,8 +5,10 @@
 use std::collections::VecDeque;
 
 use loggos_protocol::batch::{BatchHeader, Marker};
-use loggos_protocol::ids::{Offset, ProducerEpoch, ProducerId, Sequence, Timestamp};
+use loggos_protocol::ids::{Offset, ProducerEpoch, Sequence, Timestamp};
 use serde::{Deserialize, Serialize};
+
+use crate::SequenceError;
 
 /// Batches remembered per producer: as many as a producer may have in flight.
 pub(super) const BATCHES_KEPT: usize = 5;
@@ -83,27 +85,6 @@ pub enum SequenceCheck {
     Append,
     /// The log has the batch already.
     Duplicate(BatchMetadata),
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SequenceError {
-    /// An earlier batch is missing, and the producer must send that batch first.
-    #[error("sequence {found} of producer {producer} doesn't follow {expected}")]
-    OutOfOrder { producer: ProducerId, expected: Sequence, found: Sequence },
-    /// The producer has appended with a newer epoch.
-    #[error("epoch {found} of producer {producer} is older than {current}")]
-    Fenced { producer: ProducerId, current: ProducerEpoch, found: ProducerEpoch },
-    /// The batch is not transactional, or is of a later epoch than the open transaction.
-    #[error("producer {producer} has an open transaction that the batch is not part of")]
-    TransactionOpen { producer: ProducerId },
-    /// The log already has the marker of a later coordinator decision.
-    #[error("coordinator epoch {found} is older than {current}")]
-    CoordinatorFenced {
-        /// The coordinator epoch of the producer's latest marker.
-        current: i32,
-        /// The coordinator epoch of the rejected marker.
-        found: i32,
-    },
 }
 
 /// Whether `later` comes after `first`; sequences wrap around to 0.

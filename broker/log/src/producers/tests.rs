@@ -2,7 +2,7 @@
 
 use super::*;
 use loggos_protocol::batch::{BatchBuilder, BatchOptions};
-use loggos_protocol::ids::ProducerEpoch;
+use loggos_protocol::ids::{ProducerEpoch, ProducerId};
 use proptest::prelude::*;
 
 fn header(epoch: i16, sequence: i32, count: i32, base: i64) -> BatchHeader {

@@ -539,3 +539,10 @@ impl Log {
         Ok(bytes.saturating_sub(slice.position()))
     }
 }
+
+impl LogSlice {
+    /// Runs a read of this slice's file, which counts towards `DiskBulkhead::is_saturated`.
+    pub fn read_isolated<T>(&self, read: impl FnOnce() -> T) -> T {
+        self.segment.blocking(read)
+    }
+}

@@ -10,6 +10,7 @@
 pub mod inventory;
 pub(super) mod log_loader;
 mod one_log;
+pub(super) mod segment_files;
 pub(super) mod truncated_copies;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};

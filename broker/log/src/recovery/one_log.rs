@@ -12,7 +12,8 @@ use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_storage::disk::{Disk, is_full};
 use loggos_storage::journal::Lsn;
 
-use super::log_loader::{LogLoader, MissingBytes, open_segments, segments_among};
+use super::log_loader::{LogLoader, MissingBytes};
+use super::segment_files::{open_segments, segments_among};
 use crate::checkpoint::LogCheckpoint;
 use crate::epochs::LeaderEpochCache;
 use crate::files::open_files::OpenFiles;

@@ -15,7 +15,7 @@ use std::sync::Arc;
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
 use loggos_storage::disk::{Disk, OpenMode};
 
-use super::log_loader::segments_among;
+use super::segment_files::segments_among;
 use crate::files::removal::{DeletionReason, remove_replica};
 use crate::files::stray_tracker::StrayOrigin;
 use crate::segment::{Hole, LOG_SUFFIX, Segment, SegmentScanner, file_name};

@@ -30,7 +30,13 @@ pub type BatchSupplier<'a> = dyn FnMut(Range<Offset>) -> Vec<Batch> + 'a;
 
 /// Finds the corruption in one log, and repairs it.
 pub struct LogRepairer<'a> {
-    pub(super) log: &'a Log,
+    log: &'a Log,
+}
+
+impl Log {
+    pub const fn repairer(&self) -> LogRepairer<'_> {
+        LogRepairer { log: self }
+    }
 }
 
 impl LogRepairer<'_> {

@@ -10,23 +10,23 @@ mod finish;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use loggos_protocol::batch::{Batch, BatchHeader};
 use loggos_protocol::ids::{LeaderEpoch, Offset, Timestamp};
-use loggos_storage::disk::{DirEntry, is_full};
+use loggos_storage::disk::is_full;
 use loggos_storage::journal::Lsn;
 
-use crate::compaction::CompactionProgress;
+use crate::compaction_plan::CompactionProgress;
 use crate::epochs::LeaderEpochCache;
 use crate::files::open_files::OpenFiles;
 use crate::files::removal::DeletionReason;
 use crate::flush::journal_entry::LogChange;
 use crate::integrity::KnownCorruption;
 use crate::producers::{ProducerFileId, ProducerStateManager};
-use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, Segment, SegmentScanner, file_name, swap};
+use crate::segment::{Segment, SegmentScanner};
 use crate::{LogError, LogId, TopicConfig};
 
 const UNLIMITED: Offset = Offset::new(i64::MAX);
@@ -84,24 +84,6 @@ pub(crate) struct MissingBytes {
     pub(crate) from: u64,
     /// The offset up to which the missing bytes should reach.
     pub(crate) upto: Offset,
-}
-
-/// The segments in a replica's directory, by base offset.
-pub(super) fn open_segments(files: &Arc<OpenFiles>, dir: &Path) -> io::Result<Vec<Arc<Segment>>> {
-    Ok(segments_among(files, dir, &swap::recover(files.disk().as_ref(), dir)?))
-}
-
-pub(crate) fn segments_among(files: &Arc<OpenFiles>, dir: &Path, entries: &[DirEntry]) -> Vec<Arc<Segment>> {
-    let mut segments = Vec::new();
-    for entry in entries.iter().filter(|entry| !entry.is_dir) {
-        let Some(base) = swap::base_of(&entry.name, LOG_SUFFIX) else { continue };
-        let mut segment = Segment::open(files, dir, base, entry);
-        let index = file_name(base, INDEX_SUFFIX);
-        segment.lacked_index_file = entries.binary_search_by(|entry| entry.name.cmp(&index)).is_err();
-        segments.push(Arc::new(segment));
-    }
-    segments.sort_by_key(|segment| segment.base);
-    segments
 }
 
 impl LogLoader {

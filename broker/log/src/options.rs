@@ -1,0 +1,66 @@
+//! What a log directory is opened with.
+
+use std::time::Duration;
+
+/// Whether appends go through the journal (`loggos.journal`).
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum JournalMode {
+    /// Small appends go through the journal, in one write for all partitions.
+    #[default]
+    Journal,
+    /// Appends of every size bypass the journal, and are flushed by a sync of their segment.
+    None,
+}
+
+/// How a journal grows beyond [`journal_bytes`](LogDirOptions::journal_bytes).
+#[derive(Clone, Copy, Debug)]
+pub struct JournalGrowth {
+    pub bytes_per_replica: u64,
+    /// The largest size, which bounds the time of a replay.
+    pub bytes_max: u64,
+    /// How many journals the broker has. All of them may share one file system.
+    pub journals: usize,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct LogDirOptions {
+    pub journal: JournalMode,
+    /// `loggos.journal.bytes`: the journal's size.
+    pub journal_bytes: u64,
+    /// Lets a journal inside its log directory grow beyond `journal_bytes`.
+    pub journal_growth: Option<JournalGrowth>,
+    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the default.
+    pub bypass_bytes: Option<usize>,
+    /// With `bypass_bytes` set, the disk isn't measured. The disk then counts as fast, unless this flag says
+    /// that its bandwidth is scarce.
+    pub is_bandwidth_scarce: bool,
+    /// The interval between checkpoints, if anything has changed.
+    pub checkpoint_interval: Duration,
+    /// The most segment files that are open at once, except for those in use.
+    pub open_files: usize,
+    /// This directory's share of the most bytes that may be in flight to disks. The queues of the journal and
+    /// the syncs shrink with this value.
+    pub window_bytes_max: usize,
+    /// From this many logs on, logs without journal entries are not recovered at startup, but later by
+    /// [`LogDir::recover`](crate::LogDir::recover).
+    pub defer_from: usize,
+    /// Runs everything on the caller's thread, without background threads. For simulations.
+    pub inline: bool,
+}
+
+impl Default for LogDirOptions {
+    fn default() -> Self {
+        Self {
+            journal: JournalMode::Journal,
+            journal_bytes: 256 << 20,
+            journal_growth: None,
+            bypass_bytes: None,
+            is_bandwidth_scarce: false,
+            checkpoint_interval: Duration::from_secs(60),
+            open_files: 1024,
+            window_bytes_max: usize::MAX,
+            defer_from: usize::MAX,
+            inline: false,
+        }
+    }
+}
