@@ -1,40 +1,45 @@
 //! A partition's log on disk. A record is *flushed* once the log directory's commit journal holds the record,
 //! or a reference to the record in a synced segment (write-path.md). A crash may lose all other records.
 //!
-//! | file | job |
+//! The folders import each other without a cycle. The components of a log lie below [`Log`], and don't know
+//! it:
+//!
+//! | module | job |
 //! |---|---|
-//! | `lib`, `log_core` | [`Log`]; the offsets, configs and health that its parts share |
-//! | `writer`, `unflushed`, `backlog_credit` | appends, and the route by which they are flushed |
-//! | `segment_list`, `segment::position_cache` | [`LogSegments`]; the positions of the last batches |
-//! | `sync_pool` | the threads that sync appends which bypass the journal |
-//! | `round_pacing` | when the next round of those syncs may begin |
-//! | `throughput`, `files::bottleneck` | what the disk sustains, and whether it lacks bandwidth or operations |
-//! | `truncation` | truncation at the end |
-//! | `retention` | expired and deleted records at the start; those that the tier has |
-//! | `compaction`, `swap`, `replay_fence` | keeping the latest record of each key; replacing segment files |
-//! | `erasure`, `journal_erasure` | removing deleted records from the first segment, and from the journal |
-//! | `recovery::truncated_copies` | copies of truncated records |
-//! | `acks_one` | which records may have been acknowledged alone |
-//! | `files::deletion_reason`, `deletion_checks`, `removal`, `stray`, `files::stray_tracker` | the evidence with which records are deleted; those that are kept for lack of it |
-//! | `scrub`, `integrity`, `repair::hole_scan`, `repair` | scanning for corruption; what is known of it; finding and filling holes |
-//! | `read`, `checksums` | reads, which return slices of files; checking what comes from the disk |
-//! | `read_positions` | where readers will continue |
-//! | `cached_part` | local copies of the tier's parts, which are read like segments |
-//! | `read::timestamp_lookup` | lookups by timestamp |
-//! | `segment`, `index` | one base offset: its batches, finding them, its sparse index |
-//! | `open_files`, `file_system_sync` | the segments' files, of which a bounded number is open; one sync for all |
-//! | `direct_read` | the first read of a backlog, around the page cache |
-//! | `policy`, `producers`, `epochs` | pure rules: when to roll, flush, expire; sequences and transactions; leader epochs |
-//! | `transactions`, `producer_store` | markers and committed reads; producer state on disk |
+//! | `error`, `options` | errors; what a log directory is opened with |
+//! | `policy`, `epochs`, `compaction_plan` | pure rules: when to roll, flush and expire; leader epochs; when and how far to compact |
+//! | `files` | file names, open files, syncs and deletion; measuring the disk, and isolating a hung disk |
+//! | `segment` | the batches from one base offset on, and their index |
+//! | `log_core` | the offsets, configs and health that a log's components share |
+//! | `flush` | group commit through the journal, and the syncs that bypass the journal |
+//! | `segment_list` | [`LogSegments`]: a log's segments in order |
+//! | `producers`, `producer_store` | sequence numbers, producer epochs and transactions (pure); their snapshots on disk |
+//! | `integrity` | what is known of a log's corruption |
+//! | `checkpoint`, `replica_dir` | the checkpoint, which releases the journal; a replica's directory |
+//!
+//! These are the log itself:
+//!
+//! | module | job |
+//! |---|---|
+//! | `lib`, `writer` | [`Log`], and its appends |
+//! | `unflushed` | chooses the route by which appended batches are flushed |
+//! | `truncation`, `retention` | truncation at the end; expired, deleted and tiered records at the start |
+//! | `transactions` | transaction markers, and reads of committed records |
+//! | `compaction_state` | how far the log is compacted, and which segments a pass may replace |
+//! | `acks_one` | which records may have been acknowledged without replication |
 //! | `producer_limit` | the bound on the producer state of all logs |
-//! | `flush::journal_entry`, `flush::group_commit`, `checkpoint` | journal entries, their commit, and the checkpoint that releases them |
-//! | `flush::journal_reservation` | the lock order, and how a change gets room in the journal |
-//! | `dir`, `replica_dir`, `file_names` | the log directory, the directories of its replicas, and their files |
-//! | `files::bulkhead` | keeps a hung disk from blocking the threads of other log directories |
-//! | `flush::maintenance_signal` | wakes the maintenance thread of an idle directory |
-//! | `recovery`, `recovery::log_loader`, `parallel` | recovery of the directory, and of one log; its threads |
-//! | `import` | a log directory out of Kafka's partition directories |
-//! | `inventory` | the replicas of a stopped log directory, read without a recovery |
+//! | `deletion_checks`, `stray` | the checks that allow a log's deletion; the logs that are kept without such a reason |
+//!
+//! These work on whole logs:
+//!
+//! | module | job |
+//! |---|---|
+//! | `compaction` | keeps the latest record of each key, and erases deleted records |
+//! | `recovery` | recovers a log directory and its logs at startup |
+//! | `dir` | [`LogDir`]: the replicas of one disk, their journal and their checkpoints |
+//! | `import` | builds a log directory from Kafka's partition directories |
+//! | `read` | reads, which return slices of files, and lookups by timestamp |
+//! | `repair` | scans for corruption, and fills holes |
 //!
 //! Synchronous: no tokio, no socket.
 

@@ -5,6 +5,17 @@
 //! it decodes and authorizes, and for Produce it appends. The second phase is a future that waits for the
 //! disk, the registry or more records while later requests begin. That future starts when all earlier
 //! requests have their responses, or sooner if `request_order` allows.
+//!
+//! The handlers are in folders by subject. The files beside the folders have what several subjects share.
+//!
+//! | directory | requests |
+//! |---|---|
+//! | `produce`, `fetch`, `offset_lookup` | writing and reading records, and looking up their offsets |
+//! | `group`, `share` | consumer and streams groups with their offsets; share groups |
+//! | `transaction` | producer ids, transactions and their markers |
+//! | `cluster` | metadata, coordinators, API versions and features |
+//! | `admin`, `security` | topics, configs, replicas and log directories; ACLs, quotas and credentials |
+//! | `old_versions` | the request versions that Kafka 4 has dropped |
 
 mod addresses;
 mod admin;

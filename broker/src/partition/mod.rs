@@ -31,10 +31,8 @@
 //! | `transaction_verification` | The verification of transactional batches (pure) |
 //! | `table`, `changes` | All partitions of this broker; which of them a new view changes |
 //! | `creation` | Opens or creates the logs of new replicas |
-//! | `replica_fetcher`, `follower_session` | The replica fetchers and their fetch sessions |
-//! | `replica_fetcher::assignment` | Which partitions each of a leader's fetchers copies (pure) |
-//! | `catch_up` | When a replica that is behind copies in steps (pure) |
-//! | `follower_window`, `pipelining` | Pipelined fetches, on the follower and on the leader (pure) |
+//! | `replica_fetcher` | The replica fetchers, which copy the partitions that other brokers lead |
+//! | `pipelining` | Pipelined fetches on the leader (pure) |
 //! | `fetch_arrival` | Applies a pipelined fetch on arrival, before the response |
 //! | `repair` | Repair of a corrupt replica |
 //! | `isr` | Writes ISR changes to the registry |

@@ -3,10 +3,10 @@
 //! | file | job |
 //! |---|---|
 //! | `mod` | the steps of a cleaning, and how it is kept apart from truncation, retention and readers |
-//! | `compaction_plan` | when and how far to clean (pure) |
 //! | `offset_map` | the latest offset of each key |
 //! | `filter` | what remains of a batch (pure) |
 //! | `pass`, `output` | reading the old segments, writing the new ones |
+//! | `erasure` | removing deleted records from the first segment |
 //!
 //! A cleaning is [`LogCleaner::prepare_cleaning`], a checkpoint and [`LogCleaner::clean`]. Appends and reads
 //! continue throughout. One cleaning runs at a time.

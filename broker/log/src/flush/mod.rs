@@ -4,6 +4,12 @@
 //! | file | job |
 //! |---|---|
 //! | `producer_growth` | wakes the task that limits producer states |
+//! | `journal_entry`, `group_commit` | journal entries, and their commit for all logs |
+//! | `journal_reservation` | the lock order, and how a change gets room in the journal |
+//! | `journal_erasure` | removes deleted records from the journal |
+//! | `backlog_credit` | whether a log counts as backlogged |
+//! | `sync_pool`, `round_pacing` | the threads that sync appends which bypass the journal; when their next round may begin |
+//! | `maintenance_signal` | wakes the maintenance thread of an idle log directory |
 
 pub(super) mod backlog_credit;
 pub(super) mod group_commit;

@@ -3,6 +3,13 @@
 //!
 //! Bytes that were written before the broker started, were written by direct I/O, or have left the page cache
 //! have their checksums verified at the next read. Corrupt data is reported and never sent.
+//!
+//! | file | job |
+//! |---|---|
+//! | `slice_batches` | the batches of a slice |
+//! | `timestamp_lookup` | lookups by timestamp |
+//! | `direct_read` | the first read of a backlog, around the page cache |
+//! | `cached_part` | local copies of the tier's parts, which are read like segments |
 
 pub(super) mod cached_part;
 pub(super) mod direct_read;

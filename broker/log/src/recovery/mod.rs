@@ -6,6 +6,13 @@
 //! the replay needs it. An *adopted* log is a log that no checkpoint describes, so its state comes from a
 //! scan of its segments. A *suspect* log may have lost its last records, and must not be elected while there
 //! is another candidate.
+//!
+//! | file | job |
+//! |---|---|
+//! | `one_log`, `log_loader` | recovers one log from its files and its journal entries |
+//! | `segment_files` | opens the segments that lie in a replica's directory |
+//! | `truncated_copies` | the copies of truncated records in `aside/` |
+//! | `inventory` | the replicas of a stopped log directory, read without a recovery |
 
 pub mod inventory;
 pub(super) mod log_loader;

@@ -1,5 +1,11 @@
 //! Repairs a log by filling its holes (decision 0028). A corrupt segment is rewritten from its intact batches
 //! and the batches that another replica supplies, and is then swapped in as a compacted segment is.
+//!
+//! | file | job |
+//! |---|---|
+//! | `scrub` | scans for corruption in the background |
+//! | `hole_scan` | finds the holes of a corrupt segment |
+//! | `reread` | checks whether a hole has become readable again |
 
 pub(super) mod hole_scan;
 mod reread;

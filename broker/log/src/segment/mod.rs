@@ -2,6 +2,14 @@
 //! batches lie back to back in the file.
 //!
 //! Only the log's writer writes to a segment. Any thread may read the segment up to its published length.
+//!
+//! | file | job |
+//! |---|---|
+//! | `index`, `lookup` | the sparse index, and finding a batch with it |
+//! | `position_cache`, `read_positions` | the positions of the last batches; where readers will continue |
+//! | `postponed` | appends that are not written to the file yet |
+//! | `checksums`, `holes` | verifying what comes from the disk; scanning around corrupt bytes |
+//! | `cleaned`, `swap` | what compaction needs of a segment; replacing segment files by a rewritten file |
 
 pub(super) mod checksums;
 mod cleaned;

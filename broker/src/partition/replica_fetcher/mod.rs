@@ -2,6 +2,13 @@
 //! fetchers, each with a connection and a fetch session. A fetcher appends while earlier records are flushed,
 //! but sends the flushed end as its fetch offset, so no record counts as replicated before reaching this
 //! disk.
+//!
+//! | file | job |
+//! |---|---|
+//! | `follower_session` | a fetcher's fetch session |
+//! | `follower_window` | pipelined fetches on the follower (pure) |
+//! | `assignment` | which partitions each of a leader's fetchers copies (pure) |
+//! | `catch_up` | when a replica that is behind copies in steps (pure) |
 
 mod assignment;
 mod catch_up;
