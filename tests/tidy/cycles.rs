@@ -25,12 +25,12 @@ fn cycle_through<'a>(
     None
 }
 
-fn shortest_cycle(imports: &BTreeMap<PathBuf, BTreeSet<PathBuf>>) -> Option<Vec<&Path>> {
+pub fn shortest_cycle(imports: &BTreeMap<PathBuf, BTreeSet<PathBuf>>) -> Option<Vec<&Path>> {
     imports.keys().filter_map(|start| cycle_through(start, imports)).min_by_key(Vec::len)
 }
 
 /// The paths in `code`, with lists in braces expanded: `a::{b, c::d}` gives `a::b` and `a::c::d`.
-fn paths(code: &str) -> Vec<String> {
+pub fn paths(code: &str) -> Vec<String> {
     let is_delimiter = |character: char| !character.is_alphanumeric() && !"_:".contains(character);
     let mut prefixes: Vec<String> = Vec::new();
     let mut found = Vec::new();

@@ -10,6 +10,7 @@ mod findings;
 mod gate;
 mod imports;
 mod layers;
+mod layout;
 mod long_runs;
 mod platform;
 mod removals;
