@@ -151,7 +151,7 @@ impl Purgatory {
     }
 
     fn notify_fetches(&self, is_selected: impl Fn(&DelayedFetch) -> bool) {
-        // The same pass removes the fetches that have ended.
+        // This pass also removes the fetches that have ended.
         self.fetches.lock().retain(|known| {
             if !is_selected(known) {
                 return true;

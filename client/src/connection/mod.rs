@@ -173,7 +173,7 @@ impl Connection {
         }
     }
 
-    /// The same socket, for requests that carry `client_id`.
+    /// A handle on this connection's socket, for requests that carry `client_id`.
     pub(crate) fn with_client_id(self: Arc<Self>, client_id: &str) -> Arc<Self> {
         if self.client_id == client_id {
             return self;

@@ -40,7 +40,8 @@ struct Queue {
     parts: Vec<(u64, Bytes)>,
     /// Whether some of `parts` wait for a direct write.
     is_direct: bool,
-    /// The chunk that follows `parts` and takes the next buffered bytes, with its position. It is never empty.
+    /// The chunk that follows `parts` and takes the next buffered bytes, with its position. It is never
+    /// empty.
     open_chunk: Option<(u64, Chunk)>,
 }
 

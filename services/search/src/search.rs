@@ -100,7 +100,7 @@ struct Turn {
 }
 
 impl Turn {
-    /// The same partition's turn for a record of this time.
+    /// This partition's turn for a record of this time.
     const fn at(self, time: Timestamp, order: Order) -> Self {
         Self { rank: time.raw().saturating_mul(sign(order)), ..self }
     }
