@@ -1,5 +1,6 @@
-//! Restores strays: a stray replica becomes a served log again, and truncated records are appended to their
-//! log again.
+//! Restores strays, which are records that are kept on disk but not served. A stray is either a whole
+//! replica, which becomes a served log again, or the saved records of a truncation, which are appended to
+//! their log again.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -19,11 +20,11 @@ use crate::stray::{Stray, StrayMetadata};
 use crate::{Log, LogError, LogId, recovery, replica_dir};
 
 impl LogDir {
-    /// Turns these strays into logs, and returns the logs. If adopting a stray fails, the error is logged and
-    /// the stray stays. Waits for the disk.
+    /// Turns `strays` (replica directories that are kept but not served) into served logs, and returns the
+    /// logs. If that fails for a stray, the error is logged and the stray stays. Waits for the disk.
     ///
-    /// An adopted log is marked as suspect unless its stray `is_current` and has a `stray.json` that says
-    /// which records it must hold.
+    /// Each log is marked as suspect (it may lack acknowledged records), unless `is_current` says that its
+    /// stray is up to date, and the stray has a `stray.json` that says which records it must hold.
     pub fn adopt(&self, strays: &[Stray], is_current: impl Fn(&Stray) -> bool) -> Vec<Arc<Log>> {
         let inner = &self.inner;
         let _changing = inner.strays.changing.lock();
@@ -45,8 +46,8 @@ impl LogDir {
             return adopted;
         }
 
-        // A replay skips the entries of a log that no checkpoint describes, so the adopted logs must not be
-        // served before a checkpoint.
+        // Write a checkpoint that lists the restored logs before they are served. After a crash, the
+        // journal's replay would skip the appends to a log that the checkpoint doesn't list.
         if let Err(error) = inner.checkpoint().and_then(|()| inner.leave_shelves(&shelves)) {
             tracing::error!(logs = adopted.len(), %error, "can't adopt stray replicas");
             for log in &adopted {
@@ -59,16 +60,16 @@ impl LogDir {
 
         for log in &adopted {
             let _ = removal::remove_metadata(inner.disk.as_ref(), &log.core.dir.join(STRAY_FILE));
-            // Request the repair again: a request from before the log was listed in the directory may have
-            // been dropped.
+            // If recovery found the log damaged, queue it for repair again. An earlier request may have been
+            // dropped, because the log wasn't in the log directory's `logs` yet.
             log.integrity.request_repair();
             tracing::warn!(log = %log.id(), end = %log.log_end(), "a stray replica is adopted");
         }
         adopted
     }
 
-    /// The stray that reaches furthest among one partition's `strays`. Waits for the disk if there are
-    /// several.
+    /// Among `strays`, the unserved copies of one partition, picks the copy whose last batch has the highest
+    /// leader epoch, and then the highest offset. Waits for the disk if there are several.
     pub fn longest(&self, mut strays: Vec<Stray>) -> Option<Stray> {
         if strays.len() > 1 {
             strays.sort_by_cached_key(|stray| self.inner.last_batch(stray));
@@ -76,14 +77,15 @@ impl LogDir {
         strays.pop()
     }
 
-    /// Appends truncated records to their log again, and returns whether that was possible. It is possible
-    /// only if nothing else was appended since the truncation. Waits for the disk.
+    /// Undoes a truncation: appends the records that were saved in `truncation` to their log again, and
+    /// returns whether that was possible. It is possible only if nothing else was appended since the
+    /// truncation. Waits for the disk.
     ///
     /// The caller must not be serving the log yet. If the leader lacks the records, they are truncated once
     /// more.
     ///
     /// # Errors
-    /// Disk errors. The log may then have got a part of the records, and the stray stays.
+    /// Disk errors. The log may then have got a part of the records, and the saved copy stays.
     pub fn put_back(&self, truncation: &Stray) -> Result<bool, LogError> {
         let Some(id) = &truncation.id else { return Ok(false) };
         let Some(log) = self.log(id.topic_id, id.partition) else { return Ok(false) };
@@ -91,7 +93,7 @@ impl LogDir {
             return Ok(false);
         }
 
-        // The truncated copy is deleted only once the records are durable in the log.
+        // Make the records durable in the log before their saved copy, `truncation`, is deleted.
         log.flush();
         self.checkpoint()?;
         tracing::warn!(log = %id, end = %log.log_end(), "truncated records are put back");
@@ -101,8 +103,8 @@ impl LogDir {
 }
 
 impl LogDirState {
-    /// Moves a stray to its replica's path, and opens it as recovery would. After a crash or an error, the
-    /// directory stays at that path as a stray.
+    /// Moves the directory of an unserved replica (`stray`) to `<topic>-<partition>/`, and opens it as a log,
+    /// as recovery would. After a crash or an error, the directory stays at that path, still unserved.
     fn open_stray(
         &self,
         stray: &Stray,
@@ -114,8 +116,9 @@ impl LogDirState {
         *newest = (*newest).max(id.incarnation);
         let mut id = id.clone();
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
-        // The journal holds no deletion entry for a stray that this version has set aside, but may hold one
-        // for any other stray. Such a stray gets a new incarnation, so that a replay doesn't delete it.
+        // The journal may hold a deletion entry for this replica, unless the broker itself moved the replica
+        // to `stray/` and recorded its `end` there. If it may, give the replica a new incarnation (the number
+        // by which journal entries tell a partition's logs apart), so that no replay deletes it.
         let is_renumbered = stray.end.is_none() || stray.path == path;
         if is_renumbered {
             *newest = (*newest).max((self.clock)().raw().unsigned_abs()).saturating_add(1);
@@ -146,7 +149,8 @@ impl LogDirState {
     ) -> Result<Box<LogLoader>, LogError> {
         let disk = self.disk.as_ref();
         let failed = |error| LogError::io("adopt", path, error);
-        // The stray's replay fence may name a position in another log directory's journal.
+        // Remove any replay fence from the replica's directory. That file tells recovery to skip journal
+        // entries before some position, and the position may be in another log directory's journal.
         replay_fence::remove(disk, path).map_err(failed)?;
         if is_renumbered {
             replica_dir::rewrite_identity(disk, path, id).map_err(failed)?;
@@ -168,8 +172,9 @@ impl LogDirState {
         recovery::recover(&self.files, &self.path, record, now).map(|(log, _)| log)
     }
 
-    /// Syncs the `stray/<time>` directories that strays were moved out of, so that no power cut brings a
-    /// stray back beside its log.
+    /// Syncs the `shelves`, the `stray/<time>` directories that restored replicas were moved out of, and
+    /// removes the empty ones. Without the sync, a power cut could bring a replica back there, beside its
+    /// served log.
     fn leave_shelves(&self, shelves: &BTreeSet<&Path>) -> Result<(), LogError> {
         for shelf in shelves {
             self.disk.sync_dir(shelf).map_err(|error| LogError::io("sync", shelf, error))?;
@@ -178,7 +183,8 @@ impl LogDirState {
         Ok(())
     }
 
-    /// The epoch and the last offset of a stray's last batch. Reads the headers of its last segment.
+    /// The leader epoch and the last offset of the last batch of `stray`, an unserved replica. Reads the
+    /// batch headers of its last segment that isn't empty.
     fn last_batch(&self, stray: &Stray) -> Option<(LeaderEpoch, Offset)> {
         let entries = self.disk.list(&stray.path).ok()?;
         let segments = segments_among(&self.files, &stray.path, &entries);

@@ -1,5 +1,6 @@
 //! Writes a checkpoint: syncs the logs that have changed since the last checkpoint, writes the checkpoint
-//! file, and releases the journal before the checkpoint's position.
+//! file, and lets the journal (the write-ahead log that the directory's logs share) overwrite its entries
+//! before the checkpoint's position.
 
 use std::io;
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use crate::{CapturedLogState, Log, LogError, replica_dir};
 
 /// A checkpoint is due when this share of the journal is in use.
 pub(super) const JOURNAL_USED_MAX: f64 = 0.5;
-/// A checkpoint is due when this many bytes have bypassed the journal, because recovery would have to index
-/// those bytes again.
+/// A checkpoint is due when this many bytes were synced directly in their segments, bypassing the journal.
+/// The limit bounds the bytes that recovery has to scan and index again after a crash.
 const BYPASSED_BYTES_MAX: usize = 1 << 30;
-/// From this many logs on, one sync of the file system replaces the syncs of the single logs, which would
-/// take too long (write-path.md).
+/// If a checkpoint has to sync at least this many logs, it syncs the whole file system once, because a sync
+/// for each log would take too long (write-path.md).
 const MANY_LOGS: usize = 2000;
 
 /// A log that has changed since the last checkpoint.
@@ -40,8 +41,8 @@ impl LogDirState {
         // journal was already released.
         let _checkpointing = self.checkpointing.lock();
 
-        // After an error, the next checkpoint retries the logs that weren't recorded, unless the disk has
-        // failed.
+        // If the disk is full, this deletes the reserve file to free space, and tries again. After an error,
+        // the next checkpoint retries the logs that weren't recorded, unless the disk has failed.
         let written = self.commit.reserve.spend_on(|| self.try_checkpoint());
         self.progress.note_checkpoint(&written);
         match &written {
@@ -56,14 +57,15 @@ impl LogDirState {
         for log in &logs {
             self.write_postponed(log)?;
             if log.failure().is_none() && log.producers.lock().needs_rebuild() {
-                // The rebuild replaces lost producer files. A failure marks the log as failed, and is logged.
+                // Rebuild the producer state from the log's batches, because its files were lost. The error
+                // can be ignored: the rebuild logs it, and marks the log as failed.
                 let _ = log.writer.lock().rebuild_producers(log, (self.clock)());
             }
             log.producers.maintain_aborted_index();
         }
 
-        // Read `lsn` before capturing the logs, so that all batches before `lsn` are in the segments when
-        // those are synced.
+        // Read the journal's end (`lsn`) before capturing the logs' states. Every batch that was journalled
+        // before `lsn` is then already in its segment when the checkpoint syncs the segments.
         let (lsn, logs) = {
             let _structure = self.structure.lock();
             (self.commit.journal().durable_end(), self.capture())
@@ -71,7 +73,7 @@ impl LogDirState {
         self.write_checkpoint(lsn, logs)
     }
 
-    /// The current state of the logs that have changed.
+    /// The logs that have changed since the last checkpoint, each with its current state.
     pub(super) fn capture(&self) -> Vec<ChangedLog> {
         let recorded = self.recorded.lock();
         let changed = |log: &Arc<Log>| {
@@ -115,7 +117,8 @@ impl LogDirState {
         let began = Instant::now();
         self.sync_all(&changed)?;
         if let Some(error) = self.commit.failure() {
-            // A failed log was not synced, so keep the journal, which the next start needs for that log.
+            // The log directory has failed, so some log may not have been synced. Stop before journal space
+            // is released, because the next start needs the journal's entries to restore that log.
             return Err(error);
         }
         let elapsed_ms = began.elapsed().as_millis() as u64;
@@ -129,11 +132,12 @@ impl LogDirState {
         {
             let recorded = self.recorded.lock();
             let records: Vec<_> = {
-                // Merge two sorted lists: all replicas, and the changed logs. Logs that were created or
-                // deleted meanwhile are skipped.
+                // Pick each replica's checkpoint entry: its state in `changed`, or else its state at the last
+                // checkpoint. Both lists are sorted, so one pass merges them. Logs that were created or
+                // deleted since `changed` was captured are skipped.
                 let mut rest = changed.iter().peekable();
-                // Read the deferred replicas first, because a recovered log is added to `logs` before it
-                // stops being deferred.
+                // Read the replicas whose recovery is deferred before reading `logs`. A replica that is being
+                // recovered enters `logs` before it leaves `deferred`, so this order can't miss it.
                 let mut replicas = self.deferred.replicas.read().clone();
                 replicas.extend(self.logs.read().keys());
                 let record = |replica: &ReplicaIncarnation| {
@@ -159,9 +163,10 @@ impl LogDirState {
             }
         }
 
-        // The fence is written after the checkpoint, because recovery treats a checkpoint older than the
-        // fence as outdated. Logs rely on the fence to bypass the journal, so they are told only once the
-        // fence is durable.
+        // Write the replay fence, a file which says that no recovery may apply journal entries before `lsn`.
+        // It must follow the checkpoint, because recovery rejects a checkpoint that is older than the fence.
+        // The logs are told only once the fence is durable: they may then sync appends directly in their
+        // segments, where a replay of older entries would discard them.
         let journal = &self.journal_location;
         let fenced = journal.reserve.spend_on(|| replay_fence::write(self.disk.as_ref(), &journal.path, lsn));
         fenced.map_err(|error| LogError::io("write the replay fence in", &journal.path, error))?;
@@ -182,14 +187,16 @@ impl LogDirState {
             if self.are_many(due.len()) {
                 due = sync_together(file_system, due);
             }
-            // Finish the syncs of closed files first, so that all lost bytes are known before they are
-            // rewritten.
+            // First finish the syncs of segment files that were closed with unsynced data. Such a sync may
+            // reveal that a full disk has dropped writes, and `sync_each` must know of all dropped bytes to
+            // write them again.
             for segment in due.iter().flat_map(|one| one.log.segments.dirty()) {
                 segment.sync_while_closed();
             }
             if file_system.has_failed() {
-                // Sync in chunks that fit the limit on open files, because a file stays open from its rewrite
-                // to its sync.
+                // The sync of the whole file system has failed, so sync log by log. Do that in chunks that
+                // fit the limit on open files, because a file whose dropped writes are repeated stays open
+                // until it is synced.
                 return due.chunks(self.files.limit().div_ceil(2)).try_for_each(|logs| self.sync_each(logs));
             }
         }
@@ -199,9 +206,10 @@ impl LogDirState {
 
     /// Syncs each log's files individually.
     fn sync_each(&self, due: &[&ChangedLog]) -> Result<(), LogError> {
-        // All logs are written back before the first sync. That sync then commits the lengths and names of
-        // all files, so the later syncs are short. Writing and syncing a thousand logs one by one delayed all
-        // journals on the disk ten times as long (write-path.md).
+        // Repeat any writes that a full disk has dropped, and write out the dirty pages of all logs before
+        // the first fsync. That fsync then commits the lengths and names of all files, so the later ones are
+        // short. Writing and syncing a thousand logs one by one delayed all journals on the disk ten times as
+        // long (write-path.md).
         self.refill(due.iter().map(|one| &one.log))?;
         self.for_each_overlapped(due, 1, |one| {
             self.write_out_in_steps(&one.log)?;
@@ -218,8 +226,9 @@ impl LogDirState {
     }
 
     fn write_out_in_steps(&self, log: &Log) -> Result<(), LogError> {
-        // Write out the batches of a running bypass first, because the steps below would write them outside
-        // the device's I/O budget.
+        // First write out the batches that wait for a direct sync of their segment, bypassing the journal.
+        // The steps below would write those batches too, but without counting them against the device's limit
+        // on I/O in flight.
         log.write_out_held_ahead();
 
         let on_step = |bytes| {
@@ -230,13 +239,13 @@ impl LogDirState {
         Ok(())
     }
 
-    /// Whether a full disk has dropped bytes of any log.
+    /// Whether any log has segment writes that the kernel dropped at writeback because the disk was full.
     pub(super) fn has_lost(&self) -> bool {
         self.logs.read().values().any(|log| log.segments.has_lost())
     }
 
-    /// Whether the journal is half full, an append waits for journal space, or many bytes have bypassed the
-    /// journal.
+    /// Whether a checkpoint is due: the journal is half full, an append waits for journal space, or many
+    /// bytes were synced directly in their segments, which recovery would have to scan.
     pub(super) fn needs_checkpoint(&self) -> bool {
         self.journal_used() > JOURNAL_USED_MAX
             || self.commit.journal().waits_for_space()
@@ -306,16 +315,17 @@ fn sync_together<'a>(file_system: &FileSystemSync, due: Vec<&'a ChangedLog>) -> 
     rest
 }
 
-/// Whether a checkpoint may ignore this sync `error`. That is safe if the log has failed with its directory,
-/// whose journal is then never released, or if the log is being deleted and has no files any more. A log that
-/// is only closed, or has failed alone, must not count as synced.
+/// Whether a checkpoint may ignore `error` from syncing `log`. That is safe in two cases. The whole log
+/// directory has failed, so its journal keeps the log's records for the next start. Or the log is being
+/// deleted, and has no files any more. A log that is only closed, or has failed in a healthy directory, must
+/// not count as synced.
 fn needs_no_sync(log: &Log, error: &io::Error) -> bool {
     let is_offline = log.failure().is_some() && log.commit.failure().is_some();
     let is_deleted = error.kind() == io::ErrorKind::NotFound && log.core.is_closed();
     is_offline || is_deleted
 }
 
-/// Applies `part` to each dirty segment.
+/// Calls `part`, a write or a sync, on each segment of `log` that has unsynced data, and returns the results.
 fn for_each_dirty<T>(log: &Log, part: impl Fn(&Segment) -> io::Result<T>) -> Result<Vec<T>, LogError> {
     let mut done = Vec::new();
     for segment in log.segments.dirty() {

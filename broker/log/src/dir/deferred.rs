@@ -1,8 +1,8 @@
 //! Defers the recovery of logs until after their log directory is open, so that startup needn't visit every
 //! log (write-path.md).
 //!
-//! The journal has no entries for a deferred log, and nothing can be appended to such a log. So its
-//! checkpoint record stays true, and each checkpoint repeats that record.
+//! The journal has no entries for a deferred log, and nothing can be appended to such a log. So its entry in
+//! the checkpoint file stays true, and each new checkpoint repeats that entry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,11 +17,12 @@ use crate::{CapturedLogState, LogError, LogId, recovery};
 
 /// The logs of a log directory whose recovery is deferred until after startup.
 pub(super) struct DeferredLogs {
-    /// The replicas that are not served yet. A replica that is recovered and only waits for its checkpoint is
-    /// in the directory's `logs` too.
+    /// The replicas that are not served yet, because their recovery was put off at startup. A replica that
+    /// has since been recovered, and only waits for a checkpoint, is both here and in the log directory's
+    /// `logs`.
     pub replicas: RwLock<BTreeSet<ReplicaIncarnation>>,
     pub recovering: Mutex<()>,
-    /// The ids of the topics that had a deferred log at startup, by topic name.
+    /// The ids of the topics that had a log whose recovery was put off at startup, by topic name.
     topics: BTreeMap<String, BTreeSet<TopicId>>,
 }
 
@@ -39,8 +40,9 @@ impl DeferredLogs {
     }
 }
 
-/// The checkpoint states of the deferred logs. Their change count is 0, while a recovered log's is 1, so the
-/// next checkpoint records a recovered log anew.
+/// Turns the checkpoint entries of the logs that are not recovered yet into their "state at the last
+/// checkpoint". `changes` is 0 here and starts at 1 in a recovered log, so a log counts as changed once it is
+/// recovered, and the next checkpoint records it anew.
 pub(super) fn recorded(
     records: BTreeMap<ReplicaIncarnation, LogCheckpoint>,
 ) -> BTreeMap<ReplicaIncarnation, CapturedLogState> {
@@ -48,14 +50,14 @@ pub(super) fn recorded(
 }
 
 impl LogDirState {
-    /// Whether a log that was deferred still owns the path of `id`. The log owns the path whatever lies
-    /// there. Otherwise the log's recovery would take over the directory of a new topic with the same name,
-    /// and the log's deletion would remove that directory.
+    /// Whether the `<topic>-<partition>` path of the new log `id` belongs to an existing log whose recovery
+    /// was deferred at startup. That log owns the path whatever lies there. Otherwise its recovery would take
+    /// over the directory of a new topic with the same name, and its deletion would remove that directory.
     pub(super) fn is_reserved(&self, id: &LogId) -> bool {
         self.deferred.topics.get(id.topic.as_str()).into_iter().flatten().any(|topic_id| {
             let replicas = || ReplicaIncarnation::all_of(*topic_id, id.partition);
-            // Check the deferred replicas first, because a recovered log is added to `logs` before it stops
-            // being deferred.
+            // Check the unrecovered replicas before `logs`. A replica that is being recovered enters `logs`
+            // before it leaves `deferred`, so this order can't miss it.
             let is_deferred = self.deferred.replicas.read().range(replicas()).next().is_some();
             is_deferred || self.logs.read().range(replicas()).next().is_some()
         })
@@ -82,7 +84,8 @@ impl LogDir {
             .is_some()
     }
 
-    /// Recovers the logs of these partitions, as far as they are still deferred. Waits for the disk.
+    /// Recovers those of the logs of `partitions` whose recovery was deferred at startup and hasn't happened
+    /// yet. Waits for the disk.
     ///
     /// # Errors
     /// The first disk error. The logs that had an error stay deferred, and the other logs are recovered.
@@ -121,8 +124,8 @@ impl LogDir {
             let replica = log.id.replica();
             let log = log.into_log(&inner.files, &inner.commit);
             inner.logs.write().insert(replica, log.clone());
-            // Request the repair again: a request from before the log was listed in the directory may have
-            // been dropped.
+            // If recovery found the log damaged, queue it for repair again. An earlier request may have been
+            // dropped, because the log wasn't in the log directory's `logs` yet.
             log.integrity.request_repair();
             if needs_checkpoint {
                 unrecorded.push(replica);
@@ -131,13 +134,15 @@ impl LogDir {
             }
         }
 
-        // A recovered log counts as flushed to its end, so what recovery has kept or changed must be durable
-        // before the log is served.
+        // Write a checkpoint before serving the `unrecorded` logs, in which recovery has changed something or
+        // kept batches that may be unsynced. A recovered log counts as flushed to its end, so all of it must
+        // be durable.
         if !unrecorded.is_empty()
             && let Err(error) = inner.checkpoint()
         {
-            // On a full disk a log can be served before its checkpoint, unless the checkpoint has to record
-            // that the log is suspect.
+            // If the checkpoint failed on a full disk, a log can still be served for reads. The exception is
+            // a suspect log (one that may lack acknowledged records), because only a checkpoint stores that
+            // mark.
             let is_servable = |replica: &ReplicaIncarnation| {
                 let Some(log) = inner.logs.read().get(replica).cloned() else { return false };
                 !log.integrity.is_suspect() && inner.postpone_checkpoint(&[log]).is_ok()

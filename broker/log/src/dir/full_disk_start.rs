@@ -19,11 +19,12 @@ use crate::flush::journal_entry::ReplicaIncarnation;
 use crate::{Log, LogDirOptions, LogError, replica_dir};
 
 impl LogDirState {
-    /// Lets recovered logs be served although their checkpoint has found the disk full.
+    /// Lets the `unrecorded` logs be served, although the checkpoint that should end their recovery has found
+    /// the disk full. They take no appends until a checkpoint succeeds.
     ///
-    /// The logs may count as flushed: the journal has their postponed writes, and their unjournalled last
-    /// batches are synced here, in the segments where every later start scans for them. Nothing is journalled
-    /// after those batches, so no replay discards them.
+    /// The logs may count as flushed. Batches that recovery had no space to write to a segment are still in
+    /// the journal. Batches that are only at the end of a segment are synced here, and every later start
+    /// scans for them. Nothing is journalled after those batches, so no replay discards them.
     ///
     /// # Errors
     /// `Full` if the file system needs space even for an overwrite, and disk errors.
@@ -34,12 +35,13 @@ impl LogDirState {
 
             let mut writer = log.writer.lock();
             writer.awaits_checkpoint = true;
-            // Mark the log as changed, because only a checkpoint that records the log ends its wait.
+            // Mark the log as changed, so that the next checkpoint includes it. Only a checkpoint that
+            // includes the log clears `awaits_checkpoint`, and so allows appends again.
             writer.changes += 1;
         }
 
-        // This sync makes the directories of new logs durable, and the last checkpoint's rename if the
-        // process was killed.
+        // Sync the log directory. That makes the directories of new logs durable, and also the rename of the
+        // last checkpoint file, which a killed process may have left unsynced.
         self.disk.sync_dir(&self.path).map_err(|error| LogError::io("sync", &self.path, error))?;
         self.commit.want_checkpoint();
         Ok(())
@@ -57,14 +59,15 @@ impl LogDirState {
         self.disk.sync_dir(&log.core.dir)
     }
 
-    /// Before a checkpoint: creates the directory and performs the writes for which the recovery of `log` had
-    /// no space.
+    /// Catches up on what the recovery of `log` had to skip on a full disk: creates the log's directory if it
+    /// is missing, and writes the replayed batches to their segments. Called before a checkpoint.
     pub(super) fn write_postponed(&self, log: &Log) -> Result<(), LogError> {
         if !log.core.lacks_directory() && !log.segments.read().iter().any(|segment| segment.has_postponed()) {
             return Ok(());
         }
 
-        // These locks keep a deletion and retention from removing what is created here.
+        // `structure` keeps the log from being deleted, and `lock_files` keeps retention from removing
+        // segments, while the directory and the files are created below.
         let _structure = self.structure.lock();
         if !self.has_log(log) {
             return Ok(());
@@ -93,9 +96,9 @@ impl LogDirState {
 }
 
 impl LogDir {
-    /// Permanently marks the directory as one of several log directories. Older versions, which would mistake
-    /// it for all of the broker's data, then refuse the directory. On a full disk, that takes effect with the
-    /// next checkpoint. Waits for the disk.
+    /// Permanently marks this log directory as one of several that the broker has. Older versions of Loggos,
+    /// which would mistake it for all of the broker's data, then refuse to open it. On a full disk, the mark
+    /// takes effect only with the next checkpoint. Waits for the disk.
     pub fn mark_shared(&self) -> Result<(), LogError> {
         let LogDirState { disk, path, commit, checkpointing, is_checkpoint_outdated, .. } = &*self.inner;
         let failed = |error| LogError::io("write a checkpoint in", path, error);
@@ -114,8 +117,9 @@ impl LogDir {
     }
 }
 
-/// If startup has failed for lack of space, adds to the error how much space is needed at most: for the
-/// journal's batches, a new checkpoint, and the headroom above which the disk takes records again.
+/// If startup has failed for lack of space, makes `error` say how much space the operator should free. The
+/// figure is an upper bound: the journal's batches, a new checkpoint, and the free space that the broker
+/// requires before it accepts appends again.
 pub(super) fn with_remedy(error: LogError, disk: &dyn Disk, dir: &Path, options: LogDirOptions) -> LogError {
     if !error.lacks_space() {
         return error;

@@ -32,7 +32,8 @@ use crate::segment_list::corrupt;
 use crate::{Log, LogError, LogId, recovery};
 
 const FUTURE: &str = "future";
-/// A copy is synced after this many bytes, so that no long sync delays the journal or the frozen source.
+/// A segment's copy is synced after this many bytes. One long sync at the end would delay the journal's
+/// writes, and prolong the time in which the source log takes no appends.
 const UNSYNCED_BYTES_MAX: u64 = 8 << 20;
 
 /// A partial copy of a log from another log directory. Every method waits for the disks. After an error, the
@@ -43,20 +44,23 @@ pub struct FutureLog {
     id: LogId,
     dir: PathBuf,
     segments: BTreeMap<Offset, SegmentCopy>,
-    /// The source's truncation counter from before `segments` were read.
+    /// The source log's truncation counter from before `segments` were copied. If the counter has changed
+    /// since, the source was truncated, and the copied segments are outdated.
     truncated_at: u64,
     /// The offset after the batch that was copied last.
     end: Offset,
-    /// Whether this future log froze the source. A redirected move has two future logs for a while, and only
-    /// the future log that froze the source may unfreeze it.
+    /// Whether this future log has frozen the source log, which blocks its appends. If a move is redirected
+    /// to another log directory, it has two future logs for a while, and only the one that froze the source
+    /// may unfreeze it.
     has_frozen_source: bool,
 }
 
-/// A durable log that has every batch of its frozen source.
+/// The result of moving a replica between log directories: the new, durable log. It has every batch of the
+/// source log, which takes no more appends.
 #[derive(Clone)]
 pub struct CompleteCopy {
     pub log: Arc<Log>,
-    /// The reason with which the caller may delete the source.
+    /// The justification that the caller passes to `LogDir::delete` to delete the source log.
     pub evidence: DeletionReason,
 }
 
@@ -72,8 +76,9 @@ impl LogDir {
         let inner = &self.inner;
         inner.commit.check_space()?;
 
-        // The higher incarnation distinguishes the copy from a source that a restored disk snapshot brings
-        // back.
+        // Give the copy a higher incarnation (the number that tells a partition's logs apart) than the
+        // source. If a restored disk snapshot brings the deleted source back, the copy is then known to be
+        // the newer log.
         let incarnation = {
             let mut newest = inner.structure.lock();
             let now = (inner.clock)().raw().unsigned_abs();
@@ -101,8 +106,8 @@ impl LogDir {
     }
 
     /// Removes the future logs that an earlier process has left, and returns the partitions that were still
-    /// being copied. A copy is moved to `stray/` instead, unless `has_intact_source` finds its source in
-    /// another log directory. Waits for the disk.
+    /// being copied. If `has_intact_source` doesn't find a copy's source in another log directory, the copy
+    /// may be all that is left, and is kept in `stray/` instead. Waits for the disk.
     pub fn discard_futures(
         &self,
         has_intact_source: impl Fn(TopicId, PartitionId) -> bool,
@@ -135,9 +140,11 @@ impl LogDirState {
         replica_dir::path_of(&self.path.join(FUTURE), id.topic.as_str(), id.partition)
     }
 
-    /// Removes a future log, even if it was already renamed but hasn't become a log of this directory. That
-    /// is safe because an intact source has all the records: a source is deleted only after the checkpoint
-    /// that lists its copy.
+    /// Removes the future log whose working directory is `marker` (`future/<topic>-<partition>/`), even if
+    /// the copy was already renamed to its final path, unless it has become a log of this log directory.
+    ///
+    /// That is safe if `is_source_intact`: the source has all the records, and is deleted only after a
+    /// checkpoint lists its copy. Otherwise the copy is kept in `stray/`.
     fn remove_future(&self, marker: &Path, is_source_intact: bool) -> io::Result<()> {
         let disk = self.disk.as_ref();
         if !disk.exists(marker)? {
@@ -202,7 +209,8 @@ impl FutureLog {
             let is_closed = at + 1 < originals.len();
             match self.copy_segment(original, is_closed, max_bytes - copied) {
                 Ok(bytes) => copied += bytes,
-                // Retention or a truncation has changed the source meanwhile. The next call handles that.
+                // A truncation or retention has changed the source log during the copy, which explains the
+                // error. Report that the copy hasn't caught up; the next call drops the outdated segments.
                 Err(_) if self.is_truncated() || !self.source.segments.contains(original) => {
                     return Ok(max_bytes);
                 }
@@ -225,7 +233,8 @@ impl FutureLog {
     /// Removes the copies of segments that were deleted, replaced or truncated. Returns the source's
     /// segments.
     fn remove_outdated(&mut self) -> Result<Vec<Arc<Segment>>, LogError> {
-        // The writer's lock waits out a truncation that is already counted, but has yet to change the files.
+        // A truncation raises the counter `truncated_at` before it changes the files. Taking the writer's
+        // lock waits for such a truncation, so that the counter and the segments read below match.
         let writer = self.source.writer.lock();
         let is_truncated = self.is_truncated();
         self.truncated_at = self.source.compaction.truncated_at();
@@ -292,8 +301,9 @@ impl FutureLog {
         Ok(copied)
     }
 
-    /// Freezes the source, and makes the copy a durable log of the target directory. The caller must delete
-    /// the source before appending to the new log, or else call [`FutureLog::discard`].
+    /// Blocks appends to the source log, copies the rest, and makes the copy a durable log of the target
+    /// directory. The caller must delete the source before appending to the new log, or else call
+    /// [`FutureLog::discard`].
     pub fn complete(&mut self) -> Result<CompleteCopy, LogError> {
         self.source.core.set_frozen(true);
         self.has_frozen_source = true;
@@ -319,13 +329,15 @@ impl FutureLog {
 
         let log = self.adopt(record)?;
         self.target.checkpoint()?;
-        // If this removal fails, the next start removes the marker, and keeps the log.
+        // Remove the move's working directory, `future/<topic>-<partition>/`. If that fails, the next start
+        // removes it, and keeps the new log.
         let _ = removal::remove_replica(disk, &self.target.marker_of(&self.id), DeletionReason::Empty);
         Ok(CompleteCopy { log, evidence: DeletionReason::HeldLocally })
     }
 
-    /// Copies the producer state, and returns the copy's checkpoint record. Returns `None` if a change that
-    /// began before the freeze has yet to be copied.
+    /// If the copy's segments now equal the source's, copies the producer state and returns the copy's entry
+    /// for the checkpoint file. Returns `None` if a change that began before the source stopped taking
+    /// appends has yet to be copied.
     fn record_if_equal(&self) -> Result<Option<LogCheckpoint>, LogError> {
         let source = &self.source;
         let writer = source.writer.lock();
@@ -340,7 +352,8 @@ impl FutureLog {
             return Ok(None);
         }
         let record = writer.describe(source, (Vec::new(), None));
-        // The source's checkpoints need these locks, and must not wait for the target's disk.
+        // Release the source log's locks before writing to the target's disk. Checkpoints of the source's log
+        // directory need these locks, and must not wait for another disk.
         drop((files, writer));
 
         let snapshot = source.producers.copy_to(self.target.disk.as_ref(), &self.dir)?;
@@ -359,8 +372,8 @@ impl FutureLog {
         let _structure = target.structure.lock();
         target.clear(&self.id, &target.closed_paths())?;
 
-        // Both parent directories are synced, so that removing the marker can't affect the renamed directory
-        // after a crash.
+        // Sync both the new and the old parent directory. The old parent, `future/<topic>-<partition>/`, is
+        // removed later, and after a crash that removal must not take the renamed copy with it.
         let rename = || {
             target.disk.rename(&self.dir, &path)?;
             target.disk.sync_dir(&target.path)?;
@@ -382,8 +395,8 @@ impl FutureLog {
     /// Abandons the move, and lets the source take appends again.
     ///
     /// # Errors
-    /// Fails if the copy may have become durable, and can't be deleted. The source then stays frozen, because
-    /// recovery would prefer the copy. The call can be repeated.
+    /// Fails if the copy may have become durable, and can't be deleted. The source then still takes no
+    /// appends, because recovery would prefer the copy. The call can be repeated.
     pub fn discard(&mut self) -> Result<(), LogError> {
         let adopted = self.target.logs.read().get(&self.id.replica()).cloned();
         self.target.delete(adopted.as_slice(), DeletionReason::UnfinishedCopy)?;

@@ -21,21 +21,26 @@ pub(super) struct JournalAge {
     is_closed: bool,
 }
 
-/// How a journal's age relates to the age of its log directory.
+/// The result of comparing the ages (counts of starts and clean stops) of a log directory and of its journal
+/// on another volume. They differ if only one of the two was restored from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum JournalAgeRelation {
-    /// The journal and the log directory belong together, or one of them has no age.
+    /// The journal and the log directory are from the same moment, or one of them has no recorded age (count
+    /// of starts and clean stops) to compare.
     Same,
-    /// The journal is from a later moment, but the directory was closed cleanly and needs no journal.
+    /// The journal is newer than the log directory. That is harmless: the directory was closed cleanly, and
+    /// so needs nothing from a journal.
     Needless,
-    /// The journal may lack entries that the directory needs.
+    /// The journal is older than the log directory, and so may lack entries that the directory needs.
     Older,
-    /// The journal has entries for a later state of the directory.
+    /// The journal is newer than the log directory, which wasn't closed cleanly. The entries are for a later
+    /// state of the directory, and can't be replayed.
     Younger,
 }
 
-/// A journal that doesn't match its log directory: it is older, or is newer while the directory needs its
-/// journal.
+/// A journal on another volume that is from another moment than its log directory, because only one of them
+/// was restored from a backup. The journal is either older, or is newer than a directory that wasn't closed
+/// cleanly.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MismatchedJournal {
     pub path: PathBuf,
@@ -61,7 +66,8 @@ impl JournalAge {
         format!("{}{}", self.number, if self.is_closed { CLOSED } else { OPEN })
     }
 
-    /// Sets the age of `dir` by renaming every age file to the new name, so that exactly one file remains.
+    /// Stores this age (a count of starts and clean stops) in `dir`, as the name of an empty file. Every
+    /// earlier age file is renamed to the new name, so that exactly one remains.
     fn write(self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let path = dir.join(self.name());
         let mut earlier = disk.list_measuring(dir, |_| false)?;
@@ -77,8 +83,9 @@ impl JournalAge {
     }
 }
 
-/// Compares the two ages. `is_fence_ahead` says that the journal has seen a later checkpoint than the
-/// directory's.
+/// Compares the ages (counts of starts and clean stops) of a log directory and its journal. `is_fence_ahead`
+/// says that the journal's volume records a later checkpoint than the directory has, which also shows that
+/// the journal is newer.
 pub(super) const fn relation(
     dir: Option<JournalAge>,
     journal: Option<JournalAge>,
@@ -96,15 +103,16 @@ pub(super) const fn relation(
     }
 }
 
-/// Gives the log directory and its journal their next age. A starting broker does so before it writes
-/// anything else.
+/// Raises the age (the count of starts and clean stops) of the log directory and of its journal. `is_closed`
+/// marks a clean stop. A starting broker calls this before it writes anything else.
 pub(super) fn advance(disk: &dyn Disk, log_dir: &Path, journal: &Path, is_closed: bool) -> io::Result<()> {
     let own = JournalAge::read(disk, log_dir)?;
     let ages = [own, JournalAge::read(disk, journal)?];
     let highest = ages.into_iter().flatten().map(|age| age.number).max().unwrap_or(0);
 
-    // Bring the directory's age level with the journal's first. Otherwise a crash could leave a directory
-    // that is marked closed, or is two ages behind, beside the journal's next age.
+    // First set the directory's age to the higher of the two ages, without the mark of a clean stop.
+    // Otherwise a crash right after the journal's age is raised could leave the directory marked as closed,
+    // or two behind, and the next start would take it for a restored backup.
     let caught_up = JournalAge { number: highest, is_closed: false };
     if own.is_some_and(|own| own != caught_up) {
         caught_up.write(disk, log_dir)?;

@@ -38,16 +38,19 @@ type Lock = Box<dyn fmt::Debug + Send + Sync>;
 
 /// Where an open log directory has its journal.
 pub(super) struct JournalLocation {
-    /// The directory of the journal's files and of the replay fence.
+    /// The directory of the journal's files. It also holds the replay fence, the file that names the journal
+    /// position of the last checkpoint.
     pub path: PathBuf,
-    /// The reserve on the journal's volume.
+    /// The reserve file on the journal's volume, which is deleted to free space when that volume is full.
     pub reserve: Reserve,
     /// Whether the journal is on another file system than the segments, and so takes none of their bandwidth.
     pub has_own_volume: bool,
-    /// How the age of the journal that was found relates to the log directory's. If that journal was newer,
-    /// `path` is a new, empty journal.
+    /// Whether the journal that startup found was from the same moment as the log directory, or older or
+    /// newer (after a restored backup). If it was newer, it was left alone, and `path` is a new, empty
+    /// journal.
     pub relation: JournalAgeRelation,
-    /// The journal's own lock, which only a journal outside its log directory needs.
+    /// The file lock that keeps other processes out of a journal under `--journal-dir`. `None` for a journal
+    /// inside its log directory, which the directory's lock covers.
     lock: Option<Lock>,
 }
 
@@ -103,7 +106,8 @@ impl JournalLocation {
         Ok(location)
     }
 
-    /// The journal of `log_dir`, if its age doesn't match the directory's. Changes nothing on disk.
+    /// Returns the journal of `log_dir` if it is on another volume and doesn't match the directory, because
+    /// only one of them was restored from a backup. Changes nothing on disk.
     pub(super) fn survey(
         disk: &dyn Disk,
         log_dir: &Path,
@@ -127,7 +131,9 @@ impl JournalLocation {
         })
     }
 
-    /// Gives a separate journal and its log directory their next age.
+    /// If the journal is under `--journal-dir`, raises the count of starts and clean stops (the age) that
+    /// both the journal and its log directory store. Equal counts show later that neither was restored from a
+    /// backup alone.
     pub(super) fn advance_age(
         &self,
         disk: &dyn Disk,
@@ -139,7 +145,8 @@ impl JournalLocation {
         }
 
         match journal_age::advance(disk, log_dir, &self.path, is_closed) {
-            // A full disk can be ignored: each step leaves ages that belong together, as it must for a crash.
+            // A full disk can be ignored. `advance` is crash-safe, so wherever it stops, the two stored
+            // counts are still recognized as matching.
             Err(error) if is_full(&error) => Ok(()),
             advanced => advanced.map_err(failed("record the age of", &self.path)),
         }
@@ -156,8 +163,8 @@ impl JournalLocation {
             return replica_dir::move_aside(disk, &self.path).map(drop);
         }
 
-        // The directory itself stays: it holds the lock, and without the directory the volume would count as
-        // missing.
+        // Rename only the files. The journal's directory stays, because it holds the lock file, and because a
+        // start that doesn't find the directory takes the journal's volume for missing.
         for entry in disk.list(&self.path)?.into_iter().filter(is_journal_file) {
             replica_dir::move_aside(disk, &self.path.join(entry.name))?;
         }
@@ -165,13 +172,14 @@ impl JournalLocation {
     }
 }
 
-/// The content of a file that points to a journal outside the log directory. Earlier versions fail to list
-/// that file as a directory, and so refuse to start instead of using an empty journal.
+/// The content of `<log dir>/journal` when that is a file, which points to a journal outside the log
+/// directory. Earlier versions of Loggos expect a directory there and fail to list the file, so they refuse
+/// to start instead of using an empty journal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct JournalLink {
     journal_dir: PathBuf,
-    /// A random id that changes at each move, so that no other journal on any volume is mistaken for this
-    /// journal.
+    /// The random id in the name of the journal's directory, `journal-<id>`. It changes whenever the journal
+    /// is moved, so that no other journal on any volume is mistaken for this journal.
     id: u64,
     /// The log directory that owns the journal. In a copy of a log directory, this is still the original's
     /// path.
@@ -184,7 +192,8 @@ impl JournalLink {
     }
 }
 
-/// What is found at one of the journal's paths in a log directory.
+/// What `journal`, `journal.moving-in` or `journal.moving-out` is in a log directory: nothing, a directory
+/// with the journal's files, or a link file that points to such a directory elsewhere.
 enum JournalPathKind {
     Absent,
     Directory,
@@ -228,8 +237,9 @@ impl<'a> JournalLocator<'a> {
             && link.is_none_or(|link| link.log_dir == self.log_dir)
     }
 
-    /// Completes or undoes an interrupted move, and locks a linked journal. `None` if the journal is inside
-    /// the log directory.
+    /// Completes or undoes an interrupted move of the journal. If `journal` is a link file that points
+    /// outside the log directory, locks the journal there, and returns the link and the lock. `None` if the
+    /// journal is inside the log directory.
     fn find(&self) -> Result<Option<(JournalLink, Lock)>, LogError> {
         let path = self.log_dir.join(JOURNAL);
         let exists = |name| self.disk.exists(&self.log_dir.join(name)).map_err(failed("look for", &path));
@@ -243,13 +253,15 @@ impl<'a> JournalLocator<'a> {
             JournalPathKind::CorruptLink => return Err(LogError::Corrupt { path, position: 0 }),
         };
 
-        // Discard the leftovers only after the journal is found, so that a start that fails removes nothing.
+        // Remove what an interrupted move has left (an unfinished copy, or the original of a finished copy)
+        // only now that the journal is found, so that a start that fails removes nothing.
         self.discard(NEW_JOURNAL)?;
         self.discard(OLD_JOURNAL)?;
         Ok(found)
     }
 
-    /// Locks a link's journal, and updates the link if either volume is mounted at a new path.
+    /// Locks the journal that `stored`, the content of the log directory's link file, points to. Rewrites
+    /// that file if the journal or the log directory is now mounted at another path.
     fn follow(&self, stored: &JournalLink) -> Result<(JournalLink, Lock), LogError> {
         let mut link = self.resolve(stored)?;
         let target = link.target();
@@ -265,8 +277,9 @@ impl<'a> JournalLocator<'a> {
         Ok((link, lock))
     }
 
-    /// Returns a link that leads to the existing journal. The stored link is adjusted if the journal's volume
-    /// is now mounted at `--journal-dir`.
+    /// Finds the journal that the link file's content, `stored`, points to. Returns `stored` if the journal
+    /// is at the stored path, or an updated link if the journal is under the current `--journal-dir` instead.
+    /// Fails with `JournalMissing` otherwise.
     fn resolve(&self, stored: &JournalLink) -> Result<JournalLink, LogError> {
         if self.has_files(&stored.target())? {
             return Ok(stored.clone());
@@ -291,15 +304,16 @@ impl<'a> JournalLocator<'a> {
         Ok(journal_age::relation(own, journals, is_fence_ahead))
     }
 
-    /// Links the log directory to a new, empty journal. The journal of `old` is left unchanged, for the newer
-    /// copy of the log directory to which it belongs.
+    /// Creates a new, empty journal, and points the log directory's link file to it. The journal that `old`
+    /// points to is newer than this log directory. It is left unchanged, for the newer copy of the directory
+    /// to which it belongs.
     fn begin_new_journal(&self, old: &JournalLink, relation: JournalAgeRelation) -> Result<(), LogError> {
         let link = self.new_link(old.journal_dir.clone());
         let target = link.target();
         let create = || {
             if relation == JournalAgeRelation::Younger {
-                // Write the suspect marker first: after a crash, nothing else would show that the directory
-                // has lost its journal.
+                // First write the file that marks the log directory as suspect (it may lack acknowledged
+                // records). After a crash, nothing else would show that it has lost its journal.
                 self.create(&self.log_dir.join(SUSPECT_FILE))?;
                 self.disk.sync_dir(&self.log_dir)?;
             }
@@ -329,7 +343,8 @@ impl<'a> JournalLocator<'a> {
         self.disk.create_dir_durably(path)?;
         self.disk.prefer_in_place(path);
         if is_linked {
-            // Create the lock file now, because a link's target without any file counts as missing.
+            // Create the lock file now. A start takes an empty journal directory outside the log directory
+            // for a missing volume.
             self.create(&path.join(LOCK_FILE))?;
         }
         Ok(())
@@ -343,7 +358,8 @@ impl<'a> JournalLocator<'a> {
         }
     }
 
-    /// Whether this log directory may be a copy, whose original still needs the link's journal.
+    /// Whether another log directory, at `link.log_dir`, may still use the journal that `link` points to.
+    /// This log directory is then a copy of that one, and must not take the journal over.
     fn has_other_owner(&self, link: &JournalLink) -> bool {
         let resolved = |path| self.disk.real_path(path)?.canonicalize().ok();
         if resolved(&link.log_dir).is_some_and(|owner| Some(owner) == resolved(&self.log_dir)) {
@@ -357,19 +373,19 @@ impl<'a> JournalLocator<'a> {
         }
     }
 
-    /// Copies the journal, and commits to using the copy. The next [`JournalLocator::find`] completes the
-    /// move.
+    /// Copies the journal at `from` to its configured place, and then renames `journal` to
+    /// `journal.moving-out`, which commits the move. The next [`JournalLocator::find`] completes the move.
     fn move_from(&self, from: &Path) -> Result<(), LogError> {
-        // A new log directory gets an empty journal to move. Without a `journal` entry, a partial copy would
-        // count as complete after a crash.
+        // A new log directory has no journal yet, so create an empty one to move. If `journal` were absent,
+        // the start after a crash would take a partial `journal.moving-in` for a complete copy.
         if !self.disk.exists(from).map_err(failed("look for", from))? {
             self.disk.create_dir_durably(from).map_err(failed("make", from))?;
         }
 
         let to = match self.journal_dir.clone() {
             Some(journal_dir) => {
-                // The link is written before the copy, so that the start after a crash finds the partial
-                // copy.
+                // Write the file that points to the new place before copying the journal there, so that the
+                // start after a crash can find and remove the partial copy.
                 let link = self.new_link(journal_dir);
                 self.write_link(NEW_JOURNAL, &link)?;
                 link.target()
@@ -411,7 +427,7 @@ impl<'a> JournalLocator<'a> {
 
         if !is_intact {
             // The copy has zeros for the unreadable bytes, which a replay could mistake for the journal's
-            // end. So mark the logs as suspect.
+            // end. So mark the log directory as suspect: its logs may lack acknowledged records.
             tracing::error!(path = %from.display(), "a part of the journal is unreadable; treating it as corrupt");
             self.create(&self.log_dir.join(SUSPECT_FILE))?;
             self.disk.sync_dir(&self.log_dir)?;
@@ -419,8 +435,9 @@ impl<'a> JournalLocator<'a> {
         copy.sync_data()
     }
 
-    /// Removes an unfinished copy of the journal, or the original of a finished copy. That is safe, because
-    /// `journal` has all their entries.
+    /// Removes `name` from the log directory: `journal.moving-in` (an unfinished copy of the journal) or
+    /// `journal.moving-out` (the original of a finished copy). That is safe, because the journal in use has
+    /// all their entries.
     fn discard(&self, name: &str) -> Result<(), LogError> {
         let path = self.log_dir.join(name);
         let remove = || {
@@ -429,7 +446,8 @@ impl<'a> JournalLocator<'a> {
                 return Ok(());
             }
 
-            // Sync first, because a killed process may have left its renames only in the page cache.
+            // Sync the log directory before removing anything. A killed process may have left the renames
+            // that completed the move only in the page cache, and a power cut could undo them.
             self.disk.sync_dir(&self.log_dir)?;
             match entry {
                 JournalPathKind::Directory => self.remove_journal(&path)?,
@@ -444,12 +462,12 @@ impl<'a> JournalLocator<'a> {
         remove().map_err(failed("remove", &path))
     }
 
-    /// Removes the journal files that a move has copied, together with their directory.
+    /// Removes `dir`, a journal directory that a move of the journal has made redundant, with its files.
     fn remove_journal(&self, dir: &Path) -> io::Result<()> {
         removal::remove_own_directory(self.disk, dir, |_| true, DeletionReason::HeldLocally)?;
         if self.disk.exists(dir)? && dir.starts_with(&self.log_dir) {
             // The directory still has subdirectories that don't belong to Loggos. Rename it, because the next
-            // move needs its name.
+            // move of the journal needs its name.
             replica_dir::move_aside(self.disk, dir)?;
         }
         Ok(())

@@ -16,14 +16,16 @@ use crate::JournalGrowth;
 
 /// All journals together take at most the free space divided by this number.
 const FREE_SPACE_PARTS: u64 = 10;
-/// This many producer states count as one replica. With that ratio, their snapshots add a twentieth to the
-/// writes.
+/// For sizing the journal, this many producer states count as one more replica. With that ratio, the producer
+/// snapshots that checkpoints write add a twentieth to the bytes written.
 const STATES_PER_REPLICA: usize = 128;
-/// Including its producer states, a log counts as at most this many replicas. So a broker with few partitions
-/// never grows its journal.
+/// For sizing the journal, a log and its producer states together count as at most this many replicas. So a
+/// broker with few partitions never grows its journal, however many producers it has.
 const REPLICAS_PER_LOG_MAX: usize = 16;
 
-/// The sizes of the journal's ring of files at one moment, in bytes.
+/// The journal's sizes at one moment, in bytes. The journal is a ring of files of `file_bytes` each.
+/// `least_bytes` is its configured size, `capacity_bytes` its current size, and `unreleased_bytes` what no
+/// checkpoint covers yet.
 #[derive(Clone, Copy, Debug)]
 struct JournalRingSizes {
     file_bytes: u64,
@@ -33,7 +35,8 @@ struct JournalRingSizes {
 }
 
 impl JournalGrowth {
-    /// The default growth for each journal of a broker that has this many `journals`.
+    /// The default rule for how a journal grows with its replicas, on a broker that has this many `journals`
+    /// (one per log directory) to share the free space.
     pub const fn among(journals: usize) -> Self {
         Self { bytes_per_replica: 1 << 20, bytes_max: 1 << 30, journals }
     }
@@ -44,11 +47,13 @@ impl JournalGrowth {
         self.bytes_per_replica * as_states as u64 / STATES_PER_REPLICA as u64
     }
 
-    /// The size of a `ring` whose logs ask for `wanted_bytes`, on a disk with `available_bytes`.
+    /// The size that the journal should have, given its current sizes (`ring`), the size that its replicas
+    /// and producer states call for (`wanted_bytes`), and the disk's free space.
     fn target(self, ring: JournalRingSizes, wanted_bytes: u64, available_bytes: u64) -> u64 {
         let share = available_bytes / FREE_SPACE_PARTS / self.journals.max(1) as u64;
-        // Removing a journal file raises the free space, and so the share. Without a margin for growth, that
-        // file would be created and removed over and over.
+        // Grow only to one file less than this journal's `share` of the free space. Removing a journal file
+        // raises the free space, and so the share. Without the margin, that file would be created and removed
+        // over and over.
         let with_margin = share.saturating_sub(ring.file_bytes);
         let allowed = ring.capacity_bytes.clamp(with_margin, share);
 
@@ -61,11 +66,11 @@ impl JournalRingSizes {
         (bytes - bytes % self.file_bytes).max(self.least_bytes)
     }
 
-    /// The smallest size to which the ring can shrink before its next checkpoint.
+    /// The smallest size to which the journal's ring of files can shrink before the next checkpoint.
     ///
     /// Normally the ring stays at most half full, because a fuller ring slows producers. On a full disk
-    /// producers are about to be refused anyway, so only the files with unreleased entries stay. The first
-    /// and last of those files are partly used.
+    /// producers are about to be refused anyway, so only the files with entries that no checkpoint covers
+    /// stay. The first and last of those files are partly used.
     fn floor(self, lacks_space: bool) -> u64 {
         let needed =
             if lacks_space { self.unreleased_bytes + 2 * self.file_bytes } else { 2 * self.unreleased_bytes };
@@ -79,8 +84,8 @@ pub(super) fn bytes_on_disk(disk: &dyn Disk, path: &Path) -> u64 {
 }
 
 impl LogDirState {
-    /// How the journal may grow, or `None` if its size is fixed. A separate journal is fixed, because its
-    /// volume was provisioned for the configured size.
+    /// How the journal may grow, or `None` if its size is fixed. A journal under `--journal-dir` is fixed,
+    /// because its volume was provisioned for the configured size.
     fn journal_growth(&self) -> Option<JournalGrowth> {
         if self.journal_location.is_separate() { None } else { self.options.journal_growth }
     }
@@ -103,8 +108,8 @@ impl LogDirState {
         let target = if lacks_space { ring.least_bytes } else { self.target_bytes(growth, ring) };
         let bytes = target.max(ring.floor(lacks_space));
         if bytes > target {
-            // The ring can't shrink to its target yet. The call after this checkpoint shrinks the ring
-            // further.
+            // The journal holds too many entries to shrink to its target. Request a checkpoint, which frees
+            // them, so that a later call can shrink the journal further.
             self.commit.want_checkpoint();
         }
 
@@ -170,7 +175,8 @@ impl LogDirState {
 }
 
 impl LogDir {
-    /// For an inline directory: adapts the journal's size, as the maintenance thread does every second.
+    /// Adapts the journal's size, as the maintenance thread does every second. For simulations, whose log
+    /// directories have no background threads (`LogDirOptions::inline`).
     pub fn resize_journal(&self) {
         self.inner.resize_journal();
     }

@@ -1,5 +1,6 @@
-//! A log directory's background thread: timed flushes, early writeback, checkpoints, and the journal's
-//! erasure and size.
+//! A log directory's background thread. It flushes logs when their time is up, writes dirty segment pages
+//! ahead of checkpoints, writes checkpoints, erases deleted records from the journal, and resizes the
+//! journal.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,16 +19,16 @@ const TICK_ACTIVE: Duration = Duration::from_millis(100);
 const TICK_IDLE: Duration = Duration::from_secs(2);
 /// The backoff after a failed checkpoint.
 const RETRY: Duration = Duration::from_secs(1);
-/// After a checkpoint, a checkpoint that a log requests waits this many times as long as the last checkpoint
-/// took. Urgent requests don't wait.
+/// Rate-limits the checkpoints that logs request: the pause after a checkpoint is this many times as long as
+/// that checkpoint took. Urgent requests don't wait for the pause.
 const REST_FACTOR: u32 = 10;
 /// How often the journal's size is adapted, besides after each checkpoint.
 const RESIZE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// When the next checkpoint is due.
+/// The state from which the maintenance thread decides when the next checkpoint is due.
 struct CheckpointSchedule {
     last: Instant,
-    /// How long after the last checkpoint a requested checkpoint may begin.
+    /// The least time between the end of the last checkpoint and a checkpoint that a log requests.
     rest: Duration,
     is_requested: bool,
     has_failed: bool,
@@ -116,7 +117,8 @@ impl LogDirState {
         for error in self.files.release_buffers() {
             tracing::error!(%error, "can't write buffered batches to their segment; the journal keeps them");
             self.commit.note(&error);
-            // After a full disk, the checkpoint writes the batches again.
+            // If the cause was a full disk, a checkpoint writes the batches to their segment again, from the
+            // journal.
             self.commit.want_checkpoint();
         }
     }
@@ -166,7 +168,9 @@ mod tests {
 
     const NOW: Timestamp = Timestamp::new(1);
 
-    /// A follower fetches again only once the records that its truncation has kept are flushed or exposed.
+    /// After a truncation, a follower fetches again only once its remaining records are flushed or readable.
+    /// In a topic that never flushes, that takes a checkpoint, which therefore must skip the usual pause
+    /// (`rest`) between checkpoints.
     #[test]
     fn a_truncated_log_that_never_flushes_gets_its_checkpoint_without_a_rest() {
         let disk = Arc::new(SimDisk::new(0, Faults::default()));

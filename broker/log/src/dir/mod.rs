@@ -79,18 +79,20 @@ struct LogDirState {
     options: LogDirOptions,
     commit: Arc<GroupCommitter>,
     logs: RwLock<BTreeMap<ReplicaIncarnation, Arc<Log>>>,
-    /// Held while replicas are created or deleted, and while a checkpoint captures the logs. The value is the
-    /// newest incarnation of any replica.
+    /// Held while replicas are created or deleted, and while a checkpoint reads the logs' states. The value
+    /// is the highest incarnation given out so far: each new log gets a higher number, which tells it from
+    /// earlier logs of its partition.
     structure: CheckpointLock<u64>,
     /// Each log's state at the last checkpoint.
     recorded: Mutex<BTreeMap<ReplicaIncarnation, CapturedLogState>>,
     deferred: deferred::DeferredLogs,
-    /// The logs whose directories recovery has not changed since the last checkpoint synced them.
+    /// The logs whose directories startup recovery left as the last checkpoint had synced them. The first
+    /// checkpoint after startup needn't sync those directories again.
     untouched: BTreeSet<ReplicaIncarnation>,
     /// Held while a checkpoint is written.
     checkpointing: CheckpointLock<()>,
     /// Whether the checkpoint must be rewritten even if no log has changed: it lists logs that were removed
-    /// without a journal entry, or has an outdated version.
+    /// without a journal entry, or has an outdated format version.
     is_checkpoint_outdated: AtomicBool,
     strays: strays::KnownStrays,
     remover: Arc<remover::DirectoryRemover>,
@@ -119,8 +121,9 @@ impl LogDir {
         self.inner.files.set_limit(limit);
     }
 
-    /// Sets how appends and reads run work that waits for the disk: syncing a file before closing it, rolling
-    /// a segment, or waiting for a direct write in flight.
+    /// Sets `run`, the wrapper through which appends and reads run work that waits for the disk, so that the
+    /// caller can keep its other tasks going. Such work is syncing a file before closing it, rolling a
+    /// segment, or waiting for a direct write in flight.
     pub fn run_blocking_with(&self, run: RunBlocking) {
         self.inner.files.run_blocking_with(run);
     }
@@ -134,7 +137,7 @@ impl LogDir {
         &self.inner.path
     }
 
-    /// The share of the journal that awaits a checkpoint, from 0 to 1.
+    /// The share of the journal, from 0 to 1, that is taken by entries which no checkpoint covers yet.
     pub fn journal_used(&self) -> f64 {
         self.inner.journal_used()
     }
@@ -144,7 +147,8 @@ impl LogDir {
         Arc::clone(&self.inner.commit.producer_growth)
     }
 
-    /// The journal's backpressure, for the connections of producers.
+    /// A handle through which producers' connections learn that they must pause, because this directory's
+    /// journal is behind.
     pub fn backpressure(&self) -> AppendBackpressure {
         AppendBackpressure(Arc::clone(&self.inner.commit))
     }
@@ -154,8 +158,8 @@ impl LogDir {
         self.inner.commit.failure()
     }
 
-    /// Syncs the logs that have changed, writes a checkpoint, and releases the journal before the checkpoint.
-    /// Waits for the disk.
+    /// Syncs the logs that have changed, writes a checkpoint, and lets the journal reuse the space of the
+    /// entries that the checkpoint covers. Waits for the disk.
     ///
     /// # Errors
     /// An error that takes the directory offline.
@@ -163,8 +167,8 @@ impl LogDir {
         self.inner.checkpoint()
     }
 
-    /// For an inline directory: erases deleted records from the journal, as the maintenance thread does once
-    /// per checkpoint interval.
+    /// Erases deleted records from the journal, as the maintenance thread does once per checkpoint interval.
+    /// For simulations, whose log directories have no background threads (`LogDirOptions::inline`).
     ///
     /// # Errors
     /// As [`LogDir::checkpoint`].
@@ -179,14 +183,16 @@ impl LogDir {
         Ok(())
     }
 
-    /// For an inline directory, which has no sync threads: runs half of the next sync that bypasses the
-    /// journal. Returns false if no sync is queued.
+    /// For simulations, which have no sync threads (`LogDirOptions::inline`): advances the next queued sync
+    /// of a segment, by which large appends bypass the journal. A sync takes two calls, so that a test can
+    /// act in between. Returns false if no sync is queued.
     pub fn step_sync(&self) -> bool {
         self.inner.commit.syncs().step()
     }
 
-    /// For an inline directory: writes the entries that the journal has queued. From now on, the journal
-    /// queues entries until the next call.
+    /// For simulations, which have no journal thread (`LogDirOptions::inline`): writes the entries that the
+    /// journal has queued. After the first call, the journal writes new entries only when this is called
+    /// again.
     pub fn step_journal(&self) {
         self.inner.commit.journal().defer_writes();
         self.inner.commit.journal().write_queued(true);
@@ -206,7 +212,8 @@ impl LogDir {
             let _ = thread.join();
         }
 
-        // Waits for a deferred recovery, which would otherwise add a log that is not closed here.
+        // Wait for a running `LogDir::recover`, which would otherwise add a log after the loop below has
+        // closed all logs.
         let _recovering = self.inner.deferred.recovering.lock();
         for log in self.logs() {
             log.flush();

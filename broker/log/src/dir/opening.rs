@@ -31,8 +31,8 @@ const FILE_BYTES_MIN: u64 = 1 << 20;
 const FILE_BYTES_MAX: u64 = 16 << 20;
 /// The journal's largest write, and so the size of its buffer.
 const GROUP_BYTES_MAX: usize = 2 << 20;
-/// The journal's queue holds this many of a slow disk's windows (the bytes in flight that keep the disk
-/// busy).
+/// Sizes the queue of entries that wait for the journal's writer, as a multiple of the bytes that must be in
+/// flight to keep a slow disk busy (`WINDOW_BYTES_MIN`).
 const QUEUED_WINDOWS: usize = 4;
 
 impl LogDir {
@@ -53,7 +53,8 @@ impl LogDir {
     /// elsewhere is first moved there, or into the log directory if `journal_dir` is `None`.
     ///
     /// # Errors
-    /// Also `JournalMissing`, before anything is changed.
+    /// Those of `open`, and `JournalMissing` if the journal isn't on the volume where the log directory last
+    /// had it. Nothing has been changed in that case.
     pub fn open_with_journal(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -61,8 +62,8 @@ impl LogDir {
         options: LogDirOptions,
         clock: fn() -> Timestamp,
     ) -> Result<Self, LogError> {
-        // Retrying with the reserve is safe: an attempt that finds the disk full leaves the same state as a
-        // crash at that step.
+        // If opening finds the disk full, `spend_on` deletes the reserve file to free space, and tries again.
+        // That is safe, because the failed attempt leaves the same state as a crash at that step.
         let reserve = Reserve::new(Arc::clone(&disk), path);
         let dir = reserve
             .spend_on(|| Self::try_open(Arc::clone(&disk), path, journal_dir, &reserve, options, clock))
@@ -102,16 +103,17 @@ impl LogDir {
             LogDirRecovery::begin(Arc::clone(&files), path, checkpoint, fence, clock(), options)?;
         match journal_location.relation {
             JournalAgeRelation::Needless if is_checkpoint_intact => recovery.begin_new_journal(),
-            // A separate journal is trusted only with a checkpoint. Without a checkpoint, the log directory
-            // may be an old snapshot that lacks earlier entries.
+            // A journal on another volume is trusted only if the checkpoint gives the position (`from`) to
+            // replay it from. Otherwise the log directory may be an old snapshot that lacks the effects of
+            // earlier entries, and `lose_entries` marks its logs as possibly incomplete.
             JournalAgeRelation::Same if from.is_some() || !journal_location.is_separate() => {}
             _ => recovery.lose_entries()?,
         }
         journal_location.advance_age(disk.as_ref(), path, false)?;
 
         let journal = replay_journal(&disk, &journal_location, options, from, &mut recovery)?;
-        // The replay fence names a position that was durable, so a journal that ends before the fence has
-        // lost entries.
+        // `fence` is the journal position that the last checkpoint recorded beside the journal. That position
+        // was durable, so a journal that ends before it has lost entries.
         let is_short = journal.durable_end() < fence;
         let is_found =
             journal_location.is_separate() && journal_location.relation == JournalAgeRelation::Same;
@@ -174,17 +176,20 @@ impl LogDir {
         let unowned = unowned.into_iter().map(|dir| (dir, clock())).collect();
         inner.find_replica_strays(unowned).into_iter().for_each(|stray| inner.strays.insert(stray));
 
-        // Tails are the batches that segments had after their last journal entry. If recovery has repaired
-        // and truncated nothing, journalling those batches can replace the checkpoint.
+        // Avoid a checkpoint at startup if possible. `tails` are the batches that were found in segments
+        // after each log's last journal entry, and is `Some` if recovery has repaired and truncated nothing.
+        // Copying those batches into the journal then makes the logs durable too.
         let is_durable = match tails {
             Some(tails) if changed => inner.resume(&tails)?,
             _ => !changed,
         };
         if !is_durable {
-            // Replayed and kept data is made durable before any client is served.
+            // Write a checkpoint, so that all that recovery has replayed or found in the segments is durable
+            // before any client is served.
             match inner.checkpoint() {
-                // A full disk may postpone the checkpoint, unless the disk has dropped bytes, which can't be
-                // read until a checkpoint has rewritten them.
+                // On a full disk, start without the checkpoint, unless recovery has results that only a
+                // checkpoint can store, or the kernel has dropped segment writes. Dropped bytes can't be read
+                // until a checkpoint has written them again.
                 Err(error @ LogError::Full { .. }) if !needs_checkpoint && !inner.has_lost() => {
                     inner.postpone_checkpoint(&unrecorded)?;
                     tracing::warn!(%error, "disk full at start: no checkpoint written; serving reads and retrying");
@@ -205,9 +210,9 @@ impl LogDir {
             .all(|name| disk.exists(&path.join(name)).is_ok_and(|exists| !exists))
     }
 
-    /// The journal of the log directory at `path`, if the journal is on another volume and from another
-    /// moment than the directory. A newer journal is not reported for a directory that was closed cleanly.
-    /// Changes nothing on disk.
+    /// Returns the journal of the log directory at `path` if the journal is on another volume and is older or
+    /// newer than the directory, because only one of them was restored from a backup. A newer journal is not
+    /// reported for a directory that was closed cleanly. Changes nothing on disk.
     ///
     /// # Errors
     /// `JournalMissing`, and disk errors.
@@ -220,7 +225,8 @@ impl LogDir {
     }
 }
 
-/// Reads the checkpoint. A checkpoint that is older than the replay `fence` counts as corrupt.
+/// Reads the checkpoint file. `fence` is the journal position of the last checkpoint, as recorded beside the
+/// journal. A checkpoint from before that position is outdated, and is treated as corrupt.
 fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<CheckpointStatus, LogError> {
     Ok(match Checkpoint::read(disk, path) {
         Ok(Some(checkpoint)) if Some(checkpoint.lsn) >= fence => CheckpointStatus::Intact(checkpoint),
@@ -240,9 +246,11 @@ fn read_checkpoint(disk: &dyn Disk, path: &Path, fence: Option<Lsn>) -> Result<C
     })
 }
 
-/// Whether the journal may be a snapshot from before the checkpoint at `from`, without the replay having
-/// noticed. The replay checks that the checkpoint's last group exists, except at the end of a file, because
-/// that file may have been reused.
+/// Whether the journal may have been restored from a backup that is older than the checkpoint, whose journal
+/// position is `from`. The replay normally notices that, because the write that ends at `from` is missing. It
+/// can't check this if `from` is at the end of a journal file, since that file may have been reused. Then
+/// only `fence`, the checkpoint position that is stored beside the journal, shows that the journal is
+/// current.
 fn may_be_stale(journal: &Journal, from: Option<Lsn>, fence: Lsn) -> bool {
     let end = journal.durable_end();
     from == Some(end) && fence < end && end.position().is_multiple_of(journal.file_bytes())
@@ -277,7 +285,8 @@ fn replay_journal(
 }
 
 pub(super) fn journal_options(options: LogDirOptions) -> JournalOptions {
-    // A simulation writes only small entries, and copies every file at a crash.
+    // Simulations (`inline`) get tiny journal files: they write only small entries, and each simulated crash
+    // copies every file.
     let file_bytes_min = if options.inline { 4096 } else { FILE_BYTES_MIN };
     let file_bytes = (options.journal_bytes / RING_FILES).clamp(file_bytes_min, FILE_BYTES_MAX) / 4096 * 4096;
     JournalOptions {

@@ -14,33 +14,39 @@ use super::{LogDir, LogDirState};
 use crate::files::file_system_sync::FileSystemSync;
 use crate::{LogError, checkpoint};
 
-/// The part of the reserve that is for startup, and for the indexes that a checkpoint or retention writes.
+/// The fixed part of the reserve file, which is deleted to free space on a full disk. This part covers
+/// startup, and the indexes that a checkpoint or retention writes.
 const RESERVE_BASE_BYTES: u64 = 4 << 20;
-/// Each log may need a block for its index or its producer state.
+/// What each log adds to the reserve file, which is deleted to free space on a full disk: one block, for the
+/// log's index or its producer state.
 const RESERVE_BYTES_PER_LOG: u64 = 4 << 10;
 
-/// The state of a log directory's writes at one moment.
+/// A snapshot of the health of a log directory's disk: whether it has failed, is full, or has writes that
+/// hang.
 #[derive(Clone, Debug, Default)]
 pub struct DiskStatus {
     /// The error that has taken the directory offline, if any.
     pub failure: Option<LogError>,
-    /// Whether a write found the disk full, and no probe has found space since.
+    /// Whether a write found the disk full, and no test write (`LogDir::probe`) has found space since.
     pub is_full: bool,
-    /// Whether the journal waits for space, in its ring or on the disk.
+    /// Whether appends to the journal are blocked, because the journal is full until the next checkpoint, or
+    /// because the disk is full.
     pub waits_for_space: bool,
     /// The journal position up to which entries are durable.
     pub journal_end: Lsn,
-    /// For the journal, the segment syncs and the probe: a number that identifies the oldest operation in
-    /// flight. A number that doesn't change shows a stalled disk.
+    /// For the journal's writes, the segment syncs and the test write (`LogDir::probe`), in this order: a
+    /// number that identifies the oldest operation in flight, or `None` if there is none. A number that stays
+    /// the same from one call to the next shows a stalled disk.
     pub waits: [Option<u64>; 3],
 }
 
 /// The files with which a log directory tests whether its disks take writes.
 #[derive(Default)]
 pub(super) struct DiskProbes {
-    /// The probe file. It is kept open, so that a probe needs neither a new descriptor nor a new inode.
+    /// The file in the log directory that test writes go to. It is kept open, so that a test needs neither a
+    /// new descriptor nor a new inode.
     file: Mutex<Option<WriteProbe>>,
-    /// The probe file on the volume of a separate journal.
+    /// The file that test writes go to on the journal's volume, if the journal is under `--journal-dir`.
     journal_file: Mutex<Option<WriteProbe>>,
     /// Incremented at the beginning and at the end of each probe, so an odd value means that a probe is
     /// running.
@@ -48,8 +54,8 @@ pub(super) struct DiskProbes {
 }
 
 impl LogDirState {
-    /// Refills the reserve, and adapts its size to the logs. The disk counts as full if it has no space for
-    /// the reserve.
+    /// Recreates or resizes the reserve file, which is deleted to free space on a full disk. Its size follows
+    /// the number of logs. The disk counts as full if it has no space for that file.
     pub(super) fn keep_reserve(&self) {
         self.keep_journal_reserve();
         match self.resize_reserve() {
@@ -61,8 +67,9 @@ impl LogDirState {
         }
     }
 
-    /// Refills a separate journal's reserve, which has space for one more journal file. The journal also
-    /// works without the reserve.
+    /// If the journal is under `--journal-dir`, recreates the reserve file there, which is deleted on a full
+    /// volume to make room for one more journal file. An error is only logged, because the journal also works
+    /// without the reserve.
     fn keep_journal_reserve(&self) {
         if !self.journal_location.is_separate() {
             return;
@@ -78,8 +85,8 @@ impl LogDirState {
         }
     }
 
-    /// Probes the volume of a separate journal. The journal reuses its files, so a full volume is an error
-    /// only while the journal waits for space.
+    /// If the journal is under `--journal-dir`, tests that volume with a write. The journal reuses its files,
+    /// so a full volume is an error only while the journal waits for space.
     fn probe_journal(&self) -> Result<(), LogError> {
         if !self.journal_location.is_separate() {
             return Ok(());
@@ -103,7 +110,8 @@ impl LogDirState {
         }
     }
 
-    /// Sizes the reserve for one journal file and for a checkpoint of up to twice the last checkpoint's size.
+    /// Resizes the reserve file, which is deleted to free space on a full disk. It covers a fixed base, one
+    /// journal file, a checkpoint of twice the last checkpoint's size, and a block for each log.
     fn resize_reserve(&self) -> io::Result<()> {
         if self.options.inline {
             return self.commit.reserve.keep(reserve::SIMULATED_BYTES);
@@ -125,8 +133,8 @@ impl LogDirState {
 }
 
 impl LogDir {
-    /// The state of the directory's writes. Takes no lock that is held during I/O, and so returns even if the
-    /// disk hangs.
+    /// Whether the directory's disk has failed, is full, or has writes in flight. Takes no lock that is held
+    /// during I/O, and so returns even if the disk hangs.
     pub fn disk_status(&self) -> DiskStatus {
         let commit = &self.inner.commit;
         let journal = self.inner.commit.journal();
@@ -134,8 +142,8 @@ impl LogDir {
         let is_probing = probe_steps % 2 == 1;
         let probe = is_probing.then_some(probe_steps);
 
-        // A journal that waits for space really waits for the checkpoint, so the checkpoint's steps count as
-        // the journal's progress.
+        // A full journal waits for a checkpoint to free space. Add the checkpoint's finished steps to the
+        // journal's progress number, so that a slow checkpoint isn't mistaken for a stalled disk.
         let waits_for_space = journal.waits_for_space();
         let checkpoint_steps = if waits_for_space { self.inner.progress.steps() } else { 0 };
         let journal_wait = journal.waits_at().map(|end| end.position() + checkpoint_steps);
@@ -168,16 +176,17 @@ impl LogDir {
             file.write()
         });
 
-        // A running sync of the file system reports no progress of its own. It will end if the disk takes
-        // writes, so a successful probe counts as progress.
+        // A checkpoint's sync of the whole file system reports no progress while it runs, and could be
+        // mistaken for a stalled disk. It will end if the disk takes writes, so count a successful test write
+        // as its progress.
         if probed.is_ok() && inner.files.file_system.as_ref().is_some_and(FileSystemSync::is_running) {
             inner.progress.step();
         }
 
         let probed = probed.map_err(|error| LogError::io("write a probe in", &inner.path, error));
         match probed.and_then(|()| inner.probe_journal()) {
-            // Only a probe that checked for space may clear the full flag, which a concurrent write may have
-            // just set.
+            // Clear the "disk is full" flag only if this probe checked for free space. Otherwise a concurrent
+            // write may have just set the flag, and the probe has shown nothing about space.
             Ok(()) if needs_space => inner.commit.note_space(),
             Ok(()) => {}
             Err(error) => inner.commit.note(&error),

@@ -16,32 +16,33 @@ use crate::flush::journal_reservation::JournalReservation;
 use crate::replica_dir::ReplicaFile;
 use crate::{Log, LogError, LogId, TopicConfig, replica_dir};
 
-/// The most logs that one journal write deletes, so that their entries fit into the reserved space of the
-/// smallest journal file.
+/// The most logs that are deleted with one journal write. The limit makes their entries fit into the space
+/// that the journal keeps free for deletions, even if its files have the smallest size.
 const DELETED_AT_ONCE: usize = 2000;
 
 impl LogDir {
-    /// All logs of the directory, except for [deferred](Self::deferred) logs.
+    /// All logs of the directory, except for those whose recovery was [deferred](Self::deferred) at startup
+    /// and is still pending.
     pub fn logs(&self) -> Vec<Arc<Log>> {
         let mut logs: Vec<_> = self.inner.logs.read().values().cloned().collect();
         logs.retain(|log| !self.inner.deferred.contains(&log.id().replica()));
         logs
     }
 
-    /// Whether the directory has no logs, counting deferred logs too.
+    /// Whether the directory has no logs. Logs that are not recovered yet count too.
     pub fn is_empty(&self) -> bool {
         self.inner.deferred.replicas.read().is_empty() && self.inner.logs.read().is_empty()
     }
 
-    /// The topic partitions of all logs in the directory, including deferred logs.
+    /// The topic partitions of all logs in the directory, including logs that are not recovered yet.
     pub fn partitions(&self) -> BTreeSet<(TopicId, PartitionId)> {
         let mut all = BTreeSet::from_iter(self.deferred());
         all.extend(self.inner.logs.read().keys().map(|replica| (replica.topic_id, replica.partition)));
         all
     }
 
-    /// Whether the directory has a log of this topic partition, even a log that is deferred, or closed and
-    /// not yet deleted.
+    /// Whether the directory has a log of this topic partition, even a log that is not recovered yet, or is
+    /// closed and not yet deleted.
     pub fn holds(&self, topic_id: TopicId, partition: PartitionId) -> bool {
         self.is_deferred(topic_id, partition)
             || self.inner.logs.read().range(ReplicaIncarnation::all_of(topic_id, partition)).next().is_some()
@@ -53,7 +54,7 @@ impl LogDir {
         Arc::ptr_eq(&self.inner.files, &log.core.files)
     }
 
-    /// The open log of a topic partition, unless it is deferred.
+    /// The open log of a topic partition. `None` also while the log is not recovered yet.
     pub fn log(&self, topic_id: TopicId, partition: PartitionId) -> Option<Arc<Log>> {
         if self.is_deferred(topic_id, partition) {
             return None;
@@ -88,8 +89,9 @@ impl LogDir {
         inner.commit.check_space()?;
 
         let mut incarnation = inner.structure.lock();
-        // After a restart, only the incarnations of existing logs are known. The clock keeps new incarnations
-        // above those of deleted logs, whose entries the journal may still hold.
+        // Each new log gets a higher incarnation, the number by which journal entries tell a partition's logs
+        // apart. After a restart, only the numbers of existing logs are known. Starting from the clock keeps
+        // new numbers above those of deleted logs, whose entries the journal may still hold.
         *incarnation = (*incarnation).max((inner.clock)().raw().unsigned_abs());
         let mut made = Vec::with_capacity(requested.len());
         let mut entries = Vec::with_capacity(requested.len());
@@ -104,8 +106,8 @@ impl LogDir {
                 partition: *partition,
                 incarnation: *incarnation,
             };
-            // Free the path before the creation is journalled. Otherwise a replay would hit the same
-            // obstacle.
+            // Move away whatever lies at the log's path before the creation is journalled. If that failed
+            // afterwards, the journal's replay would fail to create the log in the same way.
             if let Err(error) = inner.clear(&id, &closed) {
                 failure.get_or_insert(error);
                 continue;
@@ -115,7 +117,8 @@ impl LogDir {
         }
 
         if !entries.is_empty() {
-            // The creations may overtake the journal's queue, because no queued entry concerns these logs.
+            // Write these entries ahead of the entries that wait in the journal's queue. That is safe,
+            // because no queued entry concerns the new logs.
             room.write(entries, Order::First)?;
         }
 
@@ -182,13 +185,14 @@ impl LogDirState {
             return Ok(());
         }
 
-        // Wait for any swap in progress, which must not continue in the directory of a new topic with this
-        // name.
+        // Wait until compaction or repair has finished replacing any segment files of these logs. Otherwise
+        // that work could continue in the directory of a new topic with the same name.
         for log in &logs {
             drop(log.segments.lock_files()?);
         }
 
-        // The deletion may overtake the logs' appends, because a replay skips the entries of unknown logs.
+        // Write the deletions ahead of the journal's queue, which may hold appends to these logs. That is
+        // safe, because a replay skips the entries of logs that no longer exist.
         let entries = logs.iter().map(|log| journal_entry::change(log.id(), &LogChange::Delete)).collect();
         room.write(entries, Order::First)?;
         self.commit.erasure.request();
@@ -227,8 +231,9 @@ impl LogDirState {
         self.deferred.contains(replica) || self.logs.read().contains_key(replica)
     }
 
-    /// Frees the path for a new log. Fails for the paths of `closed` logs, because those paths are yet to be
-    /// moved or removed with all their content. The caller holds `structure`.
+    /// Frees the `<topic>-<partition>` path for the new log `id`. Fails if the path is in `closed`, the paths
+    /// of closed logs, which are yet to be moved or removed with all their content. The caller holds the
+    /// `structure` lock.
     pub(super) fn clear(&self, id: &LogId, closed: &BTreeSet<PathBuf>) -> Result<(), LogError> {
         let path = replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
         if self.is_reserved(id) || closed.contains(&path) {
@@ -250,7 +255,8 @@ impl LogDirState {
         tracing::error!(%topic, %partition, dir = %dir.display(), %error, "can't create a replica's directory; retrying");
 
         let error = LogError::io("make", &dir, error);
-        // Only a full disk affects the whole directory. Other errors may concern just this name.
+        // Report only a full disk to the log directory as a whole. Other errors may concern just this
+        // replica's path, and must not take the directory offline.
         if matches!(error, LogError::Full { .. }) {
             self.commit.note(&error);
         }
@@ -270,7 +276,8 @@ impl LogDirState {
             Ok(Some(identity)) if identity.replica() == Some(*deleted) => {
                 removal::remove_replica(disk, path, DeletionReason::Decided).is_err()
             }
-            // Give up, because a new topic with the same name may have the path by now.
+            // The directory no longer identifies itself as the deleted replica. Stop retrying, because a new
+            // topic with the same name may have the path by now.
             Ok(_) => false,
             Err(_) => true,
         });

@@ -1,6 +1,7 @@
-//! Lets a broker that has replayed many logs start serving without first writing a checkpoint
-//! (write-path.md). The batches that only the segments had are copied into the journal, which then covers the
-//! logs as it did before the process ended.
+//! Lets a broker that has replayed the journal into many logs start serving without first writing a
+//! checkpoint, which would have to sync them all (write-path.md). Instead, the batches that recovery found
+//! only in the segments are copied into the journal, so that the journal can restore every log after another
+//! crash.
 
 use std::io;
 use std::sync::Arc;
@@ -15,17 +16,19 @@ use crate::recovery::UnjournalledTail;
 use crate::segment::Segment;
 use crate::{LogError, checkpoint};
 
-/// The most bytes of unjournalled batches that are copied into the journal.
+/// If recovery found more bytes than this in segments but not in the journal, startup writes a checkpoint
+/// instead of copying them into the journal.
 const TAIL_BYTES_MAX: u64 = 16 << 20;
 
 impl LogDirState {
-    /// Makes the unjournalled batches in `tails` durable in the journal. Returns false if startup has to
-    /// write a checkpoint instead.
+    /// Copies `tails`, the batches that recovery found at the ends of segments but not in the journal, into
+    /// the journal, and waits until they are durable. Returns false if startup has to write a checkpoint
+    /// instead.
     pub(super) fn resume(&self, tails: &[UnjournalledTail]) -> Result<bool, LogError> {
         let bytes: u64 = tails.iter().map(UnjournalledTail::bytes).sum();
         let replayed = self.logs.read().len().saturating_sub(self.untouched.len());
-        // The batches must fit easily, because no checkpoint runs yet that would free journal space for a
-        // waiting append.
+        // Copy the batches only if they fit easily into the journal's free space. An append to a full journal
+        // would wait for a checkpoint, and the thread that writes checkpoints isn't running yet.
         let fits = bytes <= TAIL_BYTES_MAX.min(self.commit.journal().capacity_bytes() / 16)
             && self.journal_used() < 0.6;
         if !fits || !self.are_many(replayed) || self.sync_journal().is_err() {
@@ -51,8 +54,9 @@ impl LogDirState {
         Ok(tails.iter().all(|tail| tail.log.failure().is_none()))
     }
 
-    /// Checks that the disk isn't full. On a full disk the journal would refuse the batches, while a
-    /// checkpoint can use the reserve.
+    /// Checks that the disk isn't full, by allocating a temporary file. On a full disk the journal would
+    /// refuse new entries, so startup writes a checkpoint instead, which can free space by deleting the
+    /// reserve file.
     fn check_space(&self) -> io::Result<()> {
         let path = self.path.join(checkpoint::TEMPORARY_FILE);
         let file = self.disk.open(&path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
@@ -60,8 +64,8 @@ impl LogDirState {
         remove_metadata(self.disk.as_ref(), &path).and(reserved)
     }
 
-    /// Syncs the journal and the log directory. A killed process may have left the journal's last group, or
-    /// the checkpoint's rename, only in the page cache.
+    /// Syncs the journal and the log directory. A killed process may have left the journal's last write, or
+    /// the rename of the checkpoint file, only in the page cache.
     fn sync_journal(&self) -> io::Result<()> {
         let journal = &self.journal_location.path;
         for file in self.disk.list(journal)?.into_iter().filter(|entry| entry.len > 0) {
@@ -73,7 +77,8 @@ impl LogDirState {
 }
 
 impl UnjournalledTail {
-    /// Each segment with unjournalled batches, and the position at which those batches begin in the segment.
+    /// Each segment that has batches which the journal lacks, and the byte position at which those batches
+    /// begin in the segment.
     fn parts(&self) -> Vec<(Arc<Segment>, u64)> {
         let (base, position) = self.from;
         let segments = self.log.segments.read();

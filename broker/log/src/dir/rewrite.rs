@@ -13,7 +13,8 @@ use crate::flush::journal_entry::{self, LogChange, ReplicaIncarnation};
 use crate::segment::{Segment, UncheckedRanges};
 use crate::{Log, LogError};
 
-/// A segment that has lost bytes, and the byte ranges that were restored from the journal.
+/// A segment whose writes a full disk has dropped, and the byte ranges that were written again from the
+/// journal so far.
 struct SegmentToRewrite {
     log: Arc<Log>,
     segment: Arc<Segment>,
@@ -21,7 +22,8 @@ struct SegmentToRewrite {
 }
 
 impl LogDirState {
-    /// Rewrites the bytes that the segments of `logs` have lost. Waits for the disk.
+    /// Repeats the segment writes of `logs` that the kernel has dropped at writeback because the disk was
+    /// full. The bytes come from the journal or the page cache. Waits for the disk.
     ///
     /// # Errors
     /// `Full` while there is no space yet, and errors that take the directory offline.
@@ -35,8 +37,8 @@ impl LogDirState {
             "disk full: segment writes were lost; rewriting them from the journal"
         );
 
-        // Hold the writers' locks, so that nothing is appended or truncated meanwhile and the journal is
-        // complete.
+        // Lock the logs against appends and truncations, and hand their waiting batches to the journal, so
+        // that the journal is complete when it is read below.
         let mut writers: Vec<_> = logs.iter().map(|log| log.writer.lock()).collect();
         for (log, writer) in logs.iter().zip(&mut writers) {
             writer.unflushed.journal_held(log);
@@ -57,7 +59,8 @@ impl LogDirState {
         for SegmentToRewrite { log, segment, restored } in lost.into_values() {
             match segment.refill(&restored) {
                 Ok(None) => {}
-                // Neither the journal nor the page cache has the batch at this position.
+                // The batch at this position can't be written again, because neither the journal nor the page
+                // cache has it. Report the segment as corrupt.
                 Ok(Some(position)) => {
                     let path = segment.path().to_owned();
                     log.integrity.report(&LogError::Corrupt { path, position });
@@ -68,8 +71,9 @@ impl LogDirState {
         Ok(())
     }
 
-    /// Rewrites the journal's appends that were not truncated later. A truncated append would overwrite the
-    /// batches that replaced it, which the journal lacks if they have bypassed it or are never flushed.
+    /// Writes the journal's appends to the `lost` segments again, except for appends that a later truncation
+    /// has removed. Those would overwrite the batches that replaced them, and the journal can't restore such
+    /// batches if they were synced directly in the segment or are never flushed.
     fn restore_from_journal(
         &self,
         lost: &mut BTreeMap<(ReplicaIncarnation, Offset), SegmentToRewrite>,
@@ -81,7 +85,8 @@ impl LogDirState {
             }
         })?;
 
-        // In the second pass, `truncations` keeps only the truncations that come after the current entry.
+        // Read the journal a second time, and write its appends. Each truncation is popped as it is passed,
+        // so `truncations` holds only those that come after the current entry.
         let mut failed = Ok(());
         self.for_each_change(|replica, change| match change {
             LogChange::Truncate { .. } => drop(truncations.entry(replica).or_default().pop_front()),
@@ -94,8 +99,8 @@ impl LogDirState {
 
                 let later = truncations.get(&replica).into_iter().flatten().copied();
                 let limit = later.fold((segment, found.segment.len()), Ord::min);
-                // A fragment can span several batches, of which only the last ones may be truncated. So
-                // restore the part before the truncation.
+                // Restore only the entry's bytes before `limit`, the earliest later truncation. An entry can
+                // hold a byte range that spans several batches, of which only the last ones were truncated.
                 let (base, end) = limit.min((segment, position + batch.len() as u64));
                 if base < segment || end <= position {
                     return;

@@ -1,5 +1,5 @@
-//! Compares a stray replica with its partition's leader, batch by batch, and deletes the stray if the in-sync
-//! replicas hold its records.
+//! Compares a stray replica (one that is kept on disk but no longer served) with its partition's leader,
+//! batch by batch, and deletes the stray if the in-sync replicas hold its records.
 //!
 //! Two logs that have the same batch have the same history before that batch. So comparing the stray's last
 //! batches is enough, unless the leader is the only in-sync replica: the leader's earlier records may then be
@@ -21,8 +21,8 @@ use crate::recovery::truncated_copies;
 use crate::segment::{Segment, SegmentScanner, swap};
 use crate::stray::{Stray, StrayMetadata};
 
-/// How many bytes at a stray's end are compared, and the most bytes that may be kept in `aside/` as a
-/// truncated copy.
+/// How many bytes at the end of an unserved replica are compared with the leader. Also the most bytes that
+/// the leader may lack: those are saved in `aside/`, like truncated records, before the replica is deleted.
 const END_BYTES: u64 = 16 << 20;
 
 /// The leader's response to a read from some offset on.
@@ -36,7 +36,8 @@ pub struct LeaderRead {
     pub records: Bytes,
 }
 
-/// What is needed to compare a stray replica with its partition's leader.
+/// What is needed to compare a stray replica (one that is kept on disk but no longer served) with its
+/// partition's leader.
 pub struct StrayComparison<'a> {
     pub is_leader_alone: bool,
     /// Whether the cleaner rewrites the topic's batches, and so changes their checksums.
@@ -47,7 +48,7 @@ pub struct StrayComparison<'a> {
     pub read: &'a mut dyn FnMut(Offset) -> Option<LeaderRead>,
 }
 
-/// The result of looking for one of the stray's batches on the leader.
+/// The result of looking on the leader for one batch of a local replica that is no longer served.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum BatchOnLeader {
     Same,
@@ -60,9 +61,9 @@ enum BatchOnLeader {
 type Position = (usize, u64);
 
 impl LogDir {
-    /// Deletes a stray replica if the leader has its records, and returns whether the stray was deleted. Last
-    /// records that the leader lacks are kept as a truncated copy, as a follower would keep them. Waits for
-    /// the disk and for the leader.
+    /// Deletes `stray`, a replica that is no longer served, if the leader has its records, and returns
+    /// whether it was deleted. If the leader lacks only some records at the end, those are first saved in
+    /// `aside/`, as a follower saves the records that it truncates. Waits for the disk and for the leader.
     ///
     /// # Errors
     /// Any error of the disk.
@@ -73,8 +74,9 @@ impl LogDir {
 
         let entries = disk.list(&stray.path).map_err(failed)?;
         if entries.iter().any(|entry| swap::offsets_of(&entry.name).is_some()) {
-            // The stray has an unfinished swap, without which its segments are incomplete. Only an adoption
-            // finishes the swap.
+            // Compaction or repair was interrupted while it replaced segment files, so the segments are
+            // incomplete and can't be compared. Keep the replica: only reopening it as a log
+            // (`LogDir::adopt`) finishes the replacement.
             return Ok(false);
         }
         let segments = segments_among(&self.inner.files, &stray.path, &entries);
@@ -82,8 +84,9 @@ impl LogDir {
         let record = StrayMetadata::read(disk, &stray.path).and_then(|note| note.record);
         let own_start = record.as_ref().map(|record| record.start);
         let mut leader = LeaderComparer {
-            // After a run with an outdated registry, the leader may have another history, whose retention
-            // says nothing about this stray. Only the stray's `stray.json` can rule that out.
+            // Whether a batch that the leader's retention or compaction has removed counts as one that the
+            // leader had. If the cluster ran on outdated metadata (the registry), the leader's log may have
+            // another history. Only the replica's `stray.json` can rule that out.
             trusts_removals: own_start.is_some() && !stray.origin.is_registry_behind,
             has_common_batch: false,
             own_start: own_start.unwrap_or(Offset::ZERO),
@@ -122,13 +125,15 @@ fn bytes_after(segments: &[Arc<Segment>], (first, position): Position) -> u64 {
     segments[first..].iter().map(|segment| segment.len()).sum::<u64>().saturating_sub(position)
 }
 
-/// Reads the leader's batches, and compares them with a stray's batches in order.
+/// Reads the leader's batches, and compares them in order with those of a stray, a local replica that is no
+/// longer served.
 struct LeaderComparer<'a> {
     comparison: StrayComparison<'a>,
     trusts_removals: bool,
-    /// Whether the leader was shown to have, or to have had, one of the stray's batches.
+    /// Whether the leader has one of the local replica's batches, or had it before retention or compaction.
     has_common_batch: bool,
-    /// The stray's own log start offset. Earlier records were deleted while the stray was still a log.
+    /// The log start offset of the local, unserved replica. Earlier records were deleted while it was still
+    /// served, and so aren't compared.
     own_start: Offset,
     log_start: Offset,
     high_watermark: Offset,
@@ -137,8 +142,8 @@ struct LeaderComparer<'a> {
 }
 
 impl LeaderComparer<'_> {
-    /// The position and the offset up to which the leader has the stray's records. `None` if the leader
-    /// wasn't shown to have any, or doesn't respond.
+    /// How far the leader has the records of the local `segments`: the position after the last such batch,
+    /// and the next offset. `None` if no batch was found on the leader, or the leader doesn't respond.
     fn holds_until(&mut self, segments: &[Arc<Segment>]) -> io::Result<Option<(Position, Offset)>> {
         let compared_bytes = if self.comparison.is_leader_alone { u64::MAX } else { END_BYTES };
         let mut remaining = bytes_after(segments, (0, 0));
@@ -182,8 +187,8 @@ impl LeaderComparer<'_> {
         Ok(held)
     }
 
-    /// Looks for the stray's batch `own` on the leader. `None` if the leader doesn't respond, or hasn't
-    /// committed the batch yet.
+    /// Looks on the leader for `own`, a batch of the local replica. `None` if the leader doesn't respond, or
+    /// hasn't committed the batch yet.
     fn find(&mut self, own: &BatchHeader) -> Option<BatchOnLeader> {
         let offset = own.last_offset();
         while self.headers.pop_front_if(|theirs| theirs.last_offset() < offset).is_some() {}
@@ -205,7 +210,8 @@ impl LeaderComparer<'_> {
             return Some(BatchOnLeader::Missing);
         }
         if offset >= self.high_watermark {
-            // The batch isn't committed yet, but the other in-sync replicas may have it soon.
+            // The batch isn't committed yet, so the other in-sync replicas may lack it. Give no answer now;
+            // they may have it by the next comparison.
             return None;
         }
 

@@ -1,4 +1,5 @@
-//! Strays on the simulated disk: made, adopted, put back and compared, with a crash at each step.
+//! Tests of strays (replicas and truncated records that are kept but not served) on the simulated disk:
+//! setting them aside, restoring them and comparing them with a leader, with a crash at each step.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -164,8 +165,8 @@ fn a_truncation_is_reported_only_across_a_change_of_the_registry_and_an_interrup
     }
 }
 
-/// Compares a stray of six batches with a leader that has `batches`, and returns the strays that are still
-/// kept.
+/// Moves a log of six batches to `stray/`, and compares it with a leader that has one batch for each value in
+/// `batches`. Returns what is still kept afterwards, each as its kind and its number of batches.
 fn compared_with(batches: &[&str], log_start: i64, is_registry_behind: bool) -> Vec<(StrayKind, u64)> {
     let (_disk, dir, log) = filled();
     dir.set_origin(StrayOrigin { incarnation: "run".to_owned(), is_registry_behind });
@@ -204,11 +205,13 @@ fn a_stray_goes_only_as_far_as_the_leader_has_its_very_batches() {
     assert!(is_kept(compared_with(&["other"; 7], 0, false)));
     assert!(is_kept(compared_with(&[], 0, false)));
 
-    // Last records that the leader lacks become a truncated copy, unless the leader may have another history.
+    // The leader lacks the last two batches, so only those are kept, as truncated records. If the cluster's
+    // metadata was outdated (`true`), the leader may have another history, and the whole replica is kept.
     assert_eq!(compared_with(&["value"; 4], 0, false), [(StrayKind::Truncation, 2)]);
     assert!(is_kept(compared_with(&["value"; 4], 0, true)));
 
-    // The leader's retention justifies a deletion only if the stray has the same history.
+    // The leader's retention has passed all of the replica's offsets, so the replica is deleted. If the
+    // cluster's metadata was outdated (`true`), the leader may have another history, and the replica is kept.
     assert_eq!(compared_with(&["value"; 9], 80, false), []);
     assert!(is_kept(compared_with(&["value"; 9], 80, true)));
 }

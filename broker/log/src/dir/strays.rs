@@ -1,4 +1,5 @@
-//! A log directory's [strays](crate::Stray): moving replicas to `stray/`, listing them, and dropping them.
+//! A log directory's [strays](crate::Stray), the replicas and truncated records that are kept on disk but not
+//! served: moving replicas to `stray/`, listing strays, and deleting them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,22 +20,25 @@ use crate::{Log, LogError, replica_dir};
 
 type PartitionKey = (TopicId, PartitionId);
 
-/// The strays that a log directory knows of.
+/// A log directory's list of its strays: replicas and truncated records that are kept on disk but not served.
 #[derive(Default)]
 pub(super) struct KnownStrays {
-    /// The known strays. Never locked during I/O.
+    /// The strays (records that are kept but not served) that were found so far. Never locked during I/O.
     known: Mutex<StrayIndex>,
-    /// Held while strays are created, listed, adopted or deleted. Taken before all other locks.
+    /// Held while strays (records that are kept but not served) are created, listed, restored or deleted.
+    /// Taken before all other locks.
     pub changing: Mutex<()>,
-    /// Whether a closed log may still have to be moved to `stray/`.
+    /// Whether the last attempt to move closed logs to the `stray/` directory failed, and so must be
+    /// repeated.
     has_unmoved: AtomicBool,
 }
 
-/// A log directory's strays, by path and by topic partition.
+/// A log directory's strays (records that are kept but not served), by path and by topic partition.
 #[derive(Default)]
 struct StrayIndex {
     by_path: BTreeMap<PathBuf, Stray>,
-    /// The paths of each topic partition's strays. Some paths may belong to another partition's stray by now.
+    /// For each topic partition, its keys in `by_path`. A path may have been reused for another partition
+    /// since, so readers check the entry's id.
     paths: BTreeMap<PartitionKey, BTreeSet<PathBuf>>,
 }
 
@@ -79,43 +83,49 @@ impl KnownStrays {
 }
 
 impl LogDir {
-    /// The strays as they were last listed. Truncated copies are included only after the first
-    /// [listing](Self::list_strays). Never waits for the disk.
+    /// The strays (replicas and truncated records that are kept but not served), from memory. Truncated
+    /// records are included only after the first [listing](Self::list_strays). Never waits for the disk.
     pub fn strays(&self) -> Vec<Stray> {
         self.inner.strays.all()
     }
 
-    /// Like [`LogDir::strays`], for one topic partition.
+    /// Like [`LogDir::strays`], for one topic partition: its replicas and truncated records that are kept but
+    /// not served.
     pub fn strays_of(&self, topic_id: TopicId, partition: PartitionId) -> Vec<Stray> {
         self.inner.strays.known.lock().of((topic_id, partition))
     }
 
-    /// The stray at `path`, if there is one.
+    /// The stray (a replica or truncated records, kept but not served) whose directory is `path`, if any.
     pub fn stray_at(&self, path: &Path) -> Option<Stray> {
         self.inner.strays.known.lock().by_path.get(path).cloned()
     }
 
-    /// Records that the broker has applied its first view of the registry. If a later view doesn't assign a
-    /// replica, the cause is no longer an outdated registry.
+    /// Called once the broker has applied the cluster's metadata (the registry) for the first time since it
+    /// started. Replicas that are set aside from now on were really unassigned, so they are no longer marked
+    /// as set aside because of outdated metadata.
     pub fn settle_origin(&self) {
         self.inner.commit.keeping.origin.lock().is_registry_behind = false;
     }
 
-    /// Sets the origin that is recorded in all strays from now on.
+    /// Sets the `origin` that is stored from now on with all records that are kept but no longer served
+    /// (strays): the broker's current incarnation id, and whether outdated cluster metadata is why the
+    /// records aren't served.
     pub fn set_origin(&self, origin: StrayOrigin) {
         *self.inner.commit.keeping.origin.lock() = origin;
     }
 
-    /// Registers `listener`, which is called after records have become strays. The listener must not block.
+    /// Registers `listener`, which is called after a replica or truncated records were set aside as a stray,
+    /// to be kept but not served. The listener must not block.
     pub fn listen_for_strays(&self, listener: impl Fn() + Send + Sync + 'static) {
         let _ = self.inner.commit.keeping.listener.set(Box::new(listener));
     }
 
-    /// Lists the strays anew, since an operator may have removed or added some. Waits for the disk.
+    /// Reads the list of strays (replicas and truncated records that are kept but not served) from the disk
+    /// again, since an operator may have removed or added some. Waits for the disk.
     pub fn list_strays(&self) -> Vec<Stray> {
         let inner = &self.inner;
-        // List the truncated copies before taking the lock: there can be many, and no leadership change may
-        // wait for their listing.
+        // List the saved copies of truncated records before taking the `changing` lock. There can be many,
+        // and a leadership change, which may need that lock, must not wait for their listing.
         let truncations = truncated_copies::list(inner.disk.as_ref(), &inner.path);
         let _changing = inner.strays.changing.lock();
         let before = inner.strays.all();
@@ -134,8 +144,8 @@ impl LogDir {
         all
     }
 
-    /// Like [`LogDir::list_strays`], but reads only the truncated copies that have changed since the last
-    /// call.
+    /// Like [`LogDir::list_strays`], but cheaper: reads from the disk only those saved copies of truncated
+    /// records that were created or removed since the last call. The rest comes from memory.
     pub fn refresh_strays(&self) -> Vec<Stray> {
         let inner = &self.inner;
         let changed = std::mem::take(&mut *inner.commit.keeping.changed_truncations.lock());
@@ -148,8 +158,9 @@ impl LogDir {
         inner.strays.all()
     }
 
-    /// Closes logs, and moves their files to `stray/`. A log that can't be moved now stays closed in its
-    /// place, and each later call retries the move. Returns whether all logs are moved. Waits for the disk.
+    /// Closes logs, and moves their files to `stray/`, where they are kept but not served. A log that can't
+    /// be moved now stays closed in its place, and each later call retries the move. Returns whether all logs
+    /// are moved. Waits for the disk.
     ///
     /// No deletion is journalled, because its replay could delete the files after an operator has moved them
     /// back.
@@ -183,7 +194,8 @@ impl LogDir {
         moved.is_ok()
     }
 
-    /// Deletes a stray, unless the stray was adopted or deleted since it was listed. Waits for the disk.
+    /// Deletes `stray`, a replica or truncated records that were kept but not served. Does nothing if the
+    /// stray was restored or deleted since it was listed. Waits for the disk.
     ///
     /// # Errors
     /// `Io`, and the errors of [`LogDir::delete`]. The stray then stays listed.
@@ -210,8 +222,9 @@ impl LogDir {
 }
 
 impl LogDirState {
-    /// Finds the stray replicas in `stray/`, and among the `unowned` directories. Each unowned directory
-    /// comes with the time at which it was found.
+    /// Finds the replicas that are kept but not served: those in `stray/`, and those among `unowned`.
+    /// `unowned` are the subdirectories of the log directory that belong to no log, each with the time at
+    /// which it was found.
     pub(super) fn find_replica_strays(&self, unowned: Vec<(PathBuf, Timestamp)>) -> Vec<Stray> {
         let disk = self.disk.as_ref();
         let mut found = Vec::new();
@@ -230,15 +243,17 @@ impl LogDirState {
         for (path, since) in unowned {
             let Some(mut stray) = Stray::read(disk, path, StrayKind::Replica, since) else { continue };
             let Some(id) = &stray.id else {
-                // The directory has no identity file, so only its name can show that it is a replica.
+                // The directory has no readable `replica.json`, so it counts as a replica only if it is named
+                // like one.
                 if replica_dir::is_named_like_replica(&stray.path) {
                     found.push(stray);
                 }
                 continue;
             };
 
-            // A copy that an operator has given another name is not a stray. Nor is a directory that a log
-            // has started to use meanwhile.
+            // List the directory only if it has the name that the broker gave it: the replica's usual name,
+            // or that of a deleted replica. Any other name is an operator's copy. Also skip a replica that
+            // has become a served log meanwhile.
             stray.is_in_place =
                 stray.path == replica_dir::path_of(&self.path, id.topic.as_str(), id.partition);
             let is_ours = stray.is_in_place || replica_dir::is_marked_deleted_by_name(&stray.path);
@@ -266,10 +281,11 @@ impl LogDirState {
         });
     }
 
-    /// Moves closed logs to `stray/`. After a crash, recovery finds each replica either as a log or as a
-    /// stray.
+    /// Moves the directories of the closed logs in `unmoved` to `stray/`, where they are kept but not served.
+    /// After a crash, recovery finds each directory in its old place or in `stray/`.
     fn move_strays(&self, unmoved: &[Stray]) -> Result<(), LogError> {
-        // After this checkpoint the segments hold all records, and no replay looks for the segments.
+        // Write a checkpoint first. The segments then hold all of the logs' records, and no journal replay
+        // needs the directories that are about to be moved.
         self.checkpoint()?;
 
         let disk = self.disk.as_ref();
@@ -285,7 +301,8 @@ impl LogDirState {
                 Err(error) => failure = Some(error),
             }
         }
-        // The moves must be durable before a checkpoint omits the logs.
+        // Sync the renames into `stray/` before the logs are dropped from the checkpoint below. Otherwise a
+        // power cut could leave a directory in its old place, with no checkpoint that lists it.
         replica_dir::sync_shelf(disk, &shelf).map_err(failed)?;
 
         for (stray, log, path) in moved {
@@ -303,23 +320,24 @@ impl LogDirState {
         failure.map_or(Ok(()), |error| Err(failed(error)))
     }
 
-    /// Moves one closed log into `shelf`, and returns the new path. `None` if an earlier attempt or an
-    /// operator has already moved the log.
+    /// Moves one closed log's directory into `shelf`, a `stray/<time>` directory, and returns the new path.
+    /// `None` if an earlier attempt or an operator has already moved it.
     fn move_stray(&self, stray: &Stray, log: &Log, shelf: &Path) -> io::Result<Option<PathBuf>> {
         let disk = self.disk.as_ref();
         if !disk.exists(&stray.path)? {
             return Ok(None);
         }
 
-        // Wait for any swap in progress, which must not continue in the directory of a new topic with this
-        // name.
+        // Wait until compaction or repair has finished replacing any segment files of the log. Otherwise that
+        // work could continue in the directory of a new topic with the same name.
         drop(log.segments.lock_files().map_err(io::Error::other)?);
 
         let record = self.recorded.lock().get(&log.id().replica()).map(|known| known.record.clone());
         let note = StrayMetadata { origin: stray.origin.clone(), is_acknowledged: false, record };
         let target = shelf.join(stray.path.file_name().unwrap_or_default());
         self.commit.reserve.spend_on(|| note.write(disk, &stray.path))?;
-        // Sync `stray.json` first, so that no power cut leaves the directory moved but without that file.
+        // Sync the directory before renaming it, so that no power cut leaves it moved but without the
+        // `stray.json` that was just written.
         disk.sync_dir(&stray.path)?;
 
         self.commit.reserve.spend_on(|| disk.rename(&stray.path, &target))?;
@@ -338,8 +356,9 @@ impl LogDirState {
     fn remove_stray(&self, stray: &Stray, evidence: DeletionReason) -> io::Result<()> {
         let disk = self.disk.as_ref();
         let Some(parent) = stray.path.parent().filter(|parent| *parent != self.path) else {
-            // The stray is at a replica's usual path. Make sure that no log takes that path meanwhile, or has
-            // taken it since the stray was listed.
+            // The directory to delete lies directly in the log directory, where a new log could take its
+            // path. The lock prevents that from now on, and the identity check shows that it hasn't happened
+            // since the directory was listed.
             let _structure = self.structure.lock();
             let owner = ReplicaFile::read(disk, &stray.path)?.and_then(|identity| identity.log_id());
             if !self.strays.contains(stray) || owner != stray.id {
@@ -350,15 +369,16 @@ impl LogDirState {
 
         removal::remove_replica(disk, &stray.path, evidence)?;
         if stray.kind == StrayKind::Replica {
-            // The lock keeps a new log's creation from moving a stray into `parent` while that directory is
-            // removed.
+            // Remove the `stray/<time>` directory if it is empty now. The lock excludes the creation of a
+            // log, which may be moving an old replica out of its way into that directory.
             let _structure = self.structure.lock();
             disk.remove_dir_if_empty(parent);
         }
         Ok(())
     }
 
-    /// Notes that `path` is free for a log, and where the records that lay there were moved to.
+    /// Updates the list of strays (replicas that are kept but not served) after `path` was freed for a new
+    /// log. `moved_to` is where the replica that lay at `path` is now, if it was kept.
     pub(super) fn note_cleared(&self, path: &Path, moved_to: Option<PathBuf>) {
         self.strays.forget(path);
 

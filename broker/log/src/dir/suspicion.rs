@@ -1,5 +1,6 @@
-//! Two small files that a log directory keeps across restarts: the marker that the directory is suspect, and
-//! the scrubber's position.
+//! Two small files that a log directory keeps across restarts: the marker that the directory is suspect (it
+//! may lack acknowledged records), and the position of the scrubber, which verifies checksums in the
+//! background.
 
 use std::io::IoSlice;
 use std::path::Path;
@@ -13,11 +14,12 @@ use crate::files::removal::remove_metadata;
 use crate::recovery::SUSPECT_FILE;
 use crate::{Log, LogError};
 
-/// The file with the position at which the scrubber continues: topic id, partition and offset, as text. The
-/// file is only a hint, and is never synced.
+/// The file with the position at which the scrubber (the background check of all checksums) continues: topic
+/// id, partition and offset, as text. The file is only a hint, and is never synced.
 const SCRUB_FILE: &str = "scrub";
 
-/// The scrubber's position in its pass. The pass visits the logs in the order of this tuple.
+/// How far the scrubber (the background check of all checksums) has got in its pass over a log directory. The
+/// pass visits the records in the sort order of this tuple.
 pub type ScrubPosition = (TopicId, PartitionId, Offset);
 
 impl LogDir {
@@ -27,8 +29,9 @@ impl LogDir {
         self.inner.disk.exists(&self.path().join(SUSPECT_FILE)).unwrap_or(true)
     }
 
-    /// Removes the directory's suspect marker, once the broker has left every ISR that it could leave. Each
-    /// log stays suspect until it is compared with its leader.
+    /// Removes the file that marks the directory as suspect (it may lack acknowledged records). The broker
+    /// calls this once it has left every ISR that it could leave. Each log keeps its own mark until it is
+    /// compared with its leader.
     pub fn clear_suspicion(&self) -> Result<(), LogError> {
         let disk = &self.inner.disk;
         let path = self.path().join(SUSPECT_FILE);
@@ -40,8 +43,8 @@ impl LogDir {
         removed.map_err(|error| LogError::io("remove", &path, error))
     }
 
-    /// The logs that [need a repair](crate::LogIntegrity::needs_repair). The call doesn't visit the other
-    /// logs.
+    /// The logs that [need a repair](crate::LogIntegrity::needs_repair). They come from a queue of repair
+    /// requests, so the cost doesn't grow with the number of healthy logs.
     pub fn logs_to_repair(&self) -> Vec<Arc<Log>> {
         let requested = std::mem::take(&mut *self.inner.commit.to_repair.lock());
         let logs = requested.iter().filter_map(|replica| self.inner.logs.read().get(replica).cloned());
@@ -53,7 +56,8 @@ impl LogDir {
         logs
     }
 
-    /// Where the scrubber stopped, if it stopped in the middle of a pass.
+    /// Where the scrubber (the background check of all checksums) stopped, if it stopped in the middle of a
+    /// pass over the log directory.
     pub fn scrub_position(&self) -> Option<ScrubPosition> {
         let mode = OpenMode { read_only: true, ..OpenMode::default() };
         let file = self.inner.disk.open(&self.path().join(SCRUB_FILE), mode).ok()?;
@@ -67,7 +71,8 @@ impl LogDir {
         Some((topic, partition, offset))
     }
 
-    /// Stores the scrubber's position, or `None` when its pass is complete. Waits for the disk.
+    /// Stores where the scrubber (the background check of all checksums) continues after a restart, or `None`
+    /// when its pass over the log directory is complete. Waits for the disk.
     pub fn set_scrub_position(&self, position: Option<ScrubPosition>) {
         let write = |path: &Path| {
             let Some((topic, partition, offset)) = position else {

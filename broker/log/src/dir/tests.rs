@@ -143,7 +143,8 @@ fn a_log_deleted_while_a_checkpoint_begins_stays_deleted() {
     let seen = dir.inner.capture();
     dir.delete(&[log], DeletionReason::TopicDeleted).expect("deleted");
     dir.inner.write_checkpoint(lsn, seen).expect("a checkpoint");
-    // The next checkpoint releases the journal past the deletion.
+    // This second checkpoint is past the deletion's journal entry, so no replay will see that entry. The log
+    // must stay deleted all the same.
     dir.checkpoint().expect("another");
     let disk = disk.after_crash(1, Faults::default());
     assert!(open(&disk).logs().is_empty());

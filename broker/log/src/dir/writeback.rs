@@ -14,13 +14,15 @@ use crate::LogError;
 use crate::files::parallel;
 
 const DEPTH_MAX: usize = 32;
-/// The concurrency rises to its maximum while this further share of the journal fills, beyond
-/// [`JOURNAL_USED_MAX`]. The maximum is thus reached before the journal slows producers.
+/// Checkpoint I/O gets more concurrent as the journal fills: from its minimum when the used share is
+/// [`JOURNAL_USED_MAX`], to its maximum when the share is this much higher. The maximum is thus reached
+/// before the journal slows producers.
 const RAMP: f64 = 0.06;
-/// One more early writeback runs concurrently per this many logs that wait for a writeback.
+/// When dirty segment pages are written ahead of a checkpoint, one more log is written concurrently for every
+/// this many logs that wait their turn.
 const WAITING_LOGS_PER_WRITEBACK: usize = 16;
-/// Each operation may open a file or two, so one concurrent operation is allowed per this many of the
-/// directory's file descriptors.
+/// Limits concurrent writebacks and syncs to one per this many of the log directory's file descriptors,
+/// because each may open a file or two.
 const OPEN_FILES_PER_OPERATION: usize = 16;
 
 /// Counts the finished writebacks and syncs that bring the next checkpoint nearer, so that a slow checkpoint
@@ -29,7 +31,7 @@ const OPEN_FILES_PER_OPERATION: usize = 16;
 pub(super) struct WritebackProgress {
     steps: AtomicU64,
     /// Whether the last checkpoint has failed. Checkpoints that keep failing release no journal space, so
-    /// their steps don't count as progress.
+    /// their writes and syncs aren't counted in `steps`.
     has_failed: AtomicBool,
 }
 
@@ -50,8 +52,8 @@ impl WritebackProgress {
 }
 
 impl LogDirState {
-    /// Performs the requested writebacks for about `time`, so that the next checkpoint has little left to
-    /// write.
+    /// For about `time`, writes out the dirty segment pages of the logs that are queued for that, so that the
+    /// next checkpoint has little left to write.
     pub(super) fn write_back(&self, time: Duration) {
         let began = Instant::now();
         let depth = || self.depth(1 + self.commit.waiting_writebacks() / WAITING_LOGS_PER_WRITEBACK);
@@ -67,8 +69,8 @@ impl LogDirState {
     /// Calls `work`, which waits for the disk, on each item, with several calls in flight. `Ok` means that
     /// every call has succeeded.
     ///
-    /// The journal is told how long the remaining work will take, assuming `later_passes` more passes like
-    /// this pass.
+    /// The work is part of a checkpoint, so the journal is told how soon it can expect free space. That
+    /// estimate assumes `later_passes` more passes over `items`, as slow as this pass.
     pub(super) fn for_each_overlapped<T: Sync>(
         &self,
         items: &[T],
@@ -100,7 +102,8 @@ impl LogDirState {
         worst.map_or(Ok(()), Err)
     }
 
-    /// How many operations may be in flight now: `least`, or more as the journal fills.
+    /// How many writebacks or syncs may run concurrently now: `least`, or more as the journal fills and a
+    /// checkpoint gets urgent. The limit on open files caps the result.
     fn depth(&self, least: usize) -> usize {
         if self.options.inline {
             return 1;
