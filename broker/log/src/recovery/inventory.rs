@@ -2,8 +2,8 @@
 //! log.
 //!
 //! A replica's offsets come from the checkpoint, the journal after the checkpoint, and the batches that
-//! follow in the segments. For a replica that the checkpoint doesn't describe, such as a stray, the last
-//! segment is read.
+//! follow in the segments. For a replica that the checkpoint doesn't describe, such as one that is kept in
+//! `stray/` without being served, the last segment is read.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -26,10 +26,11 @@ use crate::replica_dir::{self, ReplicaFile};
 use crate::segment::{LOG_SUFFIX, Segment, SegmentScanner, is_corruption, swap};
 use crate::{LogError, producer_store};
 
-/// The registry allocates producer ids below this value. Higher ids are drawn at random by their producers.
+/// The cluster allocates producer ids below this value, through its metadata store. Higher ids are drawn at
+/// random by their producers.
 const ALLOCATED_PRODUCER_IDS: ProducerId = ProducerId::new(1 << 53);
-/// The names of the journal's directory, or of the link to it. The second name is used while a move of the
-/// journal has removed the first.
+/// The names that the journal can have in a log directory, either as a directory or as a file that points to
+/// one elsewhere. The second name counts only if a move of the journal has already removed the first.
 const JOURNAL_NAMES: [&str; 2] = ["journal", "journal.moving-in"];
 const LINK_BYTES_MAX: u64 = 64 << 10;
 const OPEN_FILES_MAX: usize = 16;
@@ -47,7 +48,8 @@ pub struct FoundReplica {
     pub topic: TopicName,
     pub topic_id: String,
     pub partition: PartitionId,
-    /// The replica's incarnation, which is higher for a replica that was created later.
+    /// A number that tells the logs of one partition apart. It is higher for a replica that was created
+    /// later.
     pub incarnation: u64,
     pub start: Offset,
     pub end: Offset,
@@ -55,9 +57,11 @@ pub struct FoundReplica {
     pub last_epoch: Option<LeaderEpoch>,
     /// The highest leader epoch that the replica knows, with or without records.
     pub highest_epoch: LeaderEpoch,
-    /// The highest of the known producer ids that a registry has allocated.
+    /// The highest producer id in the replica among the ids that the cluster allocates. Ids that producers
+    /// have drawn at random don't count.
     pub highest_producer_id: ProducerId,
-    /// Whether the replica is a stray, and not one of the logs that the directory serves.
+    /// Whether the replica is only kept on disk (a stray), and is not one of the logs that the directory
+    /// serves.
     pub is_stray: bool,
     /// Whether the replica may lack records before `end`, or may have lost later records.
     pub is_corrupt: bool,
@@ -88,12 +92,14 @@ pub fn read(
         Err(error) => return Err(failed(error)),
     };
 
-    // If the journal has seen a later checkpoint, the directory is an old copy, and the journal may have
-    // entries for a later state. Those entries would make the old copy look complete.
+    // `fence` is the position of the last checkpoint, as recorded beside the journal. If the checkpoint file
+    // is older, the log directory is an old copy, so use neither that file nor the journal. The journal's
+    // entries are for a later state, and would make the old copy look complete.
     let is_journal_ahead = checkpoint.take_if(|checkpoint| Some(checkpoint.lsn) < fence).is_some();
 
-    // Each checkpoint leaves a replay fence. If both are missing, no checkpoint was ever written, and replay
-    // starts at the beginning.
+    // Choose where the replay starts. Each checkpoint also leaves a `fence` file beside the journal. If both
+    // are missing, no checkpoint was ever written, and the replay starts at the beginning. If only the
+    // checkpoint is missing, the position is unknown.
     let from = match &checkpoint {
         Some(checkpoint) => Some(checkpoint.lsn),
         None if fence.is_none() => Some(Lsn::default()),
@@ -121,7 +127,8 @@ pub fn read(
     reader.finish()
 }
 
-/// The fields of a journal link that locate a journal below `--journal-dir`.
+/// The fields that are needed from `<log dir>/journal` when that is a file which points to a journal under
+/// `--journal-dir`.
 #[derive(Deserialize)]
 struct JournalLinkTarget {
     journal_dir: PathBuf,
@@ -138,7 +145,7 @@ fn find_journal(
     let named = JOURNAL_NAMES.iter().find_map(|name| entries.iter().find(|entry| entry.name == *name));
     let Some(entry) = named else { return Ok(None) };
 
-    // A symbolic link to a directory is not listed as a directory.
+    // Test for a directory by listing it, because a symbolic link to a directory doesn't have `is_dir` set.
     let path = log_dir.join(&entry.name);
     if disk.list(&path).is_ok() {
         return Ok(Some(path));
@@ -165,7 +172,7 @@ fn find_journal(
 struct InventoryReader<'a> {
     files: Arc<OpenFiles>,
     log_dir: &'a Path,
-    /// The replicas that are not below `stray/`.
+    /// The replicas that lie directly in the log directory, and not in its subdirectory `stray/`.
     logs: BTreeMap<ReplicaIncarnation, TrackedReplica>,
     unidentified: Vec<PathBuf>,
     /// Whether the checkpoint or journal entries may be lost.
@@ -178,7 +185,8 @@ impl InventoryReader<'_> {
     }
 
     fn add_described(&mut self, records: Vec<LogCheckpoint>) -> Result<(), LogError> {
-        // A crash may have come between a move to the strays and the next checkpoint.
+        // Skip the replicas that were moved to `stray/`. The checkpoint still lists such a replica if a crash
+        // came right after the move.
         let moved = replica_dir::moved_to_strays(self.disk(), self.log_dir);
         for record in records {
             let Some(id) = record.id() else { continue };
@@ -195,7 +203,8 @@ impl InventoryReader<'_> {
     }
 
     /// Adds the replica directories that the checkpoint doesn't list. If there is a checkpoint, those
-    /// replicas are strays, unless the journal turns out to create them.
+    /// replicas count as strays (kept but not served), unless the journal later turns out to have their
+    /// creation.
     fn add_undescribed(&mut self, has_checkpoint: bool) -> Result<(), LogError> {
         let described = BTreeSet::from_iter(self.logs.values().map(|log| log.dir.clone()));
         let entries = self.disk().list(self.log_dir);
@@ -222,7 +231,8 @@ impl InventoryReader<'_> {
         }
 
         let identity = match ReplicaFile::read(self.disk(), &dir) {
-            // An unreadable directory doesn't belong to Loggos, like a file system's `lost+found`.
+            // Skip a directory that this process may not read. It doesn't belong to Loggos: an example is a
+            // file system's `lost+found`.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
             read => read.map_err(|error| LogError::io("read", &dir, error))?,
         };
@@ -235,7 +245,8 @@ impl InventoryReader<'_> {
             return Ok(None);
         };
 
-        // A directory whose name doesn't match its `replica.json` is only a copy of the replica.
+        // Skip a directory whose name doesn't match the topic and partition in its `replica.json`. It is only
+        // an operator's copy of the replica.
         if !dir.ends_with(format!("{}-{}", identity.topic, identity.partition)) {
             return Ok(None);
         }
@@ -245,14 +256,15 @@ impl InventoryReader<'_> {
         Ok(Some((replica, log)))
     }
 
-    /// Applies the journal's entries after `from` to the tracked offsets. Entries up to `fence` are skipped,
-    /// because the segments already reflect them.
+    /// Applies the journal's entries after position `from` to the replicas' offsets in memory. Entries up to
+    /// `fence`, the position of the last checkpoint, are skipped, because the segments already reflect them.
     fn replay(&mut self, journal: &Path, from: Option<Lsn>, fence: Lsn) -> Result<(), LogError> {
         let disk = Arc::clone(self.files.disk());
         let options = JournalOptions { direct: false, ..JournalOptions::default() };
         let mut is_newer = false;
 
-        // The replay's result is dropped, so that the journal is only read and never reopened for writing.
+        // A successful `replay` returns a closure that would reopen the journal for writing. That closure is
+        // dropped below, so the journal is only read.
         let replayed = Journal::replay(disk, journal, options, from, &mut |replayed| match replayed {
             Replayed::Corruption { .. } => self.is_suspect = true,
             Replayed::Group { end, .. } if end <= fence => {}
@@ -277,7 +289,8 @@ impl InventoryReader<'_> {
         Ok(())
     }
 
-    /// Applies an entry of the group that ends at `lsn`.
+    /// Applies one journal entry to the replica's state in memory. `lsn` is the journal position at the end
+    /// of the write that contained the entry.
     fn apply(&mut self, replica: ReplicaIncarnation, change: LogChange, lsn: Lsn) {
         match change {
             LogChange::Create(topic) => {
@@ -322,9 +335,9 @@ struct TrackedReplica {
     found: FoundReplica,
     dir: PathBuf,
     epochs: LeaderEpochCache,
-    /// The segment and position of `found.end`.
+    /// Where the log ends on disk: the base offset of the segment, and the byte position in it.
     location: (Offset, u64),
-    /// The journal entries up to this position are applied already.
+    /// The journal position up to which this replica's state already reflects the journal's entries.
     since: Lsn,
 }
 
@@ -353,7 +366,7 @@ impl TrackedReplica {
         }
     }
 
-    /// Takes the state that a checkpoint has recorded.
+    /// Sets this replica's offsets, epochs and producer ids from `record`, its entry in the checkpoint file.
     fn load(&mut self, disk: &dyn Disk, record: LogCheckpoint) -> Result<(), LogError> {
         self.found.start = record.start;
         self.found.end = record.end;
@@ -415,7 +428,8 @@ impl TrackedReplica {
         }
     }
 
-    /// Records the log's last batch, which lies at `position` in the segment with this `base` offset.
+    /// Advances the log end past a batch, which lies at byte `position` in the segment with this `base`
+    /// offset.
     fn note(&mut self, header: &BatchHeader, base: Offset, position: u64) {
         self.epochs.appended(header);
         self.note_producer(header.producer_id);
@@ -433,7 +447,8 @@ impl TrackedReplica {
     /// The base offsets and lengths of the segments, in order.
     fn segments(&self, disk: &dyn Disk) -> io::Result<Vec<(Offset, u64)>> {
         let entries = match disk.list(&self.dir) {
-            // A power cut may have lost a new directory whose records are in the journal.
+            // Treat a missing directory as empty. A power cut may have lost a new replica's directory, whose
+            // records are still in the journal.
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             listed => listed?,
         };
@@ -455,8 +470,9 @@ impl TrackedReplica {
         self.scan(files, true)
     }
 
-    /// Advances the end over the intact batches that follow the known end. The first other bytes are a torn
-    /// write and end the scan, unless the scan `skips_corruption`, as the recovery of a suspect log does.
+    /// Advances the log end over the intact batches that follow it in the segments. Bytes that aren't the
+    /// next intact batch count as a torn write, and end the scan. With `skips_corruption`, the scan searches
+    /// on for intact batches instead, as recovery does if journal entries may be lost.
     fn scan(&mut self, files: &Arc<OpenFiles>, skips_corruption: bool) -> io::Result<()> {
         for (base, len) in self.segments(files.disk().as_ref())? {
             if base < self.location.0 {
@@ -466,8 +482,8 @@ impl TrackedReplica {
                 if base != self.found.end && !skips_corruption {
                     break;
                 }
-                // A segment's file name is its base offset, which shows that all earlier offsets were
-                // assigned.
+                // Move the log end up to this segment's base offset, since the file name proves that all
+                // earlier offsets were assigned. A gap before the segment means that records are lost.
                 self.found.is_corrupt |= base != self.found.end;
                 self.found.end = self.found.end.max(base);
                 self.location = (base, 0);
@@ -535,7 +551,8 @@ mod tests {
         log.append_as_leader(builder.build(), LeaderEpoch::new(epoch), Timestamp::new(1)).expect("appended");
     }
 
-    /// Each replica's topic, end, last epoch, and whether it is a stray.
+    /// Each replica's topic, log end offset and last leader epoch, and whether it is a stray (kept but not
+    /// served).
     fn listed(disk: &SimDisk) -> Vec<(String, i64, Option<i32>, bool)> {
         let disk: Arc<dyn Disk> = Arc::new(disk.clone());
         let replicas = read(&disk, Path::new(LOG_DIR), None).expect("readable").replicas;

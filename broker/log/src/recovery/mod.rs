@@ -42,10 +42,12 @@ use log_loader::LogLoader;
 use one_log::{ListedSegments, LoadedLog};
 pub(super) use one_log::{recover, scan};
 
-/// An empty file which says that the directory's journal or checkpoint was corrupt. The file is durable
-/// before recovery changes anything that shows the corruption, and stays until the broker has left the ISRs.
+/// The name of an empty file which says that the log directory's journal or checkpoint was corrupt, so that
+/// its logs may lack acknowledged records. The file is made durable before recovery overwrites the evidence
+/// of the corruption, and stays until the broker has left the ISRs.
 pub(super) const SUSPECT_FILE: &str = "suspect";
-/// Journal entries are collected per log until they have this many bytes, and are then replayed together.
+/// The replay queues journal entries by log. Once all queues together have this many bytes, they are applied,
+/// with several logs in parallel.
 const PENDING_BYTES_MAX: usize = 8 << 20;
 
 /// The state in which startup has found the checkpoint.
@@ -63,25 +65,28 @@ pub(super) struct LogDirRecovery {
     path: PathBuf,
     /// Whether all work runs on the caller's thread.
     inline: bool,
-    /// Whether the checkpoint has so many logs that their recovery is deferred.
+    /// Whether the checkpoint lists so many logs that most are recovered only after startup.
     is_many: bool,
     logs: BTreeMap<ReplicaIncarnation, Box<LogLoader>>,
     /// The checkpoint's logs whose directories are not visited yet.
     deferred: BTreeMap<ReplicaIncarnation, LogCheckpoint>,
-    /// The journal entries that were read for deferred logs.
+    /// The journal entries that were read for logs in `deferred`, whose directories must be opened before the
+    /// entries can be applied.
     awaiting_load: BTreeMap<ReplicaIncarnation, Vec<LogChange>>,
-    /// The bytes of the journal that were read since the pending entries were last replayed.
+    /// The size of the journal entries that are read and queued, but not applied to their logs yet.
     pending_bytes: usize,
-    /// Whether every log was found as the checkpoint and the journal describe it, or longer.
+    /// Whether recovery has had nothing to repair or truncate so far: every log was found as the checkpoint
+    /// and the journal describe it, at most with further batches at its end.
     is_plain: bool,
     /// The last replica to own each directory. The key is not a `PathBuf`, because hashing a path by its
     /// components is slow.
     owners: HashMap<OsString, ReplicaIncarnation>,
-    /// The logs that are as the checkpoint describes them.
+    /// The logs that are as the checkpoint describes them: no journal entry and no step of recovery has
+    /// changed their files.
     untouched: BTreeSet<ReplicaIncarnation>,
     changed: bool,
-    /// Whether recovery has found something that only a new checkpoint can record: corruption, or a new
-    /// journal.
+    /// Whether recovery has found something that only a new checkpoint can record: corruption, or that the
+    /// journal was replaced by an empty one.
     needs_checkpoint: bool,
     is_suspect: bool,
     /// Whether journal entries may be lost. A missing checkpoint alone loses no entries.
@@ -91,20 +96,21 @@ pub(super) struct LogDirRecovery {
     /// Whether the replay has stopped at an entry that a later version of Loggos wrote.
     is_newer: bool,
     has_checkpoint: bool,
-    /// The directories that the checkpoint doesn't describe. Unless something is corrupt, the journal has
-    /// their creation.
+    /// The subdirectories that belong to no log in the checkpoint. Unless something is corrupt, each replica
+    /// among them was created since, and the journal has an entry for that.
     undescribed: Vec<PathBuf>,
-    /// The listings of the undescribed directories, made in parallel before the replay reaches the entries
-    /// that create them.
+    /// The segments in each directory of `undescribed`, by path. They are listed in parallel in advance, so
+    /// that the replay needn't list a directory when it reaches the entry that creates its log.
     listed: HashMap<OsString, ListedSegments>,
     /// The replicas whose deletion the replay has met.
     deleted: BTreeSet<ReplicaIncarnation>,
-    /// The directories that were moved away from another replica's path. They stay strays unless the replay
-    /// creates their replicas.
+    /// The replicas whose directories were moved to `stray/` because another log needed their path, each with
+    /// its new path. A directory is moved back if the replay later reaches its replica's creation.
     displaced: BTreeMap<ReplicaIncarnation, PathBuf>,
     /// Whether the checkpoint covers everything, and the journal was replaced by a new, empty journal.
     has_new_journal: bool,
-    /// The replay fence: the segments reflect all journal entries before this position.
+    /// The position of the last checkpoint, as recorded beside the journal (the replay fence). The segments
+    /// reflect all journal entries before it, even if the checkpoint file is corrupt.
     fence: Lsn,
     now: Timestamp,
 }
@@ -114,9 +120,10 @@ pub(super) struct RecoveredLogs {
     pub(super) logs: BTreeMap<ReplicaIncarnation, Arc<Log>>,
     /// The logs that are not recovered yet. The journal has no entries for these logs.
     pub(super) deferred: BTreeMap<ReplicaIncarnation, LogCheckpoint>,
-    /// The logs whose directories need no sync.
+    /// The logs whose directories recovery hasn't changed, so that the next checkpoint needn't sync those
+    /// directories.
     pub(super) untouched: BTreeSet<ReplicaIncarnation>,
-    /// The directories that no log owns. Some of them may be strays.
+    /// The subdirectories that belong to no log. Some may hold replicas, which are then kept but not served.
     pub(super) unowned: Vec<PathBuf>,
     /// Whether recovery has found or changed anything that still has to be made durable.
     pub(super) changed: bool,
@@ -124,15 +131,16 @@ pub(super) struct RecoveredLogs {
     pub(super) needs_checkpoint: bool,
     /// The logs whose files hold more, or less, than the last checkpoint and the journal say.
     pub(super) unrecorded: Vec<Arc<Log>>,
-    /// All batches that neither the checkpoint nor the journal covers. `None` if recovery has also repaired
-    /// or truncated something.
+    /// For each log, the batches that were found only in its segments, and that neither the checkpoint nor
+    /// the journal covers. `None` if recovery has also repaired or truncated something, so that journalling
+    /// these batches wouldn't make everything durable.
     pub(super) tails: Option<Vec<UnjournalledTail>>,
 }
 
 /// The intact batches that a log's segments had after its last journal entry.
 pub(super) struct UnjournalledTail {
     pub(super) log: Arc<Log>,
-    /// The segment and position of the first batch.
+    /// Where the first of these batches lies: its segment's base offset, and its byte position.
     pub(super) from: (Offset, u64),
 }
 
@@ -216,15 +224,18 @@ impl LogDirRecovery {
             }
         }
 
-        // The suspect file doesn't say what an earlier start found, and that start may have replaced lost
-        // journal files. So assume that entries are lost.
+        // An earlier start has left the file that marks this log directory as damaged (`was_suspect`). The
+        // file doesn't say what was damaged, and that start may have replaced lost journal files by empty
+        // ones. So assume the worst: that journal entries are lost.
         if was_suspect {
             recovery.lose_entries()?;
         } else if is_corrupt {
             recovery.suspect()?;
         }
 
-        // Errors are ignored here, because the replay meets the same error if it needs the directory.
+        // List the segments of the directories that the checkpoint doesn't know, in parallel, ahead of the
+        // replay. Errors are ignored here, because the replay lists a directory again if it needs it, and
+        // then meets the same error.
         let listed = parallel::map(&recovery.undescribed, inline, |dir| {
             let is_here = |identity: &ReplicaFile| {
                 replica_dir::path_of(path, &identity.topic, identity.partition) == *dir
@@ -262,14 +273,16 @@ impl LogDirRecovery {
         self.failure = earlier_failure.or(loaded.err());
     }
 
-    /// Like `lose_entries`, but during the replay. An error is kept, and reported when the replay ends.
+    /// Calls `lose_entries`, which marks all logs as possibly incomplete, from within the replay. An error is
+    /// kept, and reported when the replay ends.
     fn lose_entries_in_replay(&mut self) {
         let earlier_failure = self.failure.take();
         let noted = self.lose_entries();
         self.failure = earlier_failure.or(noted.err());
     }
 
-    /// Marks the log directory as suspect, and scans the directories that nothing describes.
+    /// Durably marks the log directory as suspect (it may lack acknowledged records), and recovers by a scan
+    /// the replica directories that neither the checkpoint nor the journal has described.
     fn suspect(&mut self) -> Result<(), LogError> {
         self.mark_suspect()?;
         self.adopt_undescribed()
@@ -297,14 +310,16 @@ impl LogDirRecovery {
         made.and_then(|_| disk.sync_dir(&self.path)).map_err(|error| LogError::io("create", &path, error))
     }
 
-    /// Records that the directory was closed cleanly, and that a new journal has replaced a journal from
-    /// another moment. The new journal lacks the checkpoint's position, but no entry that is needed.
+    /// Records that an empty journal has replaced one that was newer than the log directory, which had been
+    /// closed cleanly. The replay won't find the checkpoint's position in the new journal, but that isn't
+    /// corruption: no entry is needed.
     pub(super) fn begin_new_journal(&mut self) {
         self.has_new_journal = true;
         self.needs_checkpoint = true;
     }
 
-    /// Records that the journal may lack entries of any log at this point, which makes all logs suspect.
+    /// Records that journal entries of any log may be lost at this point of the replay. Every log is marked
+    /// as suspect: it may lack acknowledged records after its current end.
     pub(super) fn lose_entries(&mut self) -> Result<(), LogError> {
         self.load(self.deferred.keys().copied().collect())?;
         self.redo_pending();
@@ -322,12 +337,14 @@ impl LogDirRecovery {
         let failed = |error| LogError::io("read", log_path, error);
         self.listed.remove(log_path.as_os_str());
         let identity = match ReplicaFile::read(self.files.disk().as_ref(), log_path) {
-            // An unreadable directory doesn't belong to Loggos, like a file system's `lost+found`.
+            // Skip a directory that this process may not read. It doesn't belong to Loggos: an example is a
+            // file system's `lost+found`.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => None,
             identity => identity.map_err(failed)?,
         };
 
-        // A copy under another name isn't the replica, and a directory without an identity is a stray.
+        // Recover the directory as a log only if it has a `replica.json` that matches its name. Under another
+        // name it is an operator's copy. Without that file it is kept, but not served.
         let is_here =
             |id: &LogId| replica_dir::path_of(&self.path, id.topic.as_str(), id.partition) == log_path;
         let Some(id) = identity.and_then(|identity| identity.log_id()).filter(is_here) else { return Ok(()) };
@@ -342,7 +359,8 @@ impl LogDirRecovery {
         Ok(())
     }
 
-    /// Replays a part of the journal.
+    /// Handles the next item that was read from the journal: a group of entries that were written together,
+    /// or a corrupt spot.
     pub(super) fn replay(&mut self, replayed: Replayed) {
         match replayed {
             _ if self.is_newer => {}
@@ -387,11 +405,12 @@ impl LogDirRecovery {
     }
 
     /// Whether a journal entry can be skipped, because the files and the known state already reflect it.
-    /// `lsn` is the end of the entry's group.
+    /// `lsn` is the journal position at the end of the write that contained the entry.
     ///
-    /// An adopted log skips the entries before the fence, because its scan has found their effect. Repeating
-    /// such an entry could do harm: an old truncation would remove batches that have bypassed the journal
-    /// since.
+    /// A log that was recovered by a scan, without a checkpoint (`is_adopted`), skips the entries up to
+    /// `fence`, the position of the last checkpoint, because the scan has found their effect. Repeating such
+    /// an entry could do harm: an old truncation would remove batches that were since synced directly in
+    /// their segments, without the journal.
     fn is_applied(&self, replica: ReplicaIncarnation, change: &LogChange, lsn: Lsn) -> bool {
         let is_fenced = lsn <= self.fence;
         match (self.logs.get(&replica), change) {
@@ -401,7 +420,8 @@ impl LogDirRecovery {
             // entries.
             (_, LogChange::LogStart(_) | LogChange::Delete) => false,
             (Some(log), _) => is_fenced && log.is_adopted,
-            // Skip an old creation if the directory now belongs to a later topic of this name.
+            // Skip a creation from before the last checkpoint if a scan has already found a log at this path.
+            // That log belongs to a later topic of the same name.
             (None, LogChange::Create(topic)) if is_fenced => {
                 let dir = replica_dir::path_of(&self.path, topic, replica.partition);
                 self.owners
@@ -433,8 +453,8 @@ impl LogDirRecovery {
             return;
         }
 
-        // An entry of an unknown log is skipped: the log was deleted later, or its directory was lost
-        // together with its creation.
+        // Queue the entry for its log. An entry of an unknown log is skipped: either the log was deleted
+        // later, or both its directory and the journal entry that created it are lost.
         if let Some(log) = self.logs.get_mut(&replica) {
             if log.pending.is_empty() {
                 log.pending.reserve_exact(1);
@@ -466,7 +486,9 @@ impl LogDirRecovery {
         let mut unowned = std::mem::take(&mut self.undescribed);
         unowned.retain(|dir| !is_owned(dir));
 
-        // Check the name too, because an operator's copy under another name has the same identity.
+        // A directory counts as deleted if the journal has the deletion of the replica in its `replica.json`,
+        // and it has that replica's usual or deleted name. The name matters, because an operator's copy under
+        // another name has the same `replica.json`.
         let is_deleted = |dir: &Path| {
             let Ok(Some(identity)) = ReplicaFile::read(disk, dir) else { return false };
             let is_ours = replica_dir::path_of(&self.path, &identity.topic, identity.partition) == dir
@@ -494,7 +516,8 @@ impl LogDirRecovery {
     }
 
     fn create(&mut self, replica: ReplicaIncarnation, topic: &str) {
-        // After a failed load nothing is created, because a known log would be mistaken for a new log.
+        // Do nothing if the log exists already, or if loading the checkpoint's logs has failed. After such a
+        // failure, an existing log could be missing from `logs`, and would be mistaken for a new log.
         if self.logs.contains_key(&replica) || self.failure.is_some() {
             return;
         }
@@ -507,8 +530,8 @@ impl LogDirRecovery {
         };
         let dir = replica_dir::path_of(&self.path, topic, replica.partition);
 
-        // An older incarnation at the same path was deleted, either in the journal or before the journal's
-        // start.
+        // Forget any earlier log at the same path. That log must have been deleted before this one was
+        // created, even if the replayed part of the journal doesn't show the deletion.
         if let Some(older) = self.owners.get(dir.as_os_str()) {
             self.logs.remove(older);
             self.deferred.remove(older);
@@ -524,8 +547,9 @@ impl LogDirRecovery {
                 return Ok(listed);
             }
 
-            // The directory at this path may belong to a later topic of this name, whose creation follows in
-            // the journal. So remember where the directory is moved.
+            // Move away whatever replica lies at this path, and remember where to. It may belong to a later
+            // topic of the same name, whose creation follows in the journal and then moves the directory
+            // back.
             let occupant = ReplicaFile::read(disk, &dir)?.and_then(|identity| identity.replica());
             let in_use = |other: &ReplicaIncarnation| {
                 self.logs.contains_key(other) || self.deferred.contains_key(other)
@@ -578,8 +602,9 @@ impl LogDirRecovery {
         }
 
         if !self.has_checkpoint {
-            // A creation is journalled before the directory is created. So if a directory is still
-            // undescribed, the journal has lost entries.
+            // There was no checkpoint, so scan the replica directories that the replay hasn't created. A
+            // creation is journalled before its directory is made, so finding a replica this way shows that
+            // the journal has lost entries.
             let known = self.logs.len();
             self.adopt_undescribed()?;
             if self.logs.len() > known {
@@ -647,8 +672,8 @@ impl LogDirRecovery {
 
         assert!(self.is_suspect || !self.has_lost_entries, "a loss is marked before the journal continues");
         if self.has_lost_entries || self.has_new_journal {
-            // Write to the journal first, because the next checkpoint must name a position that the journal
-            // has.
+            // Make the journal write something now. It is new or has lost entries, and the next checkpoint
+            // must name a position that really exists in it.
             commit.drain_journal()?;
         }
 

@@ -28,8 +28,9 @@ use crate::{LogError, LogId, producer_store};
 pub(super) struct ListedSegments {
     pub replica: ReplicaIncarnation,
     pub segments: Vec<Arc<Segment>>,
-    /// The replica's own replay fence: earlier journal entries are skipped, because compaction has moved
-    /// their batches. Such a directory has a fence only if the checkpoint was removed by hand.
+    /// The journal position up to which entries must not be replayed for this replica, because compaction has
+    /// moved their batches since. It comes from the `.fence` file in the replica's directory. A directory
+    /// that no checkpoint describes has that file only if the checkpoint was removed by hand.
     pub since: Lsn,
 }
 
@@ -39,8 +40,8 @@ pub(super) fn list(
     dir: &Path,
     wanted: impl Fn(&ReplicaFile) -> bool,
 ) -> io::Result<Option<ListedSegments>> {
-    // An I/O error is returned. Otherwise the directory would be mistaken for another replica's, which the
-    // replay of a creation moves away.
+    // Return an I/O error instead of treating `replica.json` as absent. Otherwise the caller, when it replays
+    // this replica's creation, would take the directory for another replica's and move it away.
     let identity = ReplicaFile::read(files.disk().as_ref(), dir)?.filter(wanted);
     let Some(replica) = identity.and_then(|identity| identity.replica()) else { return Ok(None) };
 
@@ -49,7 +50,8 @@ pub(super) fn list(
     Ok(Some(ListedSegments { replica, segments: segments_among(files, dir, &entries), since }))
 }
 
-/// A log as it was loaded from its checkpoint record and its directory, before the journal's replay.
+/// A log as it was loaded from its entry in the checkpoint file and from its directory, before the journal's
+/// replay.
 pub(super) struct LoadedLog {
     pub log: Box<LogLoader>,
     /// Whether the log's directory existed.
@@ -58,14 +60,17 @@ pub(super) struct LoadedLog {
     pub displaced: Option<(ReplicaIncarnation, PathBuf)>,
 }
 
-/// Moves the directory of another topic's replica from the path of `id` to the strays.
+/// If `dir`, the path of the log `id`, holds a replica of another topic, moves that directory to `stray/`,
+/// where it is kept but not served. Returns that replica and its new path.
 fn displace_other(
     disk: &dyn Disk,
     dir: &Path,
     id: &LogId,
     now: Timestamp,
 ) -> io::Result<Option<(ReplicaIncarnation, PathBuf)>> {
-    // Both fields must differ: corruption changes one field at most, and must not cost the log its directory.
+    // The directory counts as another replica's only if both the topic id and the incarnation (creation
+    // number) in its `replica.json` differ. Corruption changes at most one of them, and must not make a log
+    // lose its own directory.
     let is_other =
         |other: &ReplicaIncarnation| other.topic_id != id.topic_id && other.incarnation != id.incarnation;
     let other = ReplicaFile::read(disk, dir)?.and_then(|identity| identity.replica()).filter(is_other);
@@ -75,8 +80,11 @@ fn displace_other(
     Ok(Some((other, stray)))
 }
 
-/// Loads one log from its checkpoint `record`, in the log directory at `path`. If the log `is_one_of_many`, a
-/// directory with the recorded length is accepted without reading its identity.
+/// Loads one log from `record`, its entry in the checkpoint of the log directory at `path`.
+///
+/// Normally `replica.json` is read to check that the log's directory belongs to this replica. With
+/// `is_one_of_many` (a start with very many logs), that check is skipped if the last segment has the
+/// checkpointed base offset and length.
 pub(super) fn load(
     files: &Arc<OpenFiles>,
     path: &Path,
@@ -108,8 +116,9 @@ pub(super) fn load(
     let (segments, was_there) = match opened {
         _ if lacks_directory => (Vec::new(), false),
         Ok(segments) => (segments, true),
-        // The directory is missing, perhaps because the log's deletion was in progress. Otherwise the journal
-        // restores the content, or the content is reported as missing when recovery ends.
+        // Recreate the missing directory, empty. Either the log was being deleted, and the replay deletes it
+        // again, or the replay restores its records. Records that are still missing when recovery ends are
+        // reported as lost.
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             match replica_dir::create(files.disk().as_ref(), path, &id) {
                 Ok(_) => {}
@@ -127,24 +136,25 @@ pub(super) fn load(
         segment.set_times(first, max, is_timed);
     }
 
-    // Bytes that the checkpoint lists and the active segment lacks are only noted here. The journal may yet
-    // show that those bytes were removed on purpose.
+    // If the active segment is shorter than the checkpoint says, only note the missing bytes here, without
+    // reporting corruption. The journal may yet show that they were truncated or deleted.
     let len = segments.iter().find(|segment| segment.base == record.active).map_or(0, |found| found.len());
     let missing = MissingBytes { segment: record.active, from: len, upto: record.end };
     let producers = match record.producer_snapshot {
         Some(snapshot) => producer_store::load(files.disk().as_ref(), &dir, snapshot)?,
         None => ProducerStateManager::from_inline(record.producers),
     };
-    // `finish` compares the closed segments with these lengths. An earlier version's checkpoint has no
-    // lengths.
+    // Collect the closed segments' lengths from the checkpoint, which `LogLoader::finish` compares with the
+    // files. A checkpoint from an earlier version of Loggos has no lengths.
     let lengths = record.lengths.iter().copied().map(Some).chain(std::iter::repeat(None));
     let closed =
         record.times.iter().map(|(base, ..)| *base).zip(lengths).filter(|(base, _)| *base < record.active);
 
     let mut compaction = record.compaction;
     if record.exact_epochs_from.is_none() {
-        // An earlier version wrote the checkpoint, and stored neither `cleaned_before` nor `removed_before`.
-        // Assume that records and tombstones were removed as far as the log is cleaned.
+        // An earlier version of Loggos wrote the checkpoint, and didn't store how far compaction may have
+        // removed records (`cleaned_before`) and tombstones (`removed_before`). Assume that it removed both
+        // up to the first dirty offset.
         compaction.cleaned_before = compaction.first_dirty;
         compaction.removed_before = compaction.first_dirty;
     }
@@ -171,7 +181,8 @@ pub(super) fn load(
     Ok(LoadedLog { log: Box::new(log), was_there, displaced })
 }
 
-/// Scans the contiguous batches of a log that no checkpoint describes. The resulting log is suspect.
+/// Loads a log that no checkpoint describes, by scanning its batches up to the first gap or corruption. The
+/// log is marked as suspect, which means that it may lack acknowledged records.
 pub(super) fn adopt(
     files: &Arc<OpenFiles>,
     dir: &Path,
@@ -180,7 +191,8 @@ pub(super) fn adopt(
 ) -> Result<Box<LogLoader>, LogError> {
     let failed = |error| LogError::io("read", dir, error);
     let segments = open_segments(files, dir).map_err(failed)?;
-    // The timestamps count as unknown, because the version that wrote the indexes is unknown.
+    // Mark the segments' timestamps as unknown. No checkpoint supplies them, and those in the index files
+    // can't be trusted without knowing which version of Loggos wrote them.
     for segment in &segments {
         segment.set_times(None, Timestamp::NONE, false);
     }
@@ -206,8 +218,9 @@ pub(crate) fn scan(
     Ok(log)
 }
 
-/// Recovers a log that has no journal entries. Also returns whether the log needs a checkpoint before it is
-/// served, because it differs from the last checkpoint's description.
+/// Recovers a log that has no journal entries to replay, from `record`, its entry in the checkpoint of the
+/// log directory at `path`. Also returns whether the log needs a new checkpoint before it is served, because
+/// it differs from `record`.
 pub(crate) fn recover(
     files: &Arc<OpenFiles>,
     path: &Path,
@@ -232,13 +245,15 @@ pub(crate) fn recover(
     Ok((log, needs_checkpoint))
 }
 
-/// Whether the log's directory may need a sync, because a later segment was created or removed.
+/// Whether the log's directory may have unsynced changes to its file names: the last segment is empty, or
+/// isn't the one at whose end the known log ends, so a segment may have been created or removed.
 pub(super) fn needs_directory_sync(log: &LogLoader) -> bool {
     log.segments.last().is_some_and(|last| last.len() == 0 || (last.base, last.len()) != log.location)
 }
 
-/// Fails unless the files hold everything that recovery has written. Without a replay, the only postponed
-/// writes replace lost files, and the journal has no copy of those writes.
+/// Fails with `Full` if a full disk has delayed or dropped any of recovery's writes. For a log that is
+/// recovered without a journal replay: its only writes recreate lost files, and the journal has no copy from
+/// which they could be repeated later.
 fn check_complete(log: &LogLoader) -> Result<(), LogError> {
     if log.has_postponed() {
         return Err(LogError::Full { path: log.dir.clone() });
@@ -255,15 +270,17 @@ pub(super) fn check_written(log: &LogLoader) -> Result<(), LogError> {
 /// Replays a log's pending journal entries.
 ///
 /// No entry is skipped unnoticed. After a failure, `is_incomplete` makes the whole recovery fail. A log whose
-/// segments don't match the journal is marked as suspect, and `finish` scans its segments for intact batches.
+/// segments don't match the journal is marked as suspect (possibly incomplete), and `finish` scans its
+/// segments for intact batches.
 pub(super) fn redo(files: &Arc<OpenFiles>, log: &mut LogLoader, now: Timestamp) {
     for change in std::mem::take(&mut log.pending) {
         if log.failure.is_some() {
             log.is_incomplete = true;
             return;
         }
-        // After a mismatch, the file positions in later entries no longer fit the segments. Only a moved log
-        // start is still replayed, because it names just an offset.
+        // Once an entry hasn't matched the segments (`has_diverged`), skip the later entries, whose file
+        // positions no longer fit. Only a move of the log start offset is still replayed, because it names
+        // just an offset.
         if log.has_diverged && !matches!(change, LogChange::LogStart(_)) {
             continue;
         }

@@ -1,7 +1,7 @@
 //! Keeps a copy of truncated records that the leader lacks, in
 //! `<log directory>/aside/<topic>-<partition>/<first offset>-<next offset>-<time>/<offset>.log`. The files
 //! have the format of segments. The broker reads a copy only to restore its records, after the broker has run
-//! with an outdated registry.
+//! with outdated cluster metadata (the registry), which can make it truncate records wrongly.
 //!
 //! The truncation proceeds from the log end, one segment at a time: each segment's copy is durable before the
 //! log drops the segment, and needs no more space than one segment. A crash leaves each record in the log, in
@@ -25,7 +25,8 @@ use crate::{Log, LogError, LogId, replica_dir};
 
 /// The subdirectory of the log directory that holds the copies of truncated records.
 const ASIDE_DIR: &str = "aside";
-/// The most truncated copies that are kept per partition: the latest copy, and the largest of the others.
+/// The most saved copies of truncated records that are kept per partition: the latest copy, and the largest
+/// of the others. Copies that need an operator's attention don't count.
 const COPIES_MAX: usize = 16;
 /// Bytes that are copied at once.
 const PIECE: u64 = 1 << 20;
@@ -35,15 +36,16 @@ impl Log {
     /// directory. Waits for the disk.
     ///
     /// # Errors
-    /// `Full` if there is no space for a copy, and `Corrupt` for unreadable bytes outside the known holes. In
-    /// both cases the records that were not copied are still in the log. Also errors that take the directory
-    /// offline.
+    /// `Full` if there is no space for a copy, and `Corrupt` for unreadable bytes that aren't known to be
+    /// corrupt already. In both cases the records that were not copied are still in the log. Also errors that
+    /// take the directory offline.
     pub fn move_aside(&self, offset: Offset, now: Timestamp) -> Result<PathBuf, LogError> {
         self.move_aside_for(LeaderEpoch::NONE, offset, false, now)
     }
 
-    /// Like [`Log::move_aside`], for records that the leader of `leader_epoch` lacks. A copy that
-    /// `is_acknowledged` [needs attention](Stray::needs_attention), and stays until an operator drops it.
+    /// Like [`Log::move_aside`]: truncates to `offset` and saves a copy, here of records that the leader of
+    /// `leader_epoch` lacks. `is_acknowledged` says that producers may have had them acknowledged. Such a
+    /// copy [needs attention](Stray::needs_attention), and stays until an operator drops it.
     pub fn move_aside_for(
         &self,
         leader_epoch: LeaderEpoch,
@@ -56,8 +58,9 @@ impl Log {
         let failed = |error| LogError::io("put records aside in", &target, error);
         let disk = self.core.disk();
 
-        // A large gap between the records' epoch and the leader's shows that the registry was restored or
-        // replaced in between. The gap still shows that after a restart.
+        // Note in the copy whether outdated cluster metadata (the registry) caused this truncation. When the
+        // registry is restored or replaced, brokers raise the leader epochs by `EPOCH_GAP`. So a gap that
+        // large between the records' epoch and the leader's shows it, even after a restart.
         let is_before_gap = |own: LeaderEpoch| leader_epoch.raw().saturating_sub(own.raw()) >= EPOCH_GAP;
         let origin = StrayOrigin {
             incarnation: self.commit.keeping.origin.lock().incarnation.clone(),
@@ -67,23 +70,24 @@ impl Log {
             .map_err(failed)?;
 
         while self.log_end() > offset {
-            // Compaction must not replace the segment between the lookup of the position and the copy.
+            // Cancel any running compaction, which could replace the segment between the lookup of the
+            // truncation point below and the copy of the bytes from there on.
             self.compaction.cancel_cleaning(&mut self.writer.lock())?;
             let last = self.segments.read().iter().rfind(|segment| segment.len() > 0).cloned();
             let Some(last) = last else { break };
             let point = self.segments.truncation_point(offset.max(last.base));
             let TruncationPoint { end, segment, position } =
                 point.inspect_err(|error| self.integrity.report(error))?;
-            // A point beyond the log's last byte leaves nothing to copy. The remaining offsets are then in a
-            // hole: corruption has taken their records.
+            // Stop if the truncation point is beyond the log's last byte, which leaves nothing to copy. The
+            // offsets that remain to be truncated have lost their records to corruption.
             if segment != last.base || position >= last.len() {
                 break;
             }
 
             let is_intact = copy(&last, position..last.len(), &target, end).map_err(failed)?;
             if !is_intact && last.holes().is_empty() {
-                // The read error may be transient, so keep the records. The scan that the report schedules
-                // finds out.
+                // Some bytes were unreadable, and the error may be transient, so don't truncate. Reporting
+                // the segment as corrupt schedules a scan, which finds out whether the bytes are really lost.
                 let error = LogError::Corrupt { path: last.path().to_owned(), position };
                 self.integrity.report(&error);
                 return Err(error);
@@ -101,8 +105,8 @@ impl Log {
         Ok(disk.real_path(&target).unwrap_or(target))
     }
 
-    /// Appends the records of the truncated copy in `copy` that the log lacks, if they continue the log.
-    /// Returns whether the log now has all of the copy's records. Waits for the disk.
+    /// Appends the truncated records that were saved in the directory `copy` to the log again, as far as the
+    /// log lacks them and they continue it. Returns whether the log now has all of them. Waits for the disk.
     pub(crate) fn append_aside(&self, copy: &Path, now: Timestamp) -> Result<bool, LogError> {
         let failed = |error| LogError::io("read", copy, error);
         let entries = self.core.disk().list(copy).map_err(failed)?;
@@ -117,8 +121,9 @@ impl Log {
                 position += batch.len() as u64;
                 next = batch.header.next_offset();
 
-                // Records that were written since the truncation have later epochs, so an equal epoch means
-                // that the log has this very batch.
+                // Skip a batch if the log has its offsets with the same leader epoch. Records that were
+                // written since the truncation have later epochs, so an equal epoch means that the log has
+                // this very batch.
                 let epoch = batch.header.leader_epoch;
                 let end = self.log_end();
                 if next <= end && self.epoch_before(next) == Some(epoch) {
@@ -138,15 +143,16 @@ impl Log {
     }
 }
 
-/// Creates the directory of a truncated copy, with the files that identify its replica and its origin.
+/// Creates the directory `target` for a copy of truncated records, with a `replica.json` that identifies the
+/// replica, and a `stray.json` (`note`) that says why the records were saved.
 fn create_copy(disk: &dyn Disk, target: &Path, id: &LogId, note: &StrayMetadata) -> io::Result<()> {
     disk.create_dir_all(target)?;
     replica_dir::create_identity(disk, target, id)?;
     note.write(disk, target)
 }
 
-/// Keeps the last records of a stray replica as a truncated copy: segment `head` from `position`, which has
-/// offset `first`, and all segments in `rest`. Returns the copy's directory.
+/// Saves the last records of an unserved replica in `aside/`, as if they had been truncated: segment `head`
+/// from byte `position`, which has offset `first`, and all segments in `rest`. Returns the copy's directory.
 pub(crate) fn keep_end(
     log_dir: &Path,
     id: &LogId,
@@ -168,8 +174,8 @@ pub(crate) fn keep_end(
     Ok(target)
 }
 
-/// Lists the truncated copies that identify their replica. Copies made by earlier versions don't, and are
-/// left out.
+/// Lists the saved copies of truncated records in `aside/`. Copies without a `replica.json`, as earlier
+/// versions of Loggos made them, are left out.
 pub(crate) fn list(disk: &dyn Disk, log_dir: &Path) -> Vec<Stray> {
     let children = |parent: PathBuf| {
         let entries = disk.list_measuring(&parent, |_| false).unwrap_or_default();
@@ -178,19 +184,20 @@ pub(crate) fn list(disk: &dyn Disk, log_dir: &Path) -> Vec<Stray> {
     children(log_dir.join(ASIDE_DIR)).flat_map(children).filter_map(|path| read(disk, path)).collect()
 }
 
-/// The truncated copy at `path`, if the copy exists and identifies its replica.
+/// Reads the description of the truncated records that are saved at `path`. `None` if the directory is
+/// missing, or has no `replica.json`.
 pub(crate) fn read(disk: &dyn Disk, path: PathBuf) -> Option<Stray> {
     let time = path.file_name()?.to_str()?.rsplit_once('-')?.1.parse().ok()?;
     Stray::read(disk, path, StrayKind::Truncation, Timestamp::new(time)).filter(|stray| stray.id.is_some())
 }
 
-/// The directory for the copies of the replica in `dir`.
+/// `<log directory>/aside/<topic>-<partition>`, where truncated records of the replica in `dir` are saved.
 fn aside_of(dir: &Path) -> PathBuf {
     dir.parent().unwrap_or(dir).join(ASIDE_DIR).join(dir.file_name().unwrap_or_default())
 }
 
-/// Keeps a copy of a hole's corrupt bytes, from a segment of the replica `id` in `dir`. Returns the copy's
-/// directory, or `None` if the hole has no bytes.
+/// Saves in `aside/` the corrupt bytes of `hole`, a part of `segment` without intact batches. The segment
+/// belongs to the replica `id` in `dir`. Returns the copy's directory, or `None` if the hole has no bytes.
 pub(crate) fn keep_hole(
     (id, dir): (&LogId, &Path),
     segment: &Segment,
@@ -201,7 +208,8 @@ pub(crate) fn keep_hole(
         return Ok(None);
     }
 
-    // The copy gets no origin, so it is never restored, and is deleted with its topic.
+    // The copy's `stray.json` is left at its defaults, without the broker incarnation that saved it. Such a
+    // copy is never appended to the log again, and is deleted with its topic.
     let target = aside_of(dir).join(format!("{}-{}-{now}", hole.offsets.start, hole.offsets.end));
     let made = create_copy(segment.disk(), &target, id, &StrayMetadata::default());
     let copied = made.and_then(|()| copy(segment, hole.bytes.clone(), &target, hole.offsets.start));
@@ -231,8 +239,9 @@ fn sync_names(disk: &dyn Disk, target: &Path) -> io::Result<()> {
     target.ancestors().take(4).try_for_each(|target| disk.sync_dir(target))
 }
 
-/// Removes the smallest copies beyond the limit, since a crash loop leaves many small copies. The `latest`
-/// copy stays, because the operator is about to be told its path. The copies that `doctor` reports stay too.
+/// Removes the smallest saved copies of truncated records in `all` until `COPIES_MAX` remain, since a crash
+/// loop leaves many small copies. The `latest` copy stays, because the operator is about to be told its path.
+/// Copies that may hold acknowledged records, which `loggos doctor` reports, stay too, and don't count.
 /// Returns the paths of the removed copies.
 fn remove_excess(disk: &dyn Disk, all: &Path, latest: &Path) -> io::Result<Vec<PathBuf>> {
     let mut copies = Vec::new();
@@ -293,7 +302,7 @@ mod tests {
         Some((dir, log))
     }
 
-    /// The base offsets of all intact batches in the copies.
+    /// The base offsets of all intact batches in the saved copies of truncated records.
     fn aside(disk: &SimDisk) -> BTreeSet<i64> {
         let mut found = BTreeSet::new();
         let all = Path::new("/data/aside/t-0");

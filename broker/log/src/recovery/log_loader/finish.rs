@@ -1,5 +1,6 @@
-//! The last steps of a log's recovery, after the journal's replay: the bytes after the flushed end, lost
-//! files, holes, and the producer state.
+//! The last steps of a log's recovery, after the journal's replay: keep or truncate the bytes after the
+//! flushed end, recreate lost files, find the offsets whose batches are corrupt or missing (holes), and
+//! rebuild the producer state if necessary.
 
 use std::io;
 use std::sync::Arc;
@@ -17,18 +18,20 @@ use crate::{Log, LogError, producer_store};
 
 impl LogLoader {
     /// Ends the log's recovery: keeps the intact batches after the flushed end, truncates the rest, and finds
-    /// the holes. Returns whether a file or the producer state has changed.
+    /// the offsets whose batches are corrupt or missing (holes). Returns whether a file or the producer state
+    /// has changed.
     ///
     /// The truncation loses no flushed record, because the checkpoint and the replay have moved the log end
-    /// past all flushed records. Only a suspect log may have flushed records further on, and its remaining
-    /// bytes are copied to `aside/` first.
+    /// past all flushed records. Only a suspect log (one whose journal entries may be lost) may have flushed
+    /// records further on, and its remaining bytes are first saved in the log directory's `aside/`.
     pub(crate) fn finish(&mut self, files: &Arc<OpenFiles>, now: Timestamp) -> Result<bool, LogError> {
         assert!(self.pending.is_empty(), "the journal is replayed before the tail is scanned");
         assert!(self.failure.is_none(), "a log whose replay failed is not served");
         let failed = self.failed("recover");
         let start = self.start;
 
-        // Deleted segments may reappear, because their removal isn't synced.
+        // Remove the segments that lie wholly before the log start. A crash can bring deleted segments back,
+        // because their removal isn't synced.
         let removed = self.segments.windows(2).take_while(|pair| pair[1].base <= start).count();
         for segment in self.segments.drain(..removed) {
             segment.remove(DeletionReason::BeforeLogStart).map_err(&failed)?;
@@ -83,8 +86,9 @@ impl LogLoader {
         }
 
         if start < self.end && self.end < self.compaction.cleaned_before {
-            // A truncation has cut into compacted records, and the crash came before the log was emptied as
-            // that requires.
+            // The log was truncated into its compacted part. That requires emptying the log, because
+            // compaction may have removed records in favour of the truncated ones, but the crash came first.
+            // Mark all records as uncertain, so that they are fetched from the leader again.
             self.integrity.suspect_from(start);
         }
         assert!(start <= self.end, "{}: the log start is after the recovered end", self.id);
@@ -100,16 +104,17 @@ impl LogLoader {
         has_later_records && self.missing.iter().any(|missing| missing.upto > self.start)
     }
 
-    /// Replaces the segments of a log without records by one empty segment, and returns whether it did. A
-    /// crash can lose the roll before retention's last deletion, and the replay then recreates only a part of
-    /// the old segment.
+    /// If the log has no records left but its last segment begins before the log start, replaces all segments
+    /// by one empty segment, and returns true. That state arises if a crash loses the empty segment that
+    /// retention rolled before it deleted the last records: the journal's replay then recreates only a part
+    /// of the old segment.
     fn roll_if_emptied(&mut self, files: &Arc<OpenFiles>) -> io::Result<bool> {
         if self.start < self.end || self.segments.last().is_none_or(|last| last.base >= self.start) {
             return Ok(false);
         }
 
-        // The empty segment's name records the end offset once more, but on a full disk the log can do
-        // without that file.
+        // Create an empty segment, whose file name stores the log end offset. On a full disk the log can do
+        // without that file, because the offset is also in the checkpoint or the journal.
         let made = self.create_segment(files, self.start)?;
         let empty = if made.lacks_file() { Vec::new() } else { vec![Arc::new(made)] };
 
@@ -121,8 +126,9 @@ impl LogLoader {
         Ok(true)
     }
 
-    /// Handles corrupt batches at the end of a suspect log. Their offsets stay assigned, as far as their
-    /// headers show them, and the remaining bytes are copied to `aside/`.
+    /// Handles corrupt batches at the end of a log whose journal entries may be lost, where those batches may
+    /// have been acknowledged. The log end moves past them as far as their headers are plausible, so that
+    /// their offsets aren't reused. The bytes after that are saved in the log directory's `aside/`.
     fn keep_corrupt_tail(&mut self, now: Timestamp) -> Result<(), LogError> {
         assert!(self.is_suspect(), "the torn tail of a sound log is truncated");
         if let Some(segment) = self.segment(self.location.0).cloned() {
@@ -146,8 +152,9 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Recreates a lost first segment, and a lost active segment with its recorded length. Returns whether
-    /// any file changed.
+    /// Recreates the first segment if it is lost, and extends a lost or short active segment to the length
+    /// that the checkpoint and the journal give it. The missing records are marked for repair. Returns
+    /// whether any file changed.
     fn replace_lost_files(&mut self, files: &Arc<OpenFiles>) -> Result<bool, LogError> {
         let start = self.start;
         let (active, len) = self.location;
@@ -158,7 +165,8 @@ impl LogLoader {
         match self.segment(active).map(|segment| segment.len()) {
             Some(file_len) if file_len >= len => {}
             None if start == self.end => {}
-            // Fill the file with zeros, so that later batches keep the positions that the journal gives them.
+            // Extend the file with zeros to its recorded length, by writing its last byte, so that later
+            // batches keep the positions that the journal gives them.
             _ if len > 0 => self.restore(files, (active, len - 1), &[0])?,
             _ => self.restore(files, (active, 0), &[])?,
         }
@@ -175,8 +183,9 @@ impl LogLoader {
         Ok(has_changed)
     }
 
-    /// Reports the closed segments that are shorter than in the checkpoint, or whose successor is missing.
-    /// Compaction causes both too, so a segment that ends at the right offset is accepted.
+    /// Marks a closed segment as corrupt if it is shorter than in the checkpoint, or if the checkpoint's next
+    /// segment is missing. Compaction causes both too, so a segment is accepted if its batches end at the
+    /// base offset of the segment that now follows.
     fn compare_with_checkpoint(&mut self) -> io::Result<()> {
         for pair in self.segments.windows(2) {
             let segment = &pair[0];
@@ -192,16 +201,17 @@ impl LogLoader {
                     continue;
                 }
 
-                // The file is longer than recorded. That happens if Kafka starts again and appends to an
-                // imported segment.
+                // The file is longer than the checkpoint says, so try ignoring the extra bytes. They appear
+                // if the segment was imported as a hard link to Kafka's file, and Kafka has appended to it
+                // since.
                 segment.end_at(recorded_len);
                 if segment.ends_at(end, interval).unwrap_or(false) {
                     continue;
                 }
 
                 segment.end_at(file_len);
-                // The lookup above may have indexed only the shorter file. If this rebuild fails, the next
-                // lookup reports the error.
+                // Rebuild the index for the whole file, since `ends_at` above may have indexed only the
+                // recorded length. If the rebuild fails, the `ends_at` below reports the error.
                 let _ = segment.rebuild(interval, true);
             }
 
@@ -216,7 +226,8 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Finds the holes of the segments that were reported as corrupt, or had holes before.
+    /// Scans the segments that were reported as corrupt, or were damaged before. Records their holes (the
+    /// offsets without an intact batch), and rebuilds their indexes with entries every `interval` bytes.
     fn survey(&mut self, interval: u64) -> io::Result<()> {
         let reported = std::mem::take(&mut self.integrity.reported);
         for (at, segment) in self.segments.iter().enumerate() {

@@ -41,27 +41,27 @@ pub(crate) struct LogLoader {
     pub(crate) start: Offset,
     /// The end offset of the records that are known to be flushed.
     pub(crate) end: Offset,
-    /// Journal entries before this position are applied already.
+    /// The journal position up to which the log's files and state already reflect the journal's entries.
     pub(crate) since: Lsn,
     pub(crate) compaction: CompactionProgress,
-    /// The segment and position of `end`.
+    /// Where the offset `end` lies on disk: the base offset of the segment, and the byte position in it.
     pub(crate) location: (Offset, u64),
     pub(crate) epochs: LeaderEpochCache,
     pub(crate) acks_one_epoch: Option<LeaderEpoch>,
     pub(crate) acks_one_end: Option<Offset>,
     pub(crate) producers: ProducerStateManager,
-    /// The producer state lacks the batches before this offset.
+    /// The offset from which `producers` was built. It doesn't reflect the batches before this offset.
     pub(crate) producers_from: Offset,
     pub(crate) producer_snapshot: Option<ProducerFileId>,
-    /// Bytes that the checkpoint or a journal reference lists, but that the segments lack. The bytes are
-    /// lost, unless the journal shows their removal.
+    /// Bytes that the segments should have, according to the checkpoint or the journal, but lack. They are
+    /// lost, unless a later journal entry shows that they were truncated or deleted.
     pub(crate) missing: Vec<MissingBytes>,
     /// The base offset of each closed segment in the checkpoint, with its length if that is recorded.
     pub(crate) closed: BTreeMap<Offset, Option<u64>>,
     pub(crate) integrity: KnownCorruption,
     /// Whether a journal entry didn't match the log, so that the later entries can't be used.
     pub(super) has_diverged: bool,
-    /// Whether all of the log's files are scanned, because no checkpoint describes the log.
+    /// Whether no checkpoint describes the log, so that its state comes from a scan of all its segments.
     pub(super) is_adopted: bool,
     pub(crate) failure: Option<LogError>,
     /// Whether a failure kept some of the log's journal entries from being replayed.
@@ -69,7 +69,8 @@ pub(crate) struct LogLoader {
     /// Whether a full disk has kept the log's directory from being created. The log's segments then have no
     /// files.
     pub(crate) lacks_directory: bool,
-    /// The value of `integrity.certain_end` in the checkpoint.
+    /// The offset from which the checkpoint marked the log's records as uncertain (`integrity.certain_end`),
+    /// if any. Kept to tell whether recovery has changed that mark.
     pub(super) recorded_certain_end: Option<Offset>,
     /// Whether a scan of the segments has added batches that the journal lacks.
     pub(super) has_scanned: bool,
@@ -77,12 +78,13 @@ pub(crate) struct LogLoader {
     pub(crate) pending: Vec<LogChange>,
 }
 
-/// The end of a segment that the checkpoint or the journal lists, but that the segment's file lacks.
+/// The last bytes of a segment, which its file lacks although the checkpoint or the journal says that they
+/// were written.
 pub(crate) struct MissingBytes {
     pub(crate) segment: Offset,
     /// The position of the first missing byte.
     pub(crate) from: u64,
-    /// The offset up to which the missing bytes should reach.
+    /// The offset after the last record that the missing bytes held.
     pub(crate) upto: Offset,
 }
 
@@ -134,27 +136,31 @@ impl LogLoader {
         self.lacks_directory || self.segments.iter().any(|segment| segment.has_postponed())
     }
 
-    /// Whether recovery has met corruption that needs a checkpoint before the log is served: only a
-    /// checkpoint can record the corruption, or a repair needs files whose writes are postponed.
+    /// Whether the log must not be served before a new checkpoint, even on a full disk. That is so if
+    /// recovery has found new corruption, which only a checkpoint can record, or if the log needs a repair
+    /// while some of its writes still wait for disk space.
     pub(super) fn has_unrecorded_corruption(&self) -> bool {
         self.has_diverged
             || self.integrity.certain_end != self.recorded_certain_end
             || (!self.integrity.is_sound() && self.has_postponed())
     }
 
-    /// Marks the log as suspect, because its journal entries may be lost from this point on.
+    /// Marks the log as suspect: journal entries may be lost, so its records from the current end on are
+    /// uncertain until they are compared with the leader's. If no checkpoint describes the log, all its
+    /// records are uncertain.
     pub(super) fn suspect(&mut self) {
         self.integrity.suspect_from(if self.is_adopted { self.start } else { self.end });
     }
 
-    /// Recovers the contiguous batches of a log that no checkpoint describes. Later scans of this log
-    /// continue past corruption.
+    /// Recovers a log that no checkpoint describes, by scanning its batches up to the first gap or
+    /// corruption. Then marks the log as suspect (possibly incomplete), which makes later scans continue past
+    /// corruption.
     pub(crate) fn adopt(&mut self, now: Timestamp) -> Result<(), LogError> {
         self.is_adopted = true;
         self.scan(None, now)?;
         self.integrity.is_start_unknown = true;
-        // Mark the log as suspect only after the scan, which would otherwise skip gaps that the journal may
-        // still fill.
+        // Mark the log as suspect (possibly incomplete) only after the scan above. The scan of a suspect log
+        // skips over gaps, and the journal's replay may still fill these gaps.
         self.integrity.suspect_from(UNLIMITED);
         Ok(())
     }
@@ -164,7 +170,8 @@ impl LogLoader {
         move |error| LogError::io(what, &dir, error)
     }
 
-    /// Replays an append by rewriting the batch at its position. A batch that the log already has is skipped.
+    /// Replays a journalled append by writing the batch `bytes` at `location`, a segment's base offset and a
+    /// byte position. A batch that the log already has is skipped.
     pub(crate) fn append(
         &mut self,
         files: &Arc<OpenFiles>,
@@ -183,7 +190,8 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Rewrites a part of a batch at its position.
+    /// Replays a journal entry that holds only a part of a large batch, by writing `bytes` at `location`, a
+    /// segment's base offset and a byte position. Skipped if the log already reaches past that location.
     pub(super) fn fragment(
         &mut self,
         files: &Arc<OpenFiles>,
@@ -193,8 +201,9 @@ impl LogLoader {
         if location < self.location { Ok(()) } else { self.restore(files, location, bytes) }
     }
 
-    /// Replays a reference to a batch that is already in its segment. Like checkpointed data, the batch is
-    /// verified at its first read.
+    /// Replays a journal entry that has only a batch's `header`, because the batch was synced directly in its
+    /// segment, at `location` (base offset and byte position). Like checkpointed data, the batch is verified
+    /// only at its first read.
     pub(super) fn reference(
         &mut self,
         location: (Offset, u64),
@@ -230,8 +239,8 @@ impl LogLoader {
             return Ok(false);
         }
 
-        // A corrupt journal has gaps, as does a journal of format 1. Look for the batches of a gap in the
-        // segments.
+        // If this batch begins after the log end, look in the segments for the batches in between. A corrupt
+        // journal has such gaps, as does a journal in the old format 1.
         self.scan(Some(header.base_offset), now)?;
         if header.base_offset != self.end {
             self.suspect();
@@ -250,15 +259,16 @@ impl LogLoader {
         Ok(true)
     }
 
-    /// Ends the replay of this log's batches and truncations. The journal no longer matches the segments, so
-    /// the replay could overwrite intact batches. `finish` scans for those batches instead, and the log stays
-    /// suspect.
+    /// Stops replaying this log's appends and truncations, because a journal entry doesn't match the
+    /// segments, and later entries could overwrite intact batches. `finish` scans the segments for those
+    /// batches instead. The log is marked as suspect (possibly incomplete).
     fn diverge(&mut self) {
         self.suspect();
         self.has_diverged = true;
     }
 
-    /// Advances the log end to `offset`, and leaves the skipped offsets as a hole.
+    /// Advances the log end to `offset`, and marks the skipped offsets as missing, so that a repair fetches
+    /// them from another replica.
     fn skip_to(&mut self, offset: Offset) {
         self.integrity.reported.extend([self.location.0, self.end]);
         self.integrity.is_producer_state_partial = true;
@@ -299,10 +309,12 @@ impl LogLoader {
         Ok(made)
     }
 
-    /// Records a batch at `location`, whose maximum timestamp is `time`.
+    /// Advances the log's end, epochs and producer state past `batch`. `location` is the batch's segment (by
+    /// base offset) and byte position, and `time` is its maximum timestamp.
     fn note(&mut self, batch: &Batch, location: (Offset, u64), time: Timestamp, now: Timestamp) {
         let header = &batch.header;
-        // The checkpoint lacks this timestamp if the segment was created, or has grown, since the checkpoint.
+        // Raise the segment's maximum timestamp to the batch's. The value from the checkpoint doesn't cover
+        // batches that were appended since.
         if let Some(segment) = self.segment(location.0) {
             segment.index.lock().note_time(time);
         }
@@ -311,8 +323,8 @@ impl LogLoader {
             self.skip_to(header.base_offset);
         }
 
-        // The leader epoch of the offsets in a hole is known only if the epoch is the same on both sides of
-        // the hole.
+        // If recovery has skipped corrupt or missing offsets, and this batch has a new leader epoch, that
+        // epoch may have begun among the skipped offsets. So mark the epochs before this batch as inexact.
         if self.integrity.is_producer_state_partial && self.epochs.latest() != Some(header.leader_epoch) {
             self.epochs.inexact_before(header.base_offset);
         }
@@ -326,8 +338,8 @@ impl LogLoader {
         self.location = (location.0, location.1 + header.total_len() as u64);
     }
 
-    /// Replays a truncation, after which the log ended at offset `end`, at the segment and position in
-    /// `location`.
+    /// Replays a truncation, after which the log ended at offset `end`. `location` is the same point on disk:
+    /// a segment's base offset, and a byte position.
     pub(crate) fn truncate(
         &mut self,
         end: Offset,
@@ -339,21 +351,23 @@ impl LogLoader {
             // Truncate even if the file is already short enough: a killed process leaves its truncation only
             // in the page cache, so the next checkpoint has to sync it again.
             active.truncate(active.len().min(location.1)).map_err(&failed)?;
-            // A crash can undo the removal of the old index. That index's positions may fit the batches that
-            // follow, but its timestamps would mislead a lookup.
+            // Remove the segment's index, which a crash may have brought back from before the truncation. Its
+            // positions may fit the batches that were appended since, but its timestamps would mislead a
+            // lookup.
             active.remove_index().map_err(&failed)?;
         }
 
-        // A log that never flushes has no journal entries for the batches before the truncation, so scan for
-        // them. Those batches may also be lost.
+        // Scan the segments up to the truncation point, because a topic that is configured never to flush has
+        // no journal entries for its batches. If those batches are lost, the log ends earlier, and nothing is
+        // left to truncate.
         self.scan(Some(end), now)?;
         if self.end < end {
             return Ok(());
         }
 
         self.compaction.truncate(end, self.start);
-        // Missing bytes beyond the truncation point aren't lost: the truncation may have reached the disk
-        // before the crash.
+        // Forget the `missing` bytes that lie beyond the truncation point. They aren't lost: the files lack
+        // them because this truncation reached the disk before the crash.
         self.missing.retain(|missing| (missing.segment, missing.from) < location);
         for missing in &mut self.missing {
             missing.upto = missing.upto.min(end);
@@ -377,8 +391,9 @@ impl LogLoader {
             segment.remove(DeletionReason::BeforeLogStart).map_err(&failed)?;
         }
 
-        // A log that never flushes has no journal entries for the batches around its new start offset, so
-        // scan for them.
+        // Scan the segments up to the new start offset, beginning at the first remaining segment if the log
+        // end is before it. A topic that is configured never to flush has no journal entries for those
+        // batches.
         let first = self.segments.first().map(|first| first.base);
         if let Some(base) = first
             && self.end < base
@@ -392,9 +407,10 @@ impl LogLoader {
         if offset > self.end && self.is_suspect() && has_unread {
             self.skip_to(offset);
         } else if offset > self.end {
-            // Keep the later segments. A later entry may move the log start into them, and that deletion then
-            // explains why `offset` is missing. Otherwise those segments don't continue the log, and `finish`
-            // removes them.
+            // The batches up to the new start `offset` weren't found, so restart the log empty at `offset`.
+            // Keep the segments that begin after `offset`: a later journal entry may move the log start into
+            // them, which would explain the gap as a deletion. Otherwise they don't continue the log, and
+            // `finish` removes them.
             let unusable = self.segments.partition_point(|segment| segment.base <= offset);
             for segment in self.segments.drain(..unusable) {
                 segment.remove(DeletionReason::BeforeLogStart).map_err(&failed)?;
@@ -406,7 +422,8 @@ impl LogLoader {
         Ok(())
     }
 
-    /// Discards the state from before the segment with this base offset.
+    /// Restarts the recovered log at the segment with this `base` offset, and forgets the leader epochs and
+    /// producer state from before it.
     fn begin_at(&mut self, base: Offset) {
         self.end = base;
         self.location = (base, 0);
@@ -415,8 +432,9 @@ impl LogLoader {
         self.producers = ProducerStateManager::default();
     }
 
-    /// Recovers the intact batches after the known log end, up to `upto`. The first other bytes count as a
-    /// torn write and end the scan, unless the log is suspect.
+    /// Advances the log end over the intact batches that follow it in the segments, up to offset `upto`.
+    /// Bytes that aren't the next intact batch count as a torn write, and end the scan. If journal entries
+    /// may be lost (the log is suspect), the scan searches on past such bytes.
     fn scan(&mut self, upto: Option<Offset>, now: Timestamp) -> Result<(), LogError> {
         let failed = self.failed("scan");
         let upto = upto.unwrap_or(UNLIMITED);
@@ -427,8 +445,9 @@ impl LogLoader {
                 let mut scanner = SegmentScanner::new(&segment, segment.len());
                 while self.end < upto {
                     if self.is_adopted && Some(self.end) == next && segment.may_end_at(self.location.1) {
-                        // An imported segment shares its file with Kafka, which may have appended to it.
-                        // The rest of the file is Kafka's.
+                        // The next segment begins at this offset, so ignore the rest of this file. An
+                        // imported segment is a hard link to Kafka's file, and Kafka may have appended to it
+                        // since.
                         segment.end_at(self.location.1);
                         break;
                     }
@@ -455,7 +474,8 @@ impl LogLoader {
                     }
                     self.has_scanned = true;
                     if !self.is_adopted {
-                        // Write the batch again: it may be only in the page cache, on pages that no sync
+                        // Write the batch again, so that the next sync makes it durable. It may be only in
+                        // the page cache, on pages that a failed writeback has marked clean, and that no sync
                         // would write.
                         segment.restore_scanned(position, &batch.to_bytes()).map_err(&failed)?;
                     }
@@ -468,7 +488,9 @@ impl LogLoader {
                 }
             }
 
-            // A segment's file name is its base offset, which shows that all earlier offsets were assigned.
+            // Continue in the next segment if it begins at the log end. If journal entries may be lost (the
+            // log is suspect), also skip a gap before it: its file name proves that all earlier offsets were
+            // assigned.
             match next {
                 Some(next) if next == self.end => {}
                 Some(next) if self.is_suspect() && (self.end..=upto).contains(&next) => self.skip_to(next),
