@@ -16,7 +16,8 @@ use super::formats::OFFSET_MAX;
 use super::source::{self, KafkaSegmentFile};
 use crate::segment::LOG_SUFFIX;
 
-/// The size of one read. Reads start small, for probes, and double up to the end of this range.
+/// The range of read sizes. Reads start small, because a caller may want only one batch header, and double up
+/// to the end of this range.
 const READ_BYTES: Range<usize> = 8 << 10..512 << 10;
 /// Below this batch size, reading through the batches is faster than seeking from header to header.
 const SKIPPED_BYTES_MIN: usize = 128 << 10;
@@ -24,13 +25,14 @@ const SKIPPED_BYTES_MIN: usize = 128 << 10;
 /// epoch, and magic.
 const PREFIX_LEN: usize = 17;
 
-/// A partition's segments, as Kafka's next start would leave them.
+/// A Kafka partition's segments, as Kafka's next start would leave them: the `.swap` files of an interrupted
+/// compaction replace the segments that they cover.
 pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<KafkaSegmentFile>, LogImportError> {
     let entries = source::entries(disk, dir)?;
     let mut segments = source::files(disk, dir, &entries, LOG_SUFFIX)?;
 
-    // Kafka's cleaner renames from the last file to the first, so a `.cleaned` file that is left invalidates
-    // the `.swap` files after it.
+    // Kafka's cleaner renames its `.cleaned` files to `.swap` from the last to the first. So if a `.cleaned`
+    // file is left, the `.swap` files from its offset on are an incomplete set, and are ignored.
     let unfinished = entries.iter().find_map(|entry| source::offset_of(entry, ".log.cleaned"));
     let swaps = source::files(disk, dir, &entries, ".log.swap")?;
     for swap in swaps.into_iter().filter(|swap| unfinished.is_none_or(|from| swap.base < from)) {
@@ -44,7 +46,8 @@ pub(super) fn segments(disk: &dyn Disk, dir: &Path) -> Result<Vec<KafkaSegmentFi
     Ok(segments)
 }
 
-/// Whether the segment at `at` may have a torn tail.
+/// Whether the segment at index `at` may end in a partly written batch: Kafka didn't shut down cleanly
+/// (`is_clean`), and all later segments are empty.
 pub(super) fn may_be_torn(segments: &[KafkaSegmentFile], at: usize, is_clean: bool) -> bool {
     !is_clean && segments[at + 1..].iter().all(|later| later.len == 0)
 }
@@ -61,7 +64,7 @@ pub(super) struct KafkaSegmentReader {
     /// The offset that no batch of this segment may reach beyond.
     limit: Offset,
     may_be_torn: bool,
-    /// The length of the torn tail, once it is found.
+    /// The length of the partly written batch at the end of the file, once the reader has found one.
     pub torn_bytes: u64,
     buffer: Bytes,
     buffer_position: u64,
@@ -84,7 +87,8 @@ impl KafkaSegmentReader {
             file,
             position: 0,
             offset: segment.base,
-            // Kafka's indexes hold offsets relative to the base in 31 bits.
+            // A segment spans at most 2^31 offsets, because Kafka's indexes store an offset relative to the
+            // base offset in 31 bits.
             limit: next.unwrap_or(OFFSET_MAX).min(segment.base.plus(1 << 31)),
             may_be_torn,
             torn_bytes: 0,
@@ -145,8 +149,8 @@ impl KafkaSegmentReader {
         Ok(Some(header))
     }
 
-    /// Whether offsets are missing between two batches of the segment. Corruption isn't detected here, but at
-    /// the first fetch.
+    /// Whether offsets are missing between two batches of the segment. Only headers are read, so corruption
+    /// isn't detected here, but when the imported log is first fetched.
     pub(super) fn has_gaps(mut self) -> Result<bool, LogImportError> {
         // Kafka's cleaner drops records without a key, so a segment with such a record was never compacted.
         let first = self.batch_at(0)?.and_then(|batch| records(&batch).ok()?.next()?.ok());
@@ -212,7 +216,8 @@ impl KafkaSegmentReader {
             }
         }
 
-        // An intact batch after the broken batch shows that this is corruption, and not a torn write.
+        // Accept the broken bytes as a torn write only if no intact batch follows them. An intact batch after
+        // them shows corruption instead.
         if self.may_be_torn && !is_followed {
             self.torn_bytes = if head.iter().all(|byte| *byte == 0) { 0 } else { left };
             return Ok(());

@@ -142,8 +142,9 @@ pub(super) fn producers(
     states.collect::<Option<_>>().ok_or(KafkaFileError::Corrupt)
 }
 
-/// Decodes an entry of exactly `PRODUCER_LEN` bytes, so that no read runs out. Kafka stores -1 for a missing
-/// batch, marker or transaction. `None` if the entry can't be from before `end`.
+/// Decodes one producer's entry in Kafka's snapshot for offset `end`. The entry must have exactly
+/// `PRODUCER_LEN` bytes, so that no read runs out. Kafka stores -1 for a missing batch, marker or
+/// transaction. `None` if the entry is invalid, such as with an offset at or after `end`.
 fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId, ProducerState)> {
     let id = ProducerId::new(entry.get_i64());
     let epoch = ProducerEpoch::new(entry.get_i16());
@@ -168,8 +169,8 @@ fn producer(mut entry: &[u8], end: Offset, now: Timestamp) -> Option<(ProducerId
     let transaction = (first_offset >= 0)
         .then_some(OpenTransaction { first_offset: Offset::new(first_offset), since: now });
 
-    // Kafka doesn't store the marker's offset, so estimate it: just before an open transaction, or else just
-    // after the last batch.
+    // Kafka's snapshot doesn't store the offset of the producer's last transaction marker, so estimate it:
+    // just before the producer's open transaction, or else just after its last batch.
     let offset = Offset::new(if first_offset >= 0 { first_offset - 1 } else { last_offset.max(-1) + 1 });
     let last_marker = (coordinator_epoch >= 0).then_some(LastMarker {
         offset,

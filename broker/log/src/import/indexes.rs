@@ -1,5 +1,5 @@
-//! Outlines a closed Kafka segment from Kafka's indexes, and confirms the result with a few reads of the
-//! segment.
+//! Derives a closed Kafka segment's *outline* (its offsets, timestamps and index entries) from Kafka's
+//! indexes, and confirms the result with a few reads of the segment.
 //!
 //! ```text
 //! .index      last offset of an append, minus the base u32 | position of the append u32
@@ -28,8 +28,9 @@ use super::batches::KafkaSegmentReader;
 use super::source::{self, KafkaSegmentFile};
 use crate::segment::index::IndexEntry;
 
-/// The smallest distance from the segment's end at which an index entry is sampled, apart from the last
-/// entry. The distance doubles with each earlier entry, because consumers mostly continue near the end.
+/// Only a sample of Kafka's index entries is imported: the last one, and those at this many bytes before the
+/// segment's end, at twice that distance, at four times, and so on. They are densest near the end, because
+/// consumers mostly continue there.
 const LAST_STEP: u64 = 16 << 10;
 
 /// A segment's offsets, length, timestamps and index entries, which is all that a log needs to serve the
@@ -69,7 +70,8 @@ impl<const N: usize> KafkaIndexFile<N> {
         let len = file.len()?;
         let table = Self { file, count: len / N as u64 };
 
-        // Kafka preallocates both files, and trims them when it closes the segment.
+        // Reject an index that ends in zeros. Kafka preallocates its index files and trims them when it
+        // closes the segment, so such an index wasn't closed properly.
         let is_padded = table.count > 1 && table.entry(table.count - 1)? == [0; N];
         if is_padded || !len.is_multiple_of(N as u64) {
             Err(io::ErrorKind::InvalidData.into())
@@ -84,8 +86,8 @@ impl<const N: usize> KafkaIndexFile<N> {
         Ok(bytes)
     }
 
-    /// The last entry that ends with a `u32` of at most `key`: a position in `.index`, and a relative offset
-    /// in `.timeindex`. Both ascend, so this is a binary search.
+    /// The last entry whose final `u32` is at most `key`. That field is a file position in `.index`, and a
+    /// relative offset in `.timeindex`. It ascends in both, so this is a binary search.
     fn last_upto(&self, key: u64) -> io::Result<Option<[u8; N]>> {
         let mut low = 0;
         let mut high = self.count;
@@ -105,9 +107,9 @@ impl<const N: usize> KafkaIndexFile<N> {
     }
 }
 
-/// Outlines a segment from Kafka's indexes, and also returns the batch headers that were read. `None` if an
-/// index is missing or doesn't match, if offsets are missing, or if a read fails. A full scan then finds out
-/// why.
+/// Derives a segment's offsets, timestamps and index entries from Kafka's indexes, and also returns the batch
+/// headers that were read to confirm them. `None` if an index is missing or doesn't match, if offsets are
+/// missing, or if a read fails. The caller then reads the whole segment, which finds out why.
 pub(super) fn outline(
     disk: &dyn Disk,
     segment: &KafkaSegmentFile,
@@ -132,21 +134,22 @@ pub(super) fn outline(
     outline.entries.push(IndexEntry { relative: 0, position: 0, max_before: i64::MIN });
     let mut headers = vec![first];
 
-    // Sample Kafka's entries from front to back, halving the distance to the end each time. The distance 0
-    // finds Kafka's last entry.
+    // Sample the entries of Kafka's offset index from front to back, halving the distance in bytes to the
+    // segment's end each time. The distance 0 finds Kafka's last entry.
     let distances = (0..u32::BITS).rev().map(|doublings| LAST_STEP << doublings);
     for distance in distances.filter(|distance| *distance < len).chain([0]) {
         let Some(kafka_entry) = positions.last_upto(len - distance).ok()? else { continue };
         let append_last_relative = (&kafka_entry[..4]).get_u32();
         let append_position = u64::from((&kafka_entry[4..]).get_u32());
         if append_position < reader.position {
-            // The reader has passed the start of this append already.
+            // Skip this index entry: it points to a batch that was already read for an earlier entry.
             continue;
         }
 
-        // Our entry needs the maximum timestamp before its batch, but Kafka's timestamp includes the indexed
-        // append. So our entry is for the batch after the append, which is found by skipping the append's
-        // batches. The first of those batches has an unknown offset, and each later batch must continue its
+        // An entry of Kafka's index covers one append, which may have several batches, and Kafka's timestamp
+        // includes that append. An entry of Loggos's index needs the maximum timestamp before its batch. So
+        // make the entry for the batch after the append, and find that batch by skipping the append's
+        // batches. The first of those has an unknown offset, and each later one must continue its
         // predecessor.
         reader.seek(append_position);
         let append_end = base.plus(i64::from(append_last_relative) + 1);
@@ -167,7 +170,7 @@ pub(super) fn outline(
             return None;
         }
 
-        // If this append is the segment's last, no batch follows that an entry could point at.
+        // Add an index entry for the batch after the ones just skipped, unless the segment ends here.
         if reader.position < len {
             outline.entries.push(IndexEntry { relative, position, max_before });
         }
@@ -180,8 +183,9 @@ pub(super) fn outline(
     }
     outline.end = reader.offset;
 
-    // A sparse batch has been compacted, so whole batches may be missing too. A timestamp above the maximum
-    // means that the time index is incomplete.
+    // Give up if a batch has fewer records than offsets (`is_sparse`): it was compacted, so whole batches may
+    // be missing too. Also give up if a batch's timestamp is above the time index's maximum, because that
+    // index is then incomplete.
     let fits = |header: &BatchHeader| !header.is_sparse() && header.max_timestamp <= outline.max_timestamp;
     if !headers.iter().all(fits) {
         return None;

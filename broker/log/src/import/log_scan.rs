@@ -18,16 +18,17 @@ use crate::producers::ProducerStateManager;
 use crate::segment::{BatchPosition, SegmentIndexState, file_name};
 
 const SNAPSHOT_SUFFIX: &str = ".snapshot";
-/// The index interval for a segment that is read. The interval is large, because all of a partition's entries
-/// are held in memory.
+/// The bytes between index entries for a segment that the import reads in full. The interval is large,
+/// because all of a partition's entries are held in memory.
 const INDEX_INTERVAL: u64 = 64 << 10;
-/// A scan drops the producers whose last segment is this old. Kafka keeps idle producers for a day.
+/// When producer state is rebuilt from the batches, a producer is dropped if the last segment that it wrote
+/// to is this old. That is ample, since Kafka keeps idle producers for a day.
 const PRODUCER_AGE_MAX_MS: i64 = 7 * 24 * 3_600_000;
-/// If two segments' base offsets are further apart than this, a file name is corrupt. Filling such a gap
-/// would take a flood of placeholders.
+/// If two segments' base offsets are further apart than this, a file name counts as corrupt. The import fills
+/// gaps with empty batches, and such a gap would take a flood of them.
 const GAP_MAX: i64 = 1 << 44;
 
-/// One of Kafka's segment files, with the outline of its content.
+/// One of Kafka's segment files, with the offsets, timestamps and index entries that were found for it.
 pub(super) struct ScannedSegment {
     pub file: KafkaSegmentFile,
     pub outline: SegmentOutline,
@@ -57,7 +58,7 @@ struct KafkaLogScanner<'a> {
     source: &'a KafkaPartition,
     files: Vec<KafkaSegmentFile>,
     is_clean: bool,
-    /// Kafka's `leader-epoch-checkpoint`.
+    /// The leader epochs in Kafka's `leader-epoch-checkpoint` file.
     epochs: LeaderEpochCache,
     now: Timestamp,
 }
@@ -85,8 +86,9 @@ pub(super) fn survey(
         }
     }
 
-    // Prefer Kafka's snapshot for a compacted log: the cleaner removes an expired producer's last batch, so
-    // the remaining batches would show an older sequence.
+    // For a compacted log, take the producer state from Kafka's snapshot instead of from the batches. Kafka's
+    // cleaner removes an expired producer's last batch, so the remaining batches would show an older
+    // sequence.
     if survey.gaps_before > Offset::ZERO
         && let Some(states) = surveyor.snapshot(survey.end)?
         && is_clean
@@ -115,8 +117,9 @@ impl KafkaLogScanner<'_> {
         unless_corrupt(source::parse(self.disk, &self.path(offset, SNAPSHOT_SUFFIX), parser))
     }
 
-    /// Takes the first segments from Kafka's indexes without reading them, up to the last producer snapshot
-    /// that Kafka has synced. `None` if the indexes can't be trusted.
+    /// Describes the partition's first segments from Kafka's indexes, without reading their records, up to
+    /// the last producer snapshot that Kafka has synced. The caller reads the remaining segments. `None` if
+    /// the indexes can't be trusted.
     fn trusted(&self) -> Result<Option<KafkaLogScan>, LogImportError> {
         if self.source.is_compacted {
             return Ok(None);
@@ -143,7 +146,8 @@ impl KafkaLogScanner<'_> {
             survey.segments.push(ScannedSegment { file: file.clone(), outline, has_gaps: false });
         }
 
-        // The segments after the last intact producer snapshot are left to the scan.
+        // Drop segments from the end until one has an intact producer snapshot at its end offset. The caller
+        // reads the dropped segments in full, which rebuilds their producer state.
         let states = loop {
             let Some(last) = survey.segments.last() else { return Ok(None) };
             survey.end = last.outline.end;
@@ -216,8 +220,9 @@ impl KafkaLogScanner<'_> {
         Ok(())
     }
 
-    /// Records a gap in the offsets up to `offset`, where a batch of epoch `next` follows. Only Kafka's epoch
-    /// checkpoint knows the leader epochs that began within the gap.
+    /// Advances `survey` over missing offsets, up to `offset`, where a batch of leader epoch `next` follows,
+    /// if any. The epochs that began within the gap are taken from Kafka's `leader-epoch-checkpoint`, since
+    /// no batch shows them.
     fn skip_to(&self, offset: Offset, next: Option<LeaderEpoch>, survey: &mut KafkaLogScan) {
         if offset <= survey.end {
             return;
@@ -235,7 +240,8 @@ impl KafkaLogScanner<'_> {
     }
 }
 
-/// Indexes a batch at its position.
+/// Adds `batch`, which lies at byte `position` of the segment with this `base` offset, to the segment's index
+/// and timestamps. `interval` is the number of bytes between index entries.
 pub(super) fn note(
     indexed: &mut SegmentIndexState,
     base: Offset,

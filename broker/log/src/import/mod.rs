@@ -40,9 +40,11 @@ pub use error::LogImportError;
 pub use partition::{ImportedLog, ImportedTransaction, estimate};
 pub use source::{KafkaLogDir, KafkaPartition, list};
 
-/// The file with the broker's identity. An import writes the form without an incarnation.
+/// The file with the broker's identity. An import writes the broker id and the cluster id, but no incarnation
+/// id, since the broker hasn't run on this directory yet.
 const IDENTITY_FILE: &str = "broker.json";
-/// How many partitions are imported at once. Concurrent syncs share the file system's commits.
+/// How many partitions are imported at once. Concurrent fsyncs are cheaper, because the file system commits
+/// them together.
 const THREADS: usize = 8;
 
 /// The input of an import: the broker whose directory is written, and its replicas.
@@ -50,8 +52,8 @@ const THREADS: usize = 8;
 pub struct LogDirImport {
     pub broker_id: BrokerId,
     pub cluster_id: String,
-    /// Set if the target is one of several log directories, so that no start mistakes it for all of the
-    /// broker's data.
+    /// The log directory's id. Set only if the target is one of several log directories, so that no broker
+    /// that starts on it mistakes it for all of its data.
     pub directory_id: Option<String>,
     /// The broker's replicas, each with its topic id from the cluster's metadata.
     pub partitions: Vec<(TopicId, KafkaPartition)>,
@@ -64,7 +66,8 @@ pub struct LogDirImport {
 /// given. `target` must be absent or empty. The directory appears complete and synced, or not at all, and may
 /// be renamed afterwards. `progress` gets the number of partitions that are done.
 ///
-/// The registry must have no incarnation of this broker yet, but may list the broker in ISRs.
+/// The cluster's metadata (the registry) must not record an earlier run of this broker, but may list the
+/// broker in ISRs.
 ///
 /// # Errors
 /// Disk errors, and input that is corrupt, tiered, or of an unknown or old format.

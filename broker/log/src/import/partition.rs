@@ -1,5 +1,6 @@
 //! Writes one imported replica's directory. Segments that Kafka will never change are hard-linked. The rest
-//! is copied, with a placeholder batch for each run of missing offsets. Appends never go to a linked file.
+//! is copied, with a placeholder batch (one without records) for each run of missing offsets. Appends never
+//! go to a linked file.
 
 use std::io::{self, IoSlice};
 use std::ops::Range;
@@ -24,8 +25,8 @@ use crate::segment::index::SegmentIndex;
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, SegmentIndexState, file_name};
 use crate::{LogId, TopicConfig, producer_store};
 
-/// Kafka's active segment is copied if it has at most this size. For a larger active segment, the committed
-/// part is linked.
+/// Kafka's active segment is copied if it has at most this size. For a larger active segment, the part below
+/// the high watermark is hard-linked.
 const ACTIVE_COPIED_MAX: u64 = if cfg!(test) { 16 << 10 } else { 1 << 20 };
 /// How many bytes are written at once.
 const WRITE_BYTES: usize = 512 << 10;
@@ -67,7 +68,8 @@ pub(super) fn write(
     let failed = LogImportError::io("write in", dir);
     let survey = log_scan::survey(disk, source, now)?;
     let start = survey.segments.first().map_or(survey.end, |first| first.outline.base).max(source.log_start);
-    // After a crash, the log can end before its start offset, if the lost records were already deleted.
+    // The log ends no earlier than it starts. After a crash, Kafka's files can end before the log start
+    // offset, if the records that the crash lost had already been deleted.
     let end = survey.end.max(start);
     let compaction = progress(&survey, source);
 
@@ -132,7 +134,8 @@ pub(super) fn write(
     Ok((record, imported))
 }
 
-/// Links or copies the segments with records from `start` on.
+/// Hard-links or copies into `dir` the segments that have records from offset `start` on. With `copies`, all
+/// are copied.
 fn write_segments<'a>(
     disk: &'a dyn Disk,
     source: &KafkaPartition,
@@ -179,8 +182,9 @@ pub fn estimate(
     Ok((linked, segments.iter().map(|segment| segment.outline.len).sum::<u64>() - linked))
 }
 
-/// The compaction progress of the imported log. Compaction continues where Kafka's cleaner has stopped, or
-/// starts over if that offset is in the active segment.
+/// The compaction progress of the imported log. Compaction continues where Kafka's cleaner has stopped, at
+/// its first dirty offset, or starts over from offset 0 if that offset is beyond the active segment's base
+/// offset.
 fn progress(survey: &KafkaLogScan, source: &KafkaPartition) -> CompactionProgress {
     if !source.is_compacted {
         return CompactionProgress::default();
@@ -205,13 +209,15 @@ fn progress(survey: &KafkaLogScan, source: &KafkaPartition) -> CompactionProgres
 fn linked_part(segment: &ScannedSegment, is_active: bool, source: &KafkaPartition) -> Option<SegmentOutline> {
     let mut outline = segment.outline.clone();
     let high_watermark = source.high_watermark;
-    // A linked segment counts as closed, so linking a compacted topic's active segment would let the cleaner
-    // compact it too early.
+    // Copy instead of hard-linking if the segment has gaps in its offsets, which must be filled, or is the
+    // active segment and is either small or belongs to a compacted topic. A linked segment counts as closed,
+    // so the cleaner would compact a linked active segment too early.
     if segment.has_gaps || (is_active && (source.is_compacted || outline.len <= ACTIVE_COPIED_MAX)) {
         return None;
     }
 
-    // A high watermark of 0 means that Kafka has not stored the high watermark yet.
+    // Link the whole segment if it lies below the high watermark. A high watermark of 0 means that Kafka
+    // hasn't stored one yet, and closed segments are then linked too.
     if outline.end <= high_watermark || (high_watermark == Offset::ZERO && !is_active) {
         return Some(outline);
     }
@@ -239,16 +245,19 @@ struct ReplicaImporter<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
     epochs: &'a LeaderEpochCache,
-    /// The outlines of the segments so far, without their index entries.
+    /// The offsets, lengths and timestamps of the segments that were linked or copied so far. Their index
+    /// entries are already written, and dropped here.
     outlines: Vec<SegmentOutline>,
-    /// Whether the last segment takes appends.
+    /// Whether the last segment written so far is a copy of Kafka's active segment, and so can be the
+    /// imported log's active segment.
     has_active: bool,
     linked: u64,
     copied: u64,
 }
 
 impl ReplicaImporter<'_> {
-    /// Links a part of a segment if the file system can, and copies the rest.
+    /// Imports one segment: hard-links its prefix `linked`, if there is one and the file system can, and
+    /// copies the rest.
     fn add(
         &mut self,
         segment: &ScannedSegment,
@@ -260,9 +269,9 @@ impl ReplicaImporter<'_> {
         let mut offset = base;
         let mut position = 0;
 
-        // The link shares the whole file, including whatever Kafka appends later. The checkpoint stores the
-        // linked part's length, and the log ignores the bytes beyond that length. The rest is copied into the
-        // next segment.
+        // A hard link shares the whole file, including whatever Kafka appends later. So the checkpoint stores
+        // the length of the prefix `linked`, and the log ignores the bytes beyond it. The segment's remaining
+        // batches are copied into a new segment below.
         if let Some(linked) = linked
             && self.disk.hard_link(&segment.file.path, &path).is_ok()
         {
@@ -338,7 +347,8 @@ struct CopiedSegmentWriter {
 }
 
 impl CopiedSegmentWriter {
-    /// Adds placeholder batches up to `offset`, one for each leader epoch.
+    /// Fills a gap in the offsets up to `offset` with placeholder batches, which have no records, one for
+    /// each leader epoch in the gap.
     fn fill_to(&mut self, offset: Offset, epochs: &LeaderEpochCache) -> io::Result<()> {
         while self.offsets.end < offset {
             let from = self.offsets.end;

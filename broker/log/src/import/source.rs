@@ -97,7 +97,7 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, LogImportErr
     for entry in disk.list(log_dir).map_err(LogImportError::io("list", log_dir))? {
         let dir = log_dir.join(&entry.name);
         let key = match formats::dir_name(&entry.name) {
-            // A symbolic link to a directory is listed as a file.
+            // Also try to list the entry, because a symbolic link to a directory doesn't have `is_dir` set.
             DirName::Replica(topic, partition) if entry.is_dir || disk.list(&dir).is_ok() => {
                 (topic, partition)
             }
@@ -108,7 +108,8 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, LogImportErr
             _ => continue,
         };
 
-        // Kafka doesn't tier compacted topics.
+        // Refuse a partition whose first records are only in tiered storage. A partition that Kafka's cleaner
+        // has run on needs no check, because Kafka doesn't tier compacted topics.
         if let Some(start) = starts.get(&key)
             && !cleaned.contains_key(&key)
         {
@@ -131,8 +132,9 @@ pub fn list(disk: &dyn Disk, log_dir: &Path) -> Result<KafkaLogDir, LogImportErr
     Ok(found)
 }
 
-/// Fails if a log starts before its first segment, which only a tiered log does. After a crash, the stored
-/// log start offset may be outdated, so the first leader epoch has to confirm that offset.
+/// Fails if the log start offset `start` is before the first local segment, which shows a tiered log. After a
+/// crash of Kafka, `start` may just be outdated, so the log then counts as tiered only if its first leader
+/// epoch also begins before that segment.
 fn check_local(disk: &dyn Disk, dir: &Path, start: Offset) -> Result<(), LogImportError> {
     let first = entries(disk, dir)?.iter().find_map(|entry| offset_of(entry, LOG_SUFFIX));
     let Some(local_start) = first.filter(|first| start < *first) else { return Ok(()) };

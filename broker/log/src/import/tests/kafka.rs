@@ -1,4 +1,4 @@
-//! A seeded partition in Kafka's files, on a simulated disk.
+//! A test fixture: one partition in Kafka's file formats, generated from a random seed, on a simulated disk.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -43,7 +43,8 @@ pub fn data(rng: &mut SmallRng, options: BatchOptions) -> Batch {
 }
 
 impl Kafka {
-    /// Three segments after a clean shutdown. With `has_gaps`, batches without a producer are removed.
+    /// A partition of three segments after a clean shutdown of Kafka. With `has_gaps`, it looks compacted:
+    /// the batches without a producer id are missing from the closed segments.
     pub fn new(seed: u64, has_gaps: bool) -> Self {
         let kafka = Self::without(seed, &|_| has_gaps);
         if has_gaps {
@@ -52,8 +53,8 @@ impl Kafka {
         kafka
     }
 
-    /// Like `new`, but without a cleaner checkpoint. `is_removed` chooses the batches that compaction has
-    /// removed, by their position in a segment.
+    /// Like `new`, but without a `cleaner-offset-checkpoint` file. `is_removed` gets a batch's index within
+    /// its segment, and says whether compaction has removed that batch.
     pub fn without(seed: u64, is_removed: &dyn Fn(usize) -> bool) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed);
         let disk = SimDisk::new(seed, Faults::default());
@@ -95,7 +96,8 @@ impl Kafka {
         kafka
     }
 
-    /// Producers 0 and 1 are transactional, and 2 is idempotent.
+    /// A random batch or transaction marker. Producers 0 and 1 are transactional, producer 2 is idempotent,
+    /// and the other batches have no producer id.
     fn next_batch(&self, rng: &mut SmallRng) -> Batch {
         let id = ProducerId::new(rng.random_range(0..5));
         let epoch = ProducerEpoch::new(1);

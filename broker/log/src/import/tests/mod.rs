@@ -270,7 +270,8 @@ fn a_crash_or_a_full_disk_leaves_all_or_nothing() {
     }
 }
 
-/// Applies one of the ways in which a log changes its files, chosen by `kind`.
+/// Runs one operation that changes the imported log's files, chosen by `kind`: truncation, deletion,
+/// retention, compaction, repair, and so on. Then appends twice, and writes a checkpoint.
 fn change(kind: usize, kafka: &Kafka, (dir, log): &(LogDir, Arc<Log>)) -> Result<(), LogError> {
     let mut rng = SmallRng::seed_from_u64(0);
     let inside = kafka.batches[80].header.base_offset;
@@ -341,7 +342,8 @@ mod system_tests {
                     ..Faults::default()
                 });
                 let is_done = change(kind, &kafka, &opened).is_ok();
-                // The checkpoint rewrites the bytes that a full disk has dropped.
+                // Try a checkpoint, which repeats any segment writes that the simulated full disk has
+                // dropped.
                 let _ = opened.0.checkpoint();
                 let has_crashed = disk.has_crashed();
                 let end = opened.1.log_end();
