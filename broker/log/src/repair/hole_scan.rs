@@ -14,19 +14,21 @@ use crate::integrity::log_holes;
 use crate::segment::{Segment, SegmentScanner};
 use crate::{LogError, LogRepairer};
 
-/// The records that a suspect log must discard before the usual comparison of leader epochs can find where it
-/// diverges from its leader.
+/// The records that a log must discard if recovery may have missed some of its journal entries. Only then can
+/// the usual comparison of leader epochs find where the log diverges from its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UncertainRecords {
     Nothing,
-    /// The records from this offset on, because the journal may have lost a truncation among them.
+    /// Discard the records from this offset on, because the journal may have lost a truncation among them.
     From(Offset),
-    /// All records, because the leader has records before this log's first segment.
+    /// Discard all records and fetch from the leader's log start, because the leader has records before this
+    /// log's first segment, which this log may have lost.
     Start,
 }
 
 impl LogRepairer<'_> {
-    /// Scans the segments that were reported as corrupt, and records their holes. Waits for the disk.
+    /// Scans the segments that were reported as corrupt, and records their holes (the offsets without an
+    /// intact batch). Waits for the disk.
     ///
     /// # Errors
     /// Disk errors, and `Full` while a full disk has dropped bytes that the journal will restore.
@@ -40,8 +42,8 @@ impl LogRepairer<'_> {
         }
     }
 
-    /// Scans the segment that contains `offset`. Returns false if the segment was truncated or replaced
-    /// meanwhile.
+    /// Scans the segment that contains `offset`, and records which of its offsets have no intact batch.
+    /// Returns false if the segment was truncated or replaced meanwhile, so that the scan must be repeated.
     fn survey_segment(&self, offset: Offset) -> Result<bool, LogError> {
         let log = self.log;
         let writer = log.writer.lock();
@@ -67,8 +69,8 @@ impl LogRepairer<'_> {
         // scan's result is dropped below if the segment was truncated or replaced.
         segment.allow_gaps_before(log.log_start());
 
-        // The broker keeps its leaderships until all scans have ended, so a scan doesn't wait to retry a
-        // failed read.
+        // Scan without waiting to retry failed reads. A broker with a corrupt log hands over its leaderships
+        // only once all scans have ended, so a scan must be quick.
         let holes =
             SegmentScanner::without_retries(&segment, len).find_holes(end, |header| epochs.admits(header));
         if segment.lost_from().is_some() {
@@ -90,7 +92,8 @@ impl LogRepairer<'_> {
             log_holes(&log.core.id, &segment, &holes);
             log.integrity.lock().with_holes.insert(segment.base);
             *segment.holes.lock() = holes;
-            // Clear the cached batch positions, because a lookup from that cache would not notice the holes.
+            // Clear the cache of recent batch positions, because a read that is served from it wouldn't
+            // notice that its batches are now known to be corrupt.
             log.segments.tail.lock().clear();
             writer.changes += 1;
             log.commit.want_checkpoint();
@@ -104,9 +107,9 @@ impl LogRepairer<'_> {
         Ok(true)
     }
 
-    /// Rebuilds a segment's index after a scan. The index may itself be the corruption, may point into a
-    /// hole, or may lack the batches of a former hole. A read error is returned, so that the segment stays
-    /// reported until the index is complete.
+    /// Rebuilds a segment's index after a scan for corruption. The old index may itself be corrupt, may point
+    /// at corrupt batches, or may lack batches that are readable again. A read error is returned, so that the
+    /// segment stays queued for a scan until its index is complete.
     fn reindex(&self, segment: &Segment) -> io::Result<()> {
         let before = segment.facts();
         match segment.rebuild(self.log.core.index_interval(), true) {
@@ -118,15 +121,16 @@ impl LogRepairer<'_> {
         Ok(())
     }
 
-    /// The records of a suspect log that can't be compared with a leader's log whose start offset is
-    /// `leader_start`.
+    /// The records that this log must discard before it is compared with its leader, if recovery may have
+    /// missed some of its journal entries. `leader_start` is the leader's log start offset.
     pub fn uncertain(&self, leader_start: Offset) -> UncertainRecords {
         let log = self.log;
         let integrity = log.integrity.lock().clone();
         let start = log.log_start();
 
-        // Without a checkpoint, recovery uses the first segment's base offset as the log start, although
-        // earlier segments may be lost. A start offset inside that segment was set by a deletion, and so is
+        // Check whether the log may have lost its first segments. Without a checkpoint, recovery takes the
+        // first remaining segment's base offset as the log start (`is_start_unknown`), so an earlier start on
+        // the leader suggests a loss. A start offset inside that segment was set by a deletion, and so is
         // real.
         let starts_with_segment = log.segments.read().first().is_none_or(|first| first.base >= start);
         if integrity.is_start_unknown && leader_start < start && starts_with_segment {
@@ -136,16 +140,17 @@ impl LogRepairer<'_> {
             return UncertainRecords::From(start);
         }
 
-        // A leader writes each offset only once, so a lost truncation can only mix up records of different
-        // leader epochs.
+        // From `certain_end` on, the journal may have lost a truncation, so truncated records may be mixed
+        // with their replacements. Keep those records anyway if they all have one leader epoch: a leader
+        // writes each offset only once, so such a mix always has several epochs.
         match integrity.certain_end.map(|end| end.max(start)).filter(|end| *end < log.log_end()) {
             Some(end) if !log.writer.lock().epochs.is_one_epoch_from(end) => UncertainRecords::From(end),
             _ => UncertainRecords::Nothing,
         }
     }
 
-    /// Marks the log as no longer suspect, because it was compared with the leader's log, or is the best
-    /// replica available.
+    /// Clears the mark that the log may lack acknowledged records or hold truncated ones (that it is
+    /// suspect). Called once the log was compared with the leader's, or is the best replica available.
     pub fn trust(&self) {
         let mut writer = self.log.writer.lock();
         let mut integrity = self.log.integrity.lock();
@@ -156,8 +161,8 @@ impl LogRepairer<'_> {
         }
     }
 
-    /// Forgets the holes that are gone, and rebuilds incomplete producer state once no hole remains. Waits
-    /// for the disk.
+    /// Updates the log's list of segments with holes (offsets without an intact batch) after a repair. Once
+    /// no hole remains, rebuilds the producer state if holes had left it incomplete. Waits for the disk.
     pub(super) fn refresh_integrity(&self, now: Timestamp) -> Result<(), LogError> {
         let log = self.log;
         let mut writer = log.writer.lock();

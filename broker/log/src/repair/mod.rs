@@ -1,5 +1,6 @@
-//! Repairs a log by filling its holes (decision 0028). A corrupt segment is rewritten from its intact batches
-//! and the batches that another replica supplies, and is then swapped in as a compacted segment is.
+//! Repairs a log by filling its holes, the ranges of offsets whose batches are corrupt or missing (decision
+//! 0028). A corrupt segment is rewritten from its intact batches and the batches that another replica
+//! supplies. The new file then replaces the old one, as after compaction.
 //!
 //! | file | job |
 //! |---|---|
@@ -24,14 +25,15 @@ use crate::segment::{Hole, Segment, SegmentScanner};
 use crate::{Log, LogDir, LogError};
 use reread::RereadResult;
 
-/// A hole larger than this is not tried as a single batch with a corrupt header.
+/// A repair checks whether a corrupt byte range is a single batch of which only the header is damaged, and
+/// then rebuilds that header. Larger ranges than this aren't checked.
 const RESTAMPED_BYTES_MAX: u64 = 128 << 20;
 /// The position of the magic byte in a batch's header.
 const MAGIC_POSITION: usize = 16;
 
-/// A source of batches for a hole. Returns batches from the start of the given offset range on, as
-/// [`LogRepairer::matching_prefix`] or [`LogRepairer::placeholders`] produce them, or no batches if none are
-/// available.
+/// A source of batches to replace corrupt or missing ones. Returns batches from the start of the given offset
+/// range on, as [`LogRepairer::matching_prefix`] or [`LogRepairer::placeholders`] produce them, or no batches
+/// if none are available.
 pub type BatchSupplier<'a> = dyn FnMut(Range<Offset>) -> Vec<Batch> + 'a;
 
 /// Finds the corruption in one log, and repairs it.
@@ -46,8 +48,9 @@ impl Log {
 }
 
 impl LogRepairer<'_> {
-    /// Rereads the holes if a reread is due, and fills them as far as `supply` can. Returns whether a segment
-    /// was rewritten. Appends and reads continue meanwhile. Waits for the disk.
+    /// Repairs the log's holes (offsets without an intact batch): reads them again from the disk if their
+    /// back-off is over, and fills them with batches from `supply` as far as it has any. Returns whether a
+    /// segment was rewritten. Appends and reads continue meanwhile. Waits for the disk.
     ///
     /// # Errors
     /// Disk errors, and `Closed` after a truncation. The log stays usable.
@@ -63,16 +66,20 @@ impl LogRepairer<'_> {
         for segment in self.log.integrity.segments_with_holes() {
             let reread = self.reread_if_due(&segment, now)?;
             match reread {
-                // The reread has found intact batches, so the next scan will update the segment's holes.
+                // Bytes that seemed corrupt were readable this time. Don't rewrite the segment: it is queued
+                // for a new scan, which finds out what is still damaged.
                 Some(RereadResult::Intact) => continue,
-                // The disk may still return these bytes, which would abort a rewrite. So a rewrite is tried
-                // only as often as the rereads.
+                // The segment's last read error may be transient, and no new read is due yet. A rewrite would
+                // be aborted as long as the disk may still return the bytes, so try one only when a read is
+                // due.
                 None if self.awaits_disk(&segment) => continue,
                 _ => {}
             }
 
-            // A segment is rewritten only if that fills some hole. Rebuilding a batch's header reads the
-            // hole, and so shares the back-off of the rereads.
+            // Rewrite the segment only if that fills one of its holes (ranges without an intact batch): the
+            // hole is before the log start, its batch needs only a new header, or `supply` has batches for
+            // it. The header check reads the damaged bytes, so it runs only when their back-off has allowed a
+            // `reread`.
             for hole in segment.holes() {
                 let missing = self.missing(&hole);
                 if missing.is_empty()
@@ -94,10 +101,12 @@ impl LogRepairer<'_> {
         hole.offsets.start.max(self.log.log_start()).min(hole.offsets.end)..hole.offsets.end
     }
 
-    /// The longest prefix of another replica's `batches` that is certainly what this log had at `missing`.
+    /// The longest prefix of `batches`, which come from another replica, that is certainly what this log had
+    /// at the lost offsets `missing`.
     pub fn matching_prefix(&self, missing: Range<Offset>, mut batches: Vec<Batch>) -> Vec<Batch> {
-        // If either replica has compacted these offsets, the other replica's batches could lack a tombstone,
-        // or bring back a record that a tombstone has deleted.
+        // Accept no batches for offsets that this log has compacted, and stop at the first batch that the
+        // other replica has compacted. Mixing the two could lose a tombstone, or bring back a record that a
+        // tombstone has deleted.
         if self.log.compaction.is_compacted() {
             if self.log.compaction.has_cleaned_from(missing.start)
                 || self.log.compaction.has_removed_from(missing.start)
@@ -125,14 +134,14 @@ impl LogRepairer<'_> {
         batches.into_iter().take_while(fits).collect()
     }
 
-    /// Batches without records for the start of `missing`. Filling a hole with them gives up its records for
-    /// good.
+    /// Stand-in batches for the first of the lost offsets `missing`: a batch without records, or a recreated
+    /// abort marker. A repair that uses them gives up the lost records for good.
     pub fn placeholders(&self, missing: Range<Offset>, now: Timestamp) -> Vec<Batch> {
         let epochs = self.log.epochs();
         let epoch = epochs.of(missing.start).unwrap_or(LeaderEpoch::NONE);
 
-        // An abort marker in the hole is recreated. Without its marker, an aborted transaction would hide its
-        // producer's next transaction, or become part of it.
+        // If an abort marker was among the lost offsets, recreate it. Without its marker, an aborted
+        // transaction would hide its producer's next transaction, or become part of it.
         let Ok(aborted) = self.log.producers.aborted_transactions(missing.clone()) else { return Vec::new() };
         let abort = aborted.iter().find(|aborted| missing.contains(&aborted.last_offset));
         if let Some(abort) = abort
@@ -156,8 +165,9 @@ impl LogRepairer<'_> {
         vec![Batch::placeholder(missing.start, last_offset_delta, epoch)]
     }
 
-    /// Rebuilds the batch in a hole, if only header fields outside the checksum are corrupt. The hole's
-    /// offsets and size determine all those fields.
+    /// Recovers the batch in `hole`, a corrupt part of `segment`, if the hole is one batch and only header
+    /// fields outside the checksum are damaged. Those fields (base offset, length, leader epoch and magic)
+    /// all follow from the hole's offsets and size.
     fn restamped(&self, segment: &Segment, hole: &Hole) -> Option<Batch> {
         let len = hole.bytes.end - hole.bytes.start;
         if !(HEADER_LEN as u64..=RESTAMPED_BYTES_MAX).contains(&len) {
@@ -181,12 +191,12 @@ impl LogRepairer<'_> {
         batch.check_crc().is_ok().then_some(batch)
     }
 
-    /// Replaces `segment` by a copy whose holes are filled as far as possible. Returns whether the segment
-    /// was replaced.
+    /// Replaces `segment` by a copy whose holes (offsets without an intact batch) are filled as far as
+    /// possible, with batches from `supply`. Returns whether the segment was replaced.
     ///
-    /// Every intact batch is copied. If a hole stays in the copy, or is filled by placeholders, the hole is
-    /// first read again, and its corrupt bytes are copied to `aside/`. If the reread doesn't confirm the
-    /// hole, the segment is not replaced.
+    /// Every intact batch is copied. If a hole stays in the copy, or is filled by batches without records,
+    /// the hole is first read again, and its corrupt bytes are copied to `aside/`. If the reread doesn't
+    /// confirm the hole, the segment is not replaced.
     fn rewrite(
         &self,
         dir: &LogDir,
@@ -195,14 +205,15 @@ impl LogRepairer<'_> {
         supply: &mut BatchSupplier<'_>,
     ) -> Result<bool, LogError> {
         let log = self.log;
-        // A compaction pass holds `rewriting`, and ends early once it is cancelled.
+        // Cancel any running compaction before taking `rewriting`. A compaction holds that lock, and releases
+        // it early once it is cancelled.
         log.compaction.cancel_cleaning(&mut log.writer.lock())?;
         let _rewriting = log.compaction.rewriting.lock();
         if log.segments.base_after(segment).is_none() {
             log.close_active(Offset::new(i64::MAX))?;
         }
-        // A journal replay writes at the old file positions, so a segment is replaced only after a checkpoint
-        // has recorded it as sealed.
+        // Write a checkpoint that records the segment as closed before replacing it. Otherwise a journal
+        // replay could write batches into the new file at their positions in the old file.
         dir.checkpoint()?;
         let mut end = log.segments.base_after(segment).ok_or(LogError::Closed)?;
         let truncated_at = log.compaction.allow_swap_before(end)?;
@@ -234,14 +245,16 @@ impl LogRepairer<'_> {
             while !missing.is_empty() {
                 if missing.end == end && missing.start > segment.base && output.len() >= config.segment_bytes
                 {
-                    // The segment that is inserted below hides this segment's bytes for these offsets, so
-                    // confirm first that they are lost.
+                    // A new segment is about to take over the `missing` offsets, which makes this segment's
+                    // bytes for them unreachable. So read those bytes once more, to confirm that they are
+                    // lost.
                     if !self.confirm_hole(segment, &hole)? {
                         return Ok(false);
                     }
 
-                    // The hole covers later segments that are lost too, and their records don't fit into this
-                    // segment.
+                    // The rewritten segment is full, but offsets are still missing, because whole later
+                    // segments were lost too. End this segment here, and create an empty one for the rest,
+                    // which a later repair fills.
                     self.insert_segment(missing.clone(), truncated_at)?;
                     end = missing.start;
                     missing.end = missing.start;
@@ -276,7 +289,8 @@ impl LogRepairer<'_> {
         Ok(true)
     }
 
-    /// Creates an empty segment for the end of a hole.
+    /// Inserts an empty segment for the lost offsets `missing`, which don't fit into the segment before them.
+    /// Fails if the log was truncated since its truncation counter was `truncated_at`.
     fn insert_segment(&self, missing: Range<Offset>, truncated_at: u64) -> Result<(), LogError> {
         let _files = self.log.segments.lock_files()?;
         self.log.compaction.check_not_truncated(truncated_at)?;
@@ -287,8 +301,8 @@ impl LogRepairer<'_> {
         self.log.segments.insert_hole(missing.clone(), |previous| {
             let mut integrity = self.log.integrity.lock();
             integrity.with_holes.insert(missing.start);
-            // The previous segment's hole now ends earlier. Have that segment scanned again, in case the swap
-            // fails.
+            // The previous segment now ends where the new one begins, so its recorded range of lost offsets
+            // is too long. Queue it for a new scan, in case the repair fails to replace it.
             integrity.reported.insert(previous);
         })
     }

@@ -1,5 +1,6 @@
-//! Reads holes again from the local disk, because a read error may be transient (decision 0028). Holes are
-//! reread with a back-off, and once more right before their bytes are discarded.
+//! Reads holes (parts of a segment without an intact batch) again from the local disk, because a read error
+//! may be transient (decision 0028). Holes are reread with a back-off, and once more right before their bytes
+//! are discarded.
 //!
 //! A reread covers only the hole. If the reread finds an intact batch, it reports the segment, and the next
 //! full scan updates the holes and the index.
@@ -12,20 +13,21 @@ use super::LogRepairer;
 use crate::LogError;
 use crate::segment::{Hole, Segment, SegmentScanner};
 
-/// The result of rereading a hole. For a segment with several holes, the variant that comes last in this
-/// order counts.
+/// The result of reading a corrupt part of a segment (a hole) again. For a segment with several holes, the
+/// greatest of their results counts, in the order of the variants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum RereadResult {
     /// The disk returns the bytes, but they contain no intact batch.
     Corrupt,
     /// The disk fails to read some of the bytes.
     Unreadable,
-    /// A batch in the hole is intact after all, so the segment is reported for a new scan.
+    /// A batch that seemed corrupt is intact after all, so the segment is queued for a new scan.
     Intact,
 }
 
 impl LogRepairer<'_> {
-    /// Rereads the holes whose back-off is over, as [`LogRepairer::repair`] also does. Waits for the disk.
+    /// Reads the log's corrupt byte ranges (holes) again, in case a read error was transient, as
+    /// [`LogRepairer::repair`] also does. Skips segments whose back-off isn't over. Waits for the disk.
     ///
     /// # Errors
     /// Any error of the disk.
@@ -36,14 +38,16 @@ impl LogRepairer<'_> {
         Ok(())
     }
 
-    /// Rereads all holes, and returns whether their bytes may be discarded now. That is safe if no hole has
-    /// an intact batch, or a read error that may still be transient. Waits for the disk.
+    /// Reads all of the log's corrupt byte ranges (holes) again, and returns whether their bytes may be
+    /// discarded now. That is safe if none has an intact batch, or a read error that may still be transient.
+    /// Waits for the disk.
     ///
     /// # Errors
     /// Any error of the disk.
     pub fn confirm_holes(&self) -> Result<bool, LogError> {
         let segments = self.log.integrity.segments_with_holes();
-        // Callers ask repeatedly, so nothing is read while the answer is known to be no.
+        // Return false without reading if a segment's last read error may still be transient. Callers ask
+        // repeatedly, and the answer is known to be no until that changes.
         if segments.iter().any(|segment| self.awaits_disk(segment)) {
             return Ok(false);
         }
@@ -58,7 +62,8 @@ impl LogRepairer<'_> {
         Ok(true)
     }
 
-    /// As [`LogRepairer::confirm_holes`], for one hole.
+    /// Reads one corrupt byte range again, and returns whether its bytes may be discarded now, by the rule of
+    /// [`LogRepairer::confirm_holes`].
     pub(super) fn confirm_hole(&self, segment: &Segment, hole: &Hole) -> Result<bool, LogError> {
         Ok(match self.reread(segment, hole)? {
             RereadResult::Corrupt => true,
@@ -69,12 +74,14 @@ impl LogRepairer<'_> {
         })
     }
 
-    /// Whether the last reread of a segment's holes met a read error that may still be transient.
+    /// Whether the last attempt to read a segment's corrupt byte ranges again met a read error that may still
+    /// be transient.
     pub(super) fn awaits_disk(&self, segment: &Segment) -> bool {
         self.log.integrity.with_schedule(segment, |schedule| schedule.awaits_disk())
     }
 
-    /// Rereads a segment's holes. Returns `None` without reading during the back-off after the last reread.
+    /// Reads a segment's corrupt byte ranges (holes) again, in case a read error was transient. Returns
+    /// `None`, without reading, during the back-off after the last attempt.
     pub(super) fn reread_if_due(
         &self,
         segment: &Segment,
@@ -108,8 +115,9 @@ impl LogRepairer<'_> {
         Ok(found)
     }
 
-    /// Searches a hole for an intact batch. The bounds are those of a full scan, so that this search finds a
-    /// batch exactly if a full scan would.
+    /// Searches `hole`, a byte range that was found corrupt, for an intact batch. Accepts the same offsets
+    /// and epochs as a scan of the whole segment, so that this search finds a batch exactly if that scan
+    /// would.
     fn scan_hole(&self, segment: &Segment, hole: &Hole) -> io::Result<RereadResult> {
         let epochs = self.log.epochs();
         let end = self.log.segments.base_after(segment).unwrap_or_else(|| self.log.log_end());

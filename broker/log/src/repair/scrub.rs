@@ -13,11 +13,11 @@ use loggos_storage::disk::{DIRECT_ALIGNMENT, OpenMode, is_unreadable};
 
 use crate::{LogError, LogRepairer, LogSlice};
 
-/// A batch larger than this is verified through the page cache, in steps, because its length field may be
-/// corrupt.
+/// A batch larger than this isn't read by direct I/O into one buffer, because its length field may be
+/// corrupt. It is verified through the page cache instead, in steps.
 const BATCH_BYTES_MAX: u64 = 8 << 20;
 
-/// The result of scrubbing one piece of a log.
+/// The result of scrubbing one piece of a log: reading it from the disk, and verifying its checksums.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScrubResult {
     /// The piece is intact, and the next piece begins at offset `next`.
@@ -28,8 +28,8 @@ pub enum ScrubResult {
     },
     /// The scrub has reached the log's flushed end.
     End,
-    /// The batch that contains this offset is corrupt or missing. After [`LogRepairer::survey`], the scrub
-    /// skips that batch.
+    /// The batch that contains this offset is corrupt or missing. Once [`LogRepairer::survey`] has recorded
+    /// the damage, later calls of `scrub` skip that batch.
     Corrupt(Offset),
 }
 
@@ -67,8 +67,9 @@ impl LogRepairer<'_> {
             corrupt_from = Some(slice.position + bytes as u64);
         }
 
-        // Verify again through the page cache. That reports the corruption and ends the slice there, unless
-        // the cache has an intact copy.
+        // The direct read found corruption or wasn't possible, so verify the batches through the page cache.
+        // Corruption that is there too is reported, and shortens `slice`. If the cache has an intact copy of
+        // bytes that are corrupt on the disk, that copy is written back below.
         let next = slice.verify()?;
         let bytes = slice.len();
         if let Some(from) = corrupt_from
@@ -79,8 +80,8 @@ impl LogRepairer<'_> {
         Ok(ScrubResult::Intact { next, bytes })
     }
 
-    /// Finds the intact batches at the start of a slice's `stored` bytes. Returns the offset after those
-    /// batches, and their length.
+    /// Finds the intact batches at the start of `stored`, the bytes of `slice` as they were read from the
+    /// disk. Returns the offset after those batches, and their length in bytes.
     fn intact_prefix(&self, slice: &LogSlice, stored: &[u8]) -> (Offset, usize) {
         let epochs = self.log.epochs();
         let mut next = slice.base;
@@ -96,19 +97,21 @@ impl LogRepairer<'_> {
         (next, bytes)
     }
 
-    /// Repairs corruption on the disk by writing the slice's cached bytes back, from `position` on. This
-    /// needs no other replica.
+    /// Repairs corruption on the disk from the page cache, which still has an intact copy: writes the bytes
+    /// of `slice` back to their file, from byte `position` on. This needs no other replica.
     fn rewrite_from_cache(&self, slice: &LogSlice, position: u64) -> Result<(), LogError> {
         let segment = &slice.segment;
         let path = slice.path();
         let failed = |error| LogError::io("rewrite a corrupt batch in", path, error);
 
-        // These locks keep truncations and swaps out between the read of the cached bytes and their write.
+        // Lock out truncations, and the replacement of segment files by compaction or repair, from the read
+        // of the cached bytes until they are written back.
         let writer = self.log.writer.lock();
         let files = self.log.segments.lock_files()?;
         self.log.core.check()?;
-        // Stay out of the last page, to which a direct write may be in flight. Also skip a replaced segment,
-        // whose path now names another file.
+        // If the segment has unsynced appends, don't write to its last synced page, because a direct write to
+        // that page may be in flight. Also skip a segment that compaction or repair has replaced, since its
+        // path now names another file.
         let synced = segment.synced_len();
         let limit = if segment.is_dirty() { synced - synced % slice.file.page_bytes() } else { synced };
         let len = limit.min(slice.position + slice.len as u64).saturating_sub(position) as usize;
@@ -207,8 +210,9 @@ mod tests {
             let intact = fs::read(&path).expect("a segment");
             let mut corrupt = intact.clone();
             corrupt[intact.len() / 2] ^= 1;
-            // The file that the log has open plays the page cache, and the new file at the log's path plays
-            // the disk.
+            // Simulate corruption on the disk behind an intact page cache. The log keeps reading the renamed,
+            // intact file through its open descriptor, while the scrub's direct read opens the corrupt file
+            // at the segment's path.
             fs::rename(&path, &cache).expect("renamed");
             fs::write(&path, &corrupt).expect("written");
             assert_eq!(pass(), ScrubResult::End);
