@@ -50,8 +50,8 @@ impl LogCleaner<'_> {
         }
 
         let truncated_at = match log.compaction.allow_swap_before(end) {
-            // No checkpoint has recorded the segment as sealed yet. Mark the log as changed, because the next
-            // checkpoint records only changed logs.
+            // The segment can't be replaced until a checkpoint has recorded it as closed, so request one.
+            // Mark the log as changed, because a checkpoint records only changed logs.
             Err(LogError::Closed) => {
                 log.writer.lock().changes += 1;
                 log.commit.want_checkpoint();
@@ -70,7 +70,8 @@ impl LogCleaner<'_> {
         Ok(true)
     }
 
-    /// Writes a segment's replacement, which has a placeholder for the offsets before `kept`.
+    /// Writes a copy of `segment` that has only the records at the offsets `kept`. Batches without records
+    /// stand in for the earlier offsets.
     fn copy_from(
         &self,
         segment: &Segment,
@@ -96,8 +97,8 @@ impl LogCleaner<'_> {
                 output.remove(&BatchHeader { last_offset_delta, ..header });
                 output.keep(&rest).map_err(failed)?;
             } else {
-                // This branch also keeps an undecodable batch that spans the log start. Such a batch stays
-                // whole, so that its later records are not lost.
+                // Keep the batch whole. Usually it lies after the log start. It may also span the log start
+                // but be undecodable, so that it can't be split; dropping it would lose its later records.
                 output.keep(&batch).map_err(failed)?;
             }
 

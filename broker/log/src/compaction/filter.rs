@@ -17,10 +17,12 @@ use loggos_protocol::ids::{Offset, ProducerId, Timestamp};
 
 use super::offset_map::LatestOffsets;
 
-/// The most keys of undecodable batches that are tracked. With more keys, all later tombstones are kept.
+/// Tombstones must stay for the keys in batches that compaction can't rewrite. At most this many such keys
+/// are tracked. With more, all later tombstones are kept.
 const PINNED_KEYS_MAX: usize = 100_000;
 
-/// The batches that no `read_committed` consumer sees.
+/// Identifies the batches that no `read_committed` consumer sees: those before the log start offset, and
+/// those of aborted transactions.
 pub(super) struct InvisibleBatches {
     pub log_start: Offset,
     /// The offset of each aborted transaction's marker, by producer id and the transaction's first offset.
@@ -44,13 +46,13 @@ impl InvisibleBatches {
 pub(super) struct TombstoneExpiry {
     pub now: Timestamp,
     pub delete_retention_ms: i64,
-    /// Delete horizons from this offset on were set by another replica or by an unfinished pass, and so are
-    /// set anew.
+    /// The first offset that no finished compaction pass has covered. A delete horizon in a batch from here
+    /// on was set by another replica or by an unfinished pass, so it is ignored and set anew.
     pub first_dirty: Offset,
     /// Only tombstones and markers before this offset are removed.
     pub removable_before: Offset,
-    /// The last record that consumers can see is always kept, because many consumers read until they have
-    /// that record.
+    /// The offset of the last record that consumers can see. That record is kept even if it is an expired
+    /// tombstone or marker, because many consumers read until they have it.
     pub last_visible: Offset,
 }
 
@@ -61,17 +63,20 @@ pub(super) enum BatchRetention {
     Remove,
 }
 
-/// Decides the retention of each batch in one pass. The batches must come in order, from the log start.
+/// Decides, for one compaction pass, whether each batch is kept, rewritten or removed. The batches must come
+/// in order, from the log start.
 pub(super) struct CompactionFilter {
     latest: LatestOffsets,
     invisible: InvisibleBatches,
-    /// The last offsets of each known producer's last batch and last marker.
+    /// The last offset of each known producer's last batch, and of its last transaction marker. Compaction
+    /// keeps these batches, at least as headers, so that replicas can rebuild the producer state.
     last_batches: BTreeSet<Offset>,
     expiry: TombstoneExpiry,
-    /// The producers whose current transaction has records left.
+    /// The producers of whose current transaction this pass has kept some records. The marker that ends such
+    /// a transaction must stay too.
     with_records: BTreeSet<ProducerId>,
-    /// The keys in batches that can't be rewritten. Tombstones for these keys must stay. `None` stands for
-    /// all keys.
+    /// The keys in the batches so far that can't be rewritten, and so stay whole. Later tombstones for these
+    /// keys must stay too, or the old values would reappear. `None` stands for all keys.
     pinned: Option<BTreeSet<Vec<u8>>>,
     /// The earliest delete horizon among the batches that remain.
     pub next_horizon: Option<Timestamp>,
@@ -120,11 +125,12 @@ impl CompactionFilter {
         }
     }
 
-    /// Keeps a batch that can't be rewritten, and pins its keys, because consumers may still read its
-    /// records.
+    /// Keeps a batch that can't be rewritten, and adds its keys to `pinned`, so that later tombstones for
+    /// them are kept too. Consumers may still read the batch's records, and must then see those tombstones.
     fn pin(&mut self, batch: &Batch) -> BatchRetention {
         let records = batch::records(batch).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        // If the keys are unknown or too many, `pinned` stays `None`, which pins every key.
+        // If the batch's keys can't be read, or `pinned` gets too large, leave `pinned` as `None`. Every
+        // later tombstone is then kept.
         let pinned = self.pinned.take();
         if let Some(mut pinned) = pinned
             && let Ok(records) = records
@@ -221,7 +227,7 @@ mod tests {
         let invisible = InvisibleBatches { log_start: Offset::ZERO, aborted: BTreeMap::new() };
         let mut filter =
             CompactionFilter::new(OffsetMap::new(1000, [0; 16]).finish(), invisible, BTreeSet::new(), expiry);
-        // Two records with the same offset delta.
+        // Build a batch that compaction can't rewrite: its two records have the same offset delta.
         let mut twice = batch(0, b"pinned", Some(b"value"));
         twice.payload = twice.payload.repeat(2).into();
         twice.header.record_count = 2;

@@ -1,4 +1,4 @@
-//! Log compaction: sealed segments are rewritten with the latest record of each key (decision 0020).
+//! Log compaction: closed (sealed) segments are rewritten with the latest record of each key (decision 0020).
 //!
 //! | file | job |
 //! |---|---|
@@ -69,8 +69,9 @@ impl Log {
 }
 
 impl LogCleaner<'_> {
-    /// Rolls the active segment if compaction needs that. If a pass is due, requests the checkpoint that must
-    /// precede the pass, and returns the pass's urgency, where higher is more urgent. Waits for the disk.
+    /// Rolls the active segment if compaction needs that. If a compaction pass is due, requests the
+    /// checkpoint that must precede the pass, and returns the pass's urgency, where higher is more urgent.
+    /// Waits for the disk.
     pub fn prepare_cleaning(&self, bounds: CleaningBounds) -> Result<Option<f64>, LogError> {
         let log = self.log;
         log.core.check()?;
@@ -92,8 +93,9 @@ impl LogCleaner<'_> {
         let mut state = log.compaction.state.lock();
         state.requested_at = writer.changes;
 
-        // Record how far the pass will reach. The checkpoint makes that offset durable before the pass
-        // removes anything.
+        // Raise `cleaned_before` to the offset up to which the coming pass may remove records. The requested
+        // checkpoint makes that offset durable before the pass removes anything, so that it is known after a
+        // crash which offsets may be compacted.
         let progress = &mut state.progress;
         progress.cleaned_before = progress.cleaned_before.max(plan.upto.min(log.log_end()));
         if bounds.fully_replicated && progress.next_horizon.is_some_and(|horizon| horizon <= bounds.now) {
@@ -135,7 +137,8 @@ impl LogCleaner<'_> {
         let mut pass = CompactionPass { log, state, config: planner.config, bounds, resources };
         match pass.run(plan.upto) {
             Err(LogError::Closed) => Ok(None),
-            // The files were truncated or removed during the pass.
+            // The log was truncated, closed or shortened by retention during the pass, which explains the
+            // error. Treat the pass as cancelled.
             Err(_) if log.compaction.check_cleanable(state.truncated_at).is_err() => Ok(None),
             Err(LogError::Io { .. }) if log.log_start() != start => Ok(None),
             Err(error) => {
@@ -149,14 +152,16 @@ impl LogCleaner<'_> {
         }
     }
 
-    /// Records a pass's progress, and removes the aborted transactions that the pass has cleaned from the
-    /// aborted index.
+    /// Stores a finished compaction pass's `progress`, and removes the transactions whose aborted records the
+    /// pass has dropped from the index of aborted transactions. Does nothing if the log was truncated since
+    /// its truncation counter was `truncated_at`.
     fn record_pass(&self, progress: CompactionProgress, truncated_at: u64) {
         let mut writer = self.log.writer.lock();
         if self.log.compaction.check_cleanable(truncated_at).is_ok() {
             self.log.producers.lock().remove_aborted_before(progress.first_dirty);
-            // Keep the current values of these two offsets: the pass copied them when it began, and a
-            // follower's fetches may have raised them since.
+            // Keep the log's current `cleaned_before` and `removed_before` (how far records and tombstones
+            // may have been removed). `progress` has their values from when the pass began, and fetching
+            // compacted batches from the leader may have raised them since.
             let CompactionProgress { cleaned_before, removed_before, .. } = self.log.compaction.progress();
             self.log.compaction.restore(CompactionProgress { cleaned_before, removed_before, ..progress });
             writer.changes += 1;

@@ -107,8 +107,9 @@ impl OffsetMap {
     }
 }
 
-/// A finished offset map. Records within the map's range are looked up by offset, so that no key is hashed
-/// twice.
+/// A finished offset map, which tells whether a record is superseded by a later one with its key. For a
+/// record within the mapped `range`, that is a search for its offset among the latest offsets (`sorted`), so
+/// that its key needn't be hashed again.
 pub(super) struct LatestOffsets {
     map: OffsetMap,
     range: Range<Offset>,
@@ -118,8 +119,9 @@ pub(super) struct LatestOffsets {
 impl LatestOffsets {
     /// Whether a later record has the key of the committed record at `offset`.
     ///
-    /// Within the range, the record's batch must have been added and decoded, or all its records would seem
-    /// superseded. `CompactionFilter` keeps an undecodable batch whatever this returns.
+    /// If `offset` is within the mapped `range`, the record's batch must have been added and decoded, or all
+    /// its records would seem superseded. `CompactionFilter` keeps an undecodable batch whatever this
+    /// returns.
     pub(super) fn is_superseded(&self, key: &[u8], offset: Offset) -> bool {
         if self.range.contains(&offset) {
             return !self.has_latest_in(offset, offset);

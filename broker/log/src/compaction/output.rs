@@ -17,19 +17,22 @@ use crate::segment::swap::CLEANED_SUFFIX;
 use crate::segment::{BatchPosition, Hole, Segment, file_name};
 use crate::segment_list::SegmentSwap;
 
-/// How many bytes are written at once, which bounds the delay for the journal's writes.
+/// How many bytes are written out at once. The limit bounds how long the journal's writes to the same disk
+/// are delayed.
 const WRITE_BYTES: usize = 256 << 10;
 
 /// Writes a replacement segment to a temporary `.cleaned` file. Dropping the writer removes that file.
 pub(crate) struct CleanedSegmentWriter {
     pub path: PathBuf,
-    /// The segment as it will be after the swap. The segment's files must not be used before the swap.
+    /// The segment as it will be once the temporary file has replaced the old segments. Its files must not be
+    /// used before that.
     pub segment: Arc<Segment>,
     file: Arc<dyn DiskFile>,
     index_interval: u64,
     written: u64,
     buffer: Vec<u8>,
-    /// The offsets and leader epoch of the current run of removed batches.
+    /// The offsets and leader epoch of the consecutive batches that were removed since the last kept batch.
+    /// One batch without records will stand in for them.
     removed: Option<BatchHeader>,
 }
 
@@ -48,12 +51,14 @@ impl CleanedSegmentWriter {
         self.written + self.buffer.len() as u64
     }
 
-    /// The swap in which this output replaces only the segment `old`, up to the offset `end`.
+    /// Describes the replacement of the single segment `old`, whose offsets reach up to `end`, by the segment
+    /// that this writer has written.
     pub(crate) fn swap_for(&self, old: &Arc<Segment>, end: Offset) -> SegmentSwap {
         SegmentSwap { old: vec![Arc::clone(old)], new: Arc::clone(&self.segment), offsets: old.base..end }
     }
 
-    /// Writes batches that fill the start of `missing`, and advances `missing` past them.
+    /// For a repair: writes `batches`, which replace the first of the lost offsets `missing`, and advances
+    /// `missing` past them.
     pub(crate) fn fill(&mut self, missing: &mut Range<Offset>, batches: &[Batch]) -> io::Result<()> {
         for batch in batches {
             assert_eq!(batch.header.base_offset, missing.start, "a repair leaves no gap");
@@ -64,7 +69,7 @@ impl CleanedSegmentWriter {
         Ok(())
     }
 
-    /// Records a hole for offsets that a repair could not fill.
+    /// Records that the new segment lacks the batches at `offsets`, because a repair could not get them.
     pub(crate) fn leave_hole(&self, offsets: Range<Offset>) {
         assert!(self.removed.is_none(), "a repair removes no batch");
         self.segment.holes.lock().push(Hole { offsets, bytes: self.len()..self.len() });
@@ -80,11 +85,12 @@ impl CleanedSegmentWriter {
         if self.buffer.len() >= WRITE_BYTES { self.write() } else { Ok(()) }
     }
 
-    /// Adds a batch to the current run of removed batches. Callers pass every batch in order, to this method
-    /// or to `keep`, so a run never covers a batch that stays.
+    /// Leaves a batch out of the new segment. Consecutive removed batches are merged, and written as one
+    /// batch without records. Callers pass every batch in order, to this method or to `keep`, so that
+    /// stand-in never covers a batch that stays.
     pub(crate) fn remove(&mut self, header: &BatchHeader) {
-        // A run of removed batches never spans two leader epochs, because followers learn the epochs from the
-        // batches.
+        // Merge this batch with the removed batches before it only if they have the same leader epoch. One
+        // empty batch will stand in for them all, and followers learn the epochs from the batches.
         if let Some(run) = &mut self.removed
             && run.leader_epoch == header.leader_epoch
             && let Ok(count) = i32::try_from(header.next_offset().raw() - run.base_offset.raw())
@@ -133,8 +139,8 @@ impl CleanedSegmentWriter {
 
 impl Drop for CleanedSegmentWriter {
     fn drop(&mut self) {
-        // After a swap the file no longer exists. A file that can't be removed now is removed at the next
-        // start.
+        // Remove the temporary file, unless it has replaced its segment and so no longer exists. A file that
+        // can't be removed now is removed at the next start.
         let _ = removal::remove_records(self.segment.disk(), &self.path, DeletionReason::UnfinishedCopy);
     }
 }

@@ -24,10 +24,11 @@ use crate::{Log, LogError};
 
 /// How many bytes are read at once.
 const READ_BYTES: usize = 256 << 10;
-/// The most segments that are merged into one segment. All of them are open during the swap.
+/// The most segments that are merged into one segment. The limit exists because all of them are open while
+/// the new file replaces them.
 const MERGED_MAX: usize = 64;
 
-/// A sealed segment to clean, and the base offset of the next segment.
+/// A closed segment to compact, and its `end`, which is the base offset of the next segment.
 struct SourceSegment {
     segment: Arc<Segment>,
     end: Offset,
@@ -46,7 +47,7 @@ pub(super) struct CompactionPass<'a, 'r> {
 }
 
 impl CompactionPass<'_, '_> {
-    /// Cleans the log before `planned`, or as far as the offset map reaches.
+    /// Compacts the log up to the offset `planned`, or less far if the offset map fills up.
     pub(super) fn run(&mut self, planned: Offset) -> Result<CleanerStats, LogError> {
         let log = self.log;
         let before = self.state.progress;
@@ -55,8 +56,9 @@ impl CompactionPass<'_, '_> {
         let mut filter =
             CompactionFilter::new(map.finish(), invisible, log.producers.last_batches(), self.expiry());
 
-        // Journal entries refer to positions in the old files, so the replay fence must be written before the
-        // first swap.
+        // Before any segment is replaced, write the log's replay fence, a file that keeps recovery from
+        // replaying older journal entries. Those entries name positions in the old files, and would corrupt
+        // the new ones.
         log.compaction.allow_swap_before(upto)?;
         let sources = self.sources(&(Offset::ZERO..upto));
         let mut rest = &sources[..];
@@ -80,14 +82,16 @@ impl CompactionPass<'_, '_> {
         let log_start = self.log.log_start();
         let aborted = self.log.producers.aborted_transactions(log_start..upto)?.into_iter();
         let aborted = aborted.map(|one| ((one.producer_id, one.first_offset), one.last_offset)).collect();
-        // Aborted index entries are removed when the log start passes them, so the log start is read after
-        // the entries.
+        // Read the log start again, after the aborted transactions. The index drops an aborted transaction
+        // once the log start passes it, so each aborted batch is either listed in `aborted` or before this
+        // log start.
         Ok(InvisibleBatches { log_start: self.log.log_start(), aborted })
     }
 
     fn expiry(&self) -> TombstoneExpiry {
-        // An abort marker must outlive its entry in the aborted index, and the entry is permanently gone only
-        // after a checkpoint.
+        // Remove tombstones and markers only before the offset that the last checkpoint allows. An abort
+        // marker must outlive its entry in the index of aborted transactions, and until a checkpoint, a crash
+        // can bring a removed entry back.
         let checkpointed = self
             .log
             .producers
@@ -102,7 +106,7 @@ impl CompactionPass<'_, '_> {
         }
     }
 
-    /// The sealed segments that overlap `offsets`.
+    /// The closed segments that overlap `offsets`.
     fn sources(&self, offsets: &Range<Offset>) -> Vec<SourceSegment> {
         let segments = self.log.segments.read();
         let pairs =
@@ -140,7 +144,8 @@ impl CompactionPass<'_, '_> {
         Ok((map, upto))
     }
 
-    /// Takes as many segments from the front of `sources` as fit into one segment, and replaces them. Returns
+    /// Compacts as many segments from the front of `sources` as fit into one segment, replaces them by that
+    /// segment, and advances `sources` past them. Batches from offset `upto` on are copied unchanged. Returns
     /// the new segment's size.
     fn replace_some(
         &mut self,
@@ -190,8 +195,8 @@ impl CompactionPass<'_, '_> {
         Ok(output.segment.len())
     }
 
-    /// Visits a segment's batches. Checksums and offsets are verified, so that corruption never gets a new
-    /// checksum.
+    /// Calls `visit` on each batch of a segment. Checksums and offsets are verified first, so that compaction
+    /// never rewrites a corrupt batch with a valid checksum.
     fn scan(&mut self, source: &SourceSegment, visit: &mut Visitor<'_>) -> Result<(), LogError> {
         let segment = source.segment.as_ref();
         let corrupt = |position| LogError::Corrupt { path: segment.path().to_owned(), position };
