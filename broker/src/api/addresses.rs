@@ -41,8 +41,8 @@ pub(super) struct AdvertisedBroker {
 }
 
 impl BrokerContext {
-    /// Whether this broker has never known of another server. The answer changes at most once, so that the
-    /// broker's advertised address doesn't change whenever other servers stop and start.
+    /// Whether this broker has never known of another server. Once the answer is `false` it stays `false`, so
+    /// that the broker's advertised address doesn't change whenever other servers stop and start.
     fn is_alone(&self) -> bool {
         if self.is_clustered.load(Ordering::Relaxed) {
             return false;
@@ -56,13 +56,15 @@ impl BrokerContext {
         is_alone
     }
 
-    /// Whether each client of `listener` gets the address that it has connected to.
+    /// Whether this broker advertises to each client of `listener` the local address that the client has
+    /// connected to, instead of the broker's registered address.
     fn echoes_address(&self, listener: &ListenerSpec) -> bool {
         listener.advertise.is_none() && listener.listen.ip().is_unspecified() && self.is_alone()
     }
 
-    /// This broker's addresses and certificate coverage. `loggos doctor` checks them, and `loggos user`
-    /// writes the address into a client's config file.
+    /// Reports this broker's addresses, and the advertised hosts that its TLS certificates aren't valid for.
+    /// `loggos doctor` checks the report, and `loggos user` takes from it the address for a client's config
+    /// file.
     pub(super) fn address_facts(&self, client: LocalEndpoint) -> AddressFacts {
         let view = self.metadata.view();
         let mut facts = AddressFacts {
@@ -104,7 +106,8 @@ impl BrokerContext {
         }
 
         let local = client.address?;
-        // An IPv4 client of an IPv6 socket needs an IPv4 address.
+        // An IPv6 socket shows the local address of an IPv4 connection as `::ffff:a.b.c.d`. Convert that back
+        // to IPv4, which the client can connect to.
         Some((local.ip().to_canonical().to_string(), local.port()))
     }
 
@@ -116,7 +119,9 @@ impl BrokerContext {
         broker: &BrokerView,
     ) -> Option<AdvertisedBroker> {
         let listener = self.listeners.get(client.listener)?;
-        // During a migration to named listeners, the default listener's clients fall back to a plaintext one.
+        // `broker` may lack a listener of this name while the cluster migrates to named listeners (Kafka's
+        // `listeners` config). A client of the default listener, which has no configured protocol, then gets
+        // that broker's primary endpoint, if the endpoint speaks the same protocol.
         let plain = || {
             broker
                 .endpoints

@@ -28,10 +28,12 @@ use crate::security::{ClientAccess, ConnectionThrottle, Enforcement, Principal};
 const BEFORE_LOGIN: [ApiKey; 4] =
     [ApiKey::ApiVersions, ApiKey::Metadata, ApiKey::FindCoordinator, ApiKey::InitProducerId];
 
-/// The second phase of a request: a future that waits, for example for the disk, and yields the response.
+/// A future that yields a request's response. It is the request's second phase, which waits, for example for
+/// the disk, while the connection's later requests begin.
 pub type PendingResponse = Pin<Box<dyn Future<Output = ResponseAction> + Send>>;
 
-/// What a handler returns from a request's first phase: a finished response, or a future of the response.
+/// What a handler returns after a request's first phase, which runs in the order of the connection's
+/// requests: a finished response, or a future of the response.
 pub enum HandlerResult {
     Complete(ResponseAction),
     Pending(PendingResponse),
@@ -65,7 +67,7 @@ impl HandlerResult {
         Self::Pending(Box::pin(work))
     }
 
-    /// Holds `room`, a share of the request memory budget, until the response is ready.
+    /// Keeps `room`, a reservation in the broker's memory budget for requests, until the response is ready.
     #[inline]
     pub(crate) fn holding(self, room: Option<MemoryLease>) -> Self {
         match (self, room) {
@@ -75,9 +77,10 @@ impl HandlerResult {
     }
 }
 
-/// Runs the first phase of a request. A connection must call this in the order of its requests. The call
-/// waits only for a client quota, a leader change, a check of records, memory for a request with very many
-/// entries, or a refresh of the ACLs before a denial.
+/// Runs the first phase of a request: decodes and authorizes it, and for Produce appends its records. A
+/// connection must call this in the order of its requests. The call waits only for a client quota, a leader
+/// change, the validation of records, memory for a request that names very many partitions or other items, or
+/// a refresh of the ACLs before a denial.
 pub async fn begin(
     broker: &Arc<BrokerContext>,
     connection: &Arc<ApiConnection>,
@@ -92,15 +95,17 @@ pub async fn begin(
     let access = ClientAccess::new(security, identity, address, header.client_id.clone());
     broker.facts.clients.count(&connection.client, connection.peer.ip(), header);
 
-    // A request gets at most two attempts, not counting retries after a move between log directories or after
-    // its entry limit was raised. Fresh ACLs can't help a client without a login, so its first attempt is
+    // A request is tried once more after a refresh of the ACLs or a wait for a leader change, and `is_final`
+    // marks that last attempt. Retries after a move between log directories, or with a higher limit on the
+    // request's items, don't count. Fresh ACLs can't help a client without a login, so its first attempt is
     // final.
     let mut is_final = access.lacks_login();
     if is_final && !BEFORE_LOGIN.contains(&header.key()) {
         return HandlerResult::Complete(ResponseAction::Close("the client has not logged in".to_owned()));
     }
 
-    // ApiVersions is exempt, because clients send it before they log in.
+    // ApiVersions is exempt from quotas, and is not reported for lacking TLS or a login, because clients send
+    // it before they log in.
     let mut throttle = ConnectionThrottle::default();
     if header.key() != ApiKey::ApiVersions {
         access.report_if_insecure();
@@ -159,10 +164,11 @@ pub(super) enum EarlyExit {
     MayLead(Vec<Arc<Partition>>),
     /// This partition is switching to another log directory, so retry after the switch.
     Moving(ReplicaKey),
-    /// The request exceeds its [`EntryLimit`], so retry with a higher limit if the client may have one.
+    /// The request names more partitions or other items than its [`EntryLimit`] allows. Retry with the higher
+    /// limit, unless the request had that limit already.
     TooManyEntries,
-    /// A Produce request must wait before it appends. The future finishes the first phase, and the
-    /// connection's later requests wait for it.
+    /// A Produce request must wait before it appends, for slow validation or for the disk. The future does
+    /// the append, and the connection begins no later request until the future has completed.
     Paused(Pin<Box<dyn Future<Output = HandlerResult> + Send>>),
     Complete(ResponseAction),
 }
@@ -212,9 +218,9 @@ impl<'a> RequestAttempt<'a> {
         Ok((body, responder))
     }
 
-    /// Like [`RequestAttempt::admit`], for a handler that parses the body itself. `read` gets a
-    /// [`RequestAuthorizer`] unless authorization is off. `read` must have no side effects, because it runs
-    /// again after a denial.
+    /// Like [`RequestAttempt::admit`], for a handler that parses the body itself. `read` parses and
+    /// authorizes the request, and gets a [`RequestAuthorizer`] for that unless authorization is off. `read`
+    /// must have no side effects, because after a denial the ACLs are refreshed and `read` runs again.
     pub(super) fn admit_in_place<T>(
         &self,
         read: impl FnOnce(&Request, Option<&mut RequestAuthorizer<'_>>) -> Result<T, WireError>,
@@ -275,7 +281,9 @@ impl<'a> RequestAttempt<'a> {
         Ok(reasons)
     }
 
-    /// The audit event for `actions`, whose outcome is unknown until [`PendingAuditEvent::finish`].
+    /// Creates the audit event for `actions`, the descriptions of the requested changes; `None` if there are
+    /// none. `reasons` say why the changes were authorized. The event says "outcome unknown" unless
+    /// [`PendingAuditEvent::finish`] is called.
     pub(super) fn pending_change(
         &self,
         actions: Vec<String>,
@@ -309,7 +317,8 @@ pub(super) struct PendingAuditEvent {
 }
 
 impl PendingAuditEvent {
-    /// Records the change in the audit log, with the errors of the parts that failed.
+    /// Sets the event's `errors`, one for each requested change that failed, and drops the event, which
+    /// writes it to the audit log.
     pub(super) fn finish(mut self, errors: Vec<String>) {
         self.event.errors = errors;
     }
@@ -321,8 +330,8 @@ impl Drop for PendingAuditEvent {
     }
 }
 
-/// Finishes a handler's response: audits the change, adds the denied entries and the throttle time, and
-/// encodes.
+/// Completes a handler's response: writes the audit event, adds the errors of the items that authorization
+/// had removed from the request, sets the throttle time, and encodes the response.
 pub(super) struct ResponseFinisher<T: ServedRequest> {
     amendment: Option<ResponseAmendment<T::Response>>,
     change: Option<Box<PendingAuditEvent>>,

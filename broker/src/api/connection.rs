@@ -24,7 +24,8 @@ use crate::security::{ClientIdentity, ConnectionThrottle};
 use crate::share_delivery::{ShareSession, ShareSessionGuard};
 use crate::stats::clients::ConnectionStats;
 
-/// The API's state for one client connection. The socket itself belongs to `server`.
+/// The state that the request handlers keep for one client connection. The socket itself belongs to the
+/// `server` module.
 pub struct ApiConnection {
     pub(super) peer: SocketAddr,
     pub(super) local: LocalEndpoint,
@@ -88,10 +89,11 @@ impl ApiConnection {
         *self.identity.lock() = Arc::new(identity);
     }
 
-    /// Awaits `work`, and returns `None` if `deadline` passes first. An earlier request's timer stays set if
-    /// it is due sooner, because setting a timer takes a lock that all threads share.
+    /// Awaits `work`, and returns `None` if `deadline` passes first.
     ///
-    /// One timer is enough, because a connection awaits its Produce responses one at a time.
+    /// All calls share the connection's one timer, which is enough because a connection awaits its Produce
+    /// responses one at a time. If an earlier call has set the timer to fire before `deadline`, the timer is
+    /// reset only once it fires, because setting a timer takes a lock that all threads share.
     pub(super) fn until<T>(
         &self,
         deadline: Instant,

@@ -41,8 +41,9 @@ pub struct BrokerContext {
     pub departed: Arc<DepartedBrokers>,
     pub consumer_sessions: ConsumerSessions,
     pub far_followers: FarFollowers,
-    /// Releases the empty Fetch responses that are held back from idle followers. Notified when a request
-    /// waits for the followers' next fetch as proof that they are alive.
+    /// Wakes the fetches of idle followers, whose empty responses the leader is delaying, so that those
+    /// followers get a response and fetch again. Notified when a request needs a new fetch as proof that a
+    /// follower is alive.
     pub confirmation_needed: Notify,
     pub registry: Registry,
     pub admin: Admin,
@@ -83,8 +84,8 @@ impl BrokerContext {
                 .and_then(|known| known.rack.as_deref())
                 .is_some_and(|known| known == rack)
         };
-        // Never redirect readers of `__consumer_offsets`: that topic is written only while its leader sees
-        // readers.
+        // Never redirect a reader of `__consumer_offsets` to a follower. Commits are copied into that topic
+        // only while its leader gets consumers' fetches.
         if !partition.leads() || is_near(&self.me) || partition.topic().as_str() == offsets_topic::TOPIC {
             return None;
         }
@@ -105,9 +106,10 @@ impl BrokerContext {
 
     /// Changes an entity's configs, and waits until this broker applies them.
     ///
-    /// For a topic, `change` sees only the explicit overrides. `deleted` therefore names the configs that the
-    /// request removes, which may include configs that Loggos has set by itself. If the change may delete
-    /// tiered records, returns the snapshot from which they can be restored.
+    /// `change` maps the old configs to the new ones. For a topic, it sees only the overrides that users have
+    /// set, not the configs that Loggos has stored by itself. `deleted` names the configs that the request
+    /// removes, so that the latter can be removed too. If the change may delete tiered records, returns the
+    /// backup snapshot from which they can be restored.
     pub(super) async fn change_configs(
         &self,
         entity: &ConfigEntity,
@@ -123,8 +125,8 @@ impl BrokerContext {
         };
         let has_history = OptionFuture::from(topic.as_ref().map(|topic| self.tier.has_history(topic))).await;
 
-        // This closure has no side effects, so it is also used to predict the new configs for the snapshot
-        // that is taken before the change.
+        // Wrap `change` with the validation for each kind of entity. The closure has no side effects, so it
+        // is also called ahead of the change, to decide whether a backup snapshot must be taken first.
         let change = |mut before: Configs| match entity {
             ConfigEntity::Broker(Some(id)) if *id == self.me => {
                 let after = change(before.clone())?;
@@ -138,8 +140,9 @@ impl BrokerContext {
                 Ok(after)
             }
             ConfigEntity::Topic(name) => {
-                // Configs that Loggos has stored for the topic by itself survive a change of the overrides.
-                // To delete such a config, first mark it as an override.
+                // A topic's stored configs are the overrides that users have set, and the configs that Loggos
+                // has set by itself. Changing the overrides leaves the latter alone. So mark the configs in
+                // `deleted` as overrides, which makes the change remove them.
                 let own = layers::overrides(&before);
                 layers::mark_overrides(&mut before, |name| own.contains_key(name) || deleted.contains(&name));
                 let overrides = change(own)?;
@@ -174,8 +177,8 @@ impl BrokerContext {
                 }
             }
 
-            // A timeout is not an error: the change is stored, and a later change may have replaced it
-            // already.
+            // Wait until this broker sees the new configs. A timeout is not an error: the change is stored,
+            // and may never be seen because a later change has already replaced it.
             self.wait_for_view(CONFIGS_DEADLINE, |view| entity.configs(view) == Some(&after)).await;
         }
         Ok(undo)
@@ -207,8 +210,8 @@ impl BrokerContext {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RequestSource {
     Client,
-    /// The request was converted from an old version. The converter has already limited its entries, and
-    /// charges the quota for a fetch's response itself.
+    /// The request was converted from an old protocol version. The converter has already checked the limit on
+    /// the number of partitions, and itself charges a Fetch response to the client's quota.
     Converter,
 }
 
@@ -243,7 +246,7 @@ impl RequestContext {
         (self.access.client_id().to_owned(), format!("/{}", self.connection.peer.ip()))
     }
 
-    /// The user for whom the request creates groups and offsets.
+    /// The user who counts as the creator of any group or committed offset that this request creates.
     pub(super) fn user(&self) -> GroupCreator {
         GroupCreator::of(self.access.principal())
     }
@@ -252,7 +255,8 @@ impl RequestContext {
         CommittingClient { user: self.user(), connection: self.connection.presence.clone() }
     }
 
-    /// Collects the values that the handler changes, for the audit log.
+    /// The collector to which a handler reports old and new values for the audit log. If the request isn't
+    /// audited, this is a new collector that nobody reads.
     pub(super) fn transitions(&self) -> AuditedChanges {
         self.transitions.clone().unwrap_or_default()
     }

@@ -5,11 +5,13 @@
 //! `send_offsets_to_transaction` then waits forever (librdkafka#5511). If the broker is listed but
 //! unreachable, librdkafka looks up the new coordinator.
 //!
-//! A broker that has left without closing its connections is *silent*. A silent broker is listed with port 0,
-//! because a changed address makes librdkafka give up its requests in flight to that broker.
+//! A broker that has left and neither answers nor refuses connections, such as a paused machine, is *silent*.
+//! A silent broker is listed with port 0, because a changed address makes librdkafka give up its requests in
+//! flight to that broker.
 //!
-//! A consumer with a rack id is told only of the silent brokers, because it can be stuck with a dead follower
-//! until it drops that broker. The module that redirects fetches to followers explains why.
+//! A consumer with a rack id gets only the silent ones of the departed brokers. Such a consumer can keep
+//! fetching from a dead follower for as long as Metadata lists that broker, because of a race in librdkafka
+//! that the `fetch::redirect` module describes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,25 +26,31 @@ use parking_lot::Mutex;
 use crate::dialer::Dialer;
 use crate::metadata::{BrokerView, ClusterView, Metadata};
 
-/// How long a departed broker stays listed: librdkafka's default `metadata.max.age.ms`, after which an unused
-/// cache entry expires.
+/// How long Metadata responses still list a broker that has left the cluster. This is librdkafka's default
+/// `metadata.max.age.ms`, after which librdkafka forgets an unused cached coordinator.
 const LISTED_FOR: Duration = Duration::from_secs(15 * 60);
-/// A departed broker that neither responds nor refuses a connection within this time is silent.
+/// The timeout for connecting to a broker that has left the cluster. If the broker neither responds nor
+/// refuses the connection in this time, it counts as *silent*, and clients are made to refresh their
+/// metadata.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(150);
 
-/// Remembers the live and the recently departed brokers, and which departed brokers are silent.
+/// Remembers the live brokers and those that have recently left the cluster, and which of the latter are
+/// silent (they neither answer nor refuse connections).
 #[derive(Default)]
 pub struct DepartedBrokers {
     known: Mutex<BTreeMap<BrokerId, KnownBroker>>,
-    /// How many times any broker has gone silent.
+    /// How many times a broker has left the cluster and then neither answered nor refused a connection.
     silences: AtomicU64,
 }
 
-/// The value of `DepartedBrokers::silences` when a connection's client was last made to refresh its metadata.
+/// One connection's copy of `DepartedBrokers::silences`, the count of brokers that have stopped responding,
+/// as of the client's last metadata refresh. While the copy is lower than that count, the client must be made
+/// to refresh its metadata.
 pub(super) struct KnownSilences(AtomicU64);
 
 impl Default for KnownSilences {
-    /// By default a client counts as up to date forever, so it is never made to refresh its metadata.
+    /// Starts at the highest count, so that the client never seems to have missed a broker's failure, and is
+    /// never forced to refresh its metadata. `DepartedBrokers::subscribe` lowers the count.
     fn default() -> Self {
         Self(AtomicU64::new(u64::MAX))
     }
@@ -74,8 +82,8 @@ pub(super) fn are_listed_for(software: &str, request: &MetadataRequest) -> bool 
 }
 
 impl DepartedBrokers {
-    /// Tracks the brokers in the cluster metadata, and probes each broker that leaves, until the task is
-    /// ended.
+    /// Tracks the brokers in the cluster metadata until the task is ended. When a broker leaves, tries to
+    /// connect to it, to find out whether it has stopped responding without closing its connections.
     pub async fn follow(self: Arc<Self>, metadata: Metadata, dialer: Dialer) {
         let mut views = metadata.changes();
         loop {
@@ -124,15 +132,17 @@ impl DepartedBrokers {
         }
     }
 
-    /// Enables forced metadata refreshes for a connection, when a broker goes silent later. This is done only
-    /// for client libraries that by default retry until their records time out.
+    /// From now on, the connection that owns `known` is forced to refresh its metadata whenever a broker
+    /// leaves the cluster and stops responding. The refresh is forced with an error, so this applies only to
+    /// librdkafka and the Java client, which by default retry until their records time out.
     pub(super) fn subscribe(&self, software: &str, known: &KnownSilences) {
         if is_librdkafka(software) || software == "apache-kafka-java" {
             known.0.store(self.silences.load(Ordering::Acquire), Ordering::Release);
         }
     }
 
-    /// Whether a broker has gone silent since the last call for this connection. Each silence is reported
+    /// Whether a broker has gone silent (left the cluster, and neither answers nor refuses connections) since
+    /// the last call with this connection's `known`. Updates `known`, so that each such event is reported
     /// once.
     pub(super) fn take_news(&self, known: &KnownSilences) -> bool {
         let silences = self.silences.load(Ordering::Acquire);
@@ -141,8 +151,8 @@ impl DepartedBrokers {
             && self.known.lock().values().any(|one| one.is_silent)
     }
 
-    /// The recently departed brokers, each with whether it is silent. Omits a broker whose address a live
-    /// broker has taken over.
+    /// The recently departed brokers, each with whether it is silent (neither answers nor refuses
+    /// connections). Omits a broker whose address a live broker has taken over.
     pub(super) fn missing_from(&self, view: &ClusterView, now: Instant) -> Vec<(BrokerId, BrokerView, bool)> {
         let is_replaced = |old: &BrokerView| {
             view.brokers.values().any(|live| (&live.host, live.port) == (&old.host, old.port))

@@ -2,7 +2,8 @@
 
 use loggos_protocol::kafka::messages;
 
-/// A request whose entries can be counted, to enforce the limit on entries.
+/// A request that can count its entries (the partitions that it names, or else its topics, groups or other
+/// items), so that a request with too many can be refused.
 pub(super) trait CountableRequest {
     fn entries(&self) -> usize;
 }

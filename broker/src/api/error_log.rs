@@ -7,7 +7,8 @@ use loggos_protocol::kafka::ErrorCode;
 use super::RequestContext;
 use crate::rejection_log::{self, ClientRejection, RejectionKind};
 
-/// The most characters of a description that are logged, because clients choose the names in it.
+/// The most characters that are logged of the description of what failed. The description contains names that
+/// the client chose, and so could be very long.
 const DESCRIPTION_MAX: usize = 600;
 
 impl RequestContext {
@@ -18,7 +19,7 @@ impl RequestContext {
         }
     }
 
-    /// Logs an error with the handler's own remedy.
+    /// Logs that `what` failed with `code`, together with `remedy`, the caller's advice to the operator.
     pub(super) fn log_error_with(&self, code: ErrorCode, what: impl Display, remedy: impl Display) {
         let what = what.to_string().replace(char::is_control, " ");
         let what = format_args!("{code} for {what:.DESCRIPTION_MAX$}");
@@ -30,7 +31,7 @@ impl RequestContext {
     }
 }
 
-/// The remedy for an error; `None` for those that clients handle by themselves.
+/// The advice to log for the operator with an error; `None` for errors that clients handle by themselves.
 const fn remedy(code: ErrorCode) -> Option<&'static str> {
     Some(match code {
         ErrorCode::MESSAGE_TOO_LARGE => "send smaller batches, or raise the topic's max.message.bytes",

@@ -16,16 +16,18 @@ use crate::security::{AccessRuling, ClientAccess, Enforcement};
 
 pub(super) const TOPIC_DENIED: i16 = ErrorCode::TOPIC_AUTHORIZATION_FAILED.raw();
 
-/// The most denials, and the most grants, that are reported for one request.
+/// The most denied operations, and separately the most allowed operations, that are logged for one request.
 const RULINGS_MAX: usize = 100;
 
-/// A change that a guard makes to the handler's response, such as adding the errors of denied items.
+/// A change that authorization makes to the handler's response afterwards, such as adding the errors of the
+/// denied items that were removed from the request.
 pub(super) type ResponseAmendment<R> = Box<dyn FnOnce(&mut R, &ClientAccess) + Send + Sync>;
 
 /// The result of authorizing a request whose response type is `R`.
 pub(super) enum AuthorizationResult<R> {
     Pass,
-    /// Handle what is left of the request, and change the response.
+    /// Handle the request, from which any denied items have been removed, and then apply this change to the
+    /// response.
     Amend(ResponseAmendment<R>),
     /// Send this response instead of handling the request.
     Deny(R),
@@ -44,7 +46,8 @@ impl<R: 'static> AuthorizationResult<R> {
         Self::Amend(Box::new(change))
     }
 
-    /// Adds the results of denied items to a list of the response.
+    /// Lets the request proceed, and afterwards appends `denied`, the error results of the removed items, to
+    /// the response's list that `list` selects.
     pub(super) fn append<T: Send + Sync + 'static>(denied: Vec<T>, list: fn(&mut R) -> &mut Vec<T>) -> Self {
         if denied.is_empty() {
             Self::Pass
@@ -54,12 +57,14 @@ impl<R: 'static> AuthorizationResult<R> {
     }
 }
 
-/// A denial, as a response carries it. The message doesn't reveal the ACLs.
+/// The error code and message that a response has for a denied operation. The message doesn't reveal the
+/// ACLs.
 pub(super) type Denial = ApiError;
 
 impl Denial {
     /// The error for a topic id that this broker doesn't know. Such an id must not reach the handler, because
-    /// it might name a topic a moment later, without having been authorized.
+    /// this broker might learn of the topic a moment later, and the handler would then serve a topic that was
+    /// never authorized.
     pub(super) const UNKNOWN_ID: Self = Self { code: ErrorCode::UNKNOWN_TOPIC_ID.raw(), message: None };
 }
 
@@ -79,7 +84,8 @@ pub(super) fn take_denied<T, D>(
     denied
 }
 
-/// Restricts a handler's `authorized_operations` to those of this client (KIP-430).
+/// Clears the bits in `operations`, a response's `authorized_operations` field (KIP-430), that this client
+/// isn't allowed on `resource`. Without Describe on the resource, all bits are cleared.
 pub(super) fn restrict(operations: &mut i32, access: &ClientAccess, resource: Resource<'_>) {
     for operation in resource.resource_type.operations() {
         let bit = 1 << operation.code();

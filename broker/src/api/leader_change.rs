@@ -1,9 +1,9 @@
 //! Delays a Produce request for a partition that this broker has just been elected to lead, until the local
 //! replica has become the leader.
 //!
-//! All brokers learn of an election at about the same time, so the old leader's hint can bring a producer
-//! here before this broker has applied the election. An error would cost the producer its retry backoff, 100
-//! ms in Kafka's clients.
+//! All brokers learn of an election at about the same time, so the old leader's error response, which names
+//! the new leader (KIP-951), can bring a producer here before this broker has applied the election. An error
+//! would cost the producer its retry backoff, 100 ms in Kafka's clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use loggos_registry::RegistryError;
 use super::BrokerContext;
 use crate::partition::Partition;
 
-/// The longest that a request is held.
+/// The longest that a Produce request waits for this broker to become the partition's leader.
 const HOLD_MAX: Duration = Duration::from_millis(100);
 
 /// The replicas among `replicas` that are in-sync followers, and so may just have been elected. Normally

@@ -36,7 +36,7 @@ pub(super) fn endpoints<E>(
         .collect()
 }
 
-/// An endpoint in the layout that Fetch and Produce share.
+/// Converts a broker's address to the `NodeEndpoint` struct, which Fetch and Produce responses share.
 pub(super) fn node_endpoint(endpoint: AdvertisedBroker) -> NodeEndpoint {
     NodeEndpoint::default()
         .with_node_id(endpoint.id)

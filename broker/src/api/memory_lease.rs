@@ -1,5 +1,5 @@
-//! A permit of the request memory budget that expires, so that a stalled client or a hung disk can't hold the
-//! memory forever.
+//! A reservation in the broker's memory budget for requests that expires by itself, so that a stalled client
+//! or a hung disk can't hold the memory forever.
 
 use std::time::Duration;
 
@@ -18,8 +18,8 @@ pub(crate) struct MemoryLease {
 impl MemoryLease {
     pub(crate) fn of(permit: Permit) -> Self {
         let (end, ended) = oneshot::channel();
-        // The timeout runs in its own task, because a request isn't polled while its client leaves a response
-        // unread.
+        // The timeout runs in its own task, because the future that owns this lease isn't polled while the
+        // client leaves an earlier response unread.
         tokio::spawn(tokio::time::timeout(TIMEOUT, ended).map(|_| drop(permit)));
         Self { _end: end }
     }

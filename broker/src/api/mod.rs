@@ -188,7 +188,8 @@ fn admin_timeout(timeout_ms: i32) -> Duration {
     Duration::from_millis(u64::try_from(timeout_ms).unwrap_or(0)).min(ADMIN_TIMEOUT_MAX)
 }
 
-/// Lets the transaction coordinator write this broker's markers without a connection.
+/// Returns a callback with which the transaction coordinator writes markers to this broker's own partitions.
+/// The callback runs the WriteTxnMarkers handler directly, without a network connection.
 pub(crate) fn local_markers(context: Arc<BrokerContext>) -> crate::transaction::LocalMarkers {
     Arc::new(move |request| {
         let context = Arc::clone(&context);

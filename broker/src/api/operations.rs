@@ -1,4 +1,6 @@
-//! Each resource type's `authorized_operations` (KIP-430), before a guard restricts them to the client's.
+//! The bit sets of all operations that apply to each resource type, for `authorized_operations` fields
+//! (KIP-430). Handlers return these full sets, and authorization then clears the operations that the client
+//! isn't allowed.
 
 use loggos_protocol::acl::ResourceType;
 

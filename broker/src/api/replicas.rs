@@ -43,8 +43,9 @@ impl BrokerContext {
     }
 
     /// The error for a partition without a local replica. Clients treat an unknown partition as final, so a
-    /// partition that exists gets `NOT_LEADER_OR_FOLLOWER`, which makes them refresh their metadata. That
-    /// includes a local log whose recovery was deferred, which is now recovered before the others.
+    /// partition that exists gets `NOT_LEADER_OR_FOLLOWER`, which makes them refresh their metadata. The
+    /// replica may also be missing because its log still awaits background recovery after the broker's start.
+    /// This call then has that log recovered before the others.
     pub(super) fn absent(&self, topic: RequestedTopicRef<'_>, id: PartitionId) -> MissingReplica {
         let view = self.metadata.view();
         let known = match topic {

@@ -1,9 +1,9 @@
 //! Pipelines a connection's offset commits without reordering its requests.
 //!
-//! A handler's future normally starts only when all earlier requests have completed, which would cost each
-//! commit its own write to the registry. So a commit starts sooner: once the earlier commits are accepted,
-//! though not yet durable, and the other earlier requests have completed. Produce and Fetch don't touch
-//! groups, so a commit doesn't wait for them.
+//! A handler's future normally starts only when all earlier requests have completed, so consecutive commits
+//! could never share a write to the registry. So a commit starts sooner: once the earlier commits are
+//! accepted, though not yet durable, and the other earlier requests have completed. Produce and Fetch don't
+//! touch groups, so a commit doesn't wait for them.
 
 use futures::FutureExt;
 use loggos_protocol::kafka::ApiKey;
@@ -12,21 +12,25 @@ use tokio::sync::oneshot;
 
 use super::{HandlerResult, PendingResponse};
 
-/// Orders a connection's offset commits relative to its other requests, as a chain of turns.
+/// Orders a connection's offset commits relative to its other requests. Each request takes a *turn*, its
+/// place in the order, and a commit starts only when the previous turn has ended.
 #[derive(Default)]
 pub(super) struct RequestOrder {
-    /// Receives a value when the newest turn has ended.
+    /// Receives a value when the request that most recently took its place in the order no longer blocks
+    /// later commits.
     newest: Mutex<Option<oneshot::Receiver<()>>>,
 }
 
-/// A request's place in its connection's order: it starts after the previous request's turn has ended.
+/// A request's place in the order of its connection's requests. `previous` signals that the preceding request
+/// lets this request start, and `ended` passes that signal to the next request.
 pub(super) struct RequestTurn {
     previous: Option<oneshot::Receiver<()>>,
     ended: oneshot::Sender<()>,
 }
 
 impl RequestTurn {
-    /// Runs `work` after the previous turn and before the next. `None` if an earlier request was cancelled.
+    /// Waits until the connection's previous request lets this request start, runs `work`, and then lets the
+    /// next request start. Returns `None` without running `work` if an earlier request was cancelled.
     pub(super) async fn run<F: Future>(self, work: impl FnOnce() -> F) -> Option<F::Output> {
         if let Some(previous) = self.previous {
             previous.await.ok()?;
@@ -39,14 +43,16 @@ impl RequestTurn {
 }
 
 impl RequestOrder {
-    /// Takes the next turn, which follows all turns taken so far.
+    /// Takes the next place in the order of the connection's requests, behind all requests that have taken
+    /// theirs.
     pub(super) fn take_turn(&self) -> RequestTurn {
         let (ended, newest) = oneshot::channel();
         RequestTurn { previous: self.newest.lock().replace(newest), ended }
     }
 
-    /// Gives a request its place in the order. A commit is polled once, which makes it take its turn. Any
-    /// other pending request gets a turn that later commits wait for.
+    /// Gives a request its place in the connection's order. An OffsetCommit takes its place itself when first
+    /// polled, so it is polled once here. Any other unfinished request, except Produce and Fetch, gets a
+    /// place that makes later commits wait until it has completed.
     pub(super) fn schedule(&self, key: ApiKey, progress: HandlerResult) -> HandlerResult {
         match (key, progress) {
             (ApiKey::Produce | ApiKey::Fetch, progress) | (_, progress @ HandlerResult::Complete(_)) => {
@@ -54,22 +60,23 @@ impl RequestOrder {
             }
             (ApiKey::OffsetCommit, HandlerResult::Pending(commit)) => self.start(commit),
             (_, HandlerResult::Pending(request)) => {
-                // The connection polls this request only after all earlier requests, so it needn't await
-                // their turns.
+                // This request needn't wait for the earlier requests here, because the connection polls it
+                // only after they have completed. It only has to signal its own completion to later commits.
                 let RequestTurn { ended, .. } = self.take_turn();
                 HandlerResult::pending(request.inspect(|_| ended.send(()).unwrap_or_default()))
             }
         }
     }
 
-    /// Polls a commit for the first time. Most commits are accepted in this poll. The others continue in a
-    /// task, which is cancelled if the request is dropped.
+    /// Polls an OffsetCommit for the first time. In this poll the group usually accepts the commit, which
+    /// then only has to become durable. A commit that isn't accepted yet continues in a task, which is
+    /// cancelled if the request is dropped.
     fn start(&self, mut commit: PendingResponse) -> HandlerResult {
         if let Some(outcome) = commit.as_mut().now_or_never() {
             return HandlerResult::Complete(outcome);
         }
-        // The newest turn belongs to this commit. If the turn has ended, no later commit depends on polling
-        // this commit again, so no task is needed.
+        // `newest` now belongs to this commit, and has a value if the commit has already been accepted or
+        // refused. Later commits then don't wait for this commit, so it needs no task to drive it.
         if self.newest.lock().as_ref().is_some_and(|ended| !ended.is_empty()) {
             return HandlerResult::Pending(commit);
         }

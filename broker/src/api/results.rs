@@ -111,7 +111,7 @@ pub(super) trait WithPartitions: Sized {
 
     fn partition(index: i32, code: ErrorCode) -> Self::Partition;
 
-    /// The topic's name with the first error of a partition.
+    /// The topic's name and the error code of its first failed partition; `None` if no partition has failed.
     fn first_error(&self) -> Option<(&str, i16)>;
 
     fn denied<'a>(name: &TopicName, indexes: impl IntoIterator<Item = &'a i32>, denial: &ApiError) -> Self {
@@ -119,8 +119,8 @@ pub(super) trait WithPartitions: Sized {
     }
 }
 
-/// Implements `WithPartitions`. Each row names a topic struct and a partition struct, with their fields. The
-/// optional offset field is initialized to -1.
+/// Implements `WithPartitions`. Each row names a topic struct and a partition struct, with their fields. If a
+/// row names a third field of the partition struct, that field is an offset and is initialized to -1.
 macro_rules! with_partitions {
     ($($module:ident::$topic:ident { $name:ident, $partitions:ident }
         of $partition:ident { $index:ident, $code:ident $(, $offset:ident)? })+) => {

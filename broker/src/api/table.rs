@@ -1,4 +1,5 @@
-//! The macro behind the table of API keys, and the page of the manual that is generated from that table.
+//! The macro that turns the table of API keys in `api/mod.rs` into the dispatch of requests, and the test
+//! that generates the manual's page of API versions from that table.
 
 use loggos_protocol::kafka::KafkaRequest;
 
@@ -10,10 +11,12 @@ use super::{EarlyExit, HandlerResult, RequestAttempt};
 pub(super) trait ServedRequest: KafkaRequest + CountableRequest {
     const IS_AUDITED: bool = false;
 
-    /// Authorizes the request. This must have no other effect, because it runs again after a denial.
+    /// Authorizes the request. This must have no other effect, because after a denial the ACLs are refreshed
+    /// and this runs again.
     fn guard(&mut self, check: &mut RequestAuthorizer<'_>) -> AuthorizationResult<Self::Response>;
 
-    /// Runs the first phase of the request.
+    /// Runs the part of the request that must keep the order of the connection's requests, such as decoding
+    /// and authorization. Returns the response, or a future of it.
     fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit>;
 
     fn set_throttle_time(_response: &mut Self::Response, _ms: i32) {}

@@ -13,7 +13,8 @@ use super::{ApiConnection, BrokerContext, HandlerResult, RequestContext, Respons
 use crate::controller::{AdminError, CheckedTopic};
 use crate::security::ConnectionThrottle;
 
-/// How long a throttled fetch is held before it gets an empty response, so that later requests get through.
+/// The longest that a throttled fetch is delayed. If the client is then still over its quota, the fetch gets
+/// an empty response, so that the connection's later requests aren't blocked.
 const FETCH_HOLD: Duration = Duration::from_secs(1);
 
 /// The quota specific to a request's API key, or `request_percentage` if the key has no specific quota.
@@ -66,13 +67,15 @@ pub(super) async fn admit(
 ) {
     let quota = quota_of(header);
     let mut wait = throttle.remaining(QuotaType::Request);
-    // A fetch waits in `fetch_allowance` instead. A request whose version has a throttling error is rejected
-    // by `check_mutation_quota` instead.
+    // Also wait for the API's own quota, with two exceptions. A fetch waits in `fetch_allowance` instead. A
+    // topic request whose version knows `THROTTLING_QUOTA_EXCEEDED` doesn't wait, and gets that error from
+    // `check_mutation_quota`.
     if quota != QuotaType::Fetch && !can_be_rejected(header) {
         wait = wait.max(throttle.remaining(quota));
     }
     if !wait.is_zero() {
-        // Release the memory permit during the wait, because one client's quota must not delay other clients.
+        // Give up the request's reservation in the shared memory budget during the wait, because one client's
+        // quota must not delay other clients.
         *permit = None;
         tokio::time::sleep(wait).await;
     }
@@ -92,8 +95,8 @@ pub(super) fn timed<T>(throttle: &ConnectionThrottle, work: impl FnOnce() -> T) 
     result
 }
 
-/// Charges the CPU time of a request's second phase to `request_percentage`. Time spent waiting is not
-/// charged.
+/// Wraps the future of a pending response, so that the time spent polling it is charged to the
+/// `request_percentage` quota. Time spent waiting is not charged.
 pub(super) fn timed_progress(throttle: ConnectionThrottle, progress: HandlerResult) -> HandlerResult {
     match progress {
         HandlerResult::Pending(mut future) if throttle.limit(QuotaType::Request).is_some() => {
@@ -136,8 +139,9 @@ pub(super) fn stamp_fetch(
 }
 
 impl RequestContext {
-    /// Runs the `creation` of a topic within the client's mutation quota. Every request that creates a topic
-    /// for a client does so here.
+    /// Runs `creation`, which creates the topic `checked`, unless the client exceeds its
+    /// `controller_mutation_rate` quota, and charges the topic's partitions to that quota. Every request that
+    /// creates a topic for a client must go through this function.
     pub(super) async fn create_topic_within_quota<T>(
         &self,
         checked: &CheckedTopic,
@@ -145,7 +149,8 @@ impl RequestContext {
     ) -> Result<T, AdminError> {
         self.check_mutation_quota()?;
 
-        // Charge before creating. Otherwise concurrent creations would all pass the check.
+        // Charge the quota before creating the topic. Otherwise concurrent creations would all pass
+        // `check_mutation_quota`.
         let partitions = checked.topic.replicas.len();
         self.charge_mutations(partitions);
         creation.await.inspect_err(|_| self.refund_mutations(partitions))
@@ -162,12 +167,13 @@ impl RequestContext {
         Ok(())
     }
 
-    /// Charges partitions that were created or deleted.
+    /// Charges created or deleted partitions to the client's `controller_mutation_rate` quota.
     pub(super) fn charge_mutations(&self, partitions: usize) {
         self.throttle.charge(QuotaType::Mutation, partitions as f64);
     }
 
-    /// Takes back the charge for a creation or a deletion that has failed.
+    /// Refunds `partitions` to the client's `controller_mutation_rate` quota, after their creation or
+    /// deletion has failed.
     pub(super) fn refund_mutations(&self, partitions: usize) {
         self.throttle.refund(QuotaType::Mutation, partitions as f64);
     }

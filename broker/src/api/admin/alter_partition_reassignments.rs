@@ -1,5 +1,6 @@
 //! AlterPartitionReassignments (KIP-455): starts or cancels reassignments. It responds once the registry has
-//! the change, which the controller then carries out. A tagged field carries a request to the balancer.
+//! the change, which the controller then carries out. A Loggos-only tagged field can carry a command for the
+//! balancer, which moves replicas between brokers automatically.
 
 use std::collections::BTreeMap;
 
@@ -65,7 +66,8 @@ pub(crate) async fn handle(
         Err(error) => AlterPartitionReassignmentsResponse::failed(error),
     };
 
-    // Echo the tag, so that the client knows that this broker understood its request to the balancer.
+    // Echo the tagged field that carried a command for the replica balancer, so that the client knows that
+    // this broker understood the field and didn't ignore it.
     if request.unknown_tagged_fields.contains_key(&messages::TAG) {
         response.unknown_tagged_fields.insert(messages::TAG, bytes::Bytes::new());
     }
@@ -83,8 +85,9 @@ fn balancer_request(request: &AlterPartitionReassignmentsRequest) -> Result<Opti
     }
 }
 
-/// Carries out the request to the balancer in the tagged field, if any. Returns the options, such as the
-/// throttle, for the request's reassignments.
+/// Carries out the command for the replica balancer that the request has in a Loggos-only tagged field, if
+/// any. Returns the options, such as the replication throttle, that the field sets for the request's
+/// reassignments.
 async fn serve_balancer_request(
     context: &RequestContext,
     request: &AlterPartitionReassignmentsRequest,
@@ -121,7 +124,8 @@ async fn reassign(
         let moved: Vec<(PartitionId, ReassignmentTarget)> =
             targets.into_iter().filter(|(id, _)| done(id)).collect();
         if !moved.is_empty() {
-            // The next request to this broker must see the reassignment.
+            // Wait until this broker's metadata shows the reassignment, so that the client's next request to
+            // this broker sees the reassignment too.
             let is_applied = |view: &ClusterView| is_applied(view, &name, &moved);
             context.wait_for_view(deadline.saturating_duration_since(Instant::now()), is_applied).await;
         }
@@ -140,7 +144,8 @@ async fn reassign(
 
 type Results = BTreeMap<PartitionId, Result<(), AdminError>>;
 
-/// Splits the request into valid targets and immediate errors.
+/// Returns the requested replicas of each partition of `topic`, and separately the errors of the partitions
+/// whose replication factor would change although `may_resize` is false.
 fn targets(
     view: &ClusterView,
     topic: &ReassignableTopic,

@@ -1,5 +1,6 @@
 //! AlterReplicaLogDirs (KIP-113): requests moves of replicas between log directories, which a background task
-//! carries out. A tagged field deletes stray logs.
+//! carries out. A Loggos-only tagged field deletes stray logs: logs that the broker keeps on disk but no
+//! longer serves.
 
 use loggos_protocol::acl::Operation::Alter;
 use loggos_protocol::acl::Resource;
@@ -17,7 +18,9 @@ use crate::api::results::WithPartitions;
 use crate::api::{RequestContext, names};
 use crate::log_dirs::{OnlineDirectory, is_named};
 
-/// Kafka's limit on topic names. No preferred log directory is remembered for a longer name.
+/// Kafka's limit on the length of a topic name. If a request names a replica that isn't on this broker yet,
+/// the broker remembers the requested log directory for that replica, but not if the topic name is longer
+/// than this.
 const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 pub(crate) fn guard(
@@ -118,7 +121,8 @@ fn request_move(
             if topic.as_str().len() <= TOPIC_NAME_BYTES_MAX {
                 table.prefer(TopicName::new(topic.as_str()), id, target);
             }
-            // The reassignment tool retries until the replica has arrived.
+            // The replica isn't on this broker yet. Return `REPLICA_NOT_AVAILABLE`, which
+            // `kafka-reassign-partitions.sh` retries until the replica has arrived.
             let is_elsewhere = absent.code == ErrorCode::NOT_LEADER_OR_FOLLOWER;
             return Err(if is_elsewhere { ErrorCode::REPLICA_NOT_AVAILABLE } else { absent.code });
         }

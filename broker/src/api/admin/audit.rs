@@ -23,7 +23,8 @@ pub(crate) fn topic_failures(topics: &[impl WithPartitions]) -> impl Iterator<It
     topics.iter().filter_map(WithPartitions::first_error).filter_map(|(topic, code)| failure(topic, code))
 }
 
-/// The audit log's errors for results that have no name, only a position in the request.
+/// Formats the audit log's error lines for a response whose results have no names. Each failed result is
+/// identified by its position in the request, as `action 1`, `action 2` and so on.
 pub(crate) fn numbered_failures(codes: impl Iterator<Item = i16>) -> Vec<String> {
     codes.zip(1..).filter_map(|(code, number)| failure(&format!("action {number}"), code)).collect()
 }

@@ -1,5 +1,6 @@
-//! The config resource `BROKER_LOGGER` (KIP-412): the log levels of this process, until it restarts or
-//! reloads its options. A logger is a module path, as in `--log`.
+//! The config resource `BROKER_LOGGER` (KIP-412), which reads and changes the log levels of this process. A
+//! change lasts until the process restarts or reloads its options. A logger's name is a Rust module path, as
+//! in the `--log` option.
 
 use std::collections::BTreeMap;
 
@@ -42,9 +43,10 @@ const LEVELS: [(&str, LevelFilter); 6] = [
 /// is the empty string.
 #[derive(Clone, Copy, Debug)]
 pub struct LogLevels {
-    /// Returns the effective levels of the given targets, and of all targets that have a level of their own.
+    /// Returns the effective level of each given log target (a module path), and of every other target for
+    /// which a level is set explicitly.
     pub get: fn(&[&str]) -> BTreeMap<String, LevelFilter>,
-    /// Sets or removes a target's own level.
+    /// Sets the level of a log target (a module path). With `None`, the target inherits its level again.
     pub set: fn(&str, Option<LevelFilter>),
 }
 
@@ -97,7 +99,8 @@ pub(crate) fn alter(
 
     for ((logger, change), level) in changes.iter().zip(levels) {
         tracing::info!(logger, ?change, "changing a log level");
-        // Pin the audit target at its current level, so that a change of the root logger can't silence it.
+        // Set the audit logger explicitly to its current level first. Otherwise that logger could inherit a
+        // new level of the root logger, and go silent.
         set(AUDIT, get(&[AUDIT]).remove(AUDIT));
         set(target_of(logger), level);
     }

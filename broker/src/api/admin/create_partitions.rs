@@ -49,7 +49,7 @@ pub(crate) async fn handle(
     for (at, topic) in request.topics.iter().enumerate() {
         let name = names::topic(&topic.name);
         let is_same = |other: &CreatePartitionsTopic| other.name == topic.name;
-        // A repeated name gets one result, at its first mention.
+        // If the request names a topic several times, only the first entry gets a result. Skip the others.
         if request.topics[..at].iter().any(is_same) {
             continue;
         }

@@ -1,5 +1,6 @@
-//! CreateTopics: writes topics to the registry, and responds once this broker has applied them. A topic
-//! with the config `loggos.fork.of` is a fork.
+//! CreateTopics: writes topics to the registry, and responds once this broker has applied them. A topic with
+//! the config `loggos.fork.of` is created as a fork: a new topic that starts with the records of the topic
+//! that the config names.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,11 +27,12 @@ use crate::tier_tasks::Forker;
 
 /// The first version that returns the new topic's configs.
 const CONFIGS: i16 = 5;
-/// The least time allowed for creating a fork, even if the request's `timeout_ms` is shorter.
+/// The least time allowed for creating a fork (a new topic that starts with another topic's records), even if
+/// the request's `timeout_ms` is shorter.
 const FORK_TIMEOUT_MIN: Duration = Duration::from_secs(10);
 
-/// The source topics that `topic` names in `loggos.fork.of`. If the config is repeated, the last value
-/// applies.
+/// The values of the config `loggos.fork.of` in `topic`, which names an existing topic whose records the new
+/// topic starts with. A request can repeat the config; the last value then applies.
 fn sources(topic: &CreatableTopic) -> impl Iterator<Item = &str> {
     topic
         .configs
@@ -100,7 +102,7 @@ pub(crate) async fn handle(context: &RequestContext, request: CreateTopicsReques
 
     let deadline = Instant::now() + admin_timeout(request.timeout_ms).max(FORK_TIMEOUT_MIN);
     for topic in &request.topics {
-        // A repeated name gets one result, at its first mention.
+        // If the request names a topic several times, only the first entry gets a result. Skip the others.
         let Some(mentioned) = mentions.remove(topic.name.as_str()) else { continue };
         let result = if mentioned > 1 {
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, "Duplicate topic name."))
@@ -165,15 +167,15 @@ async fn create(
 
     let mut spec = TopicSpec { name: names::topic(&topic.name), placement, configs, is_internal: false };
     let BrokerContext { me, tier_reporter: reporter, admin, metadata, dialer, trust, .. } = &*context.broker;
-    // A fork can bring back records from before its source's log start offset. That requires Delete or Alter
-    // on the source, not only Read.
+    // A fork (a new topic that starts with a source topic's records) can bring back deleted records from
+    // before the source's log start offset. That requires Delete or Alter on the source, not only Read.
     let may_undelete = sources(topic).all(|source| {
         [Delete, Alter].into_iter().any(|operation| context.access.allows(operation, Resource::topic(source)))
     });
     let forker = Forker { me: *me, reporter, admin, metadata, dialer, trust, deadline, may_undelete };
 
-    // `source_of` adds the source topic's configs to a fork's spec, so remember which configs the request
-    // itself has set.
+    // If the new topic is a fork of an existing topic, `source_of` adds that topic's configs to `spec`. So
+    // remember first which configs the request itself has set.
     let requested = spec.configs.clone();
     let source = forker.source_of(&mut spec).await?;
     let mut checked = admin.check_topic(&spec).await?;

@@ -35,7 +35,8 @@ struct LeaderDeletion {
     partition: Arc<Partition>,
     /// The leader's new log start.
     start: Offset,
-    /// The snapshot from which the records can be restored; `None` unless the partition is tiered.
+    /// Names the backup snapshot in tiered storage from which the deleted records can be restored; `None`
+    /// unless the partition is tiered.
     undo: Option<Undo>,
 }
 
@@ -83,15 +84,15 @@ pub(crate) async fn handle(
     let safeguard = if tiered.is_empty() {
         PreDeletionSnapshot::default()
     } else {
-        // The snapshot gets only half the timeout: the deletion proceeds without a snapshot too, and needs
-        // the other half.
+        // Wait for a backup snapshot from which the records can be restored, but only for half the timeout.
+        // If no snapshot arrives, the deletion still goes ahead, and needs the other half.
         context.tier.pin_snapshot(&tiered, timeout / 2).await
     };
     for topic in &tiered {
         log_undo(topic, safeguard.undo_of(topic), "a deletion of records");
     }
 
-    // Each deletion blocks on the disk.
+    // Run the deletions on a blocking thread, because each waits for the disk.
     let context = Arc::clone(&context.broker);
     let work = move || {
         let topics = request.topics.into_iter().map(|topic| {
@@ -119,7 +120,8 @@ pub(crate) async fn handle(
     DeleteRecordsResponse::default().with_topics(topics)
 }
 
-/// Whether the request deletes tiered records of `topic`, which a snapshot should preserve for an undelete.
+/// Whether the request deletes records of `topic` from a tiered partition. A backup snapshot is then taken
+/// first, so that the deletion can be undone.
 fn needs_snapshot(context: &BrokerContext, topic: &DeleteRecordsTopic) -> bool {
     let name = names::topic(&topic.name);
     let deletes_tiered = |requested: &DeleteRecordsPartition| {
@@ -136,8 +138,9 @@ fn needs_snapshot(context: &BrokerContext, topic: &DeleteRecordsTopic) -> bool {
     !name.as_str().ends_with(REPARTITION) && topic.partitions.iter().any(deletes_tiered)
 }
 
-/// Replaces the offset -1 by the current high watermark. Records that arrive during the wait for the snapshot
-/// may be missing from the snapshot, and so must not be deleted.
+/// Replaces each requested offset of -1 by the current high watermark, before the handler waits for a backup
+/// snapshot. Records that arrive during that wait may be missing from the snapshot, and so must not be
+/// deleted.
 fn fix_offsets(context: &BrokerContext, topic: &mut DeleteRecordsTopic) {
     let name = names::topic(&topic.name);
     for requested in &mut topic.partitions {
@@ -150,8 +153,9 @@ fn fix_offsets(context: &BrokerContext, topic: &mut DeleteRecordsTopic) {
     }
 }
 
-/// Deletes records on this broker and in tiered storage. This is safe because `deletion_point` accepts only a
-/// leader with a lease, and no offset beyond the high watermark.
+/// Deletes records on this broker and in tiered storage. This is safe because `deletion_point` fails unless
+/// this broker is certain to still be the partition's leader, and rejects an offset beyond the high
+/// watermark.
 fn delete(
     context: &BrokerContext,
     topic: &DeleteRecordsTopic,
@@ -176,14 +180,17 @@ fn delete(
     let start = partition.retention.delete_records(offset)?;
     context.table.log_starts.notify_one();
 
-    // Report the snapshot that the head has recorded, which is also correct if an earlier attempt of the
-    // client made this deletion.
+    // Tell the client which backup snapshot can undo this deletion. Take the snapshot from `head`, the
+    // registry's record of the partition's tiered offsets, because that is also correct if the client is
+    // retrying and an earlier attempt made the deletion.
     let head = partition.remote.head().filter(|head| head.deleted_end == Some(offset));
     let undo = is_tiered.then(|| Undo { snapshot: head.and_then(|head| head.deleted_after) });
     Ok(LeaderDeletion { partition, start, undo })
 }
 
-/// Waits until the low watermark has reached the leader's log start.
+/// Waits until the followers have applied the deletion, that is, until the low watermark (the lowest log
+/// start offset among the in-sync replicas) has reached the leader's new log start offset. Returns the low
+/// watermark for the response.
 async fn replicated(
     deleted: Result<LeaderDeletion, ErrorCode>,
     deadline: Instant,
@@ -192,8 +199,8 @@ async fn replicated(
     loop {
         let low = partition.leader.low_watermark()?;
         if low >= start {
-            // The low watermark covers only the local logs, and tiered storage may still have earlier
-            // records.
+            // `low` covers only the replicas' local logs. Tiered storage may still have earlier records,
+            // which `log_start` includes, so report the lower of the two.
             return Ok(low.min(partition.log_start()));
         }
         if Instant::now() >= deadline {

@@ -38,8 +38,9 @@ pub(crate) fn guard(
     AuthorizationResult::append(denied, |response| &mut response.responses)
 }
 
-/// The error for deleting a topic by name without permission. A client that may describe the topic is told
-/// instead if the topic doesn't exist.
+/// The error for deleting a topic by name without permission; `None` if the deletion is allowed. If the topic
+/// doesn't exist and the client has Describe on it, the error is `UNKNOWN_TOPIC_OR_PARTITION` instead of an
+/// authorization error.
 fn deny_by_name(check: &mut RequestAuthorizer<'_>, name: &messages::TopicName) -> Option<Denial> {
     let denial = check.deny_topic_and_cluster(Delete, name)?;
     let is_missing = check.access.allows(Describe, Resource::topic(name))
@@ -83,8 +84,8 @@ pub(crate) async fn handle(context: &RequestContext, request: DeleteTopicsReques
         });
     }
 
-    // The snapshot before a deletion stops the topic's producers, so it is taken only for topics that have
-    // passed every check.
+    // A tiered topic gets a backup snapshot before its deletion, so that the deletion can be undone. Taking
+    // the snapshot blocks the topic's producers, so only topics that have passed every check are included.
     let tiered = Vec::from_iter(
         checked.iter().flatten().filter(|topic| topic.is_tiered).map(|topic| (topic.name.clone(), topic.id)),
     );
@@ -143,8 +144,8 @@ async fn check(
         let message = "Topic deletion is disabled (delete.topic.enable=false).";
         return Err(AdminError::new(ErrorCode::TOPIC_DELETION_DISABLED, message));
     }
-    // Only Loggos's own `__consumer_offsets` is protected. A topic of that name from an earlier release has
-    // another id, and can be deleted.
+    // Refuse to delete the internal `__consumer_offsets`, which has a fixed topic id. An ordinary topic of
+    // that name, created under an earlier release, has another id and can be deleted.
     if offsets_topic::listed(&context.metadata.view(), name)
         .is_some_and(|topic| topic.id == offsets_topic::ID)
     {
@@ -163,7 +164,8 @@ async fn check(
         return Err(no_topic(name));
     }
 
-    // Charge the quota now. Otherwise every topic of the request would pass the quota check above.
+    // Charge the mutation quota now, not after the deletion. All topics of a request are checked before any
+    // is deleted, so otherwise they would all pass `check_mutation_quota`.
     let partitions = topic.partitions.len();
     context.charge_mutations(partitions);
     Ok(DeletableTopic { name: name.clone(), id: topic.id, partitions, is_tiered: is_tiered(topic) })

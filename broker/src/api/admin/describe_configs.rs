@@ -162,7 +162,8 @@ fn of_this_broker(context: &RequestContext, brokers: &BrokerConfig) -> Vec<Confi
     own.chain(known).chain(listeners).collect()
 }
 
-/// The error message for resource types that have no configs here.
+/// The error message for a resource type that the calling API doesn't support, such as `BROKER_LOGGER` in
+/// AlterConfigs.
 pub(super) fn without_configs(resource_type: i8) -> String {
     match resource_type {
         BROKER_LOGGER => "Use IncrementalAlterConfigs for log levels.".to_owned(),
@@ -200,22 +201,26 @@ fn of_topic(own: &Configs, brokers: &BrokerConfig) -> Vec<ConfigEntry> {
         let is_count = key.name == keys::topic::flush_messages.name;
         let value = if is_count { Some(flush_messages.clone()) } else { all.first().map(Synonym::converted) };
 
-        // As in Kafka, a value set only under a secondary name (`log.retention.hours`) isn't listed.
+        // As in Kafka, the list of synonyms starts at the topic config or at its main broker synonym
+        // (`log.retention.ms`). Skip leading values that are set under a secondary name
+        // (`log.retention.hours`).
         let first = key.synonyms.first().map(|synonym| synonym.name);
         let is_secondary = |synonym: &Synonym| synonym.name != Some(key.name) && synonym.name != first;
         let synonyms =
             all.into_iter().skip_while(is_secondary).filter(|synonym| synonym.name.is_some()).collect();
 
-        // Report an override of a Loggos-only config as read-only, because MirrorMaker copies every writable
-        // override to its target. Kafka rejects a topic with an unknown config, and MirrorMaker then writes
-        // to a copy that has none of the topic's configs.
+        // Report a topic's override of a Loggos-only config as read-only, so that MirrorMaker doesn't copy
+        // it. MirrorMaker copies every writable override, and a Kafka target refuses to create a topic with
+        // an unknown config. MirrorMaker would then write to a target topic that has none of the source's
+        // configs.
         let read_only = key.is_extension() && own.contains_key(key.name);
         ConfigEntry { name: key.name.to_owned(), key, value, read_only, synonyms }
     });
     entries.filter(|entry| entry.value.is_some()).collect()
 }
 
-/// The listener configs that this broker was started with, with and without a listener's prefix.
+/// Describes the listener configs among the broker's startup configs `start`, both those with the prefix
+/// `listener.name.NAME.` and those without.
 fn of_listeners(start: &Configs) -> impl Iterator<Item = ConfigEntry> {
     start.iter().filter_map(|(name, value)| {
         let key =
@@ -230,7 +235,8 @@ fn of_listeners(start: &Configs) -> impl Iterator<Item = ConfigEntry> {
     })
 }
 
-/// The dynamic configs with a listener's prefix, all of which are stored without effect.
+/// Describes the configs in `dynamic` that have the prefix `listener.name.NAME.`. Loggos stores and reports
+/// such dynamic configs, but they have no effect.
 fn of_prefixed(dynamic: &Configs, source: Source) -> impl Iterator<Item = ConfigEntry> {
     dynamic.iter().filter_map(move |(name, value)| {
         let key = keys::ignored_key(name).filter(|key| key.name != name)?;

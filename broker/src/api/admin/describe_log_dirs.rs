@@ -1,5 +1,6 @@
 //! DescribeLogDirs: the sizes of replicas and the space of each log directory. Loggos's tagged fields add log
-//! end offsets, compaction status, missing offsets, disk health and stray logs.
+//! end offsets, compaction status, offsets lost to corruption, disk health and stray logs (logs that are kept
+//! on disk but not served).
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -50,8 +51,9 @@ pub(crate) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
         described.push((result, DiskCondition { health, refuses_writes: false, device: None }));
     }
 
-    // Older brokers and tools read only the first result, so the least healthy directory comes first and
-    // carries the missing offsets of all directories.
+    // Sort the least healthy directory first, because older Loggos brokers and tools read the tagged fields
+    // of the first result only. For the same reason, that result lists the offsets lost to corruption in all
+    // directories.
     described.sort_by_key(|(_, condition)| Reverse(severity(condition.health.state)));
     let mut results = Vec::new();
     for (mut result, condition) in described {
@@ -67,8 +69,9 @@ pub(crate) fn handle(context: &RequestContext, request: DescribeLogDirsRequest) 
 
     let mut response = DescribeLogDirsResponse::default().with_results(results);
     if with_ends {
-        // Echoing the tag tells an election that this broker reports log ends, so that an unlisted replica
-        // must still be in recovery.
+        // A leader election asks for log end offsets with this tag. Echo the tag to show that this broker
+        // supports it. The election can then conclude that a replica missing from the response is still being
+        // recovered.
         response.unknown_tagged_fields.insert(LOG_END_TAG, Default::default());
         if let Some(first) = response.results.first_mut() {
             first.topics.extend(without_logs(context, &selection));
@@ -89,8 +92,8 @@ fn selection_of(request: &DescribeLogDirsRequest) -> Selection {
     Some(selected)
 }
 
-/// Moves the selected logs to the front of the deferred log recovery, because an election waits for their log
-/// end offsets.
+/// Has the selected logs recovered next, if they still await their background recovery after the broker's
+/// start. A leader election is waiting for their log end offsets.
 fn request_recovery(context: &BrokerContext, selection: &Selection) {
     let view = context.table.view();
     for (name, ids) in selection.iter().flatten() {
@@ -101,8 +104,9 @@ fn request_recovery(context: &BrokerContext, selection: &Selection) {
     }
 }
 
-/// Reports the selected replicas that have no log as empty. A broker creates no log for a partition while the
-/// partition waits for the broker's former log directory to return.
+/// Reports an empty log for each selected partition that waits for this broker's lost log directory. The
+/// broker has restarted without the directory that held the partition's records, and creates no new log while
+/// the leaderless partition waits for that directory to return.
 fn without_logs(context: &BrokerContext, selection: &Selection) -> Vec<DescribeLogDirsTopic> {
     let view = context.table.view();
     let mut topics = Vec::new();
@@ -171,8 +175,9 @@ fn describe(
     }
 
     let view = context.table.view();
-    // Tools expect a current log throughout a move between log directories, even during the switch, when
-    // neither the old nor the new replica is registered.
+    // Also list the replicas that are in the last step of a move from `dir` to another log directory. In that
+    // step the broker has closed the old log and not yet opened the new log, but tools expect a current (not
+    // future) log throughout the move.
     for (topic, id) in context.table.switching_from(dir) {
         if let Some(name) = view.names.get(&topic).filter(|name| is_requested(name, id)) {
             let listed = topics.entry(name.clone()).or_default();

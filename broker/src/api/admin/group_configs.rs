@@ -12,8 +12,9 @@ use crate::controller::AdminError;
 const DEAD_LETTER_TOPIC: &str = keys::group::errors_deadletterqueue_topic_name.name;
 
 /// Authorizes the topics that a group's configs refer to, since brokers act on these configs with their own
-/// rights. Naming a dead-letter topic requires Write on that topic. Holding back a topic's retention, or
-/// changing the bounds of that hold, requires AlterConfigs on the topic.
+/// rights. Naming a dead-letter topic requires Write on that topic. Making a topic keep records beyond its
+/// retention for this share group (`loggos.share.retention.hold.*`), or changing the time or size limit for
+/// that, requires AlterConfigs on the topic.
 pub(super) fn deny_topics<'a>(
     check: &mut RequestAuthorizer<'_>,
     group: &str,
@@ -38,7 +39,8 @@ pub(super) fn deny_topics<'a>(
     })
 }
 
-/// Whether a change of a group's configs would begin a pause, or move its end.
+/// Whether `change` would set the group config `loggos.group.paused.until` to a new time, and so pause the
+/// group's consumption or change when the pause ends.
 pub(crate) fn sets_pause(
     context: &BrokerContext,
     group: &GroupId,
@@ -52,7 +54,8 @@ pub(crate) fn sets_pause(
     until != before.get(key.name) && until.is_some_and(|until| Some(until.as_str()) != key.default)
 }
 
-/// Refuses to pause a group that would ignore the pause.
+/// Fails if the group is of a kind that would keep consuming despite the config `loggos.group.paused.until`,
+/// such as a group whose members coordinate themselves through the registry.
 pub(crate) async fn check_pausable(context: &BrokerContext, group: &GroupId) -> Result<(), AdminError> {
     let Some(obstacle) = context.groups.stored_pause_obstacle(group).await? else { return Ok(()) };
     Err(AdminError::new(ErrorCode::INVALID_CONFIG, format!("The group can't be paused: {obstacle}.")))

@@ -1,5 +1,5 @@
-//! ListPartitionReassignments (KIP-455): the ongoing reassignments. A tagged field carries the balancer's
-//! status.
+//! ListPartitionReassignments (KIP-455): the ongoing reassignments. A Loggos-only tagged field carries the
+//! status of the balancer, which moves replicas between brokers automatically.
 
 use loggos_planner::messages::{self, Query};
 use loggos_protocol::ids::{PartitionId, TopicName};

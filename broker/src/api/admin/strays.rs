@@ -1,5 +1,5 @@
-//! The tagged field with which DescribeLogDirs lists this broker's stray logs, and AlterReplicaLogDirs
-//! deletes them.
+//! Lists and deletes stray logs: logs that this broker keeps on disk but no longer serves. DescribeLogDirs
+//! lists them and AlterReplicaLogDirs deletes them, each through a Loggos-only tagged field.
 
 use std::sync::Arc;
 
@@ -13,7 +13,8 @@ use crate::partition::ReplicaManager;
 use crate::stats::strays::{KeptStray, in_directory, needing_attention};
 use crate::tasks;
 
-/// The most stray logs in one response, so that the list fits into a tagged field.
+/// The most stray logs (logs that are kept on disk but not served) in one response, so that the list fits
+/// into a tagged field.
 const PAGE_MAX: usize = 1000;
 
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +29,8 @@ enum DropError {
     Log(#[from] LogError),
 }
 
-/// Lists one page of stray logs: those whose directory names sort after `after`.
+/// Encodes one page of the stray logs (kept on disk but not served) that need an operator's attention. The
+/// page has those whose directory names sort after `after`.
 pub(super) fn page(table: &ReplicaManager, after: &[u8]) -> Bytes {
     let mut strays: Vec<StrayFacts> = needing_attention(table).into_iter().map(|kept| kept.facts).collect();
     strays.retain(|stray| stray.directory.as_bytes() > after);
@@ -37,7 +39,7 @@ pub(super) fn page(table: &ReplicaManager, after: &[u8]) -> Bytes {
     StrayPage(strays).to_bytes()
 }
 
-/// The audit log's lines for a request to delete stray logs.
+/// The audit log's lines for a request to delete stray logs (logs that are kept on disk but not served).
 pub(super) fn actions(request: &Bytes) -> Vec<String> {
     let Some(DropRequest(strays)) = DropRequest::from_bytes(request) else { return Vec::new() };
     strays
@@ -46,12 +48,14 @@ pub(super) fn actions(request: &Bytes) -> Vec<String> {
         .collect()
 }
 
-/// The audit log's errors for a response to the deletion of stray logs.
+/// The errors in the encoded `response` to a deletion of stray logs (kept on disk but not served), for the
+/// audit log.
 pub(super) fn errors(response: &Bytes) -> Vec<String> {
     DropResponse::from_bytes(response).unwrap_or_default().errors
 }
 
-/// The response to a client that may not drop strays. AlterReplicaLogDirs has no error code of its own.
+/// The response's tagged field for a client that isn't authorized to delete stray logs (kept on disk but not
+/// served). The denial goes into this field because AlterReplicaLogDirs has no top-level error code.
 pub(super) fn denied(denial: &Denial) -> Bytes {
     refusal(denial.message.as_deref().unwrap_or("the request is not authorized"))
 }
@@ -62,8 +66,8 @@ fn refusal(reason: &str) -> Bytes {
     response.to_bytes()
 }
 
-/// Deletes the stray logs that a request names. A failure for one log doesn't stop the deletion of the
-/// others.
+/// Deletes the stray logs (kept on disk but not served) that a request names. A failure for one log doesn't
+/// stop the deletion of the others.
 pub(super) async fn drop_requested(table: &ReplicaManager, request: &Bytes) -> Bytes {
     let Some(DropRequest(requested)) = DropRequest::from_bytes(request) else {
         return refusal("this broker can't read the request");
@@ -71,8 +75,8 @@ pub(super) async fn drop_requested(table: &ReplicaManager, request: &Bytes) -> B
 
     let mut response = DropResponse::default();
     for listed in requested {
-        // The request only selects among the stray logs that this broker knows, so a path from a client is
-        // never used on the disk.
+        // Look up the client's directory name among the stray logs that this broker already knows. The name
+        // is never used as a path, so a client can't delete anything else.
         let result = match in_directory(table, &listed.directory) {
             Some(kept) => drop_stray(kept, &listed).await,
             None => Err(DropError::Changed),
@@ -85,9 +89,10 @@ pub(super) async fn drop_requested(table: &ReplicaManager, request: &Bytes) -> B
     response.to_bytes()
 }
 
-/// Deletes a stray log, which may be the last copy of acknowledged records. That is acceptable because an
-/// operator who may alter the cluster has asked for it, and has named the log with its current size and
-/// cause.
+/// Deletes a stray log (kept on disk but not served), which may be the last copy of acknowledged records.
+/// That is acceptable because an operator with Alter on the cluster has asked for it. The request must repeat
+/// in `listed` the log's current size and the reason why it is stray, so a log that has changed since the
+/// operator saw it is kept.
 async fn drop_stray(kept: KeptStray, listed: &StrayFacts) -> Result<(), DropError> {
     let KeptStray { dir, stray, facts } = kept;
     let evidence = DeletionReason::of_request(listed, &facts).ok_or(DropError::Changed)?;

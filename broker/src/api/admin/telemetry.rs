@@ -96,7 +96,8 @@ fn accept(
         0 => request.metrics.clone(),
         length if length > limit => return Err(ErrorCode::TELEMETRY_TOO_LARGE),
         _ => decompress(codec, &request.metrics, limit).map_err(|error| match error {
-            // `INVALID_RECORD` would make the client stop pushing metrics for good.
+            // The payload decompresses to more than the limit. Don't report that as `INVALID_RECORD`, which
+            // would make the client stop pushing metrics for good.
             BatchError::Bomb { .. } => ErrorCode::TELEMETRY_TOO_LARGE,
             _ => ErrorCode::INVALID_RECORD,
         })?,
@@ -114,7 +115,7 @@ pub(crate) async fn describe(context: &BrokerContext, name: &str) -> Result<Conf
     Ok(context.facts.pushed.reload().await?.remove(name).unwrap_or_default())
 }
 
-/// Creates, changes or deletes a subscription.
+/// Creates, changes or deletes the client metrics subscription `name`.
 pub(crate) async fn alter(
     context: &BrokerContext,
     name: &str,

@@ -44,12 +44,13 @@ pub(crate) fn handle(context: &RequestContext, request: ApiVersionsRequest) -> A
             .with_max_version(api.versions.max)
     });
     let mut response = ApiVersionsResponse::default().with_api_keys(keys.collect());
-    // Echo the tag, to tell a mirror that a topic with producer-given offsets accepts a source cluster's
-    // batches unchanged.
+    // Loggos's mirroring tool asks with this tag whether the broker can append a source cluster's batches
+    // unchanged, to a topic that takes its offsets from the producer. Echoing the tag means yes.
     if request.unknown_tagged_fields.contains_key(&VERBATIM_TAG) {
         response.unknown_tagged_fields.insert(VERBATIM_TAG, Default::default());
     }
-    // Echo the padding of another broker's link probe, so that the probe tests both directions.
+    // Another broker tests the network path to this broker by padding its request to a full-size packet. Echo
+    // the padding, so that the test covers both directions.
     if let Some(padding) = request.unknown_tagged_fields.get(&PADDING_TAG) {
         response.unknown_tagged_fields.insert(PADDING_TAG, padding.slice(..padding.len().min(PADDING_BYTES)));
     }

@@ -24,8 +24,10 @@ use crate::tier_tasks::SnapshotRequestError;
 /// The endpoint type of brokers. The endpoint type of controllers (2) is not supported.
 const BROKERS: i8 = 1;
 
-/// Only the tagged requests for uploads, fences and snapshots of tiered storage need a permission. The
-/// handler omits the statistics and schemas that the client may not describe.
+/// Authorizes DescribeCluster. The plain request needs no permission. Three tiered-storage commands in a
+/// Loggos-only tagged field do: uploading now, blocking appends to topics before their deletion (`fence`),
+/// and taking a backup snapshot. The handler itself omits the statistics and schemas that the client may not
+/// describe.
 pub(crate) fn guard(
     request: &DescribeClusterRequest,
     check: &mut RequestAuthorizer<'_>,
@@ -116,9 +118,10 @@ pub(crate) async fn handle(
 /// The brokers that have a replica of a topic that the client may not describe. This reveals neither the
 /// names nor the number of such topics.
 fn hidden_replicas(context: &RequestContext) -> BTreeSet<BrokerId> {
-    // No ACL makes the audit topic visible to a user who may not alter the cluster, so counting that topic
-    // would make a monitoring user's view incomplete forever. Omitting it is safe, because such a user can't
-    // drain a broker.
+    // The internal audit topic counts as hidden only for a user who may alter the cluster. No ACL makes that
+    // topic visible to other users, so a monitoring user would always be told that replicas are hidden.
+    // Omitting the topic is safe, because such a user can't drain a broker, and so can't overlook replicas in
+    // doing so.
     let counts_audit_log = context.access.allows(Operation::Alter, Resource::CLUSTER);
 
     let view = context.metadata.view();

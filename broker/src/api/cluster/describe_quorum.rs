@@ -1,5 +1,6 @@
-//! DescribeQuorum (KIP-595): the coordination servers stand in for KRaft's controllers. Ids are the
-//! ensemble's, not broker ids. Offsets are zxids, and unknown values are -1.
+//! DescribeQuorum (KIP-595): describes the servers of the ZooKeeper-protocol ensemble as if they were KRaft
+//! controllers. Node ids are the ensemble's server ids, not broker ids. Offsets are zxids, and unknown values
+//! are -1.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -64,8 +65,9 @@ fn quorum(ensemble: &Ensemble, broker_servers: &BTreeMap<ids::BrokerId, String>)
     };
 
     let now = clock::now().raw();
-    // A ZooKeeper leader reports no times for its followers. Then use the current time if the server's own
-    // status shows that the condition holds now.
+    // Converts `reported`, how long ago a follower last responded or was last caught up, to a timestamp.
+    // Apache ZooKeeper reports no such times. Then use the current time if `is_so_now`, that is, if the
+    // follower is reachable or caught up right now.
     let timestamp = |reported: Option<Duration>, is_so_now: bool| match reported {
         Some(ago) => now.saturating_sub(i64::try_from(ago.as_millis()).unwrap_or(now)),
         None if is_so_now => now,
@@ -74,7 +76,8 @@ fn quorum(ensemble: &Ensemble, broker_servers: &BTreeMap<ids::BrokerId, String>)
     let state = |server: &EnsembleServer| {
         let mut state = ReplicaState::default()
             .with_replica_id(BrokerId(server.id))
-            // A follower that was queried after the leader can seem ahead of it.
+            // Cap the zxid at the leader's: a follower that was queried after the leader can seem ahead of
+            // it.
             .with_log_end_offset(server.zxid.min(leader.zxid).map_or(-1, Zxid::raw))
             .with_last_fetch_timestamp(timestamp(server.silent_for, server.zxid.is_some()))
             .with_last_caught_up_timestamp(timestamp(server.behind_for, server.zxid >= leader.zxid));
@@ -89,8 +92,8 @@ fn quorum(ensemble: &Ensemble, broker_servers: &BTreeMap<ids::BrokerId, String>)
         facts.memory = server.memory;
         facts.broker =
             broker_servers.iter().find(|(_, name)| server.peer.as_ref() == Some(*name)).map(|(id, _)| *id);
-        // An unreachable server doesn't report whether it is ZooKeeper, but all servers of an ensemble are of
-        // the leader's kind.
+        // An unreachable server can't report whether it runs Apache ZooKeeper or Loggos's own coordinator.
+        // Use the leader's answer, since all servers of an ensemble run the same.
         facts.is_zookeeper = leader.is_zookeeper;
         state.unknown_tagged_fields.insert(SERVER_TAG, facts.to_bytes());
         state
@@ -106,7 +109,8 @@ fn quorum(ensemble: &Ensemble, broker_servers: &BTreeMap<ids::BrokerId, String>)
         .with_unknown_tagged_fields(listed_servers(ensemble))
 }
 
-/// The tagged fields that say how the ensemble differs from `--servers`.
+/// The tagged fields that name the servers which are configured in `--servers` but aren't members of the
+/// ensemble: those that belong to another ensemble, and those that haven't joined.
 fn listed_servers(ensemble: &Ensemble) -> BTreeMap<i32, Bytes> {
     let mut fields = BTreeMap::new();
     for (tag, servers) in [

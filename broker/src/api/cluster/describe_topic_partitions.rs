@@ -20,8 +20,8 @@ use crate::offsets_topic;
 /// The most partitions in one response: Kafka's default for `max.request.partition.size.limit`.
 const PAGE_MAX: i32 = 2000;
 
-/// Only logs denials. The handler omits denied topics itself, because they must not count towards a page or
-/// become its cursor.
+/// Logs the denied topics, but leaves them in the request. The handler checks Describe itself, because a
+/// denied topic must not count towards the page's limit or appear in the cursor for the next page.
 pub(crate) fn guard(
     request: &DescribeTopicPartitionsRequest,
     check: &mut RequestAuthorizer<'_>,
@@ -103,7 +103,7 @@ fn entry(name: &TopicName, code: ErrorCode) -> DescribeTopicPartitionsResponseTo
 
 /// Describes a partition. Unlike in Metadata, a missing leader is not an error. As in Kafka, the last ISR of
 /// a leaderless partition is shown as eligible leader replicas (ELR). The last known ELR is that ISR plus the
-/// replicas whose lost data directory is awaited.
+/// brokers that had all records but have restarted without their data directory.
 fn partition(
     topic: TopicId,
     id: PartitionId,

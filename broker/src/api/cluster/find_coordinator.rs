@@ -70,9 +70,9 @@ pub(crate) fn handle(context: &RequestContext, request: FindCoordinatorRequest) 
         .with_port(found.port)
 }
 
-/// The metadata as the rest of the cluster probably sees it. A broker that is cut off can't coordinate
-/// anything, but would name itself. So it removes itself, and thus names the brokers that take over once its
-/// session expires.
+/// The cluster metadata from which to choose coordinators. A broker that is cut off from the cluster can't
+/// coordinate anything, but is still in its own stale metadata. So such a broker removes itself here, and
+/// clients are sent to the brokers that take over once its session expires.
 fn view_of_cluster(context: &BrokerContext) -> Arc<ClusterView> {
     let mut view = context.metadata.view();
     let is_cut_off = matches!(context.table.fencing().standing(clock::moment()), BrokerLeaseState::CutOff(_));
@@ -82,7 +82,7 @@ fn view_of_cluster(context: &BrokerContext) -> Arc<ClusterView> {
     view
 }
 
-/// Why keys of this type have no coordinator.
+/// The error for a key type that Loggos has no coordinators for; `None` for groups and transactional ids.
 fn unsupported(key_type: i8) -> Option<(ErrorCode, &'static str)> {
     match key_type {
         GROUP | TRANSACTION => None,

@@ -52,8 +52,8 @@ pub(crate) fn guard(
         return before_login(request, names::broker(check.context.me), denied);
     }
 
-    // If every requested topic was denied, the handler of version 0 takes the empty list for "all topics", so
-    // its topics must be dropped.
+    // If every requested topic was denied, the request's list is now empty. In version 0 an empty list means
+    // "all topics", so the topics in the handler's response must then be removed.
     let is_emptied = !denied.is_empty() && request.topics.as_ref().is_some_and(Vec::is_empty);
     AuthorizationResult::amend(move |response: &mut MetadataResponse, access| {
         response.topics.retain_mut(|topic| {
@@ -66,14 +66,16 @@ pub(crate) fn guard(
     })
 }
 
-/// Reduces the response for a client that has not logged in to the denials and this broker. One broker must
-/// stay, because Java's and Python's clients ignore a response without brokers.
+/// Handles a client that has not logged in: the response has only the errors in `denied`, and this broker as
+/// the only broker. The list of brokers can't be empty, because the Java and Python clients ignore a response
+/// without brokers.
 fn before_login(
     request: &mut MetadataRequest,
     me: messages::BrokerId,
     denied: Vec<MetadataResponseTopic>,
 ) -> AuthorizationResult<MetadataResponse> {
-    // Replace the topics by one without a name or id, which costs the handler nothing in any version.
+    // The handler still runs, but its topics are discarded. So give it a single topic without a name or id,
+    // which is cheap to look up. An empty list would mean "all topics" in version 0.
     request.topics = Some(vec![MetadataRequestTopic::default().with_name(None)]);
     AuthorizationResult::amend(move |response: &mut MetadataResponse, _| {
         let brokers = response
@@ -111,8 +113,8 @@ fn deny_topic(
 }
 
 pub(crate) async fn handle(context: &RequestContext, request: MetadataRequest) -> MetadataResponse {
-    // This response already tells the client about silent brokers, so no later request has to fail to force a
-    // metadata refresh.
+    // When a broker stops responding, each client gets one error that forces it to refresh its metadata. This
+    // request is such a refresh, so cancel that error for this connection.
     context.departed.take_news(&context.connection.knows_silent);
 
     let mut view = context.metadata.view();
@@ -185,7 +187,9 @@ pub(crate) async fn handle(context: &RequestContext, request: MetadataRequest) -
     response
 }
 
-/// Marks the partitions whose replicas are the old and the new ones of a reassignment.
+/// Adds a tagged field to each partition that is being reassigned, and whose replica list therefore has both
+/// the old and the new replicas. The response itself gets the field too, to show that this broker supports
+/// it.
 fn mark_reassignments(response: &mut MetadataResponse, view: &ClusterView) {
     response.unknown_tagged_fields.insert(REASSIGNING_TAG, Bytes::new());
 
@@ -210,7 +214,7 @@ async fn look_up(
     view: &mut Arc<ClusterView>,
 ) -> MetadataResponseTopic {
     let id = TopicId::new(topic.topic_id);
-    // A request by topic id may carry an empty name, as Java's client does.
+    // Ignore the name if the request has a topic id, because Java's client sends an empty name with the id.
     let name = if id == TopicId::NONE { topic.name.as_ref().map(names::topic) } else { None };
     let Some(name) = name else {
         return match offsets_topic::listed_by_id(view, id) {
@@ -268,14 +272,15 @@ fn hide_unreachable_leaders(
 
 /// Auto-creates a topic with the defaults. Returns the error to report if it is still absent.
 async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
-    // The guard has already authorized the creation, unless the topic existed then and has been deleted
-    // since.
+    // Check Create again. The authorization before the handler checked it only if the topic was missing then,
+    // but the topic may have been deleted since.
     let access = &context.access;
     if !access.allows(Create, access.cluster_or_topic(Create, name.as_str())) {
         return unknown_code(name);
     }
 
-    // A throttled producer repeats its request at once, which must not cost reads of the registry.
+    // Check the mutation quota before anything reads the registry, because a throttled producer repeats its
+    // Metadata request at once.
     if context.check_mutation_quota().is_err() {
         return THROTTLED;
     }
@@ -296,8 +301,8 @@ async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
             access.audit(AuditEvent { actions, ..access.event(EventKind::Change, "Metadata") });
             context.wait_for_view(CREATION_DEADLINE, |view| view.topics.contains_key(name)).await;
         }
-        // A concurrent request has just created the topic. Wait for it too, because the client may act on
-        // this response rather than the other.
+        // A concurrent request has just created the topic. Wait until this broker's metadata shows the topic
+        // here too, because the client may act on this response and not on the response to that request.
         Err(error) if error.code == ErrorCode::TOPIC_ALREADY_EXISTS && is_new => {
             let is_seen =
                 |view: &ClusterView| view.topics.contains_key(name) || view.deletions.contains(name);
@@ -308,8 +313,9 @@ async fn auto_create(context: &RequestContext, name: &TopicName) -> ErrorCode {
         Err(error) => {
             let what = format!("the automatic creation of topic {name}");
             context.log_error_with(error.code, what, error.message);
-            // A server is about to create this topic, so return the retriable error. librdkafka would give up
-            // on an unknown topic after 30 s.
+            // `LEADER_NOT_AVAILABLE` here means that the `--apply` file of a server declares this topic, and
+            // that server has yet to create it. Pass that retriable error on, because librdkafka would give
+            // up on an unknown topic after 30 s.
             if error.code == ErrorCode::LEADER_NOT_AVAILABLE {
                 return error.code;
             }

@@ -1,5 +1,5 @@
-//! UnregisterBroker. A broker's registration ends with its coordinator session, so this request only confirms
-//! that the broker is gone.
+//! UnregisterBroker. A broker's registration is an ephemeral znode that vanishes with the broker's session.
+//! So this request removes nothing, and only confirms that the broker is gone.
 
 use loggos_protocol::ids::BrokerId;
 use loggos_protocol::kafka::ErrorCode;
@@ -26,7 +26,8 @@ async fn check_departed(context: &RequestContext, id: BrokerId) -> Result<(), Ad
     if session.get_latest(&path::broker(id)).await?.is_some() {
         return Err(invalid_request(format!("Broker {id} still has a session. Stop it first.")));
     }
-    // This znode outlives the broker's sessions, so it is missing only for an id that was never used.
+    // The `lives` znode counts a broker's registrations and is persistent, so it is missing only for a broker
+    // id that was never used.
     if session.get(&path::lives(id)).await?.is_none() {
         let message = format!("Broker ID {id} is not currently registered");
         return Err(AdminError::new(ErrorCode::BROKER_ID_NOT_REGISTERED, message));

@@ -1,5 +1,5 @@
-//! UpdateFeatures (KIP-584). Every feature is at its only level, so a request for that level succeeds,
-//! and any other is rejected.
+//! UpdateFeatures (KIP-584). Loggos runs each feature at one fixed level. A request for that level succeeds
+//! without changing anything, and a request for any other level is rejected.
 
 use loggos_protocol::kafka::ErrorCode;
 use loggos_protocol::kafka::messages::update_features_request::FeatureUpdateKey;

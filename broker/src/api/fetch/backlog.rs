@@ -1,5 +1,5 @@
-//! Serves a consumer that is behind: paces its responses, rotates its partitions, and reads ahead
-//! (decision 0043).
+//! Serves a consumer that lags behind the log's end: limits the size and rate of its responses, rotates which
+//! partition comes first, and reads its next records from disk in advance (decision 0043).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,8 +22,9 @@ loggos_metrics::declare! {
         "Bytes of backlogs that were read around the page cache for their first consumer";
 }
 
-/// A response may grow to at least this many bytes per partition to read, because each partition in a request
-/// costs time.
+/// The reduced response size for a lagging consumer is at least this many bytes for each partition that has
+/// to be read. Every request costs time for each of its partitions, so a consumer with many partitions needs
+/// larger responses.
 const PARTITION_BYTES_MIN: usize = 4 << 10;
 /// The most concurrent read-aheads of one connection on one storage device.
 const READ_AHEADS: u32 = 2;
@@ -39,8 +40,8 @@ struct PendingDirectRead {
 /// A connection's state for serving a consumer that is behind: pacing, partition rotation and read-aheads.
 pub(crate) struct ConsumerBacklog {
     pacer: Mutex<FetchPacer>,
-    /// The partition that filled the last response, after which the next response starts. It is kept here
-    /// because the consumer may have no fetch session.
+    /// The partition whose records brought the last response to its size limit. The next response starts with
+    /// the following partition. This is kept per connection because the consumer may have no fetch session.
     filled_by: Mutex<Option<FetchPartitionKey>>,
     /// Limits the concurrent read-aheads per device, so that a slow disk doesn't delay partitions on other
     /// disks.
@@ -58,8 +59,9 @@ impl ConsumerBacklog {
         }
     }
 
-    /// Delays a paced consumer's fetch until the response is due, but for at most `wait`, or until
-    /// `overtaken` completes. Returns the response size at which no further partition is added.
+    /// Delays the fetch if the consumer's rate is being limited. The delay ends at most `wait` after
+    /// `arrived`, or as soon as `overtaken` completes because another kind of request is queued behind the
+    /// fetch. Returns the response size at which no further partition is added.
     pub(crate) async fn begin(
         &self,
         session: &mut CachedFetchSession,
@@ -86,7 +88,8 @@ impl ConsumerBacklog {
         self.pacer.lock().enough_bytes().max(session.due_count() * PARTITION_BYTES_MIN)
     }
 
-    /// Records a response with `bytes` of records, for pacing and for the rotation of partitions.
+    /// Records a response with `bytes` of records: tells the rate limiter whether the consumer still lags,
+    /// and remembers after which partition the next response starts.
     pub(crate) fn finish(&self, session: &mut CachedFetchSession, bytes: usize) {
         let filled_by = session.filled_by.take();
         match filled_by {
@@ -123,7 +126,8 @@ impl ConsumerBacklog {
         reads.insert(key, PendingDirectRead { fetched, task });
     }
 
-    /// Waits for the partition's direct read-ahead, if one was started, and attaches the bytes to `slice`.
+    /// Waits for the partition's read-ahead by direct I/O, if one was started, and attaches the bytes to
+    /// `slice`, so that they are sent from memory.
     pub(super) async fn finish_direct_read(&self, key: &FetchPartitionKey, slice: &mut LogSlice) {
         let Some(PendingDirectRead { fetched, task }) = self.direct_reads.lock().remove(key) else { return };
         if fetched.send(()).is_ok()

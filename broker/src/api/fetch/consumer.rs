@@ -1,5 +1,5 @@
-//! Handles a consumer's Fetch, applying its quota or pacing. A broker that fetches to repair its log uses
-//! this path too.
+//! Handles a consumer's Fetch. The consumer's rate is limited by its fetch quota, or without a quota by the
+//! pacing of lagging consumers. A broker that fetches records to repair its corrupt log uses this path too.
 
 use std::sync::atomic::Ordering;
 
@@ -18,7 +18,8 @@ use crate::api::{HandlerResult, READ_COMMITTED, RequestContext, RequestSource, R
 use crate::log::LogSlice;
 use crate::offsets_topic;
 
-/// The highest Fetch version of kafka-go's reader, which can't parse two empty batches in a row.
+/// The highest Fetch version that kafka-go's reader sends. That reader can't parse two empty batches in a
+/// row, so responses up to this version avoid them.
 const KAFKA_GO: i16 = 10;
 
 pub(crate) fn begin(fetch: FetchContext) -> HandlerResult {
@@ -41,7 +42,8 @@ async fn handle(fetch: &FetchContext, position: FetchArrivalOrder) -> Result<Res
     connection.client.fetches(arrived.into_std(), read_committed, session.due_positions());
     if reads_offsets_topic(context, &session) {
         context.offsets_topic.note_reader().await;
-        // The first reader creates `__consumer_offsets`, so look up the missing partitions again.
+        // `note_reader` may just have created `__consumer_offsets`, which doesn't exist before its first
+        // reader. So look up again the partitions for which no local replica was found.
         for requested in session.absent() {
             look_up(context, &mut session, requested);
         }
@@ -93,7 +95,8 @@ async fn handle(fetch: &FetchContext, position: FetchArrivalOrder) -> Result<Res
 /// Whether the session has `__consumer_offsets`, and the client may read it.
 fn reads_offsets_topic(context: &RequestContext, session: &CachedFetchSession) -> bool {
     use offsets_topic::{ID, NAME, PARTITION, TOPIC};
-    // A session names its topics either by name or by id, and its first key shows which.
+    // Build the session key of `__consumer_offsets`. A session identifies all its topics by name or all by
+    // id, and its first key shows which.
     let key = match session.first() {
         None => return false,
         Some(((_, TopicId::NONE, _), _)) => (NAME.clone(), TopicId::NONE, PARTITION),

@@ -15,8 +15,9 @@ use crate::api::{HandlerResult, RequestContext, ResponseAction};
 /// The most partitions with records in a response to a follower. The follower acknowledges nothing until it
 /// has written the whole response.
 const FOLLOWER_SLICES_MAX: usize = 1000;
-/// An idle follower sends about this many times fewer requests, so each of its requests runs this many rounds
-/// of `CachedFetchSession::recheck`.
+/// How many times `CachedFetchSession::recheck` runs for each request of a follower that has no new records
+/// to fetch. Each run checks a limited number of partitions for stale follower offsets. An idle follower
+/// sends about this many times fewer requests, so the rate of checks stays the same.
 const IDLE_RECHECK_BATCHES: usize = 8;
 
 pub(crate) fn begin(fetch: FetchContext, follower: BrokerId) -> HandlerResult {
@@ -31,13 +32,14 @@ pub(crate) fn begin(fetch: FetchContext, follower: BrokerId) -> HandlerResult {
     })
 }
 
-/// Builds the response once the connection's earlier fetches are answered. The request's flushed offsets and
-/// its confirmation of this leader were already applied on arrival.
+/// Builds the response to the connection's fetch with sequence number `number`, once the earlier fetches are
+/// answered. Two things were already recorded when the request arrived: the offsets that the follower has
+/// flushed, and that it still follows this leader.
 async fn handle(fetch: &FetchContext, follower: BrokerId, number: u64) -> Result<ResponseAction, FetchError> {
     let context = &fetch.context;
     let pipeline = &context.connection.fetch_pipeline;
-    // The wait starts now, not on arrival. Otherwise all pipelined requests of a caught-up follower would
-    // time out together.
+    // `max_wait_ms` counts from now, not from the request's arrival. Otherwise all the requests that a
+    // caught-up follower has in flight would time out together.
     let began = Instant::now();
 
     let mut session = fetch.session().await?;
@@ -65,8 +67,9 @@ async fn handle(fetch: &FetchContext, follower: BrokerId, number: u64) -> Result
     Ok(fetch.respond(&session, results))
 }
 
-/// Reads until there is enough data or `deadline` has passed. If there is nothing for an idle follower, keeps
-/// waiting until a partition changes or an empty response is due.
+/// Reads until there is enough data or `deadline` has passed. If nothing was found and the follower has
+/// declared itself idle, keeps waiting beyond `deadline`, until a partition changes or an empty response is
+/// due.
 async fn collect_pipelined(
     context: &RequestContext,
     session: &mut CachedFetchSession,

@@ -23,7 +23,8 @@ pub(crate) struct FetchArrivalOrder(u64);
 #[derive(Default)]
 pub(crate) struct FetchInterrupter {
     other_requests: AtomicU64,
-    /// A single waker is enough, because a connection handles its fetches one after the other.
+    /// Wakes the Fetch that is waiting for records. A single waker is enough, because a connection handles
+    /// its fetches one after the other.
     waiting_fetch: AtomicWaker,
     last: Mutex<LastInterruption>,
 }
@@ -31,7 +32,8 @@ pub(crate) struct FetchInterrupter {
 /// The last time that another request ended the wait of a Fetch.
 #[derive(Clone, Copy, Default)]
 struct LastInterruption {
-    /// Fetches before this position no longer wait.
+    /// The number of non-Fetch requests that had arrived by then. A Fetch that arrived before the last of
+    /// those requests no longer waits for records.
     before: FetchArrivalOrder,
     next_allowed_at: Option<Instant>,
 }
@@ -45,7 +47,8 @@ impl FetchInterrupter {
         }
     }
 
-    /// The position of a Fetch that arrives now.
+    /// The position of a Fetch that arrives now: the number of non-Fetch requests that the connection has
+    /// received so far.
     pub(crate) fn position(&self) -> FetchArrivalOrder {
         FetchArrivalOrder(self.other_requests.load(Ordering::Acquire))
     }

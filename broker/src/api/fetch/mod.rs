@@ -1,4 +1,5 @@
-//! Fetch: passes a request to the consumer's path or the follower's. Walk 2 of docs/ARCHITECTURE.md.
+//! Fetch: passes a request to the handler for consumers or to the handler for followers. The section "Walk 2:
+//! a fetch" of docs/ARCHITECTURE.md follows a request through the code.
 
 pub(super) mod backlog;
 mod consumer;
@@ -29,8 +30,8 @@ use crate::security::ConnectionThrottle;
 use request::{DEBUGGING_REPLICA, FetchContext};
 use session::TOPIC_IDS;
 
-/// Only logs denials. A fetch session outlives the request that names its topics, so authorization is
-/// enforced at each read.
+/// Logs the request's authorization denials, but lets the request pass. ACLs are enforced at each read of a
+/// partition instead, because a fetch session outlives the request that names its topics.
 pub(super) fn guard(
     request: &FetchRequest,
     check: &mut RequestAuthorizer<'_>,

@@ -7,28 +7,36 @@
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-/// No further partition is added to a small response once it has this many bytes.
+/// The usual response size for a nearby consumer with a backlog. No further partition is added once a
+/// response has this many bytes.
 const SMALL_BYTES: f64 = (512 << 10) as f64;
-/// A response may hold this rate times the round-trip time, so that round trips cost even a fast consumer
-/// little throughput.
+/// The size limit of a response is at least this rate times the connection's round-trip time, so that waiting
+/// for round trips costs even a fast consumer little throughput.
 const BYTES_PER_SECOND: f64 = 4e9;
-/// The *turnaround* is the time from a response to the next request. A turnaround above this value suggests a
-/// distant consumer, whose round trip a proxy hides from TCP.
+/// The *turnaround* is the time from a response to the consumer's next request. If even the shortest
+/// turnaround is above this value, the consumer is probably far away, behind a proxy that makes TCP's
+/// round-trip time look short. Such a consumer gets larger responses.
 const NEAR_TURNAROUND: Duration = Duration::from_millis(10);
-/// A connection's first turnarounds are slow, so the shortest turnaround is used only after this many
-/// samples.
+/// The shortest time from a response to the next request estimates how far away the consumer is. The estimate
+/// is used only after this many samples, because a connection's first requests are slow.
 const TURNAROUND_SAMPLES: u8 = 4;
-/// A turnaround longer than this counts as a pause of the consumer.
+/// If a consumer's next request comes more than this long after a response, the consumer counts as having
+/// paused.
 const PAUSE: Duration = Duration::from_millis(200);
-/// The pauses that may be the backoff of a full queue, like librdkafka's `fetch.queue.backoff.ms`.
+/// If a consumer stops fetching for a time in this range, it may be backing off because its prefetch queue is
+/// full, as with librdkafka's `fetch.queue.backoff.ms`.
 const BACKOFF: Range<Duration> = Duration::from_millis(800)..Duration::from_secs(2);
-/// A shorter burst says little about the consumer's rate.
+/// The fewest bytes that a consumer must have fetched without a pause for its rate to be estimated. Fewer
+/// bytes say too little about the rate.
 const BURST_BYTES_MIN: usize = 4 << 20;
-/// The pacing rate grows with the cube of the time since pacing began, and has doubled after this time.
+/// The limit on a consumer's rate is relaxed over time: the increase grows with the cube of the time since
+/// the limit was set. After this time, the allowed rate has doubled.
 const DOUBLING: Duration = Duration::from_secs(10);
-/// After this time, the pacing rate has grown so much that it no longer delays anything.
+/// A limit on a consumer's rate counts as expired after this time. The allowed rate keeps growing, and by
+/// then no longer delays anything.
 const PACE_LIFETIME: Duration = Duration::from_secs(30);
-/// How much lost time a paced consumer may make up for, since timers are late.
+/// If a rate-limited response goes out late, the next responses may go out sooner to make up for it, by at
+/// most this much. Timers fire late, and that would otherwise lower the rate.
 const SLACK: Duration = Duration::from_millis(5);
 
 /// Sizes and paces the Fetch responses of one consumer connection.
@@ -42,7 +50,8 @@ pub(super) struct FetchPacer {
     has_given_up: bool,
 }
 
-/// Consecutive responses that each left a backlog, without a pause between them.
+/// A run of consecutive Fetch responses that each reached the size limit, during which the consumer didn't
+/// pause.
 #[derive(Clone, Copy, Debug)]
 struct Burst {
     first: Instant,
@@ -51,17 +60,20 @@ struct Burst {
     next_due: Instant,
 }
 
-/// The rate to which a consumer is paced. Rates are in bytes per second.
+/// The limit on the rate of a consumer's Fetch responses, and since when it applies. Rates are in bytes per
+/// second.
 #[derive(Clone, Copy, Debug)]
 struct Pace {
     since: Instant,
     rate: f64,
-    /// The consumer's average rate before it was paced, including its pause.
+    /// The consumer's average rate before any limit was set, including the time in which it had stopped
+    /// fetching.
     unpaced: f64,
 }
 
 impl FetchPacer {
-    /// Without a known round trip, responses are never limited.
+    /// `round_trip` is the connection's TCP round-trip time. If it is unknown, neither the size nor the rate
+    /// of responses is ever limited.
     pub(super) fn new(round_trip: Option<Duration>) -> Self {
         Self {
             round_trip: round_trip.unwrap_or_default(),
@@ -107,7 +119,8 @@ impl FetchPacer {
         (SMALL_BYTES * distance * distance).max(BYTES_PER_SECOND * self.round_trip.as_secs_f64()) as usize
     }
 
-    /// Notes a response that has reached [`FetchPacer::enough_bytes`].
+    /// Records a response of `bytes` that has reached [`FetchPacer::enough_bytes`], which means that the
+    /// consumer still has a backlog. If its rate is limited, computes when the next response is due.
     pub(super) fn on_backlog(&mut self, now: Instant, bytes: usize) {
         let burst = self.burst.get_or_insert(Burst { first: now, last: now, bytes: 0, next_due: now });
         burst.last = now;
@@ -125,8 +138,9 @@ impl FetchPacer {
         self.burst = None;
     }
 
-    /// The pacing rate to apply after `burst` has ended in a pause. `None` if pacing promises no more
-    /// throughput than unlimited responses.
+    /// The rate limit for a consumer that has fetched `burst`, a run of full responses, and then stopped
+    /// fetching for `pause`. `requested_bytes` is the response size that its requests allow. `None` if a
+    /// limit promises no more throughput than responses of that size.
     fn pace_after(&self, burst: Burst, pause: Duration, requested_bytes: f64) -> Option<Pace> {
         let bytes = burst.bytes as f64;
         let seconds = (burst.last - burst.first).as_secs_f64();
@@ -134,11 +148,13 @@ impl FetchPacer {
             return None;
         }
 
-        // The consumer's processing rate lies between the burst's peak rate and its average rate.
+        // Estimate how fast the consumer processes records. That rate lies between `peak`, the rate at which
+        // it fetched before its pause, and `average`, which includes the pause.
         let peak = bytes / seconds;
         let average = bytes / (seconds + pause.as_secs_f64());
         let rate = (peak * average).sqrt().max(peak / 2.0);
-        // The rate with unlimited responses, if each of them were followed by such a pause.
+        // `whole` is the throughput that the consumer would get with responses of the full requested size, if
+        // it paused this long after each.
         let whole = requested_bytes / (requested_bytes / peak + pause.as_secs_f64());
 
         let current =
@@ -170,7 +186,8 @@ mod tests {
         requested_bytes: usize,
     }
 
-    /// Records of 100 bytes in 100 partitions, and librdkafka's defaults.
+    /// A simulated librdkafka consumer with default settings, which reads records of 100 bytes from 100
+    /// partitions, and fetches faster than it processes.
     const QUEUEING: Consumer = Consumer {
         round_trip: 0.0005,
         parses: 130e6,

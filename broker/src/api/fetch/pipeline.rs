@@ -30,7 +30,8 @@ use crate::partition::pipelining::{LeaderPipeline, PipelineHeader};
 /// since acknowledgements then take longer.
 const FAR_BYTES: usize = 8 << 20;
 
-/// The followers with a long round trip, as a bit for each broker id modulo 64.
+/// The set of followers with a long round trip to this broker, as a bitmap: a follower's bit is its broker id
+/// modulo 64.
 #[derive(Default)]
 pub struct FarFollowers(AtomicU64);
 
@@ -42,8 +43,9 @@ impl FarFollowers {
         let _ = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
-    /// The extra bytes of requests that a connection may have in flight because a follower is distant. This
-    /// costs little, since records take no memory once they are flushed.
+    /// The extra bytes of requests that each client connection may have in flight: `FAR_BYTES` while any
+    /// follower has a long round trip, which delays acknowledgements, and otherwise 0. This costs little,
+    /// since records take no memory once they are flushed.
     pub fn connection_bytes(&self) -> usize {
         if self.0.load(Ordering::Relaxed) == 0 { 0 } else { FAR_BYTES }
     }
@@ -53,16 +55,18 @@ impl FarFollowers {
 #[derive(Default)]
 pub(crate) struct FetchPipeline {
     state: Mutex<LeaderPipeline>,
-    /// Signals a request that is urgent, or that ends the follower's idleness.
+    /// Wakes the fetch that is waiting, when the follower sends a request that must be served at once, or
+    /// stops allowing delayed empty responses.
     wait_shortened: Notify,
 }
 
-/// The first phase of a follower's fetch, which applies its flushed offsets. Returns the request's sequence
-/// number on the connection.
+/// Runs as soon as a follower's fetch arrives, even if earlier fetches are unanswered. Records the offsets
+/// that the follower has flushed, which may advance high watermarks. Returns the request's sequence number on
+/// the connection.
 pub(super) fn arrive(fetch: &FetchContext, follower: BrokerId) -> Result<u64, ErrorCode> {
     let FetchContext { context, body, origin, .. } = fetch;
-    // Check the sender here too: the flushed offsets advance the high watermark, and are applied before
-    // `FetchContext::session` does its check.
+    // Check now that the sender is a broker. `FetchContext::session` checks that too, but only after the
+    // request's offsets have been applied below and have advanced the high watermark.
     check_replica(context, *origin)?;
     let header = PipelineHeader::of(body).ok_or(ErrorCode::INVALID_REQUEST)?;
 
@@ -94,7 +98,8 @@ impl FetchPipeline {
         self.state.lock().allowance(max_bytes)
     }
 
-    /// Completes when an urgent request has arrived after request number `request`.
+    /// Completes when the fetch with sequence number `request` should stop waiting for records, because the
+    /// follower has marked a later request as urgent.
     pub(super) async fn overtaken(&self, request: u64) {
         loop {
             let notified = self.wait_shortened.notified();
@@ -105,8 +110,9 @@ impl FetchPipeline {
         }
     }
 
-    /// Completes when an empty response should be sent. That is immediately, unless the follower is idle and
-    /// this broker doesn't need the follower's next fetch to confirm its leadership.
+    /// Completes when an empty response should be sent to the follower. Normally that is immediately. A
+    /// follower that has declared itself idle allows a delay, which ends early if this broker needs the
+    /// follower's next fetch as proof that it is still the leader.
     pub(super) async fn empty_response_due(&self, context: &RequestContext) {
         loop {
             let wait_shortened = self.wait_shortened.notified();
@@ -117,13 +123,16 @@ impl FetchPipeline {
                 biased;
                 () = context.confirmation_needed.notified() => return,
                 () = wait_shortened => {}
-                // Check again after the sleep, because this broker's lease may have been renewed meanwhile.
+                // Compute the remaining delay again after the sleep. If this broker's lease (the
+                // coordinator's confirmation of its session) was renewed meanwhile, it doesn't need the
+                // follower's fetch yet.
                 () = tokio::time::sleep(left) => {}
             }
         }
     }
 
-    /// Counts a response against the allowance, and moves the session's cursors past it.
+    /// Records a response: deducts its bytes from what the follower may be sent, and advances each
+    /// partition's read position past the sent records, so that the next response continues there.
     pub(crate) fn respond(
         &self,
         session: &mut CachedFetchSession,

@@ -1,7 +1,8 @@
 //! Reads a fetch session's partitions as slices of segment files, and waits for more data.
 //!
-//! A partition is read again as long as its fetch offset is below the end that the fetcher may see. Only a
-//! partition in which the fetcher has caught up waits for a notification.
+//! A partition is read for every response as long as it has records at the fetch offset that the consumer or
+//! follower may see. Once the fetcher has caught up, the partition isn't read until it notifies the session
+//! of a change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -29,11 +30,12 @@ use crate::offsets_topic;
 use crate::partition::{self, FetchOrigin, Partition};
 use crate::security::ClientAccess;
 
-/// A read that waits for tiered storage is repeated at this interval, which keeps its place in the download
-/// queue.
+/// A read that waits for a download from tiered storage is repeated at this interval, so that the download
+/// stays queued.
 const COLD_POLL: Duration = Duration::from_secs(1);
-/// The least wait for a read from tiered storage, like Kafka's `remote.fetch.max.wait.ms`, so that no client
-/// spins.
+/// A fetch that has no records yet and waits for tiered storage waits at least this long, even with a shorter
+/// `max_wait_ms`, so that the client doesn't refetch in a busy loop. Kafka's `remote.fetch.max.wait.ms` is
+/// similar.
 const COLD_WAIT_MIN: Duration = Duration::from_millis(500);
 
 /// The limits and options that decide what a Fetch response contains.
@@ -63,7 +65,7 @@ pub(crate) struct FetchParams<'a> {
 /// What the read of one partition has found.
 struct PartitionRead {
     result: FetchResult,
-    /// Whether the fetch offset is below what the reader may see.
+    /// Whether the log has records at the fetch offset that this consumer or follower may read.
     is_behind: bool,
     waits_for_tier: bool,
 }
@@ -81,7 +83,8 @@ impl PartitionRead {
     }
 }
 
-/// The size of the records that a response has so far.
+/// The running totals of a response that is being built: its bytes of records, and in `slices` the number of
+/// partitions with records.
 #[derive(Default)]
 struct FetchResponseSize {
     bytes: usize,
@@ -91,14 +94,15 @@ struct FetchResponseSize {
 }
 
 impl FetchParams<'_> {
-    /// Whether another partition with records fits into the response. Partitions that don't fit come first in
-    /// the next response.
+    /// Whether a response that has `bytes` of records from `slices` partitions may get the records of another
+    /// partition. Partitions that don't fit come first in the next response.
     const fn has_slot(&self, bytes: usize, slices: usize) -> bool {
         slices < self.max_slices && bytes < self.enough_bytes
     }
 }
 
-/// Binds a session's partition to the current local replica, if there is one.
+/// Adds or updates `requested` in the session, and looks up its local replica, if there is one. Returns the
+/// partition's index in the session.
 pub(super) fn look_up(
     context: &BrokerContext,
     session: &mut CachedFetchSession,
@@ -111,10 +115,12 @@ pub(super) fn find_replica(context: &BrokerContext, requested: &FetchPartition) 
     context.replica(requested.topic(), requested.partition).ok()
 }
 
-/// Reads the session's due partitions until there is enough data, `deadline` passes or `overtaken` completes.
-/// `overtaken` is ignored while the response is empty and waits for tiered storage.
+/// Reads the session's partitions that may have changed, and waits for more records until there are enough,
+/// `deadline` passes or `overtaken` completes. `overtaken` signals that a later request is waiting, and is
+/// ignored while the response is empty and waits for tiered storage.
 ///
-/// The results lack the [idle](CachedPartition::idle) partitions of a consumer's full response.
+/// For a consumer's full fetch, the results omit the partitions in which the consumer has caught up. Their
+/// offsets are in [`CachedPartition::idle`].
 pub(super) async fn collect(
     context: &BrokerContext,
     session: &mut CachedFetchSession,
@@ -157,7 +163,8 @@ pub(super) async fn collect(
     results
 }
 
-/// Reads the due partitions once. Returns whether the response must be sent at once, as for an error.
+/// Reads once each partition that the session has marked for reading, and adds the outcomes to `results`.
+/// Returns whether the response must be sent at once, for example because of an error.
 fn read_due(
     context: &BrokerContext,
     session: &mut CachedFetchSession,
@@ -170,7 +177,8 @@ fn read_due(
     let mut skipped = Vec::new();
     let mut due = session.take_due().into_iter();
     loop {
-        // Deferred partitions have waited longest, so they are read first while the response has room.
+        // Deferred partitions are those whose records didn't fit into an earlier response. They have waited
+        // longest, so they are read first while the response has room.
         let deferred = if limits.has_slot(*bytes, *slices) { session.next_deferred() } else { None };
         let Some(token) = deferred.or_else(|| due.next()) else { break };
 
@@ -189,7 +197,8 @@ fn read_due(
                 session.make_due(token);
                 continue;
             }
-            // The response is still too small and this partition has grown, so read a longer slice.
+            // An earlier pass has already read this partition, but the partition has changed since. Take the
+            // old records out of the totals, because the read below replaces them.
             *bytes -= slice.len();
             *slices -= 1;
         }
@@ -214,11 +223,11 @@ fn read_due(
         let key = cached.key.clone();
         let PartitionRead { result: (result, transactions), is_behind, waits_for_tier } = read;
         *is_pending |= waits_for_tier;
-        // An error from tiered storage is held until the deadline, because clients repeat the fetch
-        // immediately.
+        // An error ends the fetch's wait, except an error from tiered storage. That error is sent only at the
+        // deadline, because the client would repeat the failing fetch immediately.
         must_respond |= !result.error.is_none() && !waits_for_tier;
         must_respond |= result.diverging.is_some() || result.preferred.is_some();
-        // The log has more than fits into this slice, so waiting would not make the slice longer.
+        // Respond now if a size limit has cut off this partition's records, since waiting would add none.
         must_respond |= result.records.as_ref().is_some_and(LogSlice::has_more);
         must_respond |= limits.sends_high_watermark && cached.last_sent != Some(offsets(&result));
 
@@ -248,8 +257,9 @@ fn read_due(
     must_respond
 }
 
-/// Reads a partition for a consumer. The response gets at least one batch, however large, unless the consumer
-/// is redirected to a replica in its rack.
+/// Reads a partition for a consumer. `left` is the response's remaining room in bytes. If the response has no
+/// records yet (`is_first`), it gets at least one batch, however large, unless the consumer is over its quota
+/// or is redirected to a replica in its rack.
 fn read_for_consumer(
     context: &BrokerContext,
     cached: &CachedPartition,
@@ -291,7 +301,8 @@ fn read_for_follower(
     read
 }
 
-/// Reads one partition.
+/// Authorizes and reads one partition, for a response with `left` bytes of room. With `at_least_one`, the
+/// first batch is returned even if it is larger.
 fn read(
     context: &BrokerContext,
     cached: &CachedPartition,
@@ -340,16 +351,18 @@ fn read_replica(
     limits: &FetchParams<'_>,
 ) -> Result<partition::LogReadResult, ErrorCode> {
     let mut read = context.tier.cold().read(partition, request, epoch);
-    // A former leader doesn't serve as a follower, because consumers with stale metadata would stay with it.
-    // Neither does a follower of `__consumer_offsets`, which is written only while its leader sees readers.
+    // If this replica isn't the leader, serve the consumer as a follower (KIP-392), with two exceptions. A
+    // former leader refuses, because consumers with stale metadata would otherwise keep reading from it. A
+    // follower of `__consumer_offsets` refuses, because commits are copied into that topic only while its
+    // leader gets consumers' fetches.
     if matches!(read, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER))
         && limits.accepts_follower
         && !partition.replica.has_led()
         && partition.topic().as_str() != offsets_topic::TOPIC
     {
         let request = partition::ReadRequest { origin: FetchOrigin::RackConsumer, ..request };
-        // Turn every error into `NOT_LEADER_OR_FOLLOWER`: only the leader may make a consumer reset its
-        // offset.
+        // Turn every read error into `NOT_LEADER_OR_FOLLOWER`. In particular, only the leader may return
+        // `OFFSET_OUT_OF_RANGE`, which makes a consumer reset its offset.
         read = partition
             .replica
             .check_current_epoch(epoch)
@@ -358,7 +371,8 @@ fn read_replica(
     read
 }
 
-/// Whether the fetch offset is below what the reader may see.
+/// Whether the log has records at the fetch offset that the fetcher may read: below the last stable offset or
+/// the high watermark for a consumer, and below the log end for a broker.
 fn is_behind(
     partition: &Partition,
     request: &partition::ReadRequest,
@@ -392,8 +406,9 @@ fn may_read(
     }
 }
 
-/// Verifies the response's record slices that are not known to be intact. For a consumer, also trims the
-/// slices and starts reading ahead after them.
+/// Verifies the batches in each slice (a range of a segment file) of `results`, unless they are known to be
+/// intact. For a consumer, also shortens each slice to what is worth sending now, and starts reading the
+/// following records from disk for the next fetch.
 pub(super) async fn verify_slices(
     context: &BrokerContext,
     session: &CachedFetchSession,
@@ -417,7 +432,8 @@ pub(super) async fn verify_slices(
         if !is_ready(result)
             && let Some(cached) = session.get(key)
         {
-            // A read-ahead may be checking this slice.
+            // A running read-ahead may be verifying these same records. Wait for it, so that they aren't read
+            // from disk twice.
             if result.0.records.is_some()
                 && let Some(partition) = &cached.partition
             {
@@ -443,8 +459,8 @@ pub(super) async fn verify_slices(
     Ok(())
 }
 
-/// Verifies a slice on a blocking thread. After a read error, first scans the log for corruption if that is
-/// due, and reads again.
+/// Verifies one partition's records for a response, on a blocking thread. If the partition's read has failed
+/// and its log has reported corruption, first scans the log for the corrupt ranges, and reads again.
 async fn verify_slice(
     context: &BrokerContext,
     cached: &CachedPartition,
@@ -455,8 +471,8 @@ async fn verify_slice(
     let isolation = partition.log().isolation();
     let may_survey = !isolation.is_hung() && !isolation.is_saturated();
     if !result.error.is_none() && may_survey && partition.log().integrity().needs_survey() {
-        // The requested batch may be intact but lie behind corruption that the lookup could not skip. Scan
-        // the log for the holes, and read again.
+        // The requested batch may be intact but lie after corrupt bytes that the offset lookup could not
+        // skip. Scan the log to record the corrupt ranges, which reads can then skip, and read again.
         let log = Arc::clone(partition.log());
         let _ = tokio::task::spawn_blocking(move || log.repairer().survey()).await?;
         (*result, *transactions) = read(context, cached, 1, true, limits).result;
@@ -464,8 +480,9 @@ async fn verify_slice(
 
     let Some(mut slice) = result.records.take() else { return Ok(()) };
     let partition = Arc::clone(partition);
-    // Only reads of a backlog are scheduled behind other disk work. A follower's read beyond the high
-    // watermark is not, because producers wait for it.
+    // A read for a fetcher that is far behind runs at a lower priority than other disk work. A follower's
+    // read at or beyond the high watermark doesn't, because producers wait for those records to be
+    // replicated.
     let is_backlog = slice.has_more() && cached.requested.offset < partition.high_watermark();
     let device = partition.log().device();
     let check = move || slice.clone().read_isolated(|| partition.check(&mut slice)).map(|()| slice);

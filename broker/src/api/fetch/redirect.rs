@@ -38,9 +38,9 @@ pub(super) fn redirect(
     }
 }
 
-/// The leader to redirect to, if the consumer knows the current leader epoch. librdkafka always follows a
-/// preferred replica and ignores the error beside it, so a consumer that needs new metadata must get only the
-/// error.
+/// The leader to name as the preferred read replica beside a `NOT_LEADER_OR_FOLLOWER` error; `None` unless
+/// the consumer already knows the current leader epoch. librdkafka always follows a preferred replica and
+/// ignores the error beside it, so a consumer that needs new metadata must get only the error.
 fn known_leader(leader: Option<(BrokerId, LeaderEpoch)>, consumer_epoch: LeaderEpoch) -> Option<BrokerId> {
     let (leader, epoch) = leader?;
     (epoch == consumer_epoch).then_some(leader)
@@ -76,7 +76,8 @@ pub(super) async fn confirm_followers(
     }
 }
 
-/// The follower to which a leader's result redirects.
+/// The follower that `result` names as the preferred read replica. A result with an error redirects to the
+/// leader instead, and so gives `None`.
 fn follower_in(result: &FetchedPartition<LogSlice>) -> Option<BrokerId> {
     if result.error.is_none() { result.preferred } else { None }
 }

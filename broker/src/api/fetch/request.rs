@@ -27,7 +27,8 @@ const FROM_FOLLOWER: i16 = 11;
 /// The first version with a top-level error code.
 const TOP_LEVEL_ERROR: i16 = 7;
 pub(crate) const MAX_WAIT: Duration = Duration::from_secs(120);
-/// A response keeps its segment files open, so it may use only this fraction of the limit on open files.
+/// A response keeps its segment files open until it is sent. So the number of partitions with records in one
+/// response is at most the limit on open segment files divided by this value.
 const OPEN_FILES_SHARE: usize = 4;
 
 /// Why a request fails as a whole.
@@ -110,7 +111,8 @@ impl FetchContext {
     }
 }
 
-/// A replica's fetch reads past the high watermark and advances it, so only a broker may send one.
+/// Fails if a fetch claims to come from a replica, but its connection isn't authenticated as a server of the
+/// cluster. A replica's fetch reads past the high watermark and advances it, so only a broker may send one.
 pub(super) fn check_replica(context: &RequestContext, origin: FetchOrigin) -> Result<(), ErrorCode> {
     let id = match origin {
         FetchOrigin::Follower(id, _) => id,

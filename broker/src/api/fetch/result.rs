@@ -41,7 +41,8 @@ fn idle_result(partition: PartitionId, idle: IdleOffsets, read_committed: bool) 
     (FetchedPartition { high_watermark, log_start, ..empty }, transactions)
 }
 
-/// The response's fields for a read of a replica on broker `me`.
+/// Converts `read`, the outcome of reading `partition` on this broker (`me`), to the partition's entry in a
+/// Fetch response.
 #[inline]
 pub fn result_of(
     id: PartitionId,
@@ -75,7 +76,8 @@ pub fn result_of(
             } else if code == ErrorCode::NOT_LEADER_OR_FOLLOWER {
                 result.leader = leader_hints::successor(partition, me);
             } else if code == ErrorCode::FENCED_LEADER_EPOCH {
-                // The client doesn't know the current epoch yet.
+                // The client's leader epoch is outdated, so send the current leader and epoch (KIP-951), even
+                // if the leader is this broker.
                 result.leader = Some(partition.replica.leader());
             }
         }
@@ -91,8 +93,9 @@ pub fn has_more_than_offsets(result: &FetchedPartition<LogSlice>) -> bool {
         || !result.error.is_none()
 }
 
-/// The high watermark and the log start offset, which can change without new records. The last stable offset
-/// moves only together with one of the two.
+/// The result's high watermark and log start offset. An incremental response includes a partition without
+/// records if this pair has changed. The last stable offset needn't be compared, because it moves only
+/// together with one of the two.
 pub(super) const fn offsets(result: &FetchedPartition<LogSlice>) -> (Offset, Offset) {
     (result.high_watermark, result.log_start)
 }
@@ -119,7 +122,9 @@ pub fn select_for_response(
     }
 }
 
-/// Drops partial batches, which a client would discard and be charged for again. Returns the remaining bytes.
+/// Cuts off the incomplete batch at the end of each partition's records. The fetcher would discard those
+/// bytes and fetch them again, and be charged twice against its quota. Returns the total size of the
+/// remaining records.
 pub fn keep_whole_batches(
     session: &CachedFetchSession,
     results: &mut BTreeMap<FetchPartitionKey, FetchResult>,
@@ -135,7 +140,8 @@ pub fn keep_whole_batches(
     bytes
 }
 
-/// Moves the session's cursors past the records of a pipelined response, which are whole batches.
+/// Advances each partition's cursor, the offset at which the next response to a follower continues, past the
+/// records in `results`. The records must be whole batches.
 #[inline]
 pub fn advance_cursors(session: &mut CachedFetchSession, results: &BTreeMap<FetchPartitionKey, FetchResult>) {
     for (key, (result, _)) in results {
@@ -143,8 +149,8 @@ pub fn advance_cursors(session: &mut CachedFetchSession, results: &BTreeMap<Fetc
             && let Some(CachedPartition { partition: Some(partition), cursor, .. }) = session.get_mut(key)
         {
             let stays = cursor.advance(partition.log().offset_after(slice));
-            // If the follower didn't ask for read-ahead, a partition gets records once and leaves the
-            // session, until the follower adds it again.
+            // `stays` is false if the follower asked for only one response with records of this partition.
+            // The partition then leaves the session until the follower adds it again.
             if !stays {
                 session.remove(key);
             }
@@ -152,7 +158,8 @@ pub fn advance_cursors(session: &mut CachedFetchSession, results: &BTreeMap<Fetc
     }
 }
 
-/// The response's frame. `endpoints` are those of the leaders that the results name.
+/// Encodes the Fetch response. `endpoints` are the addresses of the leaders that `results` point the client
+/// to (KIP-951).
 #[inline]
 pub fn encode_response(
     header: &RequestHeader,
@@ -161,8 +168,9 @@ pub fn encode_response(
     mut results: BTreeMap<FetchPartitionKey, FetchResult>,
     endpoints: &[NodeEndpoint],
 ) -> Vec<Part<LogSlice>> {
-    // For a follower or an incremental fetch, list the partitions from `results`, because a follower's
-    // pipeline may have removed them from the session.
+    // A consumer's full fetch is answered in the order of its request, which the session has. Any other
+    // response lists the partitions in `results`, because a follower's partition may already have been
+    // removed from the session.
     let result_keys;
     let listed: Vec<_> = if is_full(body) && !session.is_follower {
         let named = session.in_request_order().map(|cached| (&cached.key, cached.idle));

@@ -20,7 +20,8 @@ use crate::planted::Bug;
 
 /// The first version that names topics by their ids.
 pub(super) const TOPIC_IDS: i16 = 13;
-/// How often a follower's last fetch offsets are applied again; see `CachedFetchSession::recheck`.
+/// How often the leader looks for partitions in which its record of a follower's offset may be stale, and
+/// applies the session's last fetch offset again; see `CachedFetchSession::recheck`.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The most partitions that one call of `CachedFetchSession::recheck` examines.
 const RECHECK_BATCH: usize = 500;
@@ -54,7 +55,8 @@ pub struct CachedPartition {
     pub partition: Option<Arc<Partition>>,
     /// The high watermark and log start offset that were sent last.
     pub last_sent: Option<(Offset, Offset)>,
-    /// The offset at which a pipelining follower gets its next records.
+    /// Where the next response to a follower continues in this partition. A follower has several fetches in
+    /// flight, so this can be ahead of its fetch offset.
     pub cursor: FetchCursor,
     /// The partition's offsets, if the last read was for a consumer's full fetch and found the consumer
     /// caught up.
@@ -112,25 +114,30 @@ pub struct CachedFetchSession {
     tokens: BTreeMap<FetchPartitionKey, FetchSlotIndex>,
     /// The partitions of the last full request, in its order.
     request_order: Vec<FetchSlotIndex>,
-    /// The slot after the most recently set slot. Clients repeat their order of partitions, so trying this
-    /// slot first usually saves a look-up.
+    /// The index in `slots` at which the request's next partition is expected: one past the partition that
+    /// was set last. Clients repeat their order of partitions, so trying this index first usually saves a
+    /// look-up.
     expected: FetchSlotIndex,
-    /// The partitions to read next. An entry counts only while its slot `is_due`.
+    /// The partitions to read for the next response. An index in this list is ignored unless its partition
+    /// still has `is_due` set.
     due: Vec<FetchSlotIndex>,
     /// Partitions that have records for the fetcher but didn't fit into a response, the longest waiting
     /// first.
     deferred: VecDeque<FetchSlotIndex>,
-    /// The partition after which the next round of reads starts. The round wraps around.
+    /// The next pass over the partitions starts after this partition, in key order, and wraps around. That
+    /// gives each partition a chance to come first in a response.
     round_after: Option<FetchPartitionKey>,
-    /// The partition whose records made the current response large enough.
+    /// The partition whose records brought the current response to the size at which no further partition is
+    /// added.
     pub filled_by: Option<FetchPartitionKey>,
     /// Partitions without a local replica.
     absent: BTreeSet<FetchPartitionKey>,
     pub watch: Arc<FetchWatch>,
     pub is_follower: bool,
-    /// When the last recheck of all partitions ended.
+    /// When `recheck` last finished a pass over all partitions, looking for stale follower offsets.
     rechecked_at: Instant,
-    /// Where the current recheck continues.
+    /// The partition at which the next call of `recheck` continues its search for stale follower offsets.
+    /// Each call examines only some of the partitions.
     recheck_from: Bound<FetchPartitionKey>,
 }
 
@@ -201,17 +208,19 @@ impl CachedFetchSession {
         } else {
             forget_partitions(version, body, self);
             set_partitions(version, body, self, find_replica);
-            // A partition that was absent when the session began may have arrived.
+            // Look up again the partitions that had no replica on this broker, since a replica may have been
+            // created since the last request.
             for requested in self.absent() {
                 self.set(requested, find_replica);
             }
         }
     }
 
-    /// Begins a full fetch: forgets the order and the deferred partitions of earlier requests. The caller
-    /// then sets every partition.
+    /// Begins a full fetch: forgets which partitions earlier requests have left to be read, and in which
+    /// order. The caller must then call `set` for every partition of the request.
     pub(super) fn begin_full_request(&mut self) {
-        // Every partition is about to be read, which covers the notifications so far.
+        // Discard the pending notifications of changed partitions, since a full fetch reads every partition
+        // anyway.
         self.watch.take_moved();
         self.round_after = None;
         self.filled_by = None;
@@ -230,8 +239,9 @@ impl CachedFetchSession {
         }
     }
 
-    /// Adds or updates a partition, and marks it as due to be read. Skips `find_replica` if the partition is
-    /// caught up and its request is unchanged.
+    /// Adds or updates a partition, marks it to be read for the next response, and returns its index in the
+    /// session. `find_replica` looks up the local replica. That look-up is skipped if the consumer has caught
+    /// up in the partition and `requested` is unchanged.
     pub fn set(
         &mut self,
         requested: FetchPartition,
@@ -320,16 +330,17 @@ impl CachedFetchSession {
         partitions.map(|cached| cached.requested.clone()).collect()
     }
 
-    /// Empties a session with too many partitions that have no replica here, since nothing else bounds its
-    /// memory. No incremental request has epoch 0, so the client's next request fails, and the client starts
-    /// over with a full fetch.
+    /// Empties the session if it has too many partitions without a replica on this broker, since nothing else
+    /// bounds the memory for such partitions. The session's epoch becomes 0, which no incremental fetch has.
+    /// So the client's next request fails, and the client starts over with a full fetch.
     pub(super) fn evict_if_many_are_absent(&mut self) {
         if self.absent.len() > ABSENT_MAX {
             *self = Self { epoch: 0, ..Self::new(self.id) };
         }
     }
 
-    /// Periodically marks the partitions in which `follower` seems to lag as due to be read.
+    /// Periodically marks the partitions in which `follower` seems to lag to be read again, which applies the
+    /// session's fetch offset to the leader's record of that follower.
     ///
     /// A follower names a partition only when its fetch offset changes, yet the leader's record of that
     /// offset can be stale: a request on a broken connection can arrive after the requests on the next
@@ -362,13 +373,14 @@ impl CachedFetchSession {
         self.request_order.iter().filter_map(|token| self.slot(*token))
     }
 
-    /// Makes the next round of reads start after partition `first`, so that one partition can't fill every
-    /// response.
+    /// Makes the next pass over the partitions start after partition `first`, so that one partition can't
+    /// fill every response.
     pub(super) fn served_first(&mut self, first: FetchPartitionKey) {
         self.round_after = Some(first);
     }
 
-    /// The fetch offsets of the due partitions, which include all that the last request has changed.
+    /// The fetch offsets of the partitions that are marked to be read, except those in which the consumer is
+    /// known to have caught up. These include every offset that the last request has changed.
     pub(super) fn due_positions(&self) -> impl Iterator<Item = ((TopicId, PartitionId), Offset)> {
         self.due.iter().filter_map(|token| {
             let CachedPartition { partition, requested, .. } =
@@ -377,13 +389,14 @@ impl CachedFetchSession {
         })
     }
 
-    /// Takes the due partitions, in the order of this round.
+    /// Returns the partitions that are marked to be read, in the order in which to read them, and clears
+    /// their marks.
     pub(super) fn take_due(&mut self) -> Vec<FetchSlotIndex> {
         let mut due = std::mem::take(&mut self.due);
         due.retain(|token| self.slot_mut(*token).is_some_and(|cached| std::mem::take(&mut cached.is_due)));
 
-        // Until a partition has been served, keep the request's order. Clients without a session rotate their
-        // partitions themselves (KIP-74).
+        // Start after `round_after`, the partition that was served first last time. If there is none, keep
+        // the request's order, because clients without a session rotate their partitions themselves (KIP-74).
         if let Some(last) = &self.round_after {
             let key = |token: &FetchSlotIndex| self.slot(*token).map(|cached| &cached.key);
             due.sort_by_key(key);
@@ -393,7 +406,8 @@ impl CachedFetchSession {
         due
     }
 
-    /// Queues a partition for a later response.
+    /// Queues a partition whose records didn't fit into this response, so that a later response reads it
+    /// first.
     pub(super) fn defer(&mut self, token: FetchSlotIndex) {
         if let Some(cached) = self.slot_mut(token)
             && !cached.is_deferred
@@ -403,15 +417,18 @@ impl CachedFetchSession {
         }
     }
 
-    /// Defers partitions ahead of all others, because an oversized batch is sent only as a response's first.
+    /// Queues the partitions `tokens` for a later response, ahead of all partitions that are already queued.
+    /// Their next batch was too large for this response, and an oversized batch is sent only as the first
+    /// batch of a response.
     pub(super) fn defer_first(&mut self, tokens: &[FetchSlotIndex]) {
         let others = self.deferred.len();
         tokens.iter().for_each(|token| self.defer(*token));
         self.deferred.rotate_left(others);
     }
 
-    /// Whether records wait for a later response, for example because of a replication throttle. No
-    /// notification will announce such records.
+    /// Whether any partition has records that were left for a later response, for example because of a
+    /// replication throttle. Those records are already in the log, so waiting for the next append would miss
+    /// them.
     pub(super) fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
@@ -424,7 +441,7 @@ impl CachedFetchSession {
         Some(token)
     }
 
-    /// Marks the partitions that have sent a notification as due to be read.
+    /// Marks for reading the partitions that have notified this session of a change, such as new records.
     pub(in crate::api) fn take_moved(&mut self) {
         for token in self.watch.take_moved() {
             self.make_due(token);

@@ -26,12 +26,14 @@ const SESSIONS_MAX: usize = 4;
 const INITIAL_EPOCH: i32 = 0;
 /// The epoch of a request that ends its session, or has none.
 const FINAL_EPOCH: i32 = -1;
-/// How long a consumer's session outlives a connection.
+/// How long a consumer's fetch session is kept after its connection has closed, so that the consumer can
+/// continue the session on a new connection.
 const LINGER: Duration = Duration::from_secs(3);
 /// The most sessions that outlive their connections, and the most partitions in all of them.
 const LINGERING_MAX: usize = 256;
 const LINGERING_PARTITIONS_MAX: usize = 10_000;
-/// A request with fewer partitions is not worth an implicit session.
+/// If a consumer's sessionless Fetch names at least this many partitions, the connection keeps an implicit
+/// session: a cache of the looked-up partitions that the client doesn't know of.
 const IMPLICIT_PARTITIONS_MIN: usize = 16;
 
 type SessionLock = tokio::sync::Mutex<CachedFetchSession>;
@@ -50,7 +52,7 @@ pub(crate) struct FetchSessions {
 
 struct ImplicitSession {
     session: Arc<SessionLock>,
-    /// Whether a request has used the session since `drop_when_unused` last checked.
+    /// Whether a request has used the session since the last periodic check by `drop_when_unused`.
     was_used: bool,
 }
 
@@ -91,8 +93,9 @@ impl FetchSessions {
     }
 }
 
-/// Drops an implicit session once it is unused. No client ever closes such a session, and it would keep the
-/// files of deleted topics open.
+/// Drops a connection's implicit session, the cache of partitions for sessionless fetches, once no request
+/// has used it for `LINGER`. The client doesn't know of that session and never closes it, and it would keep
+/// the files of deleted topics open.
 async fn drop_when_unused(implicit: Weak<Mutex<Option<ImplicitSession>>>) {
     loop {
         tokio::time::sleep(LINGER).await;
@@ -116,7 +119,8 @@ impl Drop for FetchSessions {
 }
 
 fn linger(lingering: &Arc<LingeringSessions>, session: Arc<SessionLock>) {
-    // A locked session is in use on another connection.
+    // Keep only a consumer's session, and only if it isn't locked. A locked session is in use on another
+    // connection, which keeps it alive.
     let size = session.try_lock().ok().filter(|idle| !idle.is_follower).map(|idle| idle.partition_count());
     let Some(size) = size else { return };
     let Ok(runtime) = Handle::try_current() else { return };
@@ -141,7 +145,8 @@ impl ConsumerSessions {
     fn insert(&self, id: i32, entry: ConsumerSessionEntry) {
         let mut all = self.by_id.lock();
         if all.len() == all.capacity() {
-            // Pruning on every call would be quadratic in the number of consumers.
+            // Remove the entries of ended sessions only when the map is full. Doing so on every call would be
+            // quadratic in the number of consumers.
             all.retain(|_, entry| entry.session.strong_count() > 0);
             let live = all.len();
             all.reserve(live);
@@ -150,7 +155,9 @@ impl ConsumerSessions {
     }
 }
 
-/// Locks the session that a request continues or creates, or else an implicit or temporary one.
+/// Returns the request's fetch session, locked: the session that the request continues, or a new session. A
+/// sessionless request gets a temporary session, or, if a consumer names many partitions, the session that
+/// the connection reuses for such requests.
 pub(crate) async fn lock(
     context: &RequestContext,
     body: &FetchRequest,

@@ -1,5 +1,5 @@
-//! Makes clients refresh their metadata when another broker has gone silent (decision 0044), and makes them
-//! switch to another broker when this broker is cut off from the cluster (decision 0013).
+//! Makes clients refresh their metadata when another broker has stopped responding (decision 0044), and makes
+//! them switch to another broker when this broker is cut off from the cluster (decision 0013).
 //!
 //! A paused or unplugged broker doesn't close its connections, and Kafka's clients look for new leaders only
 //! after an error. So each client connection to this broker gets one harmless error, at its next Produce or
@@ -29,9 +29,10 @@ const OWN_SOFTWARE: &str = "loggos";
 /// another broker.
 ///
 /// Kafka's clients request metadata from a broker that they are connected to, and reconnect immediately to a
-/// partition's leader. So they are first told that this broker leads nothing, and their next Metadata request
-/// closes the connection. This broker stays listed, because it may be the last survivor. Loggos's own client
-/// needs only a tagged field.
+/// partition's leader. So the response shows this broker's replicated partitions as leaderless, and the
+/// broker closes the connection at the client's next Metadata request. This broker stays in the list of
+/// brokers, because it may be the only one still running. Loggos's own client just gets a tagged field that
+/// says that the broker is cut off.
 pub(crate) fn send_away_if_cut_off(context: &RequestContext, response: &mut MetadataResponse) {
     let BrokerLeaseState::CutOff(turn) = context.table.fencing().standing(clock::moment()) else { return };
     if context.connection.client.software().0 == OWN_SOFTWARE {
@@ -60,7 +61,9 @@ pub(crate) fn send_away_if_cut_off(context: &RequestContext, response: &mut Meta
     }
 }
 
-/// Whether the connection is to be closed instead of beginning `request`.
+/// Whether the connection is to be closed instead of handling `request`, so that the client refreshes its
+/// metadata. That is needed when this broker is cut off from the cluster, or when another broker has gone
+/// silent (stopped responding without closing its connections).
 ///
 /// A producer is made to refresh its metadata by a close, because an error for one batch would let later
 /// batches overtake it. After a close, the producer resends every unanswered batch in order, and none of
@@ -82,11 +85,11 @@ pub fn must_reconnect(context: &BrokerContext, connection: &ApiConnection, reque
         && request.decode::<ProduceRequest>().is_ok_and(|produce| produce.acks != 0)
 }
 
-/// If a broker has newly gone silent, fails one partition of a consumer's response with a retriable error, so
-/// that the consumer refreshes its metadata.
+/// If another broker has just stopped responding without closing its connections, fails one partition of a
+/// consumer's response with a retriable error, so that the consumer refreshes its metadata.
 ///
 /// The records that the error replaces are fetched again, since the consumer's offset doesn't move. A
-/// follower never gets the error, because only Kafka's client libraries are told of silent brokers.
+/// follower never gets the error, because this applies only to connections of librdkafka and the Java client.
 pub(super) fn fail_one_partition(
     context: &RequestContext,
     session: &mut CachedFetchSession,

@@ -1,4 +1,5 @@
-//! DescribeGroups: a classic group's state, members and assignments, and on request any group's pause.
+//! DescribeGroups: a classic group's state, members and assignments. With a Loggos-only tagged field, the
+//! response instead says whether an operator has paused the group's consumption, for any type of group.
 
 use std::collections::BTreeSet;
 
@@ -75,12 +76,15 @@ pub(crate) async fn handle(
     DescribeGroupsResponse::default().with_groups(groups)
 }
 
-/// A description that has only the status of the group's pause, which tools poll.
+/// Describes only whether, and how far, the group's consumption is paused (`loggos.group.paused.until`).
+/// Tools poll this while they wait for a pause to take effect.
 async fn describe_pause(context: &RequestContext, id: &GroupId) -> DescribedGroup {
     let mut status = context.groups.pause_status(id).await;
     if status.as_ref().is_ok_and(|status| !status.transactions.is_empty()) {
-        // Fetching the offsets applies the transactions that are already decided, even if their markers were
-        // lost. If that fails, the transactions stay listed, and the tool's next poll tries again.
+        // The status lists transactions with pending offset commits for this group. Fetch the offsets only
+        // for the side effect: it completes those transactions that are already committed or aborted, even if
+        // their markers were lost. If that fails, the transactions stay listed, and the tool's next poll
+        // tries again.
         let _ = context.transactions.fetch_offsets(id, None, None, false).await;
         status = context.groups.pause_status(id).await;
     }

@@ -14,7 +14,8 @@ use crate::group::machine::GroupStateMachine;
 
 /// A group's entry in the response to ConsumerGroupDescribe, ShareGroupDescribe or StreamsGroupDescribe.
 pub(crate) trait GroupDescribeEntry: WithError + Clone + Send + Sync + 'static {
-    /// The group type, for error messages. `VERB` says in those messages what the group does with its topics.
+    /// `KIND` is the group type as error messages name it, such as "consumer". `VERB` completes the error
+    /// message "The group ... a topic that the client may not describe."
     const KIND: &str;
     const VERB: &str = "reads";
 

@@ -29,7 +29,8 @@ pub(crate) fn guard(
 
 pub(crate) async fn handle(context: &RequestContext, request: ListGroupsRequest) -> ListGroupsResponse {
     let version = context.version();
-    // Partition leaders regularly list only the share groups, so that case must not load all consumer groups.
+    // Other brokers regularly ask for the share groups only. Answer that from the list of share groups,
+    // without loading every consumer group.
     let is_for_share_groups =
         request.types_filter.len() == 1 && matches(&request.types_filter, Kind::Share.name());
     let ids =
@@ -41,7 +42,7 @@ pub(crate) async fn handle(context: &RequestContext, request: ListGroupsRequest)
 
     let mut groups = Vec::new();
     for id in ids {
-        // A group that has moved to another broker meanwhile is listed by its new coordinator.
+        // Skip a group that has meanwhile moved to another broker. Its new coordinator lists it.
         let Some(found) = context.groups.listing(&id).await else { continue };
         let state = found.state;
         let kind = found.kind.name();

@@ -43,7 +43,8 @@ pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExi
     Ok(HandlerResult::pending(store(call.context.clone(), commit, change)))
 }
 
-/// The audit event of a commit that a tool has marked as a reset. Consumers' commits are not audited.
+/// Builds the audit event for a commit that an admin tool has marked as an offset reset; `None` if there is
+/// nothing to audit. Consumers' ordinary commits are not audited.
 #[cold]
 fn audit_reset(call: &RequestAttempt<'_>, commit: &Commit) -> Option<Box<PendingAuditEvent>> {
     if !call.audits_change() {
@@ -99,8 +100,9 @@ async fn store(
     commit: Commit,
     change: Option<Box<PendingAuditEvent>>,
 ) -> ResponseAction {
-    // This future is first polled in request order, so the commit gets the right turn: see
-    // `RequestOrder::schedule`.
+    // Take this commit's place in the order of the connection's requests, so that commits are applied in the
+    // order of their arrival. The place is right because `RequestOrder::schedule` polls this future once
+    // before the next request begins.
     let turn = context.connection.order.take_turn();
     let Commit { group, generation, member, instance, mut topics, reset } = commit;
     let caller = CallingMember { member, instance, generation };
@@ -172,8 +174,8 @@ fn valid_offsets(context: &BrokerContext, topics: &mut [CommitTopic]) -> Offsets
 /// A validated offset of a commit, with the partition that it is for.
 pub(crate) type ValidatedOffset = ((TopicName, PartitionId), OffsetRecord);
 
-/// Validates one committed offset: the partition must exist, the topic id must be the one that the client has
-/// read from, and the metadata must not be too long.
+/// Validates one committed offset: the partition must exist, `topic_id` (if the client has sent one) must be
+/// the topic's current id, and the metadata must not be too long.
 pub(crate) fn checked(
     topic: Option<&TopicView>,
     topic_id: Option<&Bytes>,

@@ -60,7 +60,8 @@ fn guard_batched(
     request: &mut OffsetFetchRequest,
     check: &mut RequestAuthorizer<'_>,
 ) -> AuthorizationResult<OffsetFetchResponse> {
-    // Drop repeats now, because the denied topics below are matched with the handler's groups by position.
+    // Drop repeated groups here, before the handler would. The denied topics collected below are matched to
+    // the response's groups by position, so both lists must have the same groups.
     drop_repeated_groups(request);
 
     let denied_groups = take_denied(&mut request.groups, |group| {
@@ -152,9 +153,10 @@ async fn fetch(
     let named = requested.map(places);
     let offsets = context.transactions.fetch_offsets(group, caller, named.as_deref(), require_stable).await?;
 
-    // Tell the group that a consumer has fetched these offsets; consumers name their partitions, and most
-    // tools don't. This follows the read, so that no commit from before an offset reset gets into this
-    // response.
+    // After an offset reset, the group ignores a consumer's commits until the consumer has fetched the new
+    // offsets. So report this fetch if it names partitions, as consumers do and most tools don't. Report it
+    // only after the read. Otherwise a commit from before the reset could be accepted in between, and be
+    // returned in this response.
     if let Some(named) = named {
         context.groups.note_fetch(group, member.as_ref(), context.access.client_id(), &named).await;
     }
@@ -208,7 +210,8 @@ fn batched_topics(
     topics.collect()
 }
 
-/// Offset, leader epoch and metadata; -1 if nothing was committed.
+/// The response's offset, leader epoch and metadata for a partition. If nothing was committed, these are -1,
+/// -1 and the empty string.
 fn wire_fields(committed: Option<&OffsetRecord>) -> (i64, i32, StrBytes) {
     match committed {
         Some(known) => (known.offset.raw(), known.leader_epoch.raw(), names::text(&known.metadata)),

@@ -89,7 +89,8 @@ async fn heartbeat(
     }
 }
 
-/// Creates internal topics, and adds the first failure to the status. The next heartbeat tries again.
+/// Creates the missing internal topics of a Streams topology. The first failure is added to the response's
+/// `MISSING_INTERNAL_TOPICS` status, and the member's next heartbeat tries again.
 async fn create_topics(
     context: &RequestContext,
     topics: Vec<TopicInfo>,
@@ -126,7 +127,8 @@ async fn create_topic(context: &RequestContext, topic: TopicInfo) -> (TopicName,
     let access = &context.access;
     let creation = async {
         let resource = access.cluster_or_topic(Create, name.as_str());
-        // A dry run of the ACLs reports the denial, but allows the creation.
+        // Log a missing Create permission even when ACLs are in dry-run mode. In that mode `is_granted` is
+        // false, but `allows` below still lets the creation proceed.
         if !access.is_granted(Create, resource) {
             access.report(API, &access.ruling(Create, resource));
         }

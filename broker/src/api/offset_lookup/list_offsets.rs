@@ -90,9 +90,10 @@ pub(crate) async fn handle(context: &RequestContext, request: ListOffsetsRequest
     ListOffsetsResponse::default().with_topics(topics.collect())
 }
 
-/// If this broker has no lease, waits until each follower has fetched again or counts as gone. A new leader
-/// may have acknowledged records since the followers' last fetches, and a reader that stops at this log's end
-/// would miss those records.
+/// If this broker has no lease (no recent confirmation of its session), it may have been replaced as leader.
+/// It then waits until each follower has either fetched again, which shows that the follower has no new
+/// leader, or counts as gone. Otherwise the response could give an end offset that misses records which a new
+/// leader has acknowledged.
 async fn wait_for_followers(context: &RequestContext) {
     let arrived = clock::moment();
     while context.table.fencing().has_outdated_confirmation(arrived, clock::moment()) {

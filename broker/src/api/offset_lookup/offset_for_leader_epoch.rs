@@ -65,14 +65,17 @@ fn end_of(
     partition: &Arc<Partition>,
     requested: &OffsetForLeaderPartition,
 ) -> Result<Option<(LeaderEpoch, Offset)>, RemoteReadError> {
-    // Check the epoch before the leadership, so that a follower also reports a wrong epoch as an epoch error.
+    // Check the client's leader epoch before checking that this replica leads, so that a client with a wrong
+    // epoch gets `FENCED_LEADER_EPOCH` or `UNKNOWN_LEADER_EPOCH` from a follower too.
     partition.replica.check_current_epoch(LeaderEpoch::new(requested.current_leader_epoch))?;
-    // This weaker check of leadership suffices, because a newer leader can't extend an epoch that has ended
-    // or that this broker leads.
+    // Check that this replica leads. `check_in_turns` sometimes also passes a leader that has lost contact
+    // with the cluster and may have been replaced. That suffices here, because a newer leader can't add
+    // records to a past epoch or to the epoch that this broker leads.
     let current = partition.leader.check_in_turns(LeaderEpoch::new(requested.current_leader_epoch))?;
 
-    // A log from a restored snapshot may be too short. The consumer would take that for a truncation, and
-    // reset a position that the next leader can serve.
+    // Refuse while this leader's recovered log may lack committed records, as after a restore from a disk
+    // snapshot. A consumer would take the low end offset for a truncation, and reset a position that the next
+    // leader can serve.
     if partition.leader.awaits_comparison() {
         return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER.into());
     }

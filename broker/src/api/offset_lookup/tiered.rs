@@ -13,15 +13,16 @@ use crate::partition::Partition;
 use crate::partition::purgatory::FetchWatch;
 use crate::partition::remote_log::cold::{ColdReads, RemoteReadError};
 
-/// A request gives up once no lookup has finished for this long, because the connection's later responses
-/// wait behind it.
+/// A request stops waiting for tiered storage once none of its lookups has finished for this long, because
+/// the connection's later responses wait behind this request.
 const STALL_MAX: Duration = Duration::from_secs(5);
 /// The longest total wait of a request, which is below the clients' default request timeout.
 const WAIT_MAX: Duration = Duration::from_secs(25);
 const POLL: Duration = Duration::from_millis(250);
 
-/// Returns the results in the order of `lookups`. A lookup that tiered storage doesn't serve in time gets a
-/// retriable error, and its downloads continue in the background.
+/// Calls `look_up` for each pair of a local replica and a requested partition in `lookups`, and returns the
+/// results in the same order. A lookup that tiered storage doesn't serve in time gets a retriable error, and
+/// its downloads continue in the background.
 pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
     context: &BrokerContext,
     lookups: Vec<(Result<Arc<Partition>, MissingReplica>, R)>,
@@ -74,8 +75,8 @@ pub(super) async fn run<R: Send + Sync + 'static, T: Send + 'static>(
             let _ = timeout(POLL, watch.moved()).await;
             watch.take_moved();
         } else {
-            // Start watching the partitions, and retry without waiting, since a download may have finished
-            // before the watch was set.
+            // After the first try, subscribe to the partitions' notifications of finished downloads. Then
+            // retry without waiting, since a download may have finished before the subscription.
             let watch = watch.insert(Arc::default());
             pending.iter().for_each(|(_, partition, _)| partition.watch(watch, 0, false));
         }

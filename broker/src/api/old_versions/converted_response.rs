@@ -1,5 +1,5 @@
-//! A large Fetch response that is down-converted to an old message format. The frame counts against the
-//! request memory budget while it is in memory.
+//! A large Fetch response that is down-converted to an old message format. The encoded response, called the
+//! frame, counts against the broker's memory budget for requests while it is in memory.
 //!
 //! Other consumers may be waiting for that memory. So the frame is dropped if its client is slow to read, and
 //! is rebuilt from the log when the client continues.
@@ -14,20 +14,24 @@ use loggos_budget::{Budget, Lane, Permit};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-/// A frame is sent in copied chunks of this size, so that a blocked send doesn't keep the frame in memory.
+/// The converted response is sent as copies of this many bytes at a time. A send that blocks then holds only
+/// its copy, and the whole response can be freed meanwhile.
 pub(super) const STEP_BYTES: usize = 64 << 10;
-/// While other requests wait for memory, a frame is dropped once its client has not read for this long, or
-/// once the frame is `FRAME_TIMEOUT` old.
+/// While other requests wait for memory, a converted response is freed once its client has not read for this
+/// long, or once the response is `FRAME_TIMEOUT` old. The response is rebuilt from the log when the client
+/// continues.
 const STALL_TIMEOUT: Duration = Duration::from_millis(100);
 const FRAME_TIMEOUT: Duration = Duration::from_secs(2);
-/// A frame is dropped once its client has not read for this long, even if no request waits for memory.
+/// A converted response is freed once its client has not read for this long, even if no request waits for
+/// memory. The response is rebuilt from the log when the client continues.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const STALL_CHECK: Duration = Duration::from_millis(50);
 
-/// Builds the same frame again. Yields `None` if the records can no longer be read.
+/// Builds a converted response again from the log, after it was freed to save memory. Yields `None` if the
+/// records can no longer be read.
 pub(crate) type FrameRebuilder = Box<dyn FnMut() -> BoxFuture<'static, Option<ChargedFrame>> + Send>;
 
-/// Holds the frame; empty while the frame is dropped.
+/// Holds the encoded response; `None` while the response is freed because its client is slow to read.
 type FrameSlot = Mutex<Option<ChargedFrame>>;
 
 pub(crate) struct ChargedFrame {
@@ -55,8 +59,9 @@ pub struct ConvertedResponse {
     slot: Arc<FrameSlot>,
     rebuild: FrameRebuilder,
     len: usize,
-    /// The checksum of the original frame, which a rebuilt frame must match. After an unclean election, the
-    /// log may have different records of the same length.
+    /// The checksum of the response as it was first built. If the response is freed and rebuilt from the log,
+    /// the new bytes must match: after an unclean election, the log may have different records of the same
+    /// length.
     checksum: u32,
     /// How many bytes of the frame have been handed out for sending.
     position: usize,
@@ -73,10 +78,11 @@ impl ConvertedResponse {
         self.len - self.position
     }
 
-    /// Replaces `step` with the frame's next bytes.
+    /// Replaces `step` with the next chunk of the encoded response. Rebuilds the response from the log if it
+    /// was freed because the client was slow.
     ///
     /// # Errors
-    /// Fails if the frame was dropped and can't be rebuilt. The caller must then close the connection.
+    /// Fails if the response can't be rebuilt with the same bytes. The caller must then close the connection.
     pub async fn next_step(&mut self, step: &mut Vec<u8>) -> io::Result<()> {
         while !self.copy_step(step) {
             let lost = || io::Error::other("the records of its unread response are gone");
@@ -89,7 +95,8 @@ impl ConvertedResponse {
         Ok(())
     }
 
-    /// Copies the frame's next chunk into `step`. Returns `false` if the frame has been dropped.
+    /// Copies the next chunk of the encoded response into `step`. Returns `false` if the response has been
+    /// freed, and must be rebuilt first.
     fn copy_step(&mut self, step: &mut Vec<u8>) -> bool {
         let mut slot = self.slot.lock();
         let Some(charged) = slot.as_mut() else { return false };
@@ -113,8 +120,8 @@ impl fmt::Debug for ConvertedResponse {
     }
 }
 
-/// Spawns a task that drops the frame if the client stalls. A task is needed because the response isn't
-/// polled while the client's socket is full.
+/// Puts the encoded response into a shared slot, and spawns a task that frees the response if the client
+/// stops reading. A task is needed because nothing polls the response while the client's socket is full.
 fn watched(frame: ChargedFrame) -> Arc<FrameSlot> {
     let slot = Arc::new(Mutex::new(Some(frame)));
     tokio::spawn(drop_when_stalled(Arc::downgrade(&slot)));

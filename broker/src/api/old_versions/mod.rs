@@ -1,6 +1,7 @@
 //! Serves the old request versions that Kafka 4 has dropped: the request is up-converted and handled like any
-//! other, and the response is down-converted (decision 0081). Records are converted on the thread pool for
-//! slow checks, and only after the request has passed its limits and authorization.
+//! other, and the response is down-converted (decision 0081). Records are converted on the thread pool that
+//! also does the slow validation of produced batches, and only after the request has passed its limits and
+//! authorization.
 
 pub(super) mod converted_response;
 
@@ -74,8 +75,9 @@ pub async fn begin_older(
             limit.raise(&request).await?;
         }
 
-        // If `old_versions::survey` has not counted the request's entries, the up-converted request must be
-        // limited like a client's own.
+        // `older::survey` counts the partitions of only some request types. If it gave no count, the limit on
+        // a request's size in partitions wasn't checked above. Then pass the up-converted request on as a
+        // client's, so that the normal path checks that limit.
         let source = if partitions.is_some() { RequestSource::Converter } else { RequestSource::Client };
         let progress = match request.header.key() {
             ApiKey::Fetch => converter.begin_fetch(&request)?,
@@ -126,8 +128,8 @@ impl Converter {
         request: Request,
         permit: &mut Option<Permit>,
     ) -> Result<HandlerResult, ConversionFailure> {
-        // A throttled client waits before its records are converted. The request's bytes are charged to the
-        // quota below.
+        // A throttled client waits before its records are converted. Pass 0 bytes here, because the request's
+        // size is charged to the quota after the conversion.
         throttling::admit(&self.throttle, &request.header, 0, permit).await;
 
         // The conversion discards a denied topic's records for good, so it must not rely on stale ACLs.
@@ -140,7 +142,8 @@ impl Converter {
         let (upgraded, downgrade) = self.on_pool(move || converter.upgrade(&request)).await??;
         let upgraded_bytes = upgraded.body.len();
 
-        // The converted batches replace the message sets in memory, so they also replace them in the budget.
+        // The converted batches replace the original message sets in memory. So replace the request's
+        // reservation in the memory budget by one for the new size.
         if upgraded_bytes > SMALL_BYTES {
             *permit = Some(Budget::of_process().charge(Lane::Produce, upgraded_bytes));
         }
@@ -152,8 +155,8 @@ impl Converter {
             rejection_log::report(self.connection.peer, upgraded.header.client_id.as_deref(), &reason);
         }
 
-        // The quota is charged for the converted request's size. If the client sent more bytes than that,
-        // charge the difference.
+        // `begin_upgraded` charges the produce quota for the converted request's size. If the client sent
+        // more bytes than that, charge the difference too.
         let progress = self.begin_upgraded(upgraded, downgrade, RequestSource::Converter, permit).await;
         self.throttle.charge(QuotaType::Produce, sent_bytes.saturating_sub(upgraded_bytes) as f64);
         Ok(progress)
@@ -173,7 +176,8 @@ impl Converter {
 
     fn upgrade(&self, request: &Request) -> Result<(Request, Downgrade), WireError> {
         let limits = DecompressionLimits {
-            // A message set is in memory twice during the conversion: as messages and as records.
+            // One message set may decompress to at most half of the memory budget, because the conversion
+            // holds it twice: as old messages and as new records.
             set_bytes: (Budget::of_process().limit() / 2).min(DEFAULT_RECORDS_LIMIT),
             request_bytes: self.broker.table.configs().socket_request_max_bytes,
         };
@@ -195,8 +199,8 @@ impl Converter {
         }
     }
 
-    /// Begins an old Fetch. Later requests don't depend on a fetch, so all its reads happen in the second
-    /// phase.
+    /// Begins a Fetch of an old version. All reads happen in the returned future, while the connection's
+    /// later requests begin, because no later request depends on a fetch.
     fn begin_fetch(self, request: &Request) -> Result<HandlerResult, ConversionFailure> {
         let mut fetch = OlderFetch::new(request, usize::from(rand::random::<u16>()))?;
         // Limit the response to one second of the quota, as for a current Fetch. A larger response could need
@@ -216,8 +220,9 @@ impl Converter {
         mut fetch: OlderFetch,
         arrived: Instant,
     ) -> Result<ResponseAction, ConversionFailure> {
-        // The memory is held as an expiring `MemoryLease`, because a hung disk must not block the consumers
-        // of other disks.
+        // `room` is this fetch's reservation in the memory budget for converting records. It is a
+        // `MemoryLease`, which expires, so that a read from a hung disk can't keep the memory from the
+        // consumers of other disks.
         let mut room = None;
         let mut sources = Vec::new();
         loop {
@@ -235,8 +240,8 @@ impl Converter {
             let used = if stored_bytes == 0 {
                 fetch.add_read(load(parts))?
             } else {
-                // A fetch that already holds memory doesn't wait for more, since fetches could then deadlock
-                // each other.
+                // Reserve memory only if this fetch holds none yet. Fetches that each held some memory and
+                // waited for more could deadlock.
                 if room.is_none() {
                     room = Some(acquire_room(fetch.room(stored_bytes)).await);
                 }
@@ -324,7 +329,8 @@ fn slice_of(part: &Part<LogSlice>) -> Option<LogSlice> {
     }
 }
 
-/// Reads a response's slices.
+/// Reads into memory the records of a response, which `parts` has as ranges of segment files. A range that
+/// can't be read becomes `None`.
 fn load(parts: Vec<Part<LogSlice>>) -> Vec<Part<Option<Bytes>>> {
     let load = |part| match part {
         Part::Bytes(bytes) => Part::Bytes(bytes),
@@ -333,8 +339,8 @@ fn load(parts: Vec<Part<LogSlice>>) -> Vec<Part<Option<Bytes>>> {
     parts.into_iter().map(load).collect()
 }
 
-/// Reads a slice, which may block on the disk. An error invalidates the slice, so that the next fetch locates
-/// the corruption.
+/// Reads a range of a segment file, which may block on the disk. After an error, the range no longer counts
+/// as verified, so that the next fetch verifies it and locates the corruption.
 fn read_slice(slice: &LogSlice) -> Option<Bytes> {
     slice.prefetched().or_else(|| slice.read().inspect_err(|_| slice.invalidate()).ok())
 }

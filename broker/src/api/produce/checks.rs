@@ -20,15 +20,17 @@ use crate::partition::append_policy::{
 };
 use crate::partition::{Partition, RETRY_BATCH};
 
-/// How long a request waits for schemas that this broker has yet to read.
+/// How long a Produce request waits for the schema validator to load newly registered schemas, when a record
+/// names a schema that this broker doesn't know.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pool has a thread for each processor, within these bounds.
 const THREADS_MIN: usize = 2;
 const THREADS_MAX: usize = 16;
-/// After this time on the pool, a request's remaining batches queue behind other requests.
+/// How long one request's batches are validated on a pool thread at a stretch. The remaining batches then
+/// queue behind other requests.
 const TIME_SLICE: Duration = Duration::from_millis(20);
-/// Once recompression has added this many bytes to a request, its remaining batches that could grow get a
-/// retriable error.
+/// Recompressing a batch with its topic's `compression.type` can enlarge it. Once a request has grown by this
+/// many bytes, its remaining batches that could grow get a retriable error.
 const GROWTH_BYTES_MAX: usize = 32 << 20;
 
 /// The thread pool for slow record checks, and the schema validator once the broker has been given one.
@@ -53,8 +55,9 @@ impl Default for ValidationPool {
 }
 
 impl ValidationPool {
-    /// Waits for the permit that a request needs if its batches [may expand](ProduceChecks::may_expand). The
-    /// caller must hold the permit until the append.
+    /// Waits for one of the few permits to recompress batches, which a request needs if its batches [may
+    /// grow](ProduceChecks::may_expand) in the topic's codec. The caller must hold the permit until the
+    /// append, because the permits bound the memory for that growth.
     pub(super) async fn expansion_turn(&self) -> SemaphorePermit<'_> {
         self.expansions.acquire().await.expect("nothing closes the semaphore")
     }
@@ -166,7 +169,8 @@ impl ProduceChecks {
         self.growth_bytes + self.batches.iter().map(|batch| batch.records.len()).sum::<usize>()
     }
 
-    /// Whether a change of codec may multiply the size of a batch that is yet to be checked.
+    /// Whether any unchecked batch may become much larger when it is recompressed with its topic's
+    /// `compression.type`.
     pub(super) fn may_expand(&self) -> bool {
         self.batches.iter().any(|ProducePartition { records, candidate, .. }| {
             candidate
@@ -193,9 +197,9 @@ impl ProduceChecks {
             .any(|one| matches!(one.state, CheckStage::Unchecked | CheckStage::AwaitsSchemas(_)))
     }
 
-    /// Checks the batches that `begin` has left unchecked. If a batch names an unknown schema, lets the
-    /// validator catch up and checks that batch again. Returns `None` if work on the pool panicked or was
-    /// cancelled.
+    /// Checks the batches that `begin` has left unchecked. If a batch names an unknown schema, has the schema
+    /// validator load the latest schemas, and checks that batch again. Returns `None` if work on the pool
+    /// panicked or was cancelled.
     pub(super) async fn finish(mut self, context: &RequestContext) -> Option<Self> {
         self = self.pass(context).await?;
 
@@ -209,7 +213,8 @@ impl ProduceChecks {
         Some(self)
     }
 
-    /// Goes over all batches once, on the pool if any check is slow.
+    /// Runs the remaining checks of every batch once. Uses the validation thread pool if any check is slow,
+    /// and otherwise the current thread.
     async fn pass(mut self, context: &RequestContext) -> Option<Self> {
         let is_slow = self.candidates().any(|one| match &one.state {
             CheckStage::Unchecked => true,
@@ -230,7 +235,8 @@ impl ProduceChecks {
         Some(self)
     }
 
-    /// Checks batches from index `first` for one time slice. Returns the index of the next batch to check.
+    /// Checks batches from index `first` on, until all are done or `TIME_SLICE` has passed. Returns the index
+    /// of the next batch to check.
     fn check_from(&mut self, first: usize, validation: &ValidationPool) -> usize {
         let began = Instant::now();
         for (index, ProducePartition { records: bytes, candidate, .. }) in
@@ -270,8 +276,9 @@ impl ProduceChecks {
     }
 }
 
-/// The error for a batch beyond `GROWTH_BYTES_MAX`. A retry makes progress, because the first batch of a
-/// request never gets this error.
+/// The retriable error for a batch that isn't recompressed, because recompression has already enlarged its
+/// request by `GROWTH_BYTES_MAX`. A retry makes progress, because the first batch of a request never gets
+/// this error.
 fn outgrown() -> BatchRejection {
     let message =
         format!("the request has grown by over {} MiB in its topics' codecs", GROWTH_BYTES_MAX >> 20);

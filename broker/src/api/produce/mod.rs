@@ -1,5 +1,6 @@
 //! Produce: validates each partition's batch and appends it in request order. The response is sent later,
-//! after the flushes that `acks` requires. See walk 1 of docs/ARCHITECTURE.md.
+//! after the flushes that `acks` requires. See the section "Walk 1: a produced batch" of
+//! docs/ARCHITECTURE.md.
 
 pub(super) mod checks;
 mod response;
@@ -83,8 +84,8 @@ async fn check_and_append(
 
     let mut _expansion_turn = None;
     if checks.may_expand() {
-        // Few requests may recompress at a time, so a request must not hold that permit while it waits for a
-        // slow disk.
+        // Wait for the disks before taking the permit to recompress batches. Only a few such permits exist,
+        // so a request must not hold one while it waits for a slow disk.
         wait_for_disks(&context, &mut checks).await;
         _expansion_turn = Some(context.validation.expansion_turn().await);
     }
@@ -99,7 +100,8 @@ async fn check_and_append(
     }
 
     wait_for_disks(&context, &mut checks).await;
-    // During these waits, a move between log directories may have paused a partition's producers.
+    // While this request waited, one of its replicas may have begun to switch to another log directory, which
+    // blocks appends to that replica. Wait for the switch to end.
     if let Some(partition) = paused_partition(&context, &checks.batches) {
         context.table.producer_pauses.wait(partition).await;
     }
@@ -131,8 +133,9 @@ fn is_delayed_by(dir: &OnlineDirectory, checks: &ProduceChecks) -> bool {
 
     let mut logs = checks.candidates().map(|batch| batch.partition.log()).filter(|log| dir.owns(log));
     if dir.has_journal_capacity() {
-        // Only the segments' syncs lag. Small appends need not wait for those: they go to the journal, which
-        // bounds their memory by its own capacity.
+        // The journal (the log directory's write-ahead log) has room, so only the fsyncs of segment files are
+        // behind. Small appends need not wait for those: they go to the journal, whose own capacity bounds
+        // their memory.
         let bytes = checks.record_bytes();
         logs.any(|log| !log.is_small_append(bytes))
     } else {
@@ -140,8 +143,9 @@ fn is_delayed_by(dir: &OnlineDirectory, checks: &ProduceChecks) -> bool {
     }
 }
 
-/// Waits until the log directories that the request writes to have capacity. Batches for a directory that
-/// refuses the request fail with `KAFKA_STORAGE_ERROR`.
+/// Waits until each log directory that the request writes to has worked off enough of its unflushed writes. A
+/// directory with a faulty disk refuses the request instead, and the batches for that directory fail with
+/// `KAFKA_STORAGE_ERROR`.
 async fn wait_for_disks(context: &RequestContext, checks: &mut ProduceChecks) {
     let bytes = checks.record_bytes();
     for dir in &context.table.dirs().open {
@@ -206,7 +210,8 @@ fn read(
         Some(_) => id.map(|id| ProduceTransaction::of(id, &batches, context.version())).transpose(),
         None => Err(ErrorCode::INVALID_REQUIRED_ACKS),
     };
-    // With invalid acks every batch fails. `All` only ensures that the errors get a response.
+    // If `acks` is invalid, `transaction` holds the error, which fails every batch. Use `Acks::All` then,
+    // only so that the client gets a response with those errors.
     Ok((ProduceParams { acks: acks.unwrap_or(Acks::All), timeout, transaction }, batches))
 }
 
@@ -225,9 +230,9 @@ fn append_all(context: &RequestContext, terms: &ProduceParams, checks: ProduceCh
     let appender = ProduceAppender { context, terms, now: checks.now };
     // Appending consumes the batches, so their records are freed without waiting for the response.
     let mut appended = Vec::with_capacity(checks.batches.len());
-    // Each append may open or create a file, and thousands of appends must not delay other connections. With
-    // several log directories, every append would switch to blocking mode separately, which costs more than
-    // switching once for the request.
+    // Run the appends as one piece of blocking work in two cases. With very many partitions, the appends may
+    // each open or create a file, and must not delay the thread's other connections. With several log
+    // directories, every append would enter blocking mode separately, which costs more than entering it once.
     blocking_if(checks.batches.len() > INLINE_PARTITIONS || context.table.dirs().are_several(), || {
         appended.extend(checks.batches.into_iter().map(|one| appender.take(one)))
     });
@@ -264,7 +269,8 @@ impl ProduceAppender<'_> {
                 (self.append(&target, &partition, &policy, state), Some(partition))
             }
             Err(UnservedReason::Absent(code)) => (Err(self.reject_absent(&target, code)), None),
-            // The authorizer has reported the denial already.
+            // Unlike the other errors, an ACL denial isn't logged here, because the authorizer has logged it
+            // already.
             Err(UnservedReason::Denied(code)) => {
                 self.note_refusal(&target, &records, code, None);
                 return ProducePartitionStatus { target, result: Err(code.into()), partition: None };

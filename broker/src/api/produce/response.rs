@@ -1,4 +1,5 @@
-//! The second phase of Produce: waits for the flushes that `acks` requires, and builds the response.
+//! The part of Produce after the appends: waits for the flushes that `acks` requires, and builds the
+//! response.
 
 use std::sync::Arc;
 
@@ -28,12 +29,13 @@ pub(super) enum AcceptedBatch {
 pub(super) struct ProducePartitionStatus {
     pub target: Target,
     pub result: Result<AcceptedBatch, BatchRejection>,
-    /// The local replica, which supplies the leader hint of an error.
+    /// The local replica, from which a `NOT_LEADER_OR_FOLLOWER` error gets the current leader (KIP-951).
     pub partition: Option<Arc<Partition>>,
 }
 
-/// Responds once every batch has its outcome. A batch is reported as written only if its ticket has completed
-/// without an error, which takes the flushes that `acks` requires. A failed batch may still be in the log.
+/// Responds once every batch has succeeded or failed. A batch is reported as written only if its
+/// `DelayedProduce` has completed without an error, which happens only after the flushes that `acks`
+/// requires. A batch that is reported as failed may still be in the log.
 pub(super) fn respond(
     context: RequestContext,
     mut appended: Vec<ProducePartitionStatus>,
@@ -41,7 +43,8 @@ pub(super) fn respond(
 ) -> PendingResponse {
     Box::pin(async move {
         for ProducePartitionStatus { result, .. } in &mut appended {
-            // The wait for the transaction coordinator's verification has its own deadline.
+            // A transactional batch is appended only once the transaction coordinator has verified it.
+            // `deadline` isn't applied to that wait, because the verification has its own timeout.
             if let Ok(AcceptedBatch::Transactional(admission)) = result {
                 let admitted = admission.await.unwrap_or(Err(RETRY_BATCH));
                 *result = admitted

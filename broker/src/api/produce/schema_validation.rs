@@ -40,7 +40,7 @@ pub type RecordCheck<'a> = Box<dyn FnMut(&RawRecord<'_>) -> Result<(), SchemaVio
 
 /// Validates records against the registered schemas. The binary supplies the implementation.
 pub trait SchemaValidator: Send + Sync {
-    /// The check for the records of one batch.
+    /// Returns a function that validates each record of one batch for `topic` against its schema.
     fn record_check<'a>(&'a self, topic: &'a TopicName, config: &'a TopicConfig) -> RecordCheck<'a>;
 
     /// Answers a request for a schema in the tagged `fields` of DescribeCluster. Yields the response's tagged
@@ -69,16 +69,17 @@ pub(super) fn is_slow(config: &TopicConfig, batch: &Batch) -> bool {
     parses(config) || batch.header.compression() != Ok(Compression::None)
 }
 
-/// Rejects a batch with `violation`, or with a retriable error if the schemas couldn't be checked. A
-/// producer's retry of a batch that is already in the log succeeds, whatever has happened to its schemas
-/// since.
+/// Handles a batch that didn't pass schema validation. Rejects it with `violation`, or with a retriable error
+/// if `violation` is `None` because the schemas couldn't be read. The exception is a producer's retry of a
+/// batch that is already in the log, which succeeds even if the schemas have changed since.
 pub(super) fn reject(
     partition: &Partition,
     batch: Batch,
     violation: Option<BatchRejection>,
 ) -> BatchValidation {
     if matches!(partition.log().producers().check(&batch.header), Ok(SequenceCheck::Duplicate(_))) {
-        // The log recognizes the duplicate too, and returns its offsets without appending it.
+        // Letting the duplicate pass is safe: the append recognizes it too, and returns the original offsets
+        // without writing it again.
         return Ok(batch);
     }
 
@@ -113,7 +114,7 @@ enum SchemaCheckError {
 
 impl SchemaCheckState {
     /// Validates a batch; a rejection lists up to `nameable` invalid records. Returns `None` if a schema is
-    /// unknown and the validator should catch up first.
+    /// unknown and the validator should first load the latest schemas.
     pub(super) fn check(
         &mut self,
         validator: &dyn SchemaValidator,

@@ -17,7 +17,8 @@ use crate::transaction::{EnlistMode, Participant, Producer};
 
 /// The first version that knows `TRANSACTION_ABORTABLE`.
 const ABORTABLE: i16 = 11;
-/// The first version of transaction version 2, in which Produce adds partitions to the transaction.
+/// The first Produce version that uses transaction protocol version 2 (KIP-890), in which Produce itself adds
+/// its partitions to the transaction.
 const ADDS_PARTITIONS: i16 = 12;
 
 /// The transaction that a Produce request names.
@@ -85,8 +86,8 @@ impl ProduceTransaction {
         let participant = Participant::Partition(partition.topic().clone(), partition.id());
         let mode = if version >= ADDS_PARTITIONS { EnlistMode::Add } else { EnlistMode::Verify };
 
-        // The batch may still wait for the transaction coordinator after the request has released its memory
-        // permit, so the batch is charged to the budget separately.
+        // Reserve memory for a large batch separately. The request's own reservation ends when its handler
+        // returns, but the batch may stay in memory longer, while it waits for the transaction coordinator.
         let bytes = header.total_len();
         let permit = (bytes > SMALL_BYTES).then(|| Budget::of_process().charge(Lane::Produce, bytes));
 

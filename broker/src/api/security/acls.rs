@@ -53,7 +53,7 @@ pub(crate) async fn describe(context: &RequestContext, request: DescribeAclsRequ
 
     context.security.store.catch_up().await;
     let selected = select(context, &filter);
-    // The selection is sorted, so the ACLs of one pattern are adjacent.
+    // `select` returns the ACLs sorted, so the ACLs of one resource pattern are adjacent.
     let patterns = selected.as_deref().unwrap_or_default().chunk_by(|a, b| a.pattern == b.pattern);
     let resources = patterns.map(described).collect();
     DescribeAclsResponse::from_result(selected).with_resources(resources)
@@ -142,7 +142,8 @@ impl AuditedRequest for DeleteAclsRequest {
 }
 
 pub(crate) async fn delete(context: &RequestContext, request: DeleteAclsRequest) -> DeleteAclsResponse {
-    // Filters select from this broker's copy of the ACLs. A stale copy would leave newer ACLs in force.
+    // Bring this broker's copy of the ACLs up to date first, because the filters are matched against that
+    // copy. A stale copy would miss newer ACLs, which would then stay in force.
     let is_current = context.security.store.catch_up().await;
     let mut to_delete = BTreeSet::new();
     let mut selections = Vec::new();
@@ -151,7 +152,7 @@ pub(crate) async fn delete(context: &RequestContext, request: DeleteAclsRequest)
             || Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "The coordinator doesn't respond."));
         let mut selected = if is_current { select(context, filter) } else { timed_out() };
         if let Ok(acls) = &mut selected {
-            // An ACL is reported for the first filter that selects it.
+            // If several filters match an ACL, report the ACL only in the result of the first filter.
             acls.retain(|acl| to_delete.insert(acl.clone()));
         }
         selections.push(selected);

@@ -1,5 +1,6 @@
 //! AlterUserScramCredentials: sets and deletes credentials, all of a user's changes or none (KIP-554).
-//! Deleting a user's last credential also revokes its certificates.
+//! Deleting a user's last credential also revokes the TLS client certificates that the cluster has issued to
+//! that user.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -84,13 +85,16 @@ pub(crate) async fn handle(
         results.push(AlterUserScramCredentialsResult::from_result(altered).with_user(names::text(user)));
     }
 
-    // Delay the response until a newly issued certificate would no longer fall under a revocation made above.
+    // Deleting a user's last credential revokes the user's TLS certificates, including those issued in the
+    // next moments. Delay the response until that time is over, so that a certificate issued after the
+    // response is valid.
     tokio::time::sleep(wait).await;
     AlterUserScramCredentialsResponse::default().with_results(results)
 }
 
-/// Applies one user's changes. Returns the time during which a new certificate of the user would still count
-/// as revoked.
+/// Applies one user's credential changes. Deleting the last credential also revokes the user's TLS
+/// certificates. Returns how much longer a newly issued certificate would fall under that revocation, or
+/// zero.
 async fn alter(
     context: &RequestContext,
     user: &str,
@@ -99,8 +103,8 @@ async fn alter(
     let store = &context.security.store;
     let changes = validate(user, alterations)?;
     let mut wait = Duration::ZERO;
-    // Revoke the certificates before deleting the last credential, so that a request that fails halfway can
-    // be repeated.
+    // If this deletes the user's last credential, revoke the user's TLS certificates first. A request that
+    // fails between the two steps can then be repeated, because the credential still exists.
     if changes.values().all(Option::is_none) && context.trust.credentials().is_some() {
         store.catch_up().await;
         let mut left = store.user_config(user).unwrap_or_default();

@@ -24,11 +24,12 @@ use crate::api::{RequestContext, invalid_request, names};
 use crate::config::Configs;
 use crate::controller::AdminError;
 
-/// The match types of a filter: a name, the default, or either.
+/// Kafka's `match_type` codes in a DescribeClientQuotas filter: the entity with an exact name, the default
+/// entity, or any entity of the type.
 const EXACT: i8 = 0;
 const DEFAULT: i8 = 1;
 const ANY: i8 = 2;
-/// The tolerance for values that must be whole numbers.
+/// Quota values are floats on the wire. A value that must be a whole number may differ from one by this much.
 const EPSILON: f64 = 1e-6;
 
 #[derive(Debug, thiserror::Error)]
@@ -169,8 +170,8 @@ async fn alter_entity(
         return Ok(());
     }
 
-    // A user's SCRAM credentials are stored in the same configs. They are kept, because `values` has only
-    // quota keys.
+    // Change only the keys in `values`, which are all quota keys. The entity's stored configs also hold a
+    // user's SCRAM credentials, which must be kept.
     let change = |configs: &mut Configs| {
         configs.retain(|key, _| !values.contains_key(key));
         configs.extend(values.iter().filter_map(|(key, value)| Some((key.clone(), value.clone()?))));

@@ -1,4 +1,5 @@
-//! AlterShareGroupOffsets: sets the start offsets of a share group that is empty or paused (KIP-932).
+//! AlterShareGroupOffsets: sets the start offsets of a share group that has no members, or whose consumption
+//! an operator has paused (KIP-932).
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! DescribeShareGroupOffsets: start offsets and lag (KIP-932, KIP-1226), from the states in the registry and
-//! the leaders' log offsets.
+//! DescribeShareGroupOffsets: start offsets and lag (KIP-932, KIP-1226), computed from each share partition's
+//! delivery state in the registry and the log offsets that the partition's leader reports.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! What ShareFetch and ShareAcknowledge have in common: authorization, the member, and acknowledgements.
+//! What ShareFetch and ShareAcknowledge have in common: authorization, the validation of group and member
+//! ids, and applying acknowledgements.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,14 +68,16 @@ pub(super) fn invalid(message: &str) -> ShareRequestError {
     ShareRequestError::new(ErrorCode::INVALID_REQUEST, message)
 }
 
-/// A share partition that this broker has claimed, and the sequence number of the state write to wait for.
+/// A share group's delivery state of a partition that this broker leads, and the sequence number of the write
+/// of that state which makes an acknowledgement durable.
 type AwaitedWrite = (Arc<SharePartitionClaim>, u64);
 
 /// Acknowledgements that are applied in memory, each with the write that will make it durable.
 pub(super) struct AppliedAcknowledgements(Vec<(SharePartitionKey, Result<AwaitedWrite, ShareRequestError>)>);
 
 impl AppliedAcknowledgements {
-    /// Waits until the acknowledgements are durable. A partition that is named twice gets its first error.
+    /// Waits until the acknowledgements are durable. If the request names a partition twice, the partition's
+    /// result is the first error, if any.
     pub async fn results(self, arrived: Instant) -> AcknowledgeResults {
         let mut results = AcknowledgeResults::new();
         for (key, applied) in self.0 {
@@ -122,8 +125,9 @@ impl RequestContext {
         let apply = |key, acknowledgements: Result<Acknowledgements, AcknowledgeError>| {
             let mut acknowledgements = acknowledgements?;
             if epoch == FINAL_EPOCH {
-                // Some clients release their prefetched records as they close. Those releases are not failed
-                // deliveries, so ignore them: closing the session returns all records that the member holds.
+                // Some clients send RELEASE for their prefetched records as they close. Ignore those
+                // releases, so that they don't count as failed deliveries. Closing the session makes all the
+                // member's records available again anyway.
                 acknowledgements = acknowledgements.without_releases();
             }
 
@@ -139,7 +143,8 @@ impl RequestContext {
         AppliedAcknowledgements(applied)
     }
 
-    /// The leader to name in the response for a partition with these errors (KIP-951).
+    /// The current leader to name in a partition's response (KIP-951), if `errors` include
+    /// `NOT_LEADER_OR_FOLLOWER` and another broker leads the partition.
     pub(super) fn share_leader(
         &self,
         (topic, id): SharePartitionKey,

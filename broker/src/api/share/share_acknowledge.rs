@@ -1,4 +1,5 @@
-//! ShareAcknowledge: a member's acknowledgements without a fetch, and the redrive of dead letters.
+//! ShareAcknowledge: a member's acknowledgements without a fetch. With a Loggos-only tagged field, the
+//! request is a *redrive* instead: it makes dead-lettered records available to the share group again.
 
 use bytes::Bytes;
 use loggos_protocol::ids::{GroupId, TopicId};
@@ -24,7 +25,8 @@ pub(crate) fn guard(
     requests::guard(check, request.group_id.as_ref(), request.topics.iter().map(|topic| topic.topic_id))
 }
 
-/// Only a redrive of dead letters is audited, not ordinary acknowledgements.
+/// Only a redrive, which makes dead-lettered records available to the share group again, is audited. Ordinary
+/// acknowledgements are not.
 impl AuditedRequest for ShareAcknowledgeRequest {
     fn actions(&self) -> Vec<String> {
         if !self.unknown_tagged_fields.contains_key(&redrive::TAG) {
@@ -51,14 +53,15 @@ impl AuditedRequest for ShareAcknowledgeRequest {
     }
 }
 
-/// What remains for the second phase of a ShareAcknowledge: awaiting durability, or redriving dead letters.
+/// The asynchronous part of a ShareAcknowledge: either waiting until the applied acknowledgements are
+/// durable, or a redrive, which makes dead-lettered records available to the share group again.
 enum AcknowledgeWork {
     Acknowledge(AppliedAcknowledgements),
     Redrive(Vec<PartitionAcknowledgements>),
 }
 
-/// Applies the acknowledgements in the first phase, so that they don't wait behind a fetch on the same
-/// connection.
+/// Begins a ShareAcknowledge. The acknowledgements are applied here and not in the returned future, which
+/// would have to wait behind an earlier ShareFetch on the same connection.
 pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExit> {
     let (request, responder) = call.admit::<ShareAcknowledgeRequest>()?;
     let context = call.context.clone();
@@ -125,7 +128,8 @@ async fn reopen(
             let ranges = ranges?;
             claim.redrive(&ranges, arrived).await
         };
-        // A partition that is named twice keeps its first error, and its later ranges are not reopened.
+        // If the request names a partition twice and the first entry has failed, keep that error, and don't
+        // make the second entry's offsets available for delivery again.
         if results.get(&key).is_none_or(Result::is_ok) {
             results.insert(key, reopened.await);
         }

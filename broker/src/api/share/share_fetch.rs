@@ -31,12 +31,15 @@ use crate::share_delivery::{
 
 /// The acquire mode in which MaxRecords is exact (KIP-1206).
 const RECORD_LIMIT: i8 = 1;
-/// The least wait of a fetch while a share partition is being loaded or reads from tiered storage, so that no
-/// client spins.
+/// A fetch waits at least this long, even with a shorter `max_wait_ms`, while a share partition's state is
+/// being loaded or its records are being downloaded from tiered storage. Otherwise the client would refetch
+/// in a busy loop.
 const PENDING_WAIT_MIN: Duration = Duration::from_secs(1);
-/// Partitions that are pending or have an error are tried again this often.
+/// How often a waiting fetch retries the partitions that have an error, are still being loaded, or wait for
+/// tiered storage.
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// A fetch waits at most this long while the broker awaits acknowledgements, which may queue behind it.
+/// The longest wait of a fetch while the broker is waiting for acknowledgements. Clients don't send those
+/// until their fetch has returned.
 const WAIT_BEFORE_ACKNOWLEDGEMENTS: Duration = Duration::from_millis(100);
 
 /// The records that a ShareFetch has acquired in each partition, or the partition's error.
@@ -59,11 +62,12 @@ pub(crate) fn begin(call: &RequestAttempt<'_>) -> Result<HandlerResult, EarlyExi
 
     Ok(HandlerResult::pending(async move {
         if applied.as_ref().is_err_and(|failure| failure.code == ErrorCode::SHARE_SESSION_LIMIT_REACHED) {
-            // Wait before refusing: clients would repeat the request immediately, and another session may end
-            // meanwhile.
+            // The broker has too many share sessions. Wait for `max_wait_ms` and try again before refusing:
+            // the client would repeat the request immediately, and another session may end meanwhile.
             sleep_until(deadline).await;
             if context.connection.presence.is_open() {
-                // The refused attempt has changed nothing, so no acknowledgement applies twice.
+                // Applying the request a second time is safe: the first attempt failed at the session limit
+                // before it changed anything, so no acknowledgement is applied twice.
                 applied = apply(&context, &request);
             }
         }
@@ -130,7 +134,8 @@ fn apply(
     Ok((session, applied))
 }
 
-/// Acquires from the session's partitions, and waits until one has records or a new error.
+/// Acquires records for the member from the share session's partitions. Waits until a partition has records
+/// or an error that the member hasn't been sent yet, or until `deadline`.
 async fn fetch(
     context: &RequestContext,
     session: &ShareSession,
@@ -149,10 +154,11 @@ async fn fetch(
     let partitions = session.partitions();
     let pending_deadline = deadline.max(Instant::now() + PENDING_WAIT_MIN);
     let mut fetched = ShareFetchResults::new();
-    // Authorize in every round, because the client may lose its rights while it waits.
+    // Authorize the group in every iteration, because the client's ACL may be revoked while the fetch waits.
     while !session.has_ended() && context.access.allows(Read, Resource::group(session.group.as_str())) {
         session.watch.take_moved();
-        // Clearing drops only errors, because a round that acquires records ends the loop.
+        // Clearing loses no records: an iteration that acquires records ends the loop, so `fetched` has only
+        // errors here.
         fetched.clear();
         budget.begin_round();
         let mut is_pending = false;

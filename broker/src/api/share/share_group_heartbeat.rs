@@ -59,7 +59,8 @@ async fn heartbeat(
     if request.member_epoch == JOINING
         && let Err(error) = context.admin.finalize_group_types().await
     {
-        // Log the error here, because clients retry it silently.
+        // Log the error on the broker, because clients retry the heartbeat without showing the error to their
+        // user.
         context.log_error_with(error.code, "a new member of a share group", &error);
         return Err((error.code, error.message));
     }

@@ -28,8 +28,9 @@ use crate::transaction::{Participant, Producer, is_valid_name};
 const FENCED: i16 = 2;
 /// The first version that brokers send.
 const BROKERS: i16 = 4;
-/// A broker's request carries many transactions. A transaction that still awaits its markers may delay the
-/// others for this long; then it gets an error, and the broker retries.
+/// How long a transaction in a broker's batched request may wait for the markers of its producer's previous
+/// transaction. The wait delays the request's other transactions, so after this time the transaction gets an
+/// error, and the sending broker retries.
 const BROKER_WAIT: Duration = Duration::from_millis(10);
 
 /// Partitions are added all or none, so one denied topic fails the whole request.
@@ -119,7 +120,9 @@ fn participants(topics: &[AddPartitionsToTxnTopic], parse: fn(&str, i32) -> Part
     topics.iter().flat_map(|topic| topic.partitions.iter().map(move |id| parse(&topic.name, *id))).collect()
 }
 
-/// If any participant doesn't exist, returns an error code for each participant. Otherwise returns `None`.
+/// Returns `None` if all `participants` (the partitions and groups to add to a transaction) exist. Otherwise
+/// returns an error code for each: `UNKNOWN_TOPIC_OR_PARTITION` for the missing ones, and
+/// `OPERATION_NOT_ATTEMPTED` for the others.
 fn check_exist(context: &BrokerContext, participants: &[Participant]) -> Option<Vec<ErrorCode>> {
     let view = context.metadata.view();
     let exists = |participant: &Participant| match participant {

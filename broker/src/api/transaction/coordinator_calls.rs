@@ -9,7 +9,8 @@ use crate::transaction::machine::{TransactionOperation, TransactionRequest};
 use crate::transaction::{CLIENT_WAIT, Producer};
 
 impl RequestContext {
-    /// Passes an operation to the coordinator. Versions before `fenced_from` don't know `PRODUCER_FENCED`.
+    /// Passes an operation to the transaction coordinator. Request versions below `fenced_from` don't know
+    /// `PRODUCER_FENCED`, and get `INVALID_PRODUCER_EPOCH` instead.
     pub(super) async fn call_transaction_coordinator(
         &self,
 

@@ -58,8 +58,8 @@ pub(crate) fn handle(
 }
 
 fn describe(id: ProducerId, state: &ProducerState) -> describe_producers_response::ProducerState {
-    // Tools compute an open transaction's age from the last timestamp, so for an open transaction report the
-    // broker's time instead of the producer's.
+    // Tools compute an open transaction's age from the last timestamp, so for an open transaction report when
+    // the broker appended the last batch, instead of the timestamp that the producer put into the batch.
     let last_batch = if state.transaction.is_none() { state.batches.back() } else { None };
     describe_producers_response::ProducerState::default()
         .with_producer_id(id.raw().into())

@@ -63,14 +63,16 @@ async fn init(context: &RequestContext, request: &InitProducerIdRequest) -> Resu
     context.call_transaction_coordinator(id, TransactionOperation::Init(init), FENCED).await
 }
 
-/// Allocates a new id for an idempotent producer. Even a producer that resets its sequence numbers gets a new
-/// id, so its old id needs no fencing.
+/// Allocates a new producer id, with epoch 0, for a producer without a transactional id. A producer that
+/// already has an id and wants to reset its sequence numbers also gets a new id instead of a higher epoch, so
+/// its old id needs no fencing.
 async fn idempotent(context: &RequestContext) -> Result<Producer, ErrorCode> {
     let allocation = context.admin.next_producer_id();
     let allocated =
         if matches!(context.table.fencing().standing(clock::moment()), BrokerLeaseState::CutOff(_)) {
-            // A broker that is cut off hands out only the ids that it has already reserved. Waiting for the
-            // registry would block the client's Metadata requests on this connection.
+            // This broker is cut off from the cluster, so it hands out only producer ids that it has already
+            // reserved. Waiting for the registry to reserve more would block the client's Metadata requests
+            // on this connection.
             let Some(allocated) = allocation.now_or_never() else {
                 context.connection.is_sent_away.store(true, Ordering::Relaxed);
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);

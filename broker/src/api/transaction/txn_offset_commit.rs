@@ -31,7 +31,8 @@ pub(crate) fn guard(
         let indexes = topic.partitions.iter().map(|requested| &requested.partition_index);
         Some(TxnOffsetCommitResponseTopic::denied(&topic.name, indexes, &denial))
     });
-    // This also covers a denied group or transactional id, for which every topic was removed above.
+    // If no topic is left, respond without running the handler. That includes a denied group or transactional
+    // id, for which every topic was removed above.
     if request.topics.is_empty() {
         return AuthorizationResult::Deny(TxnOffsetCommitResponse::default().with_topics(denied));
     }

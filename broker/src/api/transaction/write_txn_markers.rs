@@ -1,5 +1,6 @@
 //! WriteTxnMarkers: ends transactions in the partitions that this broker leads. All markers are appended
-//! before any is awaited, so that they share the journal's writes.
+//! before any is awaited, so that they share the flushes of the journal (the write-ahead log of a log
+//! directory).
 
 use std::time::Duration;
 
@@ -144,8 +145,8 @@ fn write(
     let wait = if source == MarkerSource::Administrator { ADMINISTRATOR_WAIT } else { COORDINATOR_WAIT };
     let deadline = Instant::now() + wait;
     let partition = context.replica(RequestedTopicRef::Name(topic), partition).map_err(|absent| {
-        // Metadata lists `__consumer_offsets` even before it is created, so a retriable error would be
-        // retried forever.
+        // Loggos lists `__consumer_offsets` in Metadata even before that topic is created. The sender would
+        // retry a retriable error for it forever, so return a fatal error.
         if topic.as_str() == offsets_topic::TOPIC && !context.metadata.view().topics.contains_key(topic) {
             ErrorCode::INVALID_TOPIC_EXCEPTION
         } else {
