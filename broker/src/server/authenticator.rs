@@ -32,8 +32,8 @@ loggos_metrics::declare! {
         "Kafka clients that authenticated, by listener and mechanism";
 }
 
-/// The largest ordinary frame before a login. Only a SASL message may be larger, and needs a handshake
-/// permit.
+/// The largest ordinary request before a login. Only a SASL message may be larger, and reading it takes one
+/// of the permits that also limit concurrent TLS handshakes.
 const SMALL_FRAME: usize = 16 << 10;
 /// The least time between two logins on a connection.
 const RELOGIN_PAUSE: Duration = Duration::from_millis(500);
@@ -64,10 +64,12 @@ pub(super) struct ConnectionAuthenticator<'a> {
     pub client_id: Option<StrBytes>,
     login: SaslStateMachine,
     logged_in_at: Option<Instant>,
-    /// The client's authenticated identity; `None` until the client is accepted.
+    /// The identity that the client has been granted; `None` until the client has logged in or is admitted
+    /// without a login.
     grant: watch::Sender<Option<AuthenticationGrant>>,
     is_accepted: bool,
-    /// The connection's share of the connection limits; `None` for a server of the cluster, which is exempt.
+    /// Counts this connection against the connection limits; `None` for a server of the cluster, which is
+    /// exempt.
     slot: Option<ConnectionSlot>,
     turn: Option<HandshakePermits>,
 }
@@ -106,7 +108,8 @@ impl<'a> ConnectionAuthenticator<'a> {
             self.slot = None;
         }
 
-        // A connection that exceeds a limit is accepted only from a server, whose slot was released above.
+        // Refuse the identity if the connection exceeds a connection limit. A server of the cluster is never
+        // refused here, because dropping `slot` above has exempted it from the limits.
         let grant = if self.excess().is_none() { grant } else { None };
         let principal = grant.as_ref().map_or(Principal::Unauthenticated, |grant| grant.principal.clone());
         let AuthenticationContext { connection, listener, is_encrypted, .. } = self.client;
@@ -132,19 +135,22 @@ impl<'a> ConnectionAuthenticator<'a> {
         self.grant.subscribe()
     }
 
-    /// The limit that the connection exceeds.
+    /// The rejection that names the connection limit which this connection exceeds, if any. Such a connection
+    /// is kept only if it authenticates as a server of the cluster.
     pub fn excess(&self) -> Option<&ClientRejection> {
         self.slot.as_ref()?.excess.as_ref()
     }
 
-    /// Whether the peer is an accepted client, as opposed to a server of the cluster. Only such clients use
-    /// the request memory budget: their requests may hold the budget while waiting for a server's requests,
-    /// and logins have their own limits.
+    /// Whether the peer is an admitted client: it has logged in or needs no login, and isn't a server of the
+    /// cluster. Only the requests of such clients reserve memory in the shared budget. Servers are exempt
+    /// because clients' requests may hold all the memory while they wait for a server's request, such as a
+    /// follower's Fetch. Logins have their own limits.
     pub const fn is_accepted_client(&self) -> bool {
         self.is_accepted && self.slot.is_some()
     }
 
-    /// The size limit of frames before the client is accepted; `None` afterwards.
+    /// The size limit of a request from a client that still has to log in. `None` once the client is
+    /// admitted, when `socket.request.max.bytes` applies instead.
     pub fn frame_limit(&self) -> Option<usize> {
         if self.is_accepted {
             return None;
@@ -154,8 +160,8 @@ impl<'a> ConnectionAuthenticator<'a> {
         if self.login.mechanism().is_some() { Some(limit) } else { Some(limit.min(SMALL_FRAME)) }
     }
 
-    /// Waits until a frame of `bytes` may be buffered. Before a login, a large frame needs a handshake
-    /// permit.
+    /// Waits until a frame of `bytes` may be read into memory. Only a large frame before a login has to wait:
+    /// it takes one of the permits that also limit concurrent TLS handshakes.
     pub async fn reserve(&mut self, bytes: usize) {
         let needs_turn = !self.is_accepted && bytes > SMALL_FRAME && self.turn.is_none();
         if needs_turn && let Some(slot) = &self.slot {
@@ -163,12 +169,14 @@ impl<'a> ConnectionAuthenticator<'a> {
         }
     }
 
-    /// Whether the next frame is for [`raw_message`](Self::raw_message).
+    /// Whether the next frame is a bare SASL message without a Kafka header, as clients send after a version
+    /// 0 SaslHandshake. Such a frame must go to [`raw_message`](Self::raw_message).
     pub const fn expects_raw(&self) -> bool {
         self.login.expects_raw()
     }
 
-    /// The fast path: whether a request passes without [`inspect`](Self::inspect).
+    /// Whether a request can go straight to its handler, without the slower [`inspect`](Self::inspect): the
+    /// client is admitted, its SASL session hasn't expired, and `key` isn't a SASL request.
     pub fn is_open_for(&self, key: ApiKey) -> bool {
         self.is_accepted && !is_sasl(key) && self.login.permits(Instant::now).is_ok()
     }
@@ -197,8 +205,9 @@ impl<'a> ConnectionAuthenticator<'a> {
             (ApiKey::ApiVersions, _) => Ok(FrameDisposition::Pass),
             (_, Err(failure)) => Ok(self.fail(&failure, None).await),
             (_, Ok(())) => {
-                // The API denies every request of this client, with errors that client libraries show to the
-                // user.
+                // The client needs a login but hasn't begun one. Pass the request on anyway: the API layer
+                // refuses it, where possible with an authorization error, which client libraries show to
+                // their user.
                 self.log_mismatch(RejectionKind::Sasl, "it has not logged in");
                 Ok(FrameDisposition::Pass)
             }
@@ -347,7 +356,8 @@ impl<'a> ConnectionAuthenticator<'a> {
     }
 
     /// The SASL mechanisms offered to this client. PLAIN and OAUTHBEARER send secrets, so without TLS they
-    /// are offered only in local mode or on a listener with an explicitly configured protocol.
+    /// are offered only in local mode (where only this machine can connect) or on a listener with an
+    /// explicitly configured protocol.
     fn offered(&self) -> Vec<Mechanism> {
         let settings = &self.client.listener.settings;
         let takes_secrets =
@@ -360,8 +370,9 @@ impl<'a> ConnectionAuthenticator<'a> {
             .collect()
     }
 
-    /// Whether the client may log in as a broker by its token. The client id is only a hint: the proof is the
-    /// token, whose digest is in that broker's registration.
+    /// Whether the peer may try to log in as another broker, with that broker's secret token as its
+    /// SASL/PLAIN password. The `client.id` prefix checked here proves nothing: the proof is the token, whose
+    /// digest is in that broker's registration.
     fn may_try_token(&self) -> bool {
         self.client.listener.settings.is_inter_broker
             && self.mode() != Mode::Required

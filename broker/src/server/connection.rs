@@ -27,11 +27,12 @@ use crate::security::Principal;
 
 /// The idle time after which the kernel sends TCP keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(60);
-/// Where a login is required, the timeout of each step up to it: the first byte, the wait for a TLS handshake
-/// permit, and the login itself.
+/// On a listener that requires a login, the timeout for each of these steps: receiving the client's first
+/// byte, waiting for one of the limited permits for a TLS handshake, and the login itself.
 const LOGIN_DEADLINE: Duration = Duration::from_secs(30);
-/// How long a connection that exceeds a connection limit may take to open, and again to log in. The
-/// connection is kept only if it authenticates as a server of the cluster.
+/// For a connection that exceeds a connection limit: the time allowed for its first byte and TLS handshake,
+/// and then the same time again for its login. The connection is kept only if it authenticates as a server of
+/// the cluster.
 const PROBATION_DEADLINE: Duration = Duration::from_secs(2);
 
 /// What the connections of one listener share.
@@ -68,8 +69,9 @@ impl ListenerContext {
         };
         let mut gate = ConnectionAuthenticator::new(client, slot, certificate);
 
-        // `FuturesUnordered` polls the supervisor only when the supervisor itself is woken, not on every
-        // request.
+        // `supervise` waits for a reason to close the connection, such as a revoked credential. Wrap it in
+        // `FuturesUnordered`, which polls it only when its own waker fires, and not whenever a request wakes
+        // this task.
         let mut supervisor = FuturesUnordered::from_iter([self.supervise(
             gate.grants(),
             gate.excess().cloned(),
@@ -144,8 +146,9 @@ impl ListenerContext {
 
     /// Waits for a reason to close the connection, whatever its requests are doing.
     ///
-    /// `admission` comes from the client certificate, if the listener requires one besides the login.
-    /// Revoking either the certificate or the login closes the connection.
+    /// `grants` has the identity from the client's login, and `excess` the connection limit that the
+    /// connection exceeds, if any. `admission` is the identity from the client certificate, if the listener
+    /// requires one besides the login. Revoking either the certificate or the login closes the connection.
     async fn supervise(
         &self,
         mut grants: watch::Receiver<Option<AuthenticationGrant>>,
@@ -192,7 +195,8 @@ async fn login_overdue(excess: Option<ClientRejection>) -> ClientRejection {
 
 fn withdrawal(grant: &AuthenticationGrant, why: &str) -> ConnectionEnd {
     match &grant.principal {
-        // This is routine for a broker, which reconnects with its current certificate.
+        // Don't log a rejection for another server. Its credentials are replaced routinely, and it reconnects
+        // with its current certificate.
         Principal::Server => ConnectionEnd::Quiet(why.to_owned()),
         principal => {
             let what = format!("{} is disconnected, as {why}", principal.to_string().escape_debug());

@@ -6,12 +6,13 @@ use crate::options::BrokerOptions;
 
 /// The most open segment files, however many the system allows.
 const SEGMENTS_MAX: usize = 128 << 10;
-/// The most descriptors reserved for everything else: journals, indexes, the coordinator's files and peers,
-/// HTTP, connections of brokers, and connections on probation.
+/// The most descriptors reserved for everything but client connections and segment files: journals, indexes,
+/// the coordinator's files and peers, HTTP, connections of brokers, and the over-limit connections that get a
+/// moment to authenticate as brokers.
 const RESERVE_MAX: usize = 1024;
 
-/// The broker's budget of file descriptors: the process's limit, less the descriptors for the clients of a
-/// coordinator in the same process.
+/// The broker's budget of file descriptors: the process's limit, less the descriptors that a
+/// ZooKeeper-protocol coordinator in the same process needs for its own client connections.
 #[derive(Clone, Copy)]
 pub(crate) struct DescriptorBudget(usize);
 

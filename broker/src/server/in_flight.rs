@@ -1,6 +1,6 @@
 //! The bounded queue of in-flight requests between a connection's reader and its writer. Both run in one
-//! task, which polls the reader first, so the writer needs no waker. That saves work: a task that wakes
-//! itself is queued again, and wakes a second thread.
+//! task, which polls the reader first, so the writer sees a new request in the same poll and needs no waker.
+//! That saves work: Tokio would queue a task that wakes itself again, and wake a second worker thread for it.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -22,12 +22,13 @@ struct Occupancy<T> {
     /// The number of requests in flight; `kib` is their total size.
     requests: usize,
     kib: usize,
-    /// The reader's waker, if the reader waits for a slot.
+    /// Wakes the connection's reader, if the reader is waiting for room for another request.
     reader: Option<Waker>,
     is_closed: bool,
 }
 
-/// A request's share of the window, until [`InFlightRequests::release`].
+/// Counts one request and its size against the connection's limits on requests in flight, until it is passed
+/// to [`InFlightRequests::release`].
 #[must_use]
 pub(super) struct InFlightSlot {
     kib: usize,
@@ -44,9 +45,10 @@ impl<T> InFlightRequests<T> {
         }))
     }
 
-    /// Waits for a slot for a request of size `bytes`. Fewer than `requests_max` requests must be in flight,
-    /// and their size must be at most `bytes_max` or `bytes`, whichever is larger, so that a large request
-    /// can be received while the previous one is written. A request below 1 KiB is limited only by the count.
+    /// Waits until a request of size `bytes` may begin. Fewer than `requests_max` requests must be in flight,
+    /// and their total size must be at most `bytes_max` or `bytes`, whichever is larger. The latter lets a
+    /// large request be received while the previous large request is written to disk. A request below 1 KiB
+    /// is limited only by the count.
     pub(super) fn reserve(
         &self,
         bytes: usize,
@@ -72,13 +74,14 @@ impl<T> InFlightRequests<T> {
         self.0.lock().queue.push_back((request, slot));
     }
 
-    /// Takes the oldest request. Returns `None` once the window is closed and empty.
+    /// Waits for the oldest queued request, and takes it. Returns `None` once the queue is closed and empty.
     pub(super) fn next(&self) -> impl Future<Output = Option<(T, InFlightSlot)>> + Unpin {
         poll_fn(|_| {
             let mut state = self.0.lock();
             match state.queue.pop_front() {
                 None if !state.is_closed => {
-                    // An idle connection doesn't keep the memory of a burst.
+                    // The queue is empty, so shrink it. An idle connection shouldn't keep the capacity that a
+                    // burst of requests needed.
                     state.queue.shrink_to(REQUESTS_MAX);
                     Poll::Pending
                 }

@@ -1,7 +1,8 @@
 //! Limits on the number and creation rate of connections: in total, per listener and per address.
 //!
-//! The cluster's servers are not counted. They are known only after a login, so a few connections over a
-//! limit are kept on probation, and closed unless they authenticate as servers.
+//! The cluster's servers are not counted. A server can be recognized only after its login, so a few
+//! connections over a limit are kept briefly, *on probation*, and are closed unless they authenticate as
+//! servers.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, ToSocketAddrs};
@@ -14,13 +15,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::rejection_log::{ClientRejection, RejectionKind};
 
-/// The most connections on probation, in total and per IP address.
+/// The most connections on probation, in total and per IP address. Such a connection exceeds a connection
+/// limit, and is kept briefly in case it authenticates as a server of the cluster.
 const PROBATION: ConcurrencyBound = ConcurrencyBound { total: 256, per_address: 16 };
-/// The most concurrent TLS handshakes and large frames before a login, in total and per IP address. Further
-/// connections wait.
+/// The most connections that may do expensive work before their login at the same time, in total and per IP
+/// address. That work is a TLS handshake or receiving a large SASL message. Further connections wait.
 const HANDSHAKES: ConcurrencyBound = ConcurrencyBound { total: 512, per_address: 32 };
-/// A rate limit allows a burst of this duration. This is also the longest that a connection is delayed by its
-/// IP address's rate limit.
+/// A limit on the connection rate allows a burst of as many connections as the rate permits in this time.
+/// This is also the longest that a connection is delayed by its IP address's rate limit.
 const RATE_WINDOW: Duration = Duration::from_secs(1);
 
 /// A limit on concurrent use, for the whole broker and for each IP address.
@@ -45,7 +47,8 @@ pub(super) struct ConnectionAllowance {
 pub(super) struct ConnectionRate(Option<TokenBucket>);
 
 impl ConnectionRate {
-    /// Counts connections, and returns how long they must wait.
+    /// Takes `count` tokens, one for each new connection, at the rate `per_second`. Returns how long those
+    /// connections must wait. A negative `count` returns tokens.
     pub fn take(&mut self, count: f64, per_second: f64, now: Instant) -> Duration {
         let bucket = self.0.get_or_insert_with(|| TokenBucket::new(per_second, RATE_WINDOW, now));
         bucket.set_rate(per_second, now);
@@ -53,7 +56,8 @@ impl ConnectionRate {
     }
 }
 
-/// The connection counts, the connection rate and the handshake permits of one IP address.
+/// The state of one client IP address: its open connections, those that exceed a limit (`on_probation`), its
+/// connection rate, and its permits for concurrent TLS handshakes.
 struct AddressCounts {
     open: usize,
     on_probation: usize,
@@ -83,7 +87,8 @@ pub(super) struct ConnectionSlot {
     listener: usize,
     address: IpAddr,
     handshakes: Arc<Semaphore>,
-    /// The limit that the connection exceeds, if the connection is on probation.
+    /// The rejection that names the limit which this connection exceeds, if any. Such a connection is kept
+    /// briefly, in case it authenticates as a server of the cluster.
     pub excess: Option<ClientRejection>,
     /// How long the connection must wait because of its IP address's connection rate limit.
     pub delay: Duration,
@@ -190,7 +195,8 @@ impl AddressCounts {
     }
 }
 
-/// The permits to do expensive work for an unauthenticated client.
+/// The two permits that a TLS handshake or a large SASL message of an unauthenticated client needs: one of
+/// the client's IP address, and one of the whole broker.
 pub(super) type HandshakePermits = [Option<OwnedSemaphorePermit>; 2];
 
 impl ConnectionSlot {
@@ -272,7 +278,8 @@ mod tests {
         };
         let admit =
             |ms| limits.admit(0, [10, 0, 0, 1].into(), &allowed, start + Duration::from_millis(ms)).unwrap();
-        // Ten seconds at five per second, a burst of five, and five connections that are delayed.
+        // The expected count: 50 connections in ten seconds at five per second, the initial burst of 5, and 5
+        // more that are admitted with a delay.
         assert_eq!((0..10_100).filter(|ms| admit(*ms).excess.is_none()).count(), 50 + 5 + 5);
     }
 }

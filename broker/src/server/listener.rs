@@ -166,7 +166,8 @@ impl ConnectionAcceptor {
 
         drop(sockets);
         open.decrement(self.connections.len() as f64);
-        // Dropping the set aborts the remaining connections.
+        // Wait for the open connections to end. Those still open after the deadline are aborted when
+        // `self.connections` is dropped.
         let _ = tokio::time::timeout(CLOSE_DEADLINE, async {
             while self.connections.join_next().await.is_some() {}
         })

@@ -14,7 +14,9 @@ use crate::authentication::{AuthenticationFailure, AuthenticationGrant};
 pub(super) enum SaslEvent<'a> {
     /// The client sent a SASL message.
     Message(&'a [u8]),
-    /// The result of [`SaslAction::LookUp`]; a decoy if the user has no credential.
+    /// The result of [`SaslAction::LookUp`]. If the user has no SCRAM credential, `credential` is made up and
+    /// `is_decoy` is set, so that the exchange doesn't reveal whether the user exists. `nonce` is the
+    /// server's SCRAM nonce.
     Found { credential: Credential, is_decoy: bool, nonce: String },
     /// The result of [`SaslAction::CheckPassword`] or [`SaslAction::CheckToken`].
     Checked(Result<AuthenticationGrant, AuthenticationFailure>),
@@ -65,7 +67,8 @@ pub(super) struct SaslStateMachine {
 }
 
 impl SaslStateMachine {
-    /// Handles a SaslHandshake. After version 0, the SASL messages are raw frames without Kafka headers.
+    /// Handles a SaslHandshake for the mechanism `name`. If the request's `version` is 0, the SASL messages
+    /// that follow are raw frames without Kafka headers.
     pub fn handshake(
         &mut self,
         name: &str,
@@ -125,7 +128,7 @@ impl SaslStateMachine {
                     .verify(message)
                     .map_err(|error| AuthenticationFailure::from(error).of(server.user()));
                 // For an unknown user, `outcome` is always an error. The proof is still verified, against a
-                // decoy, so that the timing doesn't reveal whether the user exists.
+                // made-up credential, so that the timing doesn't reveal whether the user exists.
                 self.succeed(outcome?, signature?)
             }
             (Stage::CheckingPassword, SaslEvent::Checked(outcome)) => self.succeed(outcome?, Vec::new()),
@@ -159,7 +162,8 @@ impl SaslStateMachine {
         Ok((Stage::Idle, SaslAction::Succeed(message, grant)))
     }
 
-    /// Ends the session at `latest`, unless its token expires earlier. Returns the session's expiry.
+    /// Makes the SASL session expire at `latest`, unless its OAuth token expires earlier. Returns the
+    /// session's expiry, if it has one.
     pub fn limit(&mut self, latest: Option<Instant>) -> Option<Instant> {
         let grant = self.grant.as_mut()?;
         grant.expires = grant.expires.into_iter().chain(latest).min();
@@ -187,7 +191,8 @@ impl SaslStateMachine {
         self.mechanism
     }
 
-    /// Whether the next frame is a bare SASL message.
+    /// Whether the next frame is a bare SASL message without a Kafka header, as during a login after
+    /// SaslHandshake version 0.
     pub const fn expects_raw(&self) -> bool {
         self.is_raw && !matches!(self.stage, Stage::Idle)
     }
@@ -228,7 +233,9 @@ mod tests {
 
     const HASH: Hash = Hash::Sha256;
 
-    /// Sends a handshake, or a message to a server whose only password and token is "right".
+    /// Feeds `input` to `login`, and returns the resulting action. `use NAME` is a handshake for that
+    /// mechanism, and anything else is a SASL message. Plays a server that accepts only "right" as a password
+    /// or token.
     fn send(login: &mut SaslStateMachine, credential: &Credential, input: &[u8]) -> SaslAction {
         if let Some(name) = input.strip_prefix(b"use ") {
             let outcome = login.handshake(str::from_utf8(name).unwrap(), 1, &Mechanism::ALL);
@@ -251,8 +258,9 @@ mod tests {
         login.step(event)
     }
 
-    /// Counts the sequences of five inputs that end in a login, assuming that a failure doesn't close the
-    /// connection.
+    /// Tries every sequence of five handshakes and SASL messages from a client whose password and token are
+    /// `secret`, and counts the sequences that end logged in. A sequence continues after a failure, although
+    /// a real server would close the connection.
     fn sequences_that_log_in(secret: &str) -> usize {
         let credential = Credential::from_password(HASH, "right", b"abc", 4096);
         let mut client = scram::Client::new(HASH, "ann", secret, "c");

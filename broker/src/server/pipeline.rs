@@ -32,8 +32,8 @@ use crate::rejection_log::{ClientRejection, RejectionKind};
 const LINGER: Duration = Duration::from_millis(500);
 /// How long a client has to read its last responses.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
-/// A request of at least this size keeps its memory permit, as a [`MemoryLease`], until its response is
-/// ready.
+/// A request of at least this size keeps its reservation in the memory budget, as a [`MemoryLease`], until
+/// its response is ready. A smaller request gives up its reservation as soon as it has begun.
 const HELD_BYTES: usize = 16 << 10;
 /// After this many requests, the reader yields to the writer and to the thread's other connections.
 const REQUESTS_PER_TURN: usize = 64;
@@ -71,7 +71,8 @@ pub(super) async fn run(
     let idle = context.table.configs().connections_max_idle;
     let mut writing = std::pin::pin!(write(ResponseSender { stream, timeout: idle }, window));
 
-    // When the reader ends, the remaining responses are still sent. A failed send ends both halves.
+    // Run the reader and the writer together. When the reader ends, the writer still sends the remaining
+    // responses. When a send fails, both end.
     tokio::select! {
         // The reader must be polled first, because `InFlightRequests` doesn't wake the writer.
         biased;
@@ -162,16 +163,18 @@ impl ConnectionReader<'_, '_> {
         }
     }
 
-    /// Reads and begins the request whose first bytes have arrived. Waits that concern only this client, such
-    /// as its quota, come before the shared memory permit is taken, so that they delay no other client.
+    /// Reads and begins the request whose first bytes have arrived; `len` is its size. Waits that concern
+    /// only this client, such as for its quota, come before memory is reserved in the shared budget, so that
+    /// they delay no other client.
     async fn receive(
         &mut self,
         stream: &Stream,
         received: &mut FrameReader,
         len: usize,
     ) -> Result<bool, ConnectionEnd> {
-        // The caller watches for a hang-up during this yield, so the offset commits of a client that has
-        // disconnected are still dropped.
+        // Yield now and then, so that a client with many queued requests doesn't hog the thread. The caller
+        // watches for a disconnect during this yield, so the queued offset commits of a client that is gone
+        // are still dropped.
         if self.requests_in_turn == REQUESTS_PER_TURN {
             self.requests_in_turn = 0;
             tokio::task::yield_now().await;
@@ -201,8 +204,8 @@ impl ConnectionReader<'_, '_> {
         self.take(frame, slot, permit).await
     }
 
-    /// Decodes a frame, checks the client's authentication, and begins the request. The futures of
-    /// authentication are boxed to keep every connection's task small.
+    /// Decodes a frame, checks the client's authentication, and begins the request. The rarely used futures
+    /// for authentication are boxed, so that they don't enlarge every connection's task.
     async fn take(
         &mut self,
         frame: Bytes,
@@ -241,7 +244,8 @@ impl ConnectionReader<'_, '_> {
         let bytes = PREFIX_LEN + frame.len();
         drop(frame);
         if bytes > SMALL_BYTES {
-            // The header outlives the body, and its client id would keep the whole frame in memory.
+            // Copy the client id out of the request's buffer. The header is kept until the response is sent,
+            // and would otherwise keep the whole large frame in memory.
             request.header.client_id = request.header.client_id.as_ref().map(api::detached);
         }
 
@@ -274,8 +278,9 @@ impl ConnectionReader<'_, '_> {
         }
 
         let reason = diagnosis::request(frame, error);
-        // Only accepted clients are recorded. Otherwise anyone could raise `loggos doctor` findings, or evict
-        // the findings about real clients.
+        // Record a client with an unsupported request version for `loggos doctor`, but only if the client is
+        // logged in or needs no login. Otherwise anyone could cause warnings there, or push out the records
+        // of real clients.
         if reason.kind == RejectionKind::Version && self.gate.is_accepted_client() {
             let client_id = diagnosis::client_id(frame).unwrap_or_default();
             self.context.facts.refused.note(
@@ -312,9 +317,9 @@ fn unfinished(error: io::Error) -> ConnectionEnd {
     ))
 }
 
-/// Keeps a request's memory permit until its response is ready. Produce is exempt because appended records
-/// count as the disk's backlog instead. Fetches and JoinGroup are exempt because they wait for other clients,
-/// whose requests need the memory.
+/// Keeps a request's reservation in the memory budget (`permit`) until its response is ready. Produce is
+/// exempt because its appended records are limited as unflushed writes instead. Fetches and JoinGroup are
+/// exempt because they wait for other clients, whose requests need the memory.
 fn holding(key: ApiKey, progress: HandlerResult, permit: Permit) -> HandlerResult {
     match (key, progress) {
         (ApiKey::Produce | ApiKey::Fetch | ApiKey::ShareFetch | ApiKey::JoinGroup, progress)
@@ -323,8 +328,9 @@ fn holding(key: ApiKey, progress: HandlerResult, permit: Permit) -> HandlerResul
     }
 }
 
-/// Detects that the client has disconnected even while requests are unread, so that its stale offset commits
-/// are dropped and can't rewind a group.
+/// Marks `connection` as closed as soon as the client disconnects, even while its requests are still unread
+/// in the socket. Offset commits among those requests are then dropped, so that they can't overwrite newer
+/// commits.
 async fn report_hang_up(stream: &Stream, connection: &ApiConnection) -> Infallible {
     if loggos_platform::socket::wait_for_hang_up(stream.tcp()).await.is_ok() {
         connection.hang_up();

@@ -12,7 +12,7 @@ use super::send::ResponseSender;
 use crate::api::ConvertedResponse;
 use crate::log::LogSlice;
 
-/// Responses that are ready together share a send, up to about this size.
+/// Responses that are ready at the same time are written to the socket together, up to about this total size.
 pub(super) const JOINED_BYTES: usize = 16 << 10;
 /// The buffer capacity that an idle connection keeps, and the largest response that is copied into the
 /// buffer.
@@ -44,7 +44,7 @@ impl<'a> ResponseBuffer<'a> {
         frame.len()
     }
 
-    /// Adds a response that is in parts, and returns its size.
+    /// Adds a response that consists of encoded bytes and ranges of segment files, and returns its size.
     pub(super) fn push_parts(&mut self, parts: Vec<Part<LogSlice>>) -> usize {
         let bytes = parts.iter().map(length).sum();
         if self.parts.is_empty() {
@@ -81,8 +81,8 @@ impl<'a> ResponseBuffer<'a> {
                 return Ok(ready);
             }
             if !self.try_flush()? {
-                // Keep polling `next` during the send: a started request may hold resources that other
-                // requests wait for, so a client that doesn't read must not stall it.
+                // Keep polling `next` during the send. `next` may be a request that holds resources which
+                // other requests wait for, so it must make progress even if this client doesn't read.
                 return tokio::try_join!(biased; self.flush(), async { Ok(next.await) })
                     .map(|((), ready)| ready);
             }

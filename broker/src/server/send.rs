@@ -1,10 +1,11 @@
-//! Sends a response's parts: bytes by `send`, and file slices by `sendfile`, so that records never pass
-//! through this process (decision 0003). With TLS, slices are read and encrypted in steps that fit the
-//! CPU's cache. A slice that was read by direct I/O is sent from its memory.
+//! Sends a response, which consists of encoded bytes and *slices* (ranges of segment files). Bytes go out by
+//! `send` and slices by `sendfile`, so that records never pass through this process (decision 0003). With
+//! TLS, slices are read and encrypted in chunks that fit the CPU's cache. A slice that was already read by
+//! direct I/O is sent from memory.
 //!
-//! A network thread reads only bytes that are known to be in the page cache. Where the file system can't
-//! tell, the whole response is sent as blocking work, which resumes each time that a full socket becomes
-//! writable.
+//! A network thread reads only bytes that are known to be in the page cache. If the file system can't tell
+//! what is cached, the whole response is sent in blocking mode. The send leaves that mode while the socket is
+//! full, and enters it again when the socket becomes writable.
 
 use std::future::poll_fn;
 use std::io;
@@ -21,9 +22,11 @@ use tokio::io::Interest;
 use crate::blocking::blocking_if;
 use crate::log::LogSlice;
 
-/// Slices up to this size are copied and sent with the bytes around them, which saves a system call.
+/// A range of a segment file up to this size is copied into memory, and sent together with the response's
+/// bytes around it. That saves the `sendfile` call.
 const COPY_BYTES: usize = 16 << 10;
-/// Copied parts are sent once they reach this size.
+/// A response's encoded bytes and small file ranges are gathered in a buffer, which is sent once it reaches
+/// this size.
 const GATHER_BYTES: usize = 64 << 10;
 /// The most bytes in one `sendfile` call or one read of the disk.
 const PIECE_BYTES: usize = 1 << 20;
@@ -49,7 +52,8 @@ impl ResponseSender<'_> {
             return self.send_bytes(bytes, false).await;
         }
 
-        // Switch to blocking mode once for the whole response, instead of once for each read.
+        // If the file system can't tell whether the records are in the page cache, any read may block. Then
+        // enter Tokio's blocking mode once for the whole response, instead of once for each read.
         let may_block =
             parts.iter().any(|part| matches!(part, Part::Records(slice) if slice.is_cache_unknown()));
         let mut sending = pin!(self.send_parts(parts));
@@ -180,8 +184,8 @@ impl ResponseSender<'_> {
     }
 
     /// Sends up to `count` bytes of the file from `offset` on, and returns how many were sent. Returns `None`
-    /// if `sendfile` fails. The caller's separate read and send then show whether the disk, the socket or
-    /// only `sendfile` is at fault.
+    /// if `sendfile` fails. The caller then falls back to a separate read and send, whose errors show whether
+    /// the disk, the socket or only `sendfile` is at fault.
     async fn try_send_file_blocking(
         self,
         slice: &LogSlice,
@@ -224,7 +228,8 @@ impl ResponseSender<'_> {
             self.in_time(self.stream.send(step)).await?;
         }
 
-        // Other connections of this thread get their turn between pieces.
+        // Yield after a chunk of the maximum size, so that a large response doesn't starve the thread's other
+        // connections.
         if count == PIECE_BYTES {
             tokio::task::yield_now().await;
         }
@@ -243,7 +248,8 @@ impl ResponseSender<'_> {
     }
 }
 
-/// Appends a small slice to `gathered`. Returns `false` after a page cache miss or a read error.
+/// Appends the bytes of a small file range to `gathered`. Returns `false` if they aren't in the page cache,
+/// or after a read error.
 fn copy(slice: &LogSlice, gathered: &mut Vec<u8>) -> bool {
     if slice.is_cache_unknown() { slice.copy(gathered) } else { slice.copy_if_cached(gathered) }
 }

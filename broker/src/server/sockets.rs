@@ -60,7 +60,8 @@ impl BoundSockets {
 
     pub fn listen(self) -> io::Result<ListeningSockets> {
         let configured = listen(self.configured)?;
-        // Another program may have begun to listen on that port of `::1` since the bind.
+        // Another program may have begun to listen on this port of `::1` since the bind. So a failure to
+        // listen there is only logged.
         let port = self.address.port();
         let ipv6_loopback = self.ipv6_loopback.and_then(|socket| optional(listen(socket), port));
         Ok(ListeningSockets { configured, ipv6_loopback })
