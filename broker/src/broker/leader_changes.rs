@@ -1,4 +1,5 @@
-//! The task that creates and deletes a log directory's partitions and sets their roles, as the metadata says.
+//! The task that applies the cluster metadata to one log directory: it creates and deletes replicas, and
+//! makes each a leader or a follower.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,7 @@ use crate::metadata::Metadata;
 use crate::partition::ReplicaManager;
 use crate::tasks;
 
-/// The pause before a failed change of the partition table is retried.
+/// The pause before retrying, after the creation or deletion of replicas has failed.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 
 /// Applies the latest metadata to the partitions of `dir`, whenever the metadata or the broker epoch changes.
@@ -28,8 +29,8 @@ pub(super) async fn follow(metadata: Metadata, table: Arc<ReplicaManager>, dir: 
                 } else {
                     tracing::warn!(%error, "can't create or delete partitions; retrying");
                 }
-                // Retry unless the directory has failed. Only a restart recovers a failed directory; until
-                // then its replicas just follow the role changes.
+                // Retry unless the log directory has failed, which only a restart repairs. A failed directory
+                // still gets later metadata, so that its replicas learn of leader changes.
                 if dir.failure().is_none() {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;

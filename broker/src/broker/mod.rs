@@ -44,14 +44,16 @@ use crate::tasks::{SupervisedTasks, TaskFailure};
 pub struct Broker;
 
 pub struct BrokerHandle {
-    /// The first field, so that the tasks are dropped first. A task that ended because another field was
-    /// dropped would count as a failure.
+    /// The broker's background tasks. This must be the first field, so that the tasks are dropped first. If
+    /// another field were dropped before them, a task could end by itself, which would be reported as a
+    /// failure.
     tasks: SupervisedTasks,
     context: Arc<BrokerContext>,
     registered: RegisteredDirectories,
     authentication: Arc<Authentication>,
     watchdogs: Vec<DiskWatchdog>,
-    /// With several log directories: an offline directory whose disk works again.
+    /// Set to the path of an offline log directory once its disk works again, so that a restart would recover
+    /// it. Only used with several log directories.
     repaired: Arc<OnceLock<PathBuf>>,
     replica_sync: watch::Receiver<ReplicaSync>,
     stop: watch::Sender<bool>,
@@ -61,9 +63,9 @@ pub struct BrokerHandle {
 }
 
 impl Broker {
-    /// Starts a broker: recovers its logs, registers, applies its partitions' roles and serves clients.
-    /// `on_failure` is called if a task fails, and must end the process. Otherwise the broker would keep its
-    /// lease without doing its work.
+    /// Starts a broker: recovers its logs, registers, makes its replicas leaders or followers, and serves
+    /// clients. `on_failure` is called if a task fails, and must end the process. Otherwise the broker would
+    /// stay registered, and keep its leaderships, without doing its work.
     ///
     /// The future is boxed so that it is compiled once, with this crate.
     pub fn start(
@@ -89,7 +91,8 @@ impl BrokerHandle {
         Arc::clone(&self.authentication)
     }
 
-    /// Supplies the schemas. Until then, batches for topics with validation get a retriable error.
+    /// Sets the validator that checks produced records against their schemas. Until it is set, batches for
+    /// topics that require schema validation get a retriable error.
     pub fn validate_with(&self, validator: Arc<dyn SchemaValidator>) {
         self.context.validation.validator.get_or_init(|| validator);
     }
@@ -133,8 +136,9 @@ impl BrokerHandle {
         }
     }
 
-    /// An offline log directory that a restart would recover if its disk works, and the file on which the
-    /// directory failed.
+    /// A failed log directory that a restart may bring back, and the file whose I/O failed, if known. With a
+    /// single log directory, that is the directory as soon as it fails. With several, it is an offline
+    /// directory whose disk works again.
     pub fn disk_failure(&self) -> Option<(PathBuf, Option<PathBuf>)> {
         let dirs = self.context.table.dirs();
         if let ([only], []) = (&dirs.open[..], &dirs.offline[..]) {
@@ -142,26 +146,28 @@ impl BrokerHandle {
             return Some((only.path().to_owned(), failure.failed_path().map(PathBuf::from)));
         }
 
-        // Don't ask for a restart while a disk hangs: the threads stuck on that disk would keep all
-        // directories locked against the next start.
+        // Report no directory while any disk hangs, because the caller would restart the broker. The threads
+        // stuck on that disk would keep the locks of all log directories, and the next start would fail.
         if dirs.open.iter().any(|dir| dir.isolation().is_hung()) {
             return None;
         }
         Some((self.repaired.get()?.clone(), None))
     }
 
-    /// Whether the registry has gone back to a state older than this broker has seen. The broker then follows
-    /// the registry again only after a restart.
+    /// Whether the registry (the cluster's metadata) has been rolled back to a state older than this broker
+    /// has seen. The broker then applies no further metadata until it restarts.
     pub fn has_outlived_registry(&self) -> bool {
         self.context.metadata.has_gone_back()
     }
 
-    /// Whether the coordinator has recently confirmed this broker's session.
+    /// Whether the ZooKeeper-protocol coordinator has confirmed this broker's session so recently that the
+    /// session can't have expired.
     pub fn has_lease(&self) -> bool {
         self.context.table.lease().holds(clock::moment())
     }
 
-    /// Whether this broker has no session because the coordinator serves another cluster, or no cluster.
+    /// Whether this broker has no session because the ZooKeeper-protocol coordinator that it connects to
+    /// holds another cluster's metadata, or no cluster's.
     pub fn has_cluster_mismatch(&self) -> bool {
         self.context.registry.session().cluster_mismatch().is_some()
     }

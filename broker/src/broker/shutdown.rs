@@ -11,13 +11,14 @@ use crate::lifecycle::clean_stop::CleanStop;
 use crate::lifecycle::hung_disks::hang_timeout;
 use crate::lifecycle::{controlled_shutdown, directories};
 
-/// How long closing the session may take.
+/// How long closing the broker's session with the ZooKeeper-protocol coordinator may take.
 const CLOSE_SESSION_DEADLINE: Duration = Duration::from_millis(200);
 /// How long the last requests may take at shutdown.
 const STOP_DEADLINE: Duration = Duration::from_secs(10);
 
 impl BrokerHandle {
-    /// Shuts down: transfers leadership, stops serving, closes the session, flushes and checkpoints.
+    /// Shuts the broker down: transfers its partitions' leadership, stops serving clients, closes its
+    /// registry session, and flushes and checkpoints its logs.
     pub fn shutdown(self) -> BoxFuture<'static, ()> {
         Box::pin(self.end())
     }
@@ -27,11 +28,13 @@ impl BrokerHandle {
             &*self.context;
         security.audit.flush().await;
 
-        // In a cluster, the final backup snapshot must be taken while this broker still leads. A single
-        // broker takes the snapshot later, after its last request.
+        // A last backup snapshot is written to tiered storage at shutdown. In a cluster, that must happen
+        // while this broker still leads its partitions. The only broker of a cluster takes the snapshot
+        // later, after its last request.
         let is_alone = metadata.view().brokers.keys().all(|broker| broker == me);
-        // If the registry has gone back to an older state, it is not worth a snapshot, and the metadata would
-        // never show a transfer of leadership.
+        // If the registry has been rolled back to a state older than this broker has seen, skip both the
+        // backup snapshot and the transfer of leadership. The outdated state isn't worth a backup, and this
+        // broker's metadata no longer updates, so it would never show the transfer.
         let is_current = !metadata.has_gone_back();
         if !is_alone && is_current {
             tier.snapshot_before_shutdown().await;
@@ -50,17 +53,21 @@ impl BrokerHandle {
             tier.snapshot_before_shutdown().await;
         }
 
-        // Ending the tasks drops their handles on the session.
+        // End the background tasks, which drops their references to the registry session, so that the session
+        // can be closed below.
         let ending = self.tasks.shutdown();
         if table.dirs().are_several() {
-            // A task can't be aborted while it waits for a hung disk.
+            // Limit the wait, because a task can't be aborted while it is blocked on a hung disk, and the
+            // healthy log directories must still be closed.
             let _ = tokio::time::timeout(STOP_DEADLINE, ending).await;
         } else {
             ending.await;
         }
         shares.report_at_shutdown();
 
-        // Capture the clean-stop record now, while the metadata still shows this broker's registration.
+        // Build the record that tells the next start that this shutdown was clean. That must happen now,
+        // while the metadata still shows this broker's registration. The record is written when the log
+        // directories close.
         let clean_stop = CleanStop::of(&metadata.view(), *me, table.epoch());
         if let Err(error) = registry.resign().await {
             tracing::debug!(%error, "the controller's node is left to expire");

@@ -29,9 +29,11 @@ use crate::tasks::SupervisedTasks;
 use crate::transaction::BrokerConnectionPool;
 use crate::{clock_skew, security_policy};
 
-/// How long startup waits for each of these: the leader elections, the opening of the logs, and the lease.
+/// How long startup waits for each of these: the leader elections, the opening of the logs, and the lease
+/// (the coordinator's first confirmation of this broker's session).
 const READY_DEADLINE: Duration = Duration::from_secs(10);
-/// The pause between two checks for the first lease.
+/// The interval at which startup checks whether the broker has its lease, the coordinator's confirmation of
+/// its session, without which it doesn't act as a leader.
 const LEASE_PAUSE: Duration = Duration::from_millis(1);
 
 pub(super) async fn start(
@@ -71,7 +73,9 @@ pub(super) async fn start(
     let configs = metadata.view().broker_config(me, &balance_default.apply_to(configs).sources().startup);
     dirs.warn_of_unknown(&configs.cordoned_log_dirs);
 
-    // If the session ends here, the membership task registers the broker again, as after any later expiry.
+    // Load the ACLs and other security state from the registry, with retries. If the broker's session expires
+    // meanwhile, that needs no handling here: the task that `start_membership` spawns registers the broker
+    // again, as after any later expiry.
     let read_security = || Security::start(me, registry.clone(), security.clone(), trust.clone()).err_into();
     let (security, securing) = join::retrying(&startup, &registry, read_security).await?;
     let admin = Admin::new(me, registry.clone(), metadata.clone(), configs.sources().startup.clone())
@@ -129,7 +133,9 @@ pub(super) async fn start(
     })
 }
 
-/// Waits until none of this broker's partitions needs an election because of its restart.
+/// Waits until the broker is ready for clients: the controller has held new elections for the partitions that
+/// this broker led before its restart, the replicas are open, and the coordinator has confirmed the broker's
+/// session. After a timeout, the broker starts anyway.
 async fn await_ready(metadata: &Metadata, table: &ReplicaManager, me: BrokerId, epoch: BrokerEpoch) {
     let is_ready = |view: &ClusterView| {
         let leads_since = view.leads_since(me, epoch);

@@ -66,8 +66,9 @@ pub(super) fn log_options(
     }
 }
 
-/// For tests: in a debug build, `LOGGOS_BYPASS_BYTES` sets the backlog from which a log's writes bypass the
-/// journal, and the disk then counts as fast. A test's load is otherwise too light to reach such writes.
+/// For tests: in a debug build, `LOGGOS_BYPASS_BYTES` sets how many unflushed bytes a log must have for its
+/// writes to skip the journal (the write-ahead log) and go only to its segment files. With this set, the disk
+/// also counts as fast. A test's load is otherwise too light to reach that path.
 fn fixed_bypass_bytes() -> Option<usize> {
     if !cfg!(debug_assertions) {
         return None;

@@ -176,8 +176,8 @@ impl BrokerComponents {
         tasks.spawn("isr", isr::run(registry, metadata, table, session_timeout));
     }
 
-    /// Starts the tasks that wait for a disk. Each log directory gets its own, so that a slow disk doesn't
-    /// delay the others.
+    /// Starts the background tasks for the log directory `dir`, such as retention and compaction. These tasks
+    /// block on the disk, so each directory gets its own, and a slow disk doesn't delay the others.
     fn start_directory(
         &self,
         tasks: &mut SupervisedTasks,
