@@ -29,9 +29,11 @@ use crate::listeners::SecurityProtocol;
 use crate::rejection_log::{self, ClientRejection, RejectionKind};
 use crate::security::{Principal, Security};
 
-/// The shortest session. A token that is valid only thanks to the allowed clock skew gets this lifetime.
+/// The shortest lifetime of a SASL session that began with an OAuth token. A token that has expired, but is
+/// accepted within the allowed clock skew, gets this lifetime.
 const SESSION_MIN_MS: i64 = 1000;
-/// The longest session. Much longer lifetimes overflow in clients.
+/// The longest lifetime of a SASL session that began with an OAuth token. Clients overflow when they compute
+/// with a much longer lifetime.
 const SESSION_MAX_MS: i64 = i32::MAX as i64;
 
 /// The state that the authenticators of all listeners share.
@@ -73,8 +75,9 @@ impl Authenticator {
         }
     }
 
-    /// Performs the TLS handshake. Also returns whether the client requested, by ALPN, the cluster's internal
-    /// TLS, which every listener serves.
+    /// Performs the TLS handshake. Also returns whether the connection is internal: the peer has requested,
+    /// by ALPN, the TLS config that the cluster's servers use among themselves. Every listener offers that
+    /// config besides its own.
     async fn handshake(&self, tcp: TcpStream) -> Result<(Stream, bool), ClientRejection> {
         let credentials = self.shared.trust.credentials();
         let public = self.settings.tls.as_ref().and_then(|tls| tls.config(credentials.as_ref()));
@@ -94,7 +97,8 @@ impl Authenticator {
         }));
 
         match accepting.await {
-            // This listener has no TLS for clients. The internal config served only to read the ClientHello.
+            // The peer is an ordinary client, and this listener has no TLS config for clients. The handshake
+            // was begun only to see whether the peer is another server of the cluster.
             (_, false) if public.is_none() => Err(self.no_tls()),
             (Ok(stream), is_internal) => Ok((stream, is_internal)),
             (Err(error), _) => Err(handshake_failure(&error)),
@@ -119,9 +123,10 @@ impl Authenticator {
     /// Maps a certificate chain that the handshake has verified to a principal; `None` if the chain names no
     /// principal on this listener.
     ///
-    /// Internal TLS admits only servers. On other connections, a certificate from the cluster's own authority
-    /// is accepted only for a server or an unrevoked user. Only certificates from other authorities go
-    /// through `ssl.principal.mapping.rules`.
+    /// With `is_internal` (the peer has requested the TLS config for connections between servers), only a
+    /// server's certificate is accepted. Otherwise, a certificate from the cluster's built-in CA must be a
+    /// server's, or a user's that isn't revoked. Only certificates from other CAs go through
+    /// `ssl.principal.mapping.rules`.
     async fn check_certificate(
         &self,
         chain: Vec<CertificateDer<'static>>,
@@ -163,8 +168,8 @@ impl Authenticator {
         Ok(Some(AuthenticationGrant::by_certificate(principal, chain)))
     }
 
-    /// The subject of a certificate chain; `None` unless the chain is valid now and from the cluster's own
-    /// authority.
+    /// The subject of a certificate chain; `None` unless the chain is valid now and was issued by the
+    /// cluster's built-in CA.
     fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         self.shared.security.identify(chain)
     }
@@ -190,7 +195,8 @@ impl Authenticator {
         Ok(Principal::user(&user))
     }
 
-    /// Checks a password against the listener's fixed users, or else the SCRAM credentials.
+    /// Checks a user's plain password. A user who is listed in the listener's JAAS config must have the
+    /// password given there. Any other user's password is checked against the user's SCRAM credentials.
     #[boxed]
     pub async fn check_password(
         &self,
@@ -242,8 +248,8 @@ impl Authenticator {
         &self.shared.users
     }
 
-    /// Logs and audits a failed authentication, then waits for the client address's backoff. Every failed
-    /// check must call this method.
+    /// Logs and audits a failed authentication. Then sleeps for the client IP address's backoff, which delays
+    /// the response and so slows down password guessing. Every failed authentication must call this method.
     #[boxed]
     pub async fn reject(
         &self,
@@ -300,8 +306,9 @@ impl Authenticator {
         (self.shared.trust.mode() == Mode::Required).then_some("the cluster now requires TLS and a login")
     }
 
-    /// On a SASL_SSL listener that also requires a client certificate: the grant for that certificate, so
-    /// that the connection can be closed when the certificate becomes invalid.
+    /// The result of checking the client's certificate, on a SASL_SSL listener that requires a certificate
+    /// besides the login; `None` on other listeners. The result carries no principal. It serves to close the
+    /// connection when the certificate becomes invalid.
     pub fn admission(&self, stream: &Stream) -> Option<AuthenticationGrant> {
         let is_required = self.settings.protocol == Some(SecurityProtocol::SaslSsl)
             && self.settings.tls.as_ref().is_some_and(ListenerTls::requires_certificate);
@@ -318,8 +325,8 @@ impl Authenticator {
         Some(AuthenticationGrant::new(Principal::Unauthenticated, basis(chain)))
     }
 
-    /// Waits until a grant is withdrawn or expires. For streaming responses, during which the client can't
-    /// log in again.
+    /// Waits until the authentication `grant` expires or becomes invalid, as after a password change. Serves
+    /// to end a streaming response, during which the client can't log in again.
     #[boxed]
     pub async fn ended(&self, grant: &AuthenticationGrant, is_encrypted: bool) {
         let withdrawn = self.withdrawn(grant, is_encrypted);
@@ -329,7 +336,8 @@ impl Authenticator {
         }
     }
 
-    /// Waits until a connection with this grant must be closed, and returns the reason.
+    /// Waits until a connection that was authenticated with `grant` must be closed, and returns the reason:
+    /// the password or certificate is no longer valid, or the cluster has begun to require TLS and logins.
     #[boxed]
     pub async fn withdrawn(&self, grant: &AuthenticationGrant, is_encrypted: bool) -> &'static str {
         let AuthenticatorContext { trust, security, revocations, .. } = &*self.shared;
@@ -367,7 +375,8 @@ fn handshake_failure(error: &std::io::Error) -> ClientRejection {
     ClientRejection::new(kind, what, remedy)
 }
 
-/// Logs a TLS handshake that failed where there is no [`Authenticator`].
+/// Logs a failed TLS handshake as a rejected client. For callers that accept TLS connections themselves,
+/// without an [`Authenticator`].
 pub fn log_failed_handshake(peer: SocketAddr, error: &std::io::Error) {
     rejection_log::report(peer, None, &handshake_failure(error));
 }

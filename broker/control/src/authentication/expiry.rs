@@ -14,17 +14,18 @@ loggos_metrics::declare! {
         "How long before that expiry the warnings begin: a fifth of the certificate's life, at most 30 days";
 }
 
-/// The value of the metric label `listener` for the client certificate towards an external coordinator.
+/// The value of the metric label `listener` for the one certificate that belongs to no listener: the client
+/// certificate with which this broker connects to an external ZooKeeper or coordinator.
 const COORDINATOR_LABEL: &str = "coordinator";
-/// A warning is repeated when the time left has shrunk by this factor: at 30 days, about 7, about 2, and so
-/// on.
+/// The warning that a certificate expires is repeated when the time left has shrunk by this factor: at 30
+/// days, about 7, about 2, and so on.
 const REPEAT_FACTOR: u32 = 4;
 
-/// A keystore's certificate whose expiry is monitored. Certificates from the cluster's own authority renew
-/// themselves, and need no monitoring.
+/// A keystore's certificate whose expiry is monitored. Certificates from the cluster's built-in CA are
+/// renewed automatically, and need no monitoring.
 pub(super) struct KeystoreCertificate {
-    /// The listener that serves the certificate; `None` for the client certificate towards an external
-    /// coordinator.
+    /// The listener that serves the certificate; `None` for the client certificate with which this broker
+    /// connects to an external ZooKeeper or coordinator.
     pub listener: Option<String>,
     pub subject: String,
     pub lifetime: Lifetime,

@@ -5,7 +5,7 @@
 //! | `authenticator` | one listener's checks of certificates, passwords and tokens |
 //! | `settings`, `tls` | a listener's configs; its certificates and their reload |
 //! | `expiry` | reports when the keystores' certificates expire |
-//! | `reloadable` | store passwords and contents that follow their `@FILE` |
+//! | `reloadable` | rereads the TLS passwords, keys and certificates that are given as `@FILE` |
 //! | `users`, `revocations` | credentials and revoked certificates in the registry |
 //! | `outcome` | the results of an authentication |
 
@@ -46,7 +46,8 @@ pub struct Authentication {
     /// The authenticators of the listeners in order, and then the HTTP port's.
     all: Vec<Arc<Authenticator>>,
     shared: Arc<AuthenticatorContext>,
-    /// The registry, whose session may have a keystore too if the coordinator is external.
+    /// The client of the metadata store (ZooKeeper protocol). If that store is an external service, the
+    /// client may have a keystore of its own, which is reloaded and monitored with the listeners' keystores.
     registry: Registry,
     reload: Notify,
 }
@@ -87,7 +88,8 @@ impl Authentication {
         self.listeners().iter().any(|listener| listener.settings.admits_anonymous())
     }
 
-    /// Checks the keystores and truststores for changes now.
+    /// Wakes the background task, so that it checks the keystores and truststores for changes without waiting
+    /// for its next interval.
     pub fn reload_certificates(&self) {
         self.reload.notify_one();
     }
@@ -98,15 +100,17 @@ impl Authentication {
         self.certificates().into_iter().filter_map(|certificate| certificate.into_fact(now)).collect()
     }
 
-    /// Keeps certificates, issuers' keys and revocations current. Never returns.
+    /// The background task: reloads changed keystores and truststores, refreshes the OAuth issuers' signing
+    /// keys, and follows the certificate revocations in the registry. Never returns.
     #[boxed]
     pub async fn run(self: Arc<Self>) {
         let issuers = self.all.iter().filter_map(|one| Some(one.settings.issuer.as_ref()?.keep_fresh()));
         let issuers = join_all(issuers.collect::<Vec<_>>());
 
         let revocations = async {
-            // Wait for the cluster's secret first. Revocations apply only to certificates of the cluster's
-            // authority, which this server can't recognize without the secret.
+            // Don't read the revocations until this server has the cluster's secret. They apply only to
+            // certificates from the cluster's built-in CA, which this server can't recognize without the
+            // secret.
             let mut changes = self.shared.trust.changes();
             while self.shared.trust.credentials().is_none() && changes.changed().await.is_ok() {}
             self.shared.revocations.follow(&self.registry).await;
@@ -124,8 +128,8 @@ impl Authentication {
         loop {
             let this = Arc::clone(self);
             let mut reloading = tokio::task::spawn_blocking(move || this.reload_stores());
-            // Keep reporting while the reload hangs, for example on a stuck mount: the certificate still
-            // expires.
+            // Keep updating the certificates' expiry metrics and warnings while the reload hangs, for example
+            // on a stuck mount: the certificates in use still expire.
             while tokio::time::timeout(RELOAD_INTERVAL, &mut reloading).await.is_err() {
                 self.report_expiry(&mut reporter);
             }

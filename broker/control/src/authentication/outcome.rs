@@ -28,9 +28,10 @@ pub enum GrantBasis {
     Fixed,
     /// The client is admitted only as long as the cluster doesn't require security.
     OpenMode,
-    /// A SCRAM credential in the registry.
+    /// The client has logged in with this SCRAM credential, and stays authenticated while the registry has
+    /// that credential for the user.
     Credential(Hash, Credential),
-    /// A certificate chain from the cluster's authority.
+    /// The client has presented this certificate chain, which the cluster's built-in CA has issued.
     Certificate(Vec<CertificateDer<'static>>),
     /// A certificate chain from an authority in the listener's truststore.
     Truststore(Vec<CertificateDer<'static>>),
@@ -41,12 +42,12 @@ impl AuthenticationGrant {
         Self { principal, basis, expires: None }
     }
 
-    /// The grant for a client without a login, valid until the cluster requires logins.
+    /// The authentication of an anonymous client, which is valid until the cluster begins to require logins.
     pub const fn guest() -> Self {
         Self::new(Principal::Guest, GrantBasis::OpenMode)
     }
 
-    /// The grant for a verified certificate chain from the cluster's authority.
+    /// The authentication of a client whose verified certificate chain is from the cluster's built-in CA.
     pub const fn by_certificate(principal: Principal, chain: Vec<CertificateDer<'static>>) -> Self {
         Self::new(principal, GrantBasis::Certificate(chain))
     }

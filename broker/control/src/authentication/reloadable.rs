@@ -1,5 +1,6 @@
-//! The static configs, with the passwords and contents of TLS stores read again from their `@FILE`. So a
-//! keystore or truststore can be replaced together with its password.
+//! Rereads the static broker configs that hold a TLS password, key or certificate, where the operator gave
+//! the value as `@FILE` (read from that file). So a keystore or truststore can be replaced together with its
+//! password, without a restart.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,8 +10,9 @@ use loggos_trust::keystore::{Problem, StoreError, read_text};
 use loggos_config::keys::listener;
 use loggos_config::{Configs, Key};
 
-/// The configs that hold a store's password or content. The JAAS config has the same settings for the OAuth
-/// issuer's truststore.
+/// The configs that are read again if their value comes from a file: those with the password or content of a
+/// keystore or truststore. `sasl.jaas.config` is among them, because it configures the truststore for
+/// connecting to the OAuth issuer.
 const FOLLOWED: [&Key; 7] = [
     listener::ssl_keystore_password,
     listener::ssl_key_password,
@@ -39,7 +41,8 @@ impl ReloadableConfigs {
         self.files.values().cloned()
     }
 
-    /// The configs, with the current contents of their files. Does blocking I/O.
+    /// The startup configs, in which each TLS password, key or certificate that came from a file is read from
+    /// that file again. Does blocking I/O.
     pub fn current(&self) -> Result<Configs, StoreError> {
         let mut configs = self.start.clone();
         // Reread only regular files: a pipe can't be read twice, and a file may be deleted once the server is

@@ -1,5 +1,5 @@
-//! Revocation of client certificates from the cluster's authority. The registry stores a time per user, and
-//! the user's certificates issued before that time are invalid.
+//! Revocation of client certificates that the cluster's built-in CA has issued. The registry stores a time
+//! per user, and the user's certificates issued before that time are invalid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,7 +13,8 @@ use tokio::sync::watch;
 const ROOT: &str = "/cluster/security/users";
 const NOT_BEFORE: &str = "not_before_ms";
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long a client with a certificate waits until the revocations are first read from the registry.
+/// The longest time that a client with a certificate waits for this broker's first read of the revocations
+/// from the registry.
 const LOAD_DEADLINE: Duration = Duration::from_secs(10);
 
 /// Each user's revocation time, keyed by the path of the user's node; `None` until the times have been read.
@@ -68,8 +69,8 @@ impl CertificateRevocations {
                 };
             }
 
-            // After a reconnection, start over: the sync above says nothing about the new connection's
-            // server.
+            // After a reconnection, return an error so that the caller starts over. The new connection may be
+            // to a coordination server that lags behind, and the earlier `sync` covered only the old server.
             if registry.session().connection() != connection {
                 return Err(RegistryError::Lost);
             }
@@ -85,10 +86,12 @@ impl CertificateRevocations {
     }
 }
 
-/// Revokes all certificates issued to a user so far. Certificates record whole seconds, so a certificate
-/// issued within the returned duration is revoked too.
+/// Revokes all certificates issued to a user so far. Certificates record their time of issue in whole
+/// seconds, so the revocation covers the rest of the current second. Returns that rest: the caller must wait
+/// so long before it issues a new certificate.
 pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Duration, RegistryError> {
-    // Certificates carry the time of the machine that issued them, so use the later of the two clocks.
+    // Revoke up to the later of this machine's clock (`local`) and the cluster's majority time (`now`). A
+    // certificate carries the time of the machine that issued it, which may be either.
     let path = path(user);
     let now = clock::now().max(clock::local()).raw();
     let rest_of_second = 1000 - now.rem_euclid(1000);
@@ -103,8 +106,8 @@ pub async fn revoke_certificates(registry: &Registry, user: &str) -> Result<Dura
     Ok(Duration::from_millis(rest_of_second.unsigned_abs()))
 }
 
-/// The time before which a user's certificates are revoked. An unreadable node may have held any time, so it
-/// revokes all certificates.
+/// Parses a user's revocation node into the time before which the user's certificates are revoked. An
+/// unreadable node may have held any time, so it revokes all the user's certificates.
 fn revoked_before(path: &str, data: &[u8]) -> Option<i64> {
     // A node is created empty, before its first revocation is written.
     if data.is_empty() {

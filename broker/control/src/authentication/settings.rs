@@ -21,7 +21,7 @@ use loggos_config::ClientAuth;
 use loggos_config::keys::{broker, listener as key};
 use loggos_config::scope::{self, Scope};
 
-/// The HTTP port's name in `listener.name.…`.
+/// The listener name with which configs address the HTTP port, as in `listener.name.http.ssl.client.auth`.
 const HTTP: &str = "HTTP";
 const ENABLED: &str = key::sasl_enabled_mechanisms.name;
 const ISSUER: &str = key::sasl_oauthbearer_expected_issuer.name;
@@ -39,7 +39,7 @@ pub enum AuthenticationConfigError {
 }
 
 impl AuthenticationConfigError {
-    /// Whether a keystore's certificate has expired, or is not valid yet.
+    /// Whether this error says that a keystore's certificate has expired, or is not valid yet.
     pub fn is_about_dates(&self) -> bool {
         let Self::Listener(_, error) = self else { return false };
         matches!(&**error, SettingsError::Tls(TlsError::Store(error)) if error.is_about_dates())
@@ -71,14 +71,16 @@ pub enum SettingsError {
 /// One listener's security protocol, TLS and SASL settings.
 pub struct AuthenticationSettings {
     pub name: Arc<str>,
-    /// The listener's security protocol; `None` if the listener follows the cluster's security mode.
+    /// The listener's security protocol. `None` for the default listener and the HTTP port, which accept
+    /// plaintext and anonymous clients until the operator makes security required in the cluster.
     pub protocol: Option<SecurityProtocol>,
     pub is_inter_broker: bool,
     /// The enabled SASL mechanisms, each with its session lifetime (`connections.max.reauth.ms`).
     pub mechanisms: BTreeMap<Mechanism, Option<Duration>>,
     /// The largest request that is accepted before authentication.
     pub frame_limit: usize,
-    /// The listener's own limits, which apply besides the broker's.
+    /// This listener's own connection limits (this field and the next), which apply besides the broker-wide
+    /// limits.
     pub max_connections: Option<usize>,
     pub max_connection_creation_rate: Option<u32>,
     pub(super) failure_delay: Duration,
@@ -118,8 +120,9 @@ impl AuthenticationSettings {
                 |error: SettingsError| AuthenticationConfigError::Listener(spec.name.clone(), error.into());
             let settings = Self::read(spec, configs, audience_is_optional).map_err(of_listener)?;
 
-            // A keystore is optional if the cluster's secret will provide a certificate, or if the listener
-            // has no fixed protocol and so can serve without TLS.
+            // A TLS listener needs a keystore, with two exceptions. A server with the cluster's secret gets a
+            // certificate from the built-in CA. And a listener without a configured protocol can serve
+            // plaintext.
             let lacks_certificates = settings.tls.as_ref().is_some_and(|tls| tls.config(None).is_none());
             if lacks_certificates && spec.protocol.is_some() && !expects_secret {
                 return Err(of_listener(SettingsError::NoCertificates));
@@ -129,8 +132,9 @@ impl AuthenticationSettings {
         Ok(read)
     }
 
-    /// Reads one listener's settings. `audience_is_optional` says that a Kafka listener accepts OAuth tokens
-    /// without an audience; only then does the HTTP port do so by default.
+    /// Reads one listener's settings. `audience_is_optional` matters only for the HTTP port, and says that
+    /// some Kafka listener has OAuth without an expected audience. Only in that case does the HTTP port
+    /// enable OAuth by default without an expected audience of its own.
     fn read(
         spec: &ListenerSpec,
         configs: &Arc<ReloadableConfigs>,
@@ -139,7 +143,8 @@ impl AuthenticationSettings {
         let scope = Scope::new(&configs.start, &spec.name);
         let config = scope.config();
 
-        // The broker-wide `ssl.client.auth` doesn't apply where clients have another way to log in (KIP-684).
+        // A SASL_SSL listener and the HTTP port ignore the broker-wide `ssl.client.auth`, since their clients
+        // can log in without a certificate. Only the listener-prefixed config counts there (KIP-684).
         let own_client_auth = scope.listener_override(key::ssl_client_auth);
         let client_auth = match spec.protocol {
             Some(SecurityProtocol::SaslSsl) => own_client_auth.unwrap_or(ClientAuth::None),
@@ -295,7 +300,7 @@ fn issuer(spec: &ListenerSpec, configs: &Arc<ReloadableConfigs>) -> Result<Issue
         );
     }
 
-    // Read once now, so that an unusable truststore stops the start.
+    // Read the OAuth issuer's truststore once now, so that the broker fails to start if it is unusable.
     issuer_roots(configs, listener)?;
 
     let configs = Arc::clone(configs);

@@ -1,6 +1,6 @@
-//! One listener's TLS: its keystore and truststore, together with the cluster's own authority. The stores are
-//! reloaded when their files or password files change. Open connections keep the certificate that they began
-//! with.
+//! One listener's TLS, built from its keystore and truststore and from the cluster's built-in CA. The
+//! keystore and truststore are reloaded when their files or password files change. Open connections keep the
+//! certificate that they began with.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -36,7 +36,7 @@ pub(super) struct ListenerTls {
     listener: String,
     configs: Arc<ReloadableConfigs>,
     pub has_keystore: bool,
-    /// The truststore's config name and file, for messages.
+    /// The truststore's config name and file name, for error messages; `None` without a truststore.
     truststore: Option<String>,
     crl_file: Option<PathBuf>,
     builder: ConfigBuilder<ServerConfig, WantsVerifier>,
@@ -52,9 +52,11 @@ struct LoadedStores {
     pair: Option<KeyPair>,
     trusted: Vec<CertificateDer<'static>>,
     revocations: Option<Arc<RevocationLists>>,
-    /// Verifies against `trusted` alone, without the cluster's authority.
+    /// Verifies client certificates against the truststore's CAs (`trusted`) alone, without the cluster's
+    /// built-in CA.
     verifier: Option<Arc<ClientVerifier>>,
-    /// The rustls config, built on demand for the current `credentials`.
+    /// The cached rustls config. It is rebuilt when a store changes, or when `credentials` (this server's
+    /// keys from the cluster's secret) are replaced.
     config: Option<Arc<ServerConfig>>,
     credentials: Option<Arc<Credentials>>,
 }
@@ -152,8 +154,8 @@ impl ListenerTls {
         Arc::new(verifier.with_revocations(loaded.revocations.clone()))
     }
 
-    /// Reads the stores, and applies each usable store even if another fails. So a broken keystore does not
-    /// keep a removed authority trusted.
+    /// Reads the keystore, the truststore and the revocation lists, and applies each that is usable even if
+    /// another fails. So a broken keystore can't delay the removal of a CA from the truststore.
     fn read_stores(&self) -> Result<(), StoreError> {
         let (keystore, truststore) = stores(&self.configs.current()?, &self.listener)?;
 
@@ -203,7 +205,8 @@ impl ListenerTls {
     }
 
     fn renew_verifier(&self, current: &mut LoadedStores) {
-        // A new config also drops the TLS sessions that clients could resume.
+        // Rebuild the verifier, and discard the cached rustls config. That also drops the config's TLS
+        // session cache, so no client can resume a session that was verified by the old rules.
         current.verifier = Some(self.verifier(&[], current));
         current.config = None;
         self.changes.send_replace(());
@@ -260,7 +263,8 @@ fn builder(config: &ListenerConfig) -> Result<ConfigBuilder<ServerConfig, WantsV
     let supported: Vec<_> = provider.cipher_suites.iter().map(name).collect();
     provider.cipher_suites.retain(|suite| lists(&config.ssl_cipher_suites, &name(suite)));
 
-    // A version without a suite would be negotiated, and then fail.
+    // Enable only TLS versions that have an allowed cipher suite. Otherwise a handshake could choose a
+    // version without a suite, and then fail.
     let versions = [("TLSv1.3", &TLS13), ("TLSv1.2", &TLS12)].into_iter().filter(|(name, version)| {
         lists(&config.ssl_enabled_protocols, name)
             && provider.cipher_suites.iter().any(|suite| suite.version() == *version)

@@ -1,4 +1,5 @@
-//! The users' SCRAM credentials, which also check the passwords of PLAIN and HTTP.
+//! Looks up the users' SCRAM credentials. Passwords that arrive by SASL/PLAIN or HTTP are checked against the
+//! same credentials.
 
 use std::collections::HashMap;
 use std::sync::{Arc, LazyLock};
@@ -23,13 +24,15 @@ use loggos_config::Configs;
 pub const NAME_BYTES_MAX: usize = 1024;
 /// How long a login waits for the registry. After that, this broker's cached credentials decide.
 const SYNC_DEADLINE: Duration = Duration::from_millis(500);
-/// The most logins that read the registry at the same time. More would delay the broker's own session.
+/// The most logins that read the registry at the same time. The reads share the broker's one ZooKeeper
+/// session, so more of them would delay the broker's own requests.
 const SYNCS_MAX: usize = 16;
 /// The most users whose last correct password is cached.
 const VERIFIED_MAX: usize = 10_000;
 
-/// A random key for the hashes of verified passwords. A broker without the cluster secret also derives its
-/// decoy credentials from this key.
+/// A random HMAC key of this process. The cache of verified passwords stores their HMACs under this key. A
+/// broker without the cluster's secret also derives from this key the fake SCRAM credentials that it shows
+/// for unknown users.
 static PROCESS_KEY: LazyLock<String> = LazyLock::new(nonce);
 
 pub fn credential_in(configs: &Configs, hash: Hash) -> Option<Credential> {
@@ -78,9 +81,9 @@ impl CredentialCache {
         )
     }
 
-    /// Brings this broker's copy of a user's credentials up to date. SCRAM sends the salt before it sees the
-    /// proof, so the sync can't be deferred until a login fails. The sync takes equally long for a user that
-    /// doesn't exist.
+    /// Brings this broker's copy of a user's credentials up to date, before each login. The update can't be
+    /// deferred until a login fails: in SCRAM the broker sends the credential's salt before it sees the
+    /// client's proof. The update takes equally long for a user that doesn't exist.
     #[boxed]
     pub async fn sync(&self, user: &str) {
         if user.len() > NAME_BYTES_MAX {
@@ -112,8 +115,8 @@ impl CredentialCache {
 
         self.sync(user).await;
         let turn = Arc::clone(&self.hashing).acquire_owned().await;
-        // Check the cache again: clients of one user tend to arrive together, and another may have just been
-        // verified.
+        // Check the cache of verified passwords again, after the wait for the hashing permit. Clients of one
+        // user tend to connect together, and another may have had the same password verified meanwhile.
         if let Some(grant) = self.cached_grant(user, &keyed_hash) {
             return Ok(grant);
         }
@@ -124,8 +127,8 @@ impl CredentialCache {
             _ => AuthenticationFailure::from(SaslError::WrongProof).of(user),
         };
 
-        // A decoy is hashed in place of a missing credential, so that an unknown user doesn't fail faster.
-        // No password matches a decoy.
+        // If the user has no credential, hash the password against a fake credential, so that timing doesn't
+        // reveal whether a user exists. No password matches a fake credential.
         let candidates = known.map(|(hash, known)| (hash, known.unwrap_or_else(|| self.decoy(user, hash))));
         let matching = loggos_scheduler::spawn_blocking(move || {
             let _turn = turn;
@@ -142,8 +145,9 @@ impl CredentialCache {
         Ok(AuthenticationGrant::by_credential(user, hash, credential))
     }
 
-    /// Admits the password that last matched, as long as the user still has that credential. The comparison
-    /// need not take constant time, because no client can compute a hash under `PROCESS_KEY`.
+    /// Authenticates without PBKDF2 if `keyed_hash`, the password's HMAC, equals that of the user's last
+    /// correct password, and the user's credential is unchanged since. The comparison need not take constant
+    /// time, because no client can compute an HMAC under the random `PROCESS_KEY`.
     fn cached_grant(&self, user: &str, keyed_hash: &[u8]) -> Option<AuthenticationGrant> {
         let known = self.verified.lock().get(user).filter(|known| known.keyed_hash == keyed_hash)?.clone();
         let current = self.credential(user, known.hash).filter(|current| *current == known.credential)?;
