@@ -1,8 +1,8 @@
 //! Tracks how long each broker has been absent, and how long the set of brokers has been unchanged. Pure.
 //!
 //! Every broker keeps these times, on its own monotonic clock and only from its own observations. So a new
-//! controller continues where the old controller stopped, and neither a wrong clock nor a restart makes a
-//! broker look lost.
+//! controller continues where the old controller stopped. And neither a wrong clock nor a restart can make an
+//! absent broker's timeout end early, which would rebuild its replicas elsewhere.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -12,13 +12,14 @@ use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
 use crate::metadata::ClusterView;
 
-/// The timers behind the balancer's delay and its timeout for absent brokers.
+/// The timers for two waits of the balancer: `loggos.balance.delay.ms` after the set of brokers has changed,
+/// and the timeout after which an absent broker's replicas are rebuilt elsewhere.
 #[derive(Clone, Debug)]
 pub struct BrokerAbsences {
-    /// The registry session in which the other fields were observed.
+    /// The id of this broker's ZooKeeper session during which the other fields were observed.
     session: Option<i64>,
     live: BTreeMap<BrokerId, (BrokerEpoch, BrokerState)>,
-    /// When `live` last changed.
+    /// When `live` last changed: a broker has joined, left or restarted, or was given another state.
     changed_at: Instant,
     absent_since: BTreeMap<BrokerId, Instant>,
     /// Since when more than half of the brokers have been live; `None` while there is no such majority.
@@ -42,8 +43,8 @@ impl BrokerAbsences {
     /// Updates the times from the newest metadata view.
     pub fn observe(&mut self, view: &ClusterView, now: Instant) {
         if view.session.is_some() && view.session != self.session {
-            // Start over: between two registry sessions, this broker may have missed absent brokers
-            // returning.
+            // This broker has a new ZooKeeper session, so reset all timers. While it had no session, an
+            // absent broker may have returned and left again unnoticed.
             *self = Self { session: view.session, ..Self::new(now) };
         }
 
@@ -57,13 +58,15 @@ impl BrokerAbsences {
         let is_requested = view.broker_states.is_balance_requested;
         self.requested_since = is_requested.then(|| self.requested_since.unwrap_or(now));
 
-        // Maintenance suspends a broker's timeout, which restarts when the maintenance ends.
+        // Don't time the absence of a broker in maintenance, so that its replicas aren't rebuilt elsewhere.
+        // The time starts from zero when the maintenance ends.
         let counted =
             view.absent_brokers().filter(|id| view.broker_states.of(*id) != BrokerState::Maintenance);
         let since = |id| self.absent_since.get(&id).copied().unwrap_or(now);
         self.absent_since = counted.map(|id| (id, since(id))).collect();
 
-        // As in the planner, an absent broker that is empty or retiring doesn't count against the majority.
+        // Find out whether live brokers outnumber absent brokers. As in the planner, an absent broker doesn't
+        // count if it has no replicas or is being decommissioned (`Retiring`).
         let is_missed = |id: &BrokerId| {
             view.replica_counts.contains_key(id) && view.broker_states.of(*id) != BrokerState::Retiring
         };
@@ -84,7 +87,9 @@ impl BrokerAbsences {
         delay.saturating_sub(now.saturating_duration_since(self.changed_at))
     }
 
-    /// The time until an absent broker counts as lost; `None` if the broker is live or in maintenance.
+    /// The time until an absent broker counts as lost, so that its replicas are rebuilt elsewhere; `None` if
+    /// the broker is live or in maintenance. The time lasts until the broker has been absent for `timeout`,
+    /// and a majority of the brokers has been live for `grace`.
     pub fn timeout_left(
         &self,
         broker: BrokerId,
@@ -96,10 +101,11 @@ impl BrokerAbsences {
         Some(self.left_after(absent_for, timeout, grace, now))
     }
 
-    /// What is left of `timeout` once a broker or a replica has been away for `elapsed`.
+    /// What is left of `timeout` once a broker has been absent, or a replica stalled, for `elapsed`.
     ///
-    /// After an outage of half the cluster, the brokers return one by one. So absent brokers get `grace` from
-    /// the moment when a majority is live again.
+    /// After an outage of half the cluster, the brokers return one by one, and the last ones shouldn't be
+    /// replaced at once. So the result is at least what is left of `grace` (capped at `timeout`), counted
+    /// from the moment when a majority of the brokers was live again.
     pub fn left_after(
         &self,
         elapsed: Duration,
@@ -109,7 +115,8 @@ impl BrokerAbsences {
     ) -> Duration {
         let timeout_left = timeout.saturating_sub(elapsed);
 
-        // Without a majority a broker may count as lost, but the planner moves nothing (`Cause::HalfAbsent`).
+        // While half of the brokers are absent, the timeout isn't extended and may run out. That is harmless,
+        // because the planner then moves no replicas at all (`Cause::HalfAbsent`).
         let Some(majority_since) = self.majority_since else { return timeout_left };
         let grace_left = grace.min(timeout).saturating_sub(now.saturating_duration_since(majority_since));
         timeout_left.max(grace_left)

@@ -19,8 +19,8 @@ use crate::controller::election;
 use crate::controller::reassignment::{self, TopicSteps};
 use crate::metadata::{ClusterView, PartitionView, PlacementEligibility, TopicView};
 
-/// Replicas fall behind all the time, so the status mentions a stalled replica only after this fraction (1/N)
-/// of the broker timeout.
+/// Replicas fall behind all the time. So the balancer's status mentions a replica that makes no progress only
+/// after 1/N of `broker_timeout`, the time after which the replica is rebuilt elsewhere.
 const NOTABLE_STALL_FRACTION: u32 = 10;
 
 /// The balancer's configs.
@@ -50,8 +50,9 @@ impl From<&BrokerConfig> for BalancerSettings {
 #[derive(Clone, Copy)]
 pub struct BalancerInputs<'a> {
     pub view: &'a ClusterView,
-    /// The brokers' disk reports, which must be newer than the view. Then the bytes of a move count as in
-    /// flight, as stored on the target's disk, or as both, but are never missed.
+    /// The brokers' disk usage and replica sizes, which must be collected after `view` was read. If the
+    /// reports were older, a reassignment could finish in between, and its bytes would show neither as still
+    /// to be copied nor as used on the target's disk. In this order, they are at worst counted twice.
     pub reports: &'a BrokerDiskReports,
     pub history: &'a BalancerHistory,
     /// The stalled replicas, already updated from `view` and `reports`.
@@ -60,7 +61,8 @@ pub struct BalancerInputs<'a> {
     pub now: Instant,
 }
 
-/// The result of a round of the balancer: the moves to begin, and what other moves wait for.
+/// The result of one planning pass of the balancer: the reassignments to begin now, and the timers (`waits`)
+/// that hold back further reassignments.
 pub struct BalancerDecision {
     pub cluster: Cluster,
     /// The moves to begin now.
@@ -88,7 +90,8 @@ pub fn decide(inputs: BalancerInputs<'_>) -> BalancerDecision {
     BalancerDecision { cluster, plan, waits }
 }
 
-/// The brokers whose replicas will be rebuilt unless they return or catch up.
+/// The running timeouts of brokers that are absent or have stalled replicas, each with its time left. When a
+/// timeout ends, the affected replicas are rebuilt on other brokers.
 fn timeouts(inputs: BalancerInputs<'_>, cluster: &Cluster) -> Vec<Wait> {
     let mut waits = Vec::new();
     for (&broker, known) in &cluster.brokers {
@@ -140,8 +143,9 @@ fn left_after(inputs: BalancerInputs<'_>, elapsed: Duration) -> Duration {
     inputs.history.absences.left_after(elapsed, broker_timeout, delay, inputs.now)
 }
 
-/// Whether a fault that has lasted for `elapsed` has timed out. A fault that was observed only once never
-/// has.
+/// Whether a fault (a stalled replica, or a broker without a working disk) has lasted for the broker timeout.
+/// `elapsed` is the fault's duration, or `None` without a fault. A duration of zero means that the fault was
+/// observed only once, which never counts as timed out.
 fn has_timed_out(inputs: BalancerInputs<'_>, elapsed: Option<Duration>) -> bool {
     elapsed.is_some_and(|elapsed| !elapsed.is_zero() && left_after(inputs, elapsed).is_zero())
 }
@@ -164,7 +168,8 @@ fn cluster(inputs: BalancerInputs<'_>) -> Cluster {
     }
     for id in view.absent_brokers() {
         let is_lost = timeout_left(inputs, id) == Some(Duration::ZERO);
-        // Leave out a lost broker without replicas. Its declared state stays in the registry, in case it
+        // Hide from the planner a broker that has been absent beyond the timeout and has no replicas left.
+        // The state that an operator has set for it (such as retiring) stays in the registry, in case it
         // returns.
         if is_lost && !view.replica_counts.contains_key(&id) {
             continue;
@@ -211,7 +216,8 @@ pub(super) fn unfit_brokers(view: &ClusterView, cluster: &Cluster) -> Vec<Unfit>
         }
     }
 
-    // Ignore retiring brokers, unless a lack of tiered storage keeps such a broker from being emptied.
+    // Don't report a broker that is being decommissioned, since it takes no replicas anyway. The exception is
+    // such a broker that lacks tiered storage and still has replicas: that lack can block moving them away.
     let matters = |unfit: &Unfit| {
         let is_held_up = unfit.lack == Lack::Tier && view.replica_counts.contains_key(&unfit.broker);
         !view.is_retiring(unfit.broker) || is_held_up
@@ -275,8 +281,9 @@ pub fn steps(view: &ClusterView, moves: &[Move]) -> BTreeMap<TopicName, TopicSte
 
         let Ok(mut step) = reassignment::begin(partition, &planned.to, is_online) else { continue };
         if planned.reason == Reason::EvenLeaders && step.state.is_none() {
-            // The write only announces the next leader. The current leader hands over once that replica has
-            // caught up.
+            // This move only reorders the replicas to even out leaders, so also elect the new preferred
+            // replica. The write merely names that replica as successor, and the current leader hands over
+            // once the successor has caught up.
             let reordered = PartitionView { replicas: step.assignment.replicas.clone(), ..partition.clone() };
             step.state = election::prefer(&reordered, |broker| view.may_lead(broker, topic.id, id)).ok();
         }
@@ -300,14 +307,16 @@ pub fn is_finished(decision: &BalancerDecision) -> bool {
 pub fn nearly_full_disks(cluster: &Cluster) -> BTreeMap<BrokerId, Disk> {
     let disks = cluster.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.disk?)));
 
-    // If no disk has ample room, avoid none: a disk just below the threshold is no better a place.
+    // Unless some disk has ample room, report no disk as nearly full. Otherwise new partitions would all go
+    // to disks that are only slightly less full.
     if !disks.clone().any(|(_, disk)| disk.has_ample_room()) {
         return BTreeMap::new();
     }
     disks.filter(|(_, disk)| disk.is_nearly_full()).collect()
 }
 
-/// Whether the changes from `before` to `view` call for a round before the next regular one.
+/// Whether the metadata has changed from `before` to `view` in a way that makes the balancer plan again now,
+/// without waiting for its regular interval.
 pub fn is_round_due(before: &ClusterView, view: &ClusterView) -> bool {
     if view.brokers != before.brokers
         || view.controller != before.controller

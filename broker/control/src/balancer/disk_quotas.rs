@@ -1,13 +1,13 @@
-//! Infers disk quotas. If a broker's disk refuses writes although the file system has space, the size of its
-//! logs is taken as a quota. Otherwise the balancer would refill the broker each time after relieving it.
-//! Pure.
+//! Infers disk quotas. If a broker's disk refuses writes although the file system has space, the current size
+//! of the broker's logs is taken as its quota. Otherwise the balancer would move replicas off the full
+//! broker, see free space there, and move replicas back, over and over. Pure.
 
 use std::collections::BTreeMap;
 
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 
-/// If less than this fraction (1/N) of a file system is available, refused writes mean a full disk and no
-/// quota.
+/// If writes are refused while less than 1/N of a file system is available, the disk is simply full. With
+/// more space available, a disk quota is assumed.
 const SCARCE_FRACTION: u64 = 20;
 
 /// One broker's disk usage, as reported in one round of the balancer.
@@ -32,8 +32,8 @@ pub struct InferredDiskQuotas(BTreeMap<BrokerId, Quota>);
 
 impl InferredDiskQuotas {
     pub fn observe(&mut self, broker: BrokerId, sample: DiskQuotaSample) {
-        // Forget a quota after the broker's restart, or if its logs have outgrown the quota: it was probably
-        // raised.
+        // Forget the inferred quota if the broker has restarted, or if its logs are now larger than the
+        // quota. In both cases the operator may have raised the quota.
         let is_outdated = |quota: &Quota| quota.epoch != sample.epoch || quota.log_bytes < sample.log_bytes;
         if self.0.get(&broker).is_some_and(is_outdated) {
             self.0.remove(&broker);

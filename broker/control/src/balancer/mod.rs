@@ -1,15 +1,16 @@
 //! The balancer keeps replicas where `loggos-planner` says that they belong (decision 0074). Every broker
 //! runs a balancer, which accepts operators' requests and reports the status. Only the controller's balancer
-//! begins moves, which are ordinary reassignments.
+//! begins moves, which are ordinary reassignments. It works in *rounds*: each round collects the brokers'
+//! disk usage, plans, and begins the next few moves.
 //!
 //! | File | Job |
 //! |---|---|
-//! | `mod` | [`Balancer`], and its survey of the cluster |
+//! | `mod` | [`Balancer`], which gathers the inputs for planning |
 //! | `rounds` | The controller's loop |
-//! | `requests` | Brokers' states, and balancing once |
+//! | `requests` | Operators' requests: a broker's state, and `loggos balance --execute` |
 //! | [`report`], `reports` | A broker's disk and replica sizes (pure), and their collection |
 //! | [`decision`] | What a round moves (pure) |
-//! | [`history`] | What is observed over time: the next three (pure) |
+//! | [`history`] | Combines `absences`, `recent_moves` and `disk_quotas` (pure) |
 //! | [`absences`] | The delay and the brokers' timeouts |
 //! | [`recent_moves`] | The moves that must not be undone |
 //! | [`disk_quotas`] | The limits of disks that their file systems don't show |
@@ -53,20 +54,25 @@ pub use reports::{DiskCondition, reserved_field};
 use stalls::ReplicaStalls;
 
 const MODE: &str = keys::broker::loggos_balance_mode.name;
-/// How long a round or a plan waits for a broker's report.
+/// How long the balancer waits for a broker's disk report (a DescribeLogDirs response) before it plans
+/// without that report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a status query waits for a broker's report. A silent broker must not block the console.
+/// How long a status query waits for a broker's disk report. The time is short, so that a broker that doesn't
+/// respond can't block the web console.
 const STATUS_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a status is cached while the view is unchanged. The time that planning took is added.
+/// How long the balancer's status is cached while the cluster's metadata is unchanged. The time that
+/// computing the status took is added to this lifetime.
 const STATUS_LIFETIME: Duration = Duration::from_millis(500);
 
-/// The default of `loggos.balance.mode`, which depends on how the cluster began.
+/// The default of `loggos.balance.mode`. It depends on whether the cluster was created with a balancer, or
+/// was upgraded from an older release or imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DefaultMode {
-    /// The config's own value applies: the broker's configs set the mode, or the cluster was created by a
-    /// release with a balancer.
+    /// The mode is whatever the config says, or the config's normal default. This applies if the broker's
+    /// startup configs set the mode, or if the cluster was created by a release that has the balancer.
     AsConfigured,
-    /// The balancer is off, because nobody has asked an upgraded or imported cluster to move its replicas.
+    /// The balancer is off by default: the cluster was upgraded from a release without a balancer, or
+    /// imported, and its operator doesn't expect replicas to move.
     Off,
 }
 
@@ -103,8 +109,8 @@ pub struct Balancer {
     history: Mutex<BalancerHistory>,
     stalls: Arc<Mutex<ReplicaStalls>>,
     tracker: Arc<Mutex<ReassignmentTracker>>,
-    /// The cached status. The lock also serializes clients' queries, so that together they use one thread at
-    /// most.
+    /// The cached status. A query holds this lock while it computes a status, so that clients' queries
+    /// together use one thread at most.
     last_status: tokio::sync::Mutex<Option<CachedBalancerStatus>>,
 }
 
@@ -165,7 +171,8 @@ impl Balancer {
         }
     }
 
-    /// The newest view, and the history up to it. The lock keeps an older view from being observed later.
+    /// Updates the history from the newest metadata view, and returns both. The view is fetched under the
+    /// history's lock, so that concurrent callers can't apply views out of order.
     fn observe(&self) -> (Arc<ClusterView>, BalancerHistory) {
         let mut history = self.history.lock();
         let view = self.metadata.view();
@@ -193,7 +200,7 @@ impl Balancer {
         history.quotas.clone()
     }
 
-    /// The status as of this broker's current view.
+    /// The balancer's status for operators, computed from this broker's current metadata or briefly cached.
     #[boxed]
     pub async fn status(&self, query: Query) -> Result<Status, AdminError> {
         let view_version = self.metadata.view().version;
@@ -262,8 +269,9 @@ impl Balancer {
     }
 }
 
-/// Runs planning on a low-priority thread, which elections and requests preempt. A panic fails only this plan
-/// and not the broker: planning changes nothing, and the next controller would panic on the same input.
+/// Runs the planning `work` on a low-priority thread, so that it doesn't delay elections and requests. A
+/// panic becomes an error and doesn't end the broker. That is safe because planning changes no state, and a
+/// crash would only make the next controller panic on the same input.
 async fn in_background<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, AdminError> {

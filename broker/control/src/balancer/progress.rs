@@ -24,7 +24,8 @@ struct ObservedReassignment {
 pub struct ReassignmentTracker {
     observed_at: Option<Instant>,
     courses: BTreeMap<TopicPartition, ObservedReassignment>,
-    /// Since when moves or repairs have been due without any progress.
+    /// Since when no reassignment has advanced, although some are in progress or a needed repair is blocked;
+    /// `None` if there is no such work.
     stalled_since: Option<Instant>,
 }
 
@@ -48,7 +49,8 @@ impl ReassignmentTracker {
             };
             let mut course = earlier.remove(partition).unwrap_or(new);
 
-            // A copy that only keeps up with the producers is no progress.
+            // Count progress only when fewer bytes are missing than ever before. A new replica that merely
+            // copies as fast as producers write will never finish.
             if missing < course.least_missing_bytes {
                 course.least_missing_bytes = missing;
                 has_advanced = true;
@@ -71,8 +73,9 @@ impl ReassignmentTracker {
     }
 }
 
-/// Whether an obstacle blocks a repair, and so counts as a stall. Other obstacles don't count, since a
-/// cluster may stay uneven, or too small for a topic to grow, forever.
+/// Whether the planner's `obstacle` blocks a necessary move: replacing a lost replica, or emptying a retiring
+/// broker or a full disk. Only such obstacles count as a stall, since a cluster may forever stay uneven, or
+/// have too few brokers for a topic's intended replication factor.
 const fn blocks_repair(obstacle: &Obstacle) -> bool {
     matches!(obstacle.reason, Reason::LostReplica | Reason::Retirement | Reason::FullDisk)
 }
@@ -80,7 +83,8 @@ const fn blocks_repair(obstacle: &Obstacle) -> bool {
 fn time_left(course: ObservedReassignment, missing_bytes: u64, now: Instant) -> Option<Duration> {
     let gained_bytes = course.first_missing_bytes.checked_sub(missing_bytes)?;
     let elapsed = now.saturating_duration_since(course.first_seen).as_secs_f64();
-    // Without a gain the quotient is infinite or NaN, which gives `None`.
+    // Extrapolate from the speed so far. If `gained_bytes` is 0, the quotient is infinite or NaN, which gives
+    // `None`.
     Duration::try_from_secs_f64(elapsed * missing_bytes as f64 / gained_bytes as f64).ok()
 }
 

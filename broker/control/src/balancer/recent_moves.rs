@@ -14,7 +14,8 @@ use loggos_protocol::ids::{BrokerId, PartitionId, TopicId};
 
 use crate::metadata::{ClusterView, TopicView};
 
-/// How long a move is remembered. After a day, traffic and retention may justify the opposite move.
+/// How long the balancer avoids moving a replica back to a broker that it has left. After a day, traffic and
+/// retention may justify the opposite move.
 pub const KEPT_FOR: Duration = Duration::from_secs(24 * 3600);
 /// How often expired entries are dropped.
 const PRUNE_INTERVAL: Duration = Duration::from_secs(3600);
@@ -43,8 +44,8 @@ impl RecentMoves {
     pub fn observe(&mut self, view: &Arc<ClusterView>, now: Instant) {
         let before = std::mem::replace(&mut self.view, Arc::clone(view));
 
-        // Forget all moves if the brokers or their states have changed, or balancing was requested: each of
-        // these may justify reversing a move.
+        // Forget all recorded moves if a broker has joined or left the cluster, or an operator has changed a
+        // broker's state or requested balancing. Each of these may justify reversing a move.
         if members(view) != members(&before) || view.broker_states.has_requests_since(&before.broker_states) {
             self.left_at.clear();
         }
@@ -77,9 +78,10 @@ impl RecentMoves {
 
             let target = partition.target();
             for broker in earlier.target() {
-                // A cancelled copy doesn't count, since it never was a replica. Nor does a replica on an
-                // absent broker: it was replaced and not moved, and the broker should get its share again if
-                // it returns.
+                // Record that the partition has left `broker`, with two exceptions. A replica that a
+                // cancelled reassignment was still adding was never complete there. And a replica on an
+                // absent broker was replaced, not balanced away, so that broker may get the partition back
+                // when it returns.
                 let has_left = !target.contains(&broker) && !earlier.adding.contains(&broker);
                 if has_left && self.view.brokers.contains_key(&broker) {
                     self.left_at.insert((after.id, *id, broker), now);

@@ -6,7 +6,8 @@ use std::time::Duration;
 use loggos_planner::{Disk, RoomPerDisk};
 use loggos_protocol::ids::{BrokerId, PartitionId, TopicName};
 
-/// The longest gap between two observations. After a longer gap, the tracking of progress starts over.
+/// The longest time between two of the balancer's observations of the cluster. After a longer gap, the
+/// balancer forgets for how long replicas and reassignments have been stalled.
 pub(super) const GAP_MAX: Duration = Duration::from_secs(120);
 
 /// What a broker has reported of its disk and its replicas.
@@ -19,7 +20,7 @@ pub struct BrokerDiskReport {
     /// space.
     pub is_full: bool,
     pub sizes: BTreeMap<TopicName, BTreeMap<PartitionId, u64>>,
-    /// The disk space that replicas reserve beyond their sizes.
+    /// For each replica, the disk space that it has reserved in addition to its size in `sizes`.
     pub reserved: BTreeMap<TopicName, BTreeMap<PartitionId, u64>>,
 }
 

@@ -1,4 +1,5 @@
-//! Collects the brokers' disks and replica sizes with DescribeLogDirs. No report is kept for a later round.
+//! Collects the brokers' disk space and replica sizes with DescribeLogDirs. Nothing is cached: the balancer
+//! asks again each time that it plans.
 
 use std::time::Duration;
 
@@ -18,7 +19,8 @@ use crate::transaction::BrokerConnectionPool;
 /// The first version with a directory's total and usable bytes.
 const DESCRIBE_LOG_DIRS_VERSION: i16 = 4;
 
-/// The value of [`HEALTH_TAG`] in a response. Clients read it as a plain [`DiskHealth`].
+/// The JSON in Loggos's tagged field [`HEALTH_TAG`] of a log directory in a DescribeLogDirs response. Clients
+/// parse the same JSON as a [`DiskHealth`], and ignore the further fields.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct DiskCondition {
     #[serde(flatten)]
@@ -26,7 +28,8 @@ pub struct DiskCondition {
     /// Whether writes fail for lack of space at this moment.
     #[serde(default)]
     pub refuses_writes: bool,
-    /// Identifies the file system within its broker, for [`by_file_system`].
+    /// The id of the log directory's file system, unique within its broker. [`by_file_system`] groups
+    /// directories by this id, so that a shared file system is counted once.
     pub device: Option<u64>,
 }
 
@@ -46,8 +49,8 @@ impl DiskCondition {
     }
 }
 
-/// The value of [`HEALTH_TAG`] in a partition of a response: the disk space that the replica reserves beyond
-/// its size.
+/// Encodes the tagged field [`HEALTH_TAG`] of a partition in a DescribeLogDirs response. `bytes` is the disk
+/// space that the replica has reserved in addition to its size.
 pub fn reserved_field(bytes: u64) -> Bytes {
     Bytes::copy_from_slice(&bytes.to_be_bytes())
 }
@@ -90,8 +93,8 @@ fn report(response: &DescribeLogDirsResponse) -> Option<BrokerDiskReport> {
     Some(report)
 }
 
-/// Builds a report of the disk space, without replica sizes. A failing log directory removes only its own
-/// space from the broker's total.
+/// Sums the space of a broker's log directories into a report, without replica sizes. A failed directory is
+/// left out of the sum, and the broker's other directories still count.
 fn capacity(directories: &[DescribeLogDirsResult]) -> BrokerDiskReport {
     let mut writable = Vec::new();
     let mut full = Vec::new();
@@ -112,7 +115,8 @@ fn capacity(directories: &[DescribeLogDirsResult]) -> BrokerDiskReport {
         available_bytes: sum.available_bytes.saturating_add(one.available_bytes),
     };
     if writable.is_empty() {
-        // Keep the bytes that still seem available, since they distinguish a quota from a full disk.
+        // No disk accepts writes. Report the available bytes as the file systems state them, and not as 0:
+        // refused writes with much space available reveal a disk quota.
         return BrokerDiskReport {
             is_full: !full.is_empty(),
             disk: full.into_iter().reduce(add),
@@ -133,7 +137,8 @@ fn room_per_disk(writable: &[Disk]) -> Option<RoomPerDisk> {
         return None;
     }
 
-    // A broker puts a new replica on a disk above 90 % only as a last resort.
+    // Take the least free space only among disks that are at most 90 % full, because a broker puts a new
+    // replica on a fuller disk only as a last resort.
     let preferred = writable.iter().filter(|one| one.available_bytes >= one.total_bytes / 10);
     let least = preferred.map(|one| one.available_bytes).min().unwrap_or(0);
     let most = writable.iter().map(|one| one.available_bytes).max()?;
@@ -148,8 +153,9 @@ fn disk(directory: &DescribeLogDirsResult, condition: &DiskCondition) -> Option<
 
     match condition.health.state {
         DiskState::Healthy | DiskState::Slow => Some(disk),
-        // A full disk counts only while it refuses writes. A disk that works again is still reported as full
-        // for a while, during which its broker fetches nothing.
+        // A disk in the state `Full` is reported only while it really refuses writes. The state lingers for a
+        // while after writes work again, and the broker fetches nothing in that time. So the disk's free
+        // space is left out then, and attracts no replicas.
         DiskState::Full if condition.refuses_writes => Some(disk),
         _ => None,
     }

@@ -32,8 +32,9 @@ impl Balancer {
                 return Ok(());
             }
 
-            // The write fails if any broker's state has changed since `before`, so this check can't be
-            // outdated.
+            // Check that the other brokers can take the retiring broker's replicas. No concurrent retirement
+            // can invalidate the check: the write below fails if any broker's state has changed since
+            // `before`.
             if state == BrokerState::Retiring {
                 let survey = self.survey(REPORT_TIMEOUT).await?;
                 check_retirement(&survey.decision.cluster, broker)?;
@@ -49,13 +50,14 @@ impl Balancer {
         Err(contended())
     }
 
-    /// Sets or clears the request to balance once. While the request is set, the controller balances
-    /// regardless of the mode and the delay, and clears the request once nothing is left to move.
+    /// Sets or clears the flag of `loggos balance --execute`. While the flag is set, the controller balances
+    /// regardless of `loggos.balance.mode` and of the configured delay. The controller clears the flag once
+    /// nothing is left to move.
     #[boxed]
     pub async fn set_balance_requested(&self, is_requested: bool) -> Result<(), AdminError> {
         for _ in 0..ATTEMPTS {
-            // Write even an unchanged request, so that a controller that is about to clear the request fails
-            // its write.
+            // Write even if the flag already has this value. The write raises the node's version, so a
+            // controller that is about to clear the flag for an earlier request fails its conditional write.
             let mut states = self.metadata.view().broker_states.clone();
             states.is_balance_requested = is_requested;
             if self.write_states(&states).await? {
@@ -65,7 +67,8 @@ impl Balancer {
         Err(contended())
     }
 
-    /// Writes the brokers' states, and waits until the view has newer states. Returns false if another write
+    /// Writes the brokers' states (active, retiring and so on) if their node is unchanged since they were
+    /// read, and waits until this broker's metadata shows a newer version. Returns false if another write
     /// came first.
     pub(super) async fn write_states(&self, states: &BrokerStates) -> Result<bool, RegistryError> {
         let is_written = match states.write(&self.registry).await {
@@ -84,7 +87,8 @@ impl Balancer {
         if view.brokers.contains_key(&broker) || view.replica_counts.contains_key(&broker) {
             return Ok(());
         }
-        // A stopped broker without replicas still has the persistent node that counts its incarnations.
+        // A stopped broker without replicas isn't in the metadata view. But every broker that has ever
+        // registered has a persistent node in the registry, so look for that node.
         if self.registry.session().get_latest(&path::lives(broker)).await?.is_some() {
             return Ok(());
         }
@@ -94,7 +98,8 @@ impl Balancer {
     }
 }
 
-/// Whether `requested` replaces the `current` state of `broker`.
+/// Whether a request for the state `requested` changes the `current` state of `broker`. Fails if the change
+/// isn't allowed.
 fn is_change(broker: BrokerId, current: BrokerState, requested: BrokerState) -> Result<bool, AdminError> {
     match (current, requested) {
         // Refuse maintenance for a retiring broker, because ending the maintenance would end the retirement
@@ -104,8 +109,9 @@ fn is_change(broker: BrokerId, current: BrokerState, requested: BrokerState) -> 
                 format!("Broker {broker} is retiring; `loggos broker retire {broker} --cancel` ends that.");
             Err(AdminError::new(ErrorCode::INVALID_REQUEST, message))
         }
-        // Only an active broker is marked as drained: a drain ends at a restart, but the other states must
-        // survive one.
+        // `loggos broker drain` changes the state only of an active broker. The state `Drained` is reset when
+        // the broker restarts, so it must not replace `Retiring` or `Maintenance`, which have to survive a
+        // restart.
         (_, BrokerState::Drained) => Ok(current == BrokerState::Active),
         _ => Ok(current != requested),
     }

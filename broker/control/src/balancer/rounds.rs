@@ -26,20 +26,22 @@ loggos_metrics::declare! {
         "For how long a repair or reassignment has been due without progress; 0 unless this broker is the controller";
 }
 
-/// The shortest pause before a round. A change that triggers a round often also needs leader elections, which
-/// go first.
+/// The shortest pause before the balancer plans again. A change that wakes the balancer, such as a broker's
+/// failure, often also needs leader elections, which should run first.
 const PAUSE_MIN: Duration = Duration::from_millis(300);
-/// The pause is at least this multiple of the last round's planning, which bounds the balancer's share of a
-/// core.
+/// The balancer pauses for at least this multiple of the time that its last planning took, which bounds its
+/// share of a core.
 const PAUSE_PER_PLANNING: u32 = 4;
-/// The time between rounds while something moves, or waits for a leader or a report.
+/// How often the balancer plans while reassignments are in progress or due, or are blocked by a missing
+/// leader or disk report.
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
-/// The time between rounds while nothing moves. Only filling disks and new topics wait this long to be
-/// noticed.
+/// How often the balancer plans while nothing moves. Most changes wake the balancer at once. Only filling
+/// disks and new topics wait this long to be noticed.
 const IDLE_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Balancer {
-    /// Runs rounds whenever this broker is the controller. Returns when there will be no more views.
+    /// Plans and begins moves repeatedly, whenever this broker is the controller. Returns when the metadata
+    /// watcher has stopped.
     pub(super) async fn run_rounds(&self) {
         let mut views = self.metadata.changes();
         let mut pause = PAUSE_MIN;
@@ -53,8 +55,9 @@ impl Balancer {
             }
             tokio::time::sleep(pause).await;
 
-            // Wait out a failover: a round makes every broker describe all its logs, and a partition without
-            // a leader can't move anyway.
+            // Wait until the leader elections after a broker's failure are over. Planning would slow them
+            // down, since it makes every broker describe all its logs, and a partition without a leader can't
+            // move anyway.
             while is_failing_over(&self.metadata.view(), &mut failover) {
                 tokio::time::sleep(FailoverProgress::POLL_INTERVAL).await;
             }
@@ -77,14 +80,15 @@ impl Balancer {
         }
     }
 
-    /// Whether this broker should run rounds. A single broker has nothing to move, and so runs none unless
-    /// asked to.
+    /// Whether this broker should run the balancer's loop: it must be the controller. In a cluster of one
+    /// broker nothing can move, so the loop runs there only during `loggos balance --execute`.
     fn is_in_charge(&self, view: &ClusterView) -> bool {
         let has_others = view.brokers.len() > 1 || view.replica_counts.keys().any(|id| *id != self.me);
         view.controller == Some(self.me) && (has_others || view.broker_states.is_balance_requested)
     }
 
-    /// Waits for a view that calls for a round, at most for `interval`.
+    /// Waits until the metadata has changed since `before` in a way that needs new planning, but at most for
+    /// `interval`.
     async fn wait_for_cause(&self, mut before: Arc<ClusterView>, interval: Duration) {
         let deadline = Instant::now() + interval;
         let mut views = self.metadata.changes();
@@ -105,8 +109,9 @@ impl Balancer {
         let survey = self.survey(REPORT_TIMEOUT).await?;
         publish(&survey.status);
 
-        // Collecting the reports took time. If the brokers or their states have changed meanwhile, leave the
-        // work to the next round.
+        // Act on the plan only if the controller, the brokers, and their states and configs are unchanged
+        // since planning began. Collecting the disk reports took time. An outdated plan is dropped, and the
+        // balancer plans again.
         let newest = self.metadata.view();
         let is_current = newest.controller == Some(self.me)
             && newest.brokers == survey.view.brokers
@@ -124,15 +129,16 @@ impl Balancer {
 
     async fn begin_moves(&self, view: &ClusterView, moves: &[Move]) -> Result<(), RegistryError> {
         for (name, write) in decision::steps(view, moves) {
-            // Stop if this broker is no longer the controller: the new controller doesn't know the remaining
-            // moves, and would count on the same disk space.
+            // Stop beginning moves if this broker is no longer the controller. The new controller plans
+            // without knowing the remaining moves, and could assign the same free disk space to other moves.
             if self.metadata.view().controller != Some(self.me) {
                 break;
             }
 
             match self.admin.write_steps(view, &view.topics[&name], &write).await {
                 Ok(()) => {}
-                // The topic has changed since the view, and the next round plans its moves again.
+                // The topic has changed in the registry since the plan was made. Skip its moves: the balancer
+                // will plan them again.
                 Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => {
                     continue;
                 }
@@ -152,7 +158,8 @@ impl Balancer {
         Ok(())
     }
 
-    /// Clears a finished request to balance, and publishes which disks are nearly full.
+    /// Updates the registry node with the brokers' states: clears the flag of `loggos balance --execute` if
+    /// nothing is left to move, and stores which disks are nearly full.
     async fn tidy_states(&self, survey: &BalancerSnapshot) -> Result<(), RegistryError> {
         let mut states = survey.view.broker_states.clone();
         if decision::is_finished(&survey.decision) {
@@ -166,14 +173,17 @@ impl Balancer {
         }
 
         if states != survey.view.broker_states {
-            // The write fails if the states have changed since the survey, so it can't undo a newer request.
+            // The write fails if the node has changed since the balancer read it for planning, so it can't
+            // undo an operator's newer request.
             self.write_states(&states).await?;
         }
         Ok(())
     }
 
-    /// Gives each growing topic the `min.insync.replicas` of a new topic once it has three replicas in sync.
-    /// Raising the config earlier would block producers while the new replicas catch up.
+    /// Handles the topics that were created with fewer than three replicas for lack of brokers, and gain
+    /// replicas as brokers join (`loggos.replicas.grow`). Once all partitions of such a topic have three
+    /// replicas in sync, raises its `min.insync.replicas` to the value for a new topic. Raising the config
+    /// earlier would block producers while the new replicas catch up.
     async fn finish_growth(&self, view: &ClusterView) -> Result<(), AdminError> {
         for topic in view.topics.values().filter(|topic| decision::is_growing(topic)) {
             let has_grown = topic

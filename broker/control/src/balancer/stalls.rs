@@ -1,8 +1,8 @@
-//! Tracks how long replicas have been out of sync without advancing, and how long brokers have had no working
-//! disk. Pure.
+//! Tracks how long replicas have been out of sync without their logs growing, and how long brokers have had
+//! no working disk. Pure.
 //!
-//! Only the brokers' reports show whether a replica advances, so a new controller counts from its own first
-//! round.
+//! Only the replica sizes from DescribeLogDirs show whether a log grows, and only the controller collects
+//! them regularly. So after a change of controller, these times start from zero.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,13 +17,14 @@ use crate::metadata::ClusterView;
 /// How long replicas have not advanced, and how long brokers have had no working disk.
 #[derive(Debug, Default)]
 pub struct ReplicaStalls {
-    /// The time and the session of the last observation.
+    /// When `observe` was last called, and this broker's ZooKeeper session id at that time.
     observed: Option<(Instant, Option<i64>)>,
     lagging: BTreeMap<BrokerId, LaggingReplicas>,
     /// Since when each live broker has reported no working disk.
     diskless_since: BTreeMap<BrokerId, Instant>,
-    /// Each broker's longest stall as the target of a move. The entry outlasts the move, so that later moves
-    /// don't choose the same broker again.
+    /// For each broker, the longest time that a replica which a reassignment was adding there made no
+    /// progress. The entry is kept after the reassignment ends, so that the balancer doesn't choose the same
+    /// broker again.
     stalled_copies: BTreeMap<BrokerId, StalledCopy>,
 }
 
@@ -37,8 +38,8 @@ struct StalledCopy {
 /// A broker's replicas that are out of sync although they have a leader.
 #[derive(Debug, Default)]
 struct LaggingReplicas {
-    /// When any of the broker's lagging replicas last grew. The other replicas may just be waiting for their
-    /// turn, as under a throttle.
+    /// When any of the broker's out-of-sync replicas last grew. That counts as progress for all of them,
+    /// since the others may just be waiting to be fetched, as under a replication throttle.
     advanced_at: Option<Instant>,
     /// Whether any of these replicas has grown between the last two reports.
     has_grown: bool,
@@ -55,7 +56,7 @@ struct Replica {
     bytes: Option<u64>,
 }
 
-/// What one round shows of a replica.
+/// One observation of a replica: its reported size, and whether it is online.
 #[derive(Clone, Copy)]
 struct Sample {
     bytes: Option<u64>,
@@ -79,7 +80,8 @@ impl ReplicaStalls {
         let earlier = if continues { std::mem::take(self) } else { Self::default() };
         *self = Self { observed: Some((now, view.session)), ..Self::default() };
 
-        // Maintenance suspends a broker's timeout, which restarts when the maintenance ends.
+        // Don't time the stalls of a broker in maintenance, so that its replicas aren't rebuilt elsewhere.
+        // The times start from zero when the maintenance ends.
         let is_timed = |id: &BrokerId| view.broker_states.of(*id) != BrokerState::Maintenance;
         for id in view.brokers.keys().filter(|id| is_timed(id)) {
             if reports.get(id).is_none_or(|report| report.disk.is_none()) {
@@ -112,8 +114,9 @@ impl ReplicaStalls {
         self.note_copies(view, now);
     }
 
-    /// Records the stalled targets of moves. A stalled copy counts against its broker until the broker
-    /// restarts, one of its replicas advances, or a day has passed.
+    /// Records for each broker how long a replica that a reassignment is adding there has made no progress.
+    /// The record, which keeps new replicas off the broker, is kept until the broker restarts, one of its
+    /// lagging replicas grows, or a day has passed.
     fn note_copies(&mut self, view: &ClusterView, now: Instant) {
         self.stalled_copies.retain(|id, stalled| {
             let is_same_run = view.brokers.get(id).is_some_and(|broker| broker.epoch == stalled.epoch);
@@ -154,7 +157,8 @@ impl ReplicaStalls {
 
         let new = Replica { lags_since: now, offline_since: None, bytes };
         let known = earlier.and_then(|earlier| earlier.replicas.get(&key)).copied().unwrap_or(new);
-        // A replica's first reported size counts as an advance, since nothing is known of the time before.
+        // A larger size is progress. So is a replica's first reported size (`Some` is greater than `None`),
+        // since the replica may have been growing until then.
         if bytes > known.bytes {
             lagging.advanced_at = Some(now);
             lagging.has_grown |= known.bytes.is_some();
@@ -181,7 +185,8 @@ impl ReplicaStalls {
         lagging.replicas.values().map(|replica| lagging.stalled_for(*replica, now)).max()
     }
 
-    /// The longest recent stall of a live broker as the target of a move.
+    /// The longest time, within the last day, that a replica which a reassignment was adding to this live
+    /// broker made no progress.
     pub fn as_target(&self, broker: BrokerId) -> Option<Duration> {
         self.stalled_copies.get(&broker).map(|stalled| stalled.duration)
     }

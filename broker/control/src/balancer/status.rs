@@ -1,4 +1,5 @@
-//! Describes a round's decision for `loggos balance`, `doctor` and the console. Pure.
+//! Builds the balancer's status from its latest plan, for `loggos balance`, `loggos doctor` and the web
+//! console. Pure.
 
 use std::collections::BTreeMap;
 
@@ -11,8 +12,8 @@ use super::decision::{self, BalancerDecision, BalancerInputs, milliseconds};
 use super::progress::{self, ReassignmentTracker};
 use crate::metadata::ClusterView;
 
-/// Builds the balancer's status, without the full plan. Also updates `tracker` with the reassignments in
-/// progress.
+/// Builds the balancer's status, except for the optional list of all moves up to a balanced cluster. Also
+/// updates `tracker` with the reassignments in progress.
 pub fn describe(
     inputs: BalancerInputs<'_>,
     decision: &BalancerDecision,
