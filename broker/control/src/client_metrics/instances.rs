@@ -18,9 +18,9 @@ const INSTANCES_MAX: usize = 16_384;
 const VALUES_MAX: usize = 65_536;
 /// Characters of a client id that are kept.
 const CLIENT_ID_MAX: usize = 255;
-/// A client is evicted after this many intervals of silence.
+/// A client instance is forgotten after it has pushed nothing for this many push intervals.
 const INTERVALS_KEPT: u32 = 3;
-/// The shortest time between two searches for silent clients.
+/// The shortest time between two scans that remove the client instances that have stopped pushing.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Debug)]
@@ -50,7 +50,8 @@ impl Instance {
     }
 }
 
-/// All clients that have pushed recently. Fetching a subscription leaves no state.
+/// The client instances that have pushed metrics recently. A GetTelemetrySubscriptions request alone creates
+/// no entry.
 #[derive(Debug, Default)]
 pub struct ClientInstances {
     by_id: BTreeMap<Uuid, Instance>,
@@ -85,7 +86,7 @@ impl ClientInstances {
         }
 
         let instance = self.by_id.entry(id).or_default();
-        // Clients jitter their pushes by up to half an interval.
+        // Accept the next push after only half the interval, because clients add up to 50 % of jitter.
         instance.next_push = now + terms.interval / 2;
         instance.expires =
             now + if push.terminating { SWEEP_INTERVAL } else { terms.interval * INTERVALS_KEPT };

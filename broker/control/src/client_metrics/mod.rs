@@ -49,7 +49,8 @@ pub struct ClientMetrics {
 struct Cache {
     read_at: Option<Instant>,
     subscriptions: Arc<[ClientMetricsSubscription]>,
-    /// Whether an operator has created `subscriptions`; false for the built-in default.
+    /// Whether `subscriptions` were created by an operator; false if it holds only the built-in default
+    /// subscription.
     is_subscribed: bool,
 }
 
@@ -100,7 +101,8 @@ impl ClientMetrics {
         self.instances.lock()
     }
 
-    /// Reads the subscriptions from the registry, by name, and applies them.
+    /// Reads all subscriptions from the registry into the cache. Returns their configs, keyed by subscription
+    /// name.
     #[boxed]
     pub async fn reload(&self) -> Result<BTreeMap<String, Configs>, RegistryError> {
         self.registry.session().sync().await?;
@@ -108,7 +110,7 @@ impl ClientMetrics {
         let mut stored = BTreeMap::new();
         for child in self.registry.session().children(ROOT).await? {
             let (configs, _) = self.registry.configs_at(&format!("{ROOT}/{child}")).await?;
-            // Kafka's tool deletes a subscription by deleting its configs.
+            // Skip a node without configs: Kafka's tool deletes a subscription by deleting all its configs.
             if !configs.is_empty()
                 && let Some(name) = path::client_metrics_of(&child)
             {

@@ -1,5 +1,6 @@
-//! Decides which clients are offered the telemetry APIs in ApiVersions. Kafka doesn't offer them by default,
-//! so clients' telemetry bugs would first show with Loggos. Pure.
+//! Decides which clients are offered the telemetry APIs (KIP-714) in ApiVersions. Kafka doesn't offer these
+//! APIs by default, so a client with a telemetry bug can work with Kafka and then fail with Loggos. Such
+//! client versions aren't offered the APIs. Pure.
 
 /// The first librdkafka with working telemetry: 2.5.0 aborts, and versions up to 2.10.0 send invalid pushes.
 const LIBRDKAFKA_MIN: [u32; 3] = [2, 10, 1];

@@ -129,9 +129,10 @@ impl RequestedMetrics {
         Self { metrics, interval: matching().map(|terms| terms.interval).min().unwrap_or(UNMATCHED_INTERVAL) }
     }
 
-    /// The subscription id. It is a checksum of the metrics and interval, so that any broker accepts a
-    /// client's push. The default subscription has id 0: with any other id, every librdkafka client logs a
-    /// line that users mistake for an error.
+    /// The subscription id of KIP-714. It is a checksum of the metrics and the interval, so every broker
+    /// computes the same id, and accepts a push for a subscription that another broker handed out. The XOR
+    /// gives the default subscription the id 0: with any other id, every librdkafka client logs a line that
+    /// users mistake for an error.
     pub fn id(&self) -> i32 {
         self.checksum() ^ Self::default().checksum()
     }
