@@ -1,5 +1,6 @@
 //! The controller's loop: it elects leaders, and completes reassignments and topic deletions. All of its work
-//! follows from the view, so a new controller resumes where the last one stopped.
+//! is derived from the cluster's metadata in the registry, so a new controller resumes where the last one
+//! stopped.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,10 +29,10 @@ loggos_metrics::declare! {
 
 /// The pause after a failed registry request.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// How often an unchanged view is processed again, to retry failed writes.
+/// How often the controller looks for work even though the metadata is unchanged, to retry failed writes.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(2);
-/// For each partition state that the controller has written, it waits this much longer for its view to catch
-/// up.
+/// After writing partition states, the controller waits until its cached metadata shows them. Each written
+/// state extends the timeout of that wait by this much.
 const VIEW_TIMEOUT_PER_STATE: Duration = Duration::from_millis(1);
 /// The most partition states in one registry write.
 pub(super) const STATES_MAX: usize = 400;
@@ -45,7 +46,8 @@ pub struct Controller {
     metadata: Metadata,
     peers: Box<dyn LogDirsSource>,
     start: Configs,
-    /// The partitions for which the last view has called for an unclean election.
+    /// Passes the partitions that need an unclean election from the controller's main loop to
+    /// `elect_uncleanly`, which runs concurrently.
     unclean_due: watch::Sender<Vec<TopicPartition>>,
 }
 
@@ -66,8 +68,8 @@ impl Controller {
     pub async fn run(self) {
         let mut views = self.metadata.changes();
         loop {
-            // Don't run for controller while demoted: behind a bad link, leader elections may not reach the
-            // registry.
+            // Don't run for controller while this broker is demoted, which means that it has a bad network
+            // link to another broker. Its writes of leader elections might not reach the registry.
             let is_closed = views.wait_for(|view| !view.yields_coordination(self.me)).await.is_err();
             if is_closed {
                 return;
@@ -103,7 +105,8 @@ impl Controller {
         let mut generation = self.registry.generation();
         generation.mark_unchanged();
 
-        // This broker may have been elected before its view shows the election.
+        // The registry has accepted this broker as controller, but the cached metadata may lag. Wait until
+        // the metadata shows the election, since the loop below ends if it names another controller.
         let seen = self.metadata.wait_for(RECHECK_INTERVAL, |view| view.controller == Some(self.me)).await;
         if seen.is_none() {
             return;
@@ -181,7 +184,8 @@ impl Controller {
             self.unclean_due.send_replace(unclean_due);
         }
 
-        // A partition with a handover stays unsettled, so that its deadline is checked.
+        // `is_settled` means that this view needs no further work, so later passes skip its unchanged
+        // partitions. That is false while a leader handover is pending, whose deadline must be checked again.
         let mut is_settled = due.is_empty() && handovers.is_empty() && !is_any_unclean_due;
         if !due.is_empty() {
             let partitions = due.iter().filter(|one| one.state.state.leader != BrokerId::NONE).count();
@@ -213,9 +217,10 @@ impl Controller {
         Ok(())
     }
 
-    /// Holds the unclean elections that topics' configs allow. This loop runs concurrently with the clean
-    /// elections, because it waits for the candidates' log ends. An election that fails stays due, and is
-    /// announced again.
+    /// Performs the unclean elections that `unclean.leader.election.enable` allows, for the partitions that
+    /// the controller's main loop sends through `announced`. This loop is separate, because it waits for the
+    /// candidates' log end offsets, and clean elections must not wait. After a failed election, the main loop
+    /// sends the partition again.
     async fn elect_uncleanly(&self, fence: &Fence, mut announced: watch::Receiver<Vec<TopicPartition>>) {
         while announced.changed().await.is_ok() {
             let partitions = announced.borrow_and_update().clone();
@@ -229,7 +234,9 @@ impl Controller {
             )
             .await;
 
-            // The newest view decides again: a complete replica may have returned, or the config changed.
+            // Decide again from the newest metadata which unclean elections are needed. During the wait for
+            // the log ends, an in-sync replica may have returned, or unclean elections may have been
+            // disabled.
             let configs = view.broker_config(self.me, &self.start);
             let requested = BTreeSet::from_iter(partitions.iter().map(|(name, id)| (name, *id)));
             let names = BTreeSet::from_iter(partitions.iter().map(|(name, _)| name));
@@ -252,13 +259,12 @@ impl Controller {
         }
     }
 
-    /// Deletes the topics that are marked for deletion. This loop runs concurrently with the elections,
-    /// because a wide topic takes many writes.
+    /// Deletes the topics that have a deletion marker in the registry. This loop runs concurrently with the
+    /// elections, because deleting a topic with many partitions takes many writes.
     ///
-    /// The view only says where to look. Each write requires the topic's mark and this controller's epoch in
-    /// the registry, so an outdated view can't delete a topic that was created again, and a deposed
-    /// controller deletes nothing. The mark is removed by the last write, so the next controller finds what
-    /// is left.
+    /// Each write checks that the topic's marker exists and that this controller's epoch is current. So
+    /// outdated cached metadata can't delete a topic that was created again, and a deposed controller deletes
+    /// nothing. The last write removes the marker, so the next controller finds an unfinished deletion.
     async fn complete_deletions(&self, fence: &Fence) {
         let mut views = self.metadata.changes();
         loop {
@@ -267,8 +273,9 @@ impl Controller {
 
             for name in &marked {
                 match complete_deletion(&self.registry, name, fence).await {
-                    // A conflict means that the broker that got the request is deleting the topic too. If
-                    // that broker stops, the next pass finishes the deletion.
+                    // A conflict means that the broker that received the DeleteTopics request is removing the
+                    // topic's nodes too. If that broker stops, this loop's next iteration finishes the
+                    // deletion.
                     Ok(()) | Err(RegistryError::Conflict) => {}
                     Err(error) => {
                         tracing::warn!(topic = %name, %error, "can't delete a topic; retrying");
@@ -309,12 +316,12 @@ impl Controller {
         Ok(())
     }
 
-    /// Writes partition states and waits until the view shows them, because an older view would repeat the
-    /// writes. The registry rejects a repeated batch once for each retry, and all those writes delay the view
-    /// further.
+    /// Writes partition states, and waits until the cached metadata shows them. Without the wait, the
+    /// controller would find the same elections due and write them again. The registry would reject those
+    /// writes, and handling them would delay the metadata further.
     ///
     /// Each write is conditional on the controller's epoch, and on the version of the state that the election
-    /// read. So a deposed controller elects nobody, and neither does a view with an outdated ISR.
+    /// read. So a deposed controller elects nobody, and no election is based on an outdated ISR.
     async fn set_states(&self, mut due: Vec<ElectionWrite>, fence: &Fence) -> Result<(), ControllerError> {
         let view_timeout = RECHECK_INTERVAL + VIEW_TIMEOUT_PER_STATE.mul_f64(due.len() as f64);
 
@@ -327,9 +334,10 @@ impl Controller {
             let (states, checks): (Vec<NewState>, Vec<Vec<Op>>) =
                 chunk.into_iter().map(|one| (one.state, one.checks)).unzip();
             match self.registry.set_states_apart(&states, &checks, &[fence.check()]).await {
-                // A state that a leader changed meanwhile is reconsidered with the next view. A chunk's
-                // states are written in one `multi`, so waiting for the last written state covers the whole
-                // chunk.
+                // Keep the chunk's last written state, to wait below until the metadata shows it. The chunk
+                // is written in one `multi`, so its other states are then visible too. A state that wasn't
+                // written, because its leader changed it meanwhile, is reconsidered with the next metadata
+                // update.
                 Ok(fates) => Ok(states.into_iter().zip(fates).rfind(|(_, fate)| *fate == Fate::Written)),
                 Err(RegistryError::Refused { .. }) => Err(ControllerError::Deposed),
                 Err(error) => Err(error.into()),
@@ -367,7 +375,8 @@ impl Controller {
             }
             // Operation 0 of the `multi` checks the controller epoch, so this controller has been replaced.
             Err(RegistryError::Refused { part: 0, .. }) => Err(ControllerError::Deposed),
-            // The topic changed concurrently, and the next view has the result.
+            // Somebody else has changed the topic meanwhile. The controller looks at the topic again when the
+            // change shows in its metadata.
             Err(RegistryError::Refused { .. } | RegistryError::Conflict | RegistryError::Absent) => Ok(true),
             Err(error) => Err(error.into()),
         }
@@ -450,7 +459,9 @@ mod tests {
         let first = topic(&name);
         let mut last = first.id;
         fast.create_topic(&first, &fence).await.expect("a new topic");
-        // The first deletion pauses at each of its steps in turn, and resumes once the topic is recreated.
+        // In each iteration, pause the `slow` session's deletion one await point later. Meanwhile the `fast`
+        // session finishes the deletion and recreates the topic. The resumed deletion must not harm the new
+        // topic.
         for waits in 0.. {
             slow.mark_deleted(&name, Some(last)).await.expect("there is one");
             let mut deletion = Box::pin(slow.delete_topic(&name, &fence));
@@ -475,7 +486,8 @@ mod tests {
             let whole = found.partitions.values().filter(|partition| partition.state.is_some()).count();
             assert_eq!(whole, made.replicas.len(), "after {waits} waits");
         }
-        // A deletion marker without a topic would delete the next topic of that name.
+        // Marking a topic that doesn't exist must fail, since the marker would delete the next topic of that
+        // name.
         let error = fast.mark_deleted(&name, None).await.expect_err("there is none");
         assert!(matches!(error.root(), RegistryError::Absent), "{error}");
         coordinator.shutdown().await;
@@ -492,7 +504,8 @@ mod tests {
         slow.deregister_broker(id).await.expect("a response");
         assert!(fast.brokers().await.expect("a response").contains_key(&id));
 
-        // The controller is replaced at each step of its resignation.
+        // Pause the `slow` controller's resignation at each await point in turn, and elect `fast` meanwhile.
+        // The resumed resignation must not remove the new controller.
         for waits in 0..6 {
             slow.elect(id, 0).await.expect("a response").expect("there is no controller");
             let mut resignation = Box::pin(slow.resign());
@@ -506,8 +519,9 @@ mod tests {
             fast.resign().await.expect("a response");
         }
 
-        // The controller is also replaced at each step of an election that it repeats, as after a lost
-        // response.
+        // The `slow` controller repeats its election, as after a lost response. Pause that call at each await
+        // point in turn, and elect `fast` meanwhile. The resumed call must not return the new controller's
+        // epoch.
         for waits in 0..6 {
             slow.elect(id, 0).await.expect("a response").expect("there is no controller");
             let mut election = Box::pin(slow.elect(id, 0));

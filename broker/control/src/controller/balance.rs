@@ -23,7 +23,8 @@ pub fn due(view: &ClusterView, percentage: i64) -> Vec<PreferredElection> {
         let (count, elections) = preferred.entry(*first).or_default();
         *count += 1;
 
-        // A reassignment elects its own leader when it completes.
+        // Skip a partition that is being reassigned, since completing the reassignment elects a leader. Also
+        // skip a partition whose leader is already handing over to a successor.
         if let Ok(elected) = election::prefer(partition, |broker| view.may_lead(broker, topic.id, *id))
             && !partition.is_reassigning()
             && partition.successor.is_none()

@@ -74,8 +74,9 @@ fn logged_value<'a>(configs: &'a Configs, name: &str) -> &'a str {
 }
 
 impl Admin {
-    /// Checks a topic's configs against each other and against the cluster, and adds the configs that they
-    /// imply. For a new topic, `before` is empty.
+    /// Checks a topic's new configs `after` against each other and against the cluster's support for tiered
+    /// storage. If they make `_schemas` writable, adds the configs that the schema registry requires.
+    /// `before` are the topic's old configs, and are empty for a new topic.
     pub(super) async fn check_topic_configs(
         &self,
         topic: &TopicName,
@@ -99,7 +100,8 @@ impl Admin {
         self.registry.session().sync().await?;
         let (stored, version) = self.registry.configs_at(&path::topic_config(name)).await?;
 
-        // If the topic's config node has vanished, use the configs that the view still remembers.
+        // If the topic's config node is missing (`version` is `None`), as after somebody deleted it by hand,
+        // use the configs from this broker's cached metadata.
         let configs = if version.is_some() { &stored } else { &topic.configs };
         if !loggos_protected.is_enabled(configs) {
             return Ok(());
@@ -154,9 +156,11 @@ impl Admin {
         validate_only: bool,
     ) -> Result<Option<Configs>, AdminError> {
         for _ in 0..ATTEMPTS {
-            // The write requires this version, so the checks hold for exactly the configs that it replaces.
+            // Read the configs with their node's version. The write below is conditional on that version, so
+            // no concurrent change can slip in between the validation and the write.
             let (mut before, version) = self.registry.configs_at(path).await?;
-            // If the topic's config node has vanished, use the configs that the view still remembers.
+            // If the topic's config node is missing (`version` is `None`), as after somebody deleted it by
+            // hand, start from the configs in this broker's cached metadata.
             if version.is_none()
                 && let Some(known) = topic.and_then(|name| self.metadata.view().topics.get(name).cloned())
             {

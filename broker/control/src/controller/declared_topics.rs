@@ -1,5 +1,6 @@
-//! Keeps the topics of a server's `--apply` file from being auto-created until the file is applied. With the
-//! default configs, such a topic could lose the records that its declared configs would keep.
+//! A server can be started with `--apply FILE`, which declares topics and their configs. This module keeps
+//! those topics from being auto-created before the server has created them. An auto-created topic would have
+//! the default configs, and could lose records that the declared configs would keep.
 //!
 //! A client may reach any broker, so the server lists those topics in an ephemeral node. If the server stops
 //! before its file is applied, the node disappears, and other brokers may auto-create the topics again.
@@ -17,7 +18,8 @@ use tokio::sync::watch;
 use super::{Admin, AdminError, CheckedTopic, TopicSpec};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
-/// The most bytes of one broker's list of declared topics. The coordinator accepts only requests below 1 MiB.
+/// The most bytes of the registry node in which a broker lists the topics that its `--apply` file has yet to
+/// create. The coordination service accepts only requests below 1 MiB.
 const LIST_BYTES_MAX: usize = 900_000;
 
 /// The topics that this server has yet to create from its `--apply` file. Clones share the set, so it
@@ -36,8 +38,8 @@ impl DeclaredTopics {
         Self(watch::Sender::new(names))
     }
 
-    /// Allows auto-creation of the declared topics again, except for topics whose creation the cluster has
-    /// `rejected`.
+    /// Lets clients auto-create the topics of the `--apply` file again, once the file has been applied. The
+    /// `rejected` topics, which the cluster has refused to create as declared, stay blocked.
     pub fn release_except(&self, rejected: BTreeSet<TopicName>) {
         self.0.send_replace(rejected);
     }
@@ -53,7 +55,8 @@ impl Admin {
         Self { declared_topics, ..self }
     }
 
-    /// As [`Self::check_topic`], for an auto-created topic.
+    /// Validates a topic that is about to be auto-created, like [`Self::check_topic`]. Also refuses a topic
+    /// that some server has yet to create from its `--apply` file.
     ///
     /// # Errors
     ///
@@ -78,7 +81,8 @@ impl Admin {
         let own_path = path::declared_topics(self.me);
         for broker in session.children(path::DECLARED_TOPICS).await? {
             let path = format!("{}/{broker}", path::DECLARED_TOPICS);
-            // Skip this broker's own node, which may still list topics that were just released.
+            // Skip this broker's own node. The check of `declared_topics` above covers this broker, and the
+            // node may still list topics that have just been unblocked.
             if path == own_path {
                 continue;
             }
@@ -91,8 +95,9 @@ impl Admin {
         Ok(false)
     }
 
-    /// Keeps this broker's node of declared topics up to date, across registry sessions. Returns once no
-    /// topic is declared any more.
+    /// Publishes in an ephemeral node the topics that this server's `--apply` file has yet to create, so that
+    /// other brokers don't auto-create them. Rewrites the node after each change and in each new ZooKeeper
+    /// session. Returns once the list is empty.
     #[boxed]
     pub async fn publish_declared_topics(self) {
         let mut changes = self.declared_topics.0.subscribe();
@@ -106,7 +111,8 @@ impl Admin {
             let names = changes.borrow_and_update().clone();
             match self.publish(&names).await {
                 Ok(()) => {}
-                // An earlier session's node may have vanished since it was read.
+                // Retry after `Absent` too: `publish` deletes the node of this broker's previous ZooKeeper
+                // session, and that node may have expired just before.
                 Err(error) if error.retriable() || matches!(error.root(), RegistryError::Absent) => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                     continue;
@@ -134,8 +140,9 @@ impl Admin {
         let session = self.registry.session();
         let path = path::declared_topics(self.me);
 
-        // An existing node may belong to an earlier session, and would vanish when that session expires.
-        // Replace the node in one `multi`, so that no broker finds it absent in between.
+        // Delete and recreate the node, instead of updating it: an existing ephemeral node may belong to this
+        // broker's previous session, and would vanish when that session expires. Do both in one `multi`, so
+        // that no broker finds the node absent in between.
         let mut change = Vec::new();
         if session.get_latest(&path).await?.is_some() {
             change.push(Op::Delete { path: path.clone(), version: None });
@@ -150,8 +157,8 @@ impl Admin {
         Ok(())
     }
 
-    /// One line for each topic in `names` that doesn't exist yet. At most restarts all exist, so nothing is
-    /// written.
+    /// The content of this broker's node of declared topics: one line for each topic in `names` that doesn't
+    /// exist yet. After a typical restart all topics exist, so the text is empty and no node is written.
     fn list_of_missing(&self, names: &BTreeSet<TopicName>) -> String {
         let view = self.metadata.view();
         let mut list = String::new();

@@ -15,8 +15,8 @@ use super::{Admin, AdminError, ConfigEntity, TopicPlacement, TopicSpec, placemen
 use crate::metadata::{ClusterView, TopicView};
 use loggos_config::{Configs, keys, layers};
 
-/// For how long after its own start a broker delays topic creations, to wait for brokers that started with
-/// it.
+/// For this long after its start, a broker delays the creation of a topic with the default replication factor
+/// until three brokers are live. So a topic in a cluster that is just starting gets all its replicas.
 const FORMING: Duration = Duration::from_secs(5);
 
 impl Admin {
@@ -37,8 +37,9 @@ impl Admin {
             given => given,
         };
 
-        // With a requested or configured replication factor, the topic never grows, and the cluster's size is
-        // irrelevant.
+        // `size` is filled in only if the replication factor is derived from the number of brokers. A factor
+        // from the request or from `default.replication.factor` is final, and doesn't depend on the cluster's
+        // size.
         let mut size = ClusterSize::default();
         let mut configs = spec.configs.clone();
         let mut grows = false;
@@ -70,13 +71,15 @@ impl Admin {
         ))
     }
 
-    /// The configs to store when a user replaces a topic's overrides with `overrides`. A topic that loses its
-    /// own `min.insync.replicas` gets the value that a new topic would get.
+    /// The topic configs to store when a user replaces all the configs that users have set with `overrides`,
+    /// as AlterConfigs does. If that removes `min.insync.replicas` from a topic with at least three replicas,
+    /// the topic gets the value that a new topic would get.
     pub fn with_overrides(&self, topic: &TopicName, stored: &Configs, overrides: &Configs) -> Configs {
         let mut after = layers::with_overrides(stored, overrides);
 
         let is_replicated = self.metadata.view().topics.get(topic).is_some_and(|topic| {
-            // During a reassignment, only the replicas that stay count.
+            // Check that each partition has at least three replicas, not counting the replicas that a
+            // reassignment is removing.
             topic.partitions.values().all(|one| one.replicas.len() >= REPLICAS + one.removing.len())
         });
         if stored.contains_key(MIN_INSYNC_REPLICAS) && is_replicated && !self.has_min_in_sync() {
@@ -85,7 +88,8 @@ impl Admin {
         after
     }
 
-    /// Whether a broker config gives `min.insync.replicas`, which a topic config would override.
+    /// Whether the operator has set `min.insync.replicas` as a broker config. Loggos then adds no such config
+    /// to a topic, since that would override the operator's value.
     fn has_min_in_sync(&self) -> bool {
         self.broker_config(&self.metadata.view()).sources().sets_default(keys::topic::min_insync_replicas)
     }
@@ -105,7 +109,8 @@ impl Admin {
             return Ok((ClusterSize { live, in_use: live, ever: live, ..ClusterSize::default() }, view));
         }
 
-        // Read both counts now, and not at the broker's start, so that all brokers give a topic the same
+        // Read from the registry how many brokers have ever registered, and how many coordination servers
+        // there are. With values cached since its start, each broker could give a new topic different
         // configs.
         let registered = self.registry.session().children(path::BROKER_LIVES).await?;
         let coordinators = self.registry.serving_member_count().await?;
@@ -117,8 +122,10 @@ impl Admin {
         Ok((ClusterSize { live, in_use, ever, coordinators }, view))
     }
 
-    /// Adjusts the implied configs of `topic` if a user's reassignment `steps` choose a replication factor
-    /// below three. Runs before the steps are written, so that a request which fails midway can be repeated.
+    /// If a user's reassignment `steps` choose a replication factor below three, removes the topic configs
+    /// that Loggos has added on its own for three replicas (`loggos.replicas.grow`, `min.insync.replicas`).
+    /// Runs before the steps are written: afterwards, the retry of a request that failed in between would see
+    /// no lowered factor.
     pub(super) async fn fit_to_steps(
         &self,
         topic: &TopicView,
@@ -151,8 +158,8 @@ impl Admin {
         Ok(())
     }
 
-    /// Finishes the growth of a topic that has got its missing replicas: removes `loggos.replicas.grow`, and
-    /// sets the `min.insync.replicas` of a new topic.
+    /// Updates the configs of a topic that was created with too few replicas, and now has three: removes
+    /// `loggos.replicas.grow`, and sets the `min.insync.replicas` that a new topic would get.
     pub(crate) async fn finish_growth(&self, topic: &TopicName) -> Result<(), AdminError> {
         let finish = |mut configs: Configs| {
             if configs.remove(GROW).is_some() && !self.has_min_in_sync() {

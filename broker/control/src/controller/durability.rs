@@ -5,7 +5,8 @@ use loggos_config::{Configs, keys, layers};
 use loggos_planner::REPLICAS;
 
 const MIN_IN_SYNC: usize = 2;
-/// The topic config that marks a topic as short of replicas.
+/// The topic config that marks a topic as created with fewer than three replicas for lack of brokers. The
+/// balancer adds replicas to such a topic as brokers join.
 pub(super) const GROW: &str = keys::topic::loggos_replicas_grow.name;
 pub(super) const MIN_INSYNC_REPLICAS: &str = keys::topic::min_insync_replicas.name;
 
@@ -14,26 +15,29 @@ pub(super) const MIN_INSYNC_REPLICAS: &str = keys::topic::min_insync_replicas.na
 pub(super) struct ClusterSize {
     /// The number of live brokers that accept new replicas.
     pub live: usize,
-    /// The brokers that are registered or hold a replica. A decommissioned broker holds none.
+    /// The number of brokers that are live or hold a replica, without brokers that are being decommissioned.
     pub in_use: usize,
-    /// The brokers that have ever registered, and have not retired.
+    /// The number of brokers that have ever registered, without brokers that an operator has decommissioned.
     pub ever: usize,
-    /// The coordinator's members other than witnesses, which may each have a broker that is still starting.
+    /// The number of servers in the ZooKeeper-protocol ensemble, without witnesses (members that vote but
+    /// hold no data). Each of these servers may also run a broker that is still starting.
     pub coordinators: usize,
 }
 
 impl ClusterSize {
-    /// The replicas that a new topic can have now.
+    /// The replication factor that a new topic can have now: one replica per live broker, up to three.
     pub fn widest(self) -> usize {
         self.live.clamp(1, REPLICAS)
     }
 
-    /// Whether a new topic with `factor` replicas gets `min.insync.replicas=2` from the start. `grows` says
-    /// that the topic gains replicas as brokers join. Requires evidence of a third broker, because a cluster
-    /// that stays at two brokers could not restart either without blocking producers.
+    /// Whether a new topic with `factor` replicas gets `min.insync.replicas=2` from the start. A topic with
+    /// three replicas does. A topic with two does only if it gains replicas as brokers join (`grows`), and
+    /// the cluster seems to have a third broker. In a cluster of just two brokers, restarting either would
+    /// block producers.
     pub fn requires_two_in_sync(self, factor: usize, grows: bool) -> bool {
-        // `ever` also counts brokers that are gone for good, and a coordination server may have no broker, so
-        // neither is enough alone.
+        // A third broker exists if three are live or hold replicas, or if three have ever registered and the
+        // ensemble has three servers. Those last two counts are needed together: a broker that once
+        // registered may be gone for good, and an ensemble's server may run no broker.
         let has_third = self.in_use >= REPLICAS || self.ever.min(self.coordinators) >= REPLICAS;
         factor >= REPLICAS || (grows && factor >= MIN_IN_SYNC && has_third)
     }
@@ -44,10 +48,12 @@ pub(super) fn require_two_in_sync(configs: &mut Configs) {
     configs.entry(MIN_INSYNC_REPLICAS.to_owned()).or_insert_with(|| MIN_IN_SYNC.to_string());
 }
 
-/// Removes the configs that Loggos has implied for three replicas, after a user has chosen fewer replicas for
-/// a partition. `widest` is the highest replication factor among the topic's partitions afterwards.
+/// Removes `loggos.replicas.grow` and `min.insync.replicas` where Loggos, and not a user, has set them.
+/// Called after a user has chosen fewer than three replicas for a partition. `widest` is the highest
+/// replication factor among the topic's partitions afterwards; `min.insync.replicas` stays if that is three
+/// or more.
 pub(super) fn fit_to_lowered(configs: &mut Configs, widest: usize) {
-    // Stop the topic's growth, or the balancer would add the removed replica again.
+    // Remove `loggos.replicas.grow`, or the balancer would add back the replica that the user has removed.
     if layers::is_implied(configs, GROW) {
         configs.remove(GROW);
     }

@@ -12,8 +12,8 @@ pub struct LeaderAndIsr {
     pub leader: BrokerId,
     pub leader_epoch: LeaderEpoch,
     pub isr: Vec<BrokerId>,
-    /// The eligible leader replicas (ELR): replicas outside the ISR that have every committed record. They
-    /// are stored only while the ISR is too small.
+    /// The eligible leader replicas (ELR, KIP-966): replicas outside the ISR that have every committed
+    /// record. They are stored only while the ISR is smaller than `min.insync.replicas`.
     pub elr: Elr,
 }
 
@@ -43,7 +43,8 @@ impl LeaderAndIsr {
     }
 }
 
-/// Elects a leader; `None` if the current leader stays.
+/// Elects a leader if the current leader is dead, missing or has restarted; `None` if the partition's state
+/// stays as it is.
 ///
 /// The first live replica of the ISR leads, or else of the ELR. Without such a replica, the partition is
 /// offline and keeps its last ISR. A leader that `has_restarted` gets a new epoch, because it may have lost
@@ -82,10 +83,12 @@ pub fn elect(
     }
 }
 
-/// The partition's state after `broker` has started on a different data directory than in its last
-/// `incarnation`: the broker leaves the ISR and the ELR. If no leader could have accepted records without the
-/// broker, the partition awaits the old directory, which has all acknowledged records. `None` if the broker
-/// was in neither set.
+/// The partition's state after `broker` has restarted on a different data directory, such as an empty one.
+/// The broker leaves the ISR and the ELR; `None` if it was in neither.
+///
+/// If no other live broker leads, the old directory still has all acknowledged records. The state then notes
+/// in `awaited` that the broker may lead if it returns with that directory, which is identified by
+/// `incarnation`, the id of the broker's last run there.
 pub fn disown(
     state: &PartitionState,
     broker: BrokerId,
@@ -102,8 +105,10 @@ pub fn disown(
     Some(next)
 }
 
-/// The partition's state once the replica on `broker` may lack acknowledged records: the replica is no longer
-/// in the ISR, in the ELR or awaited. `None` if it was none of these, or if no other replica could ever lead.
+/// The partition's state once the replica on `broker` may lack acknowledged records, and so must not be
+/// elected cleanly. Removes the broker from the ISR, the ELR and `awaited` (brokers that may lead if they
+/// return with their former data directory). `None` if the broker is in none of the three, or is the only
+/// broker in them.
 pub fn distrust(
     state: &PartitionState,
     broker: BrokerId,
@@ -142,7 +147,8 @@ fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     if state.leader == broker {
         next.leader = BrokerId::NONE;
     }
-    // Always bump the leader epoch, for the same reason as in `leave`.
+    // Always bump the leader epoch. If the leader has restarted meanwhile, it would take this newer state for
+    // its re-election, and must not reuse an epoch from before its restart (decision 0005).
     next.leader_epoch = state.leader_epoch.next();
 
     debug_assert!(
@@ -152,8 +158,9 @@ fn without(state: &PartitionState, broker: BrokerId) -> Option<PartitionState> {
     Some(next)
 }
 
-/// The replicas that a leaderless partition has been waiting for, and that have returned. `is_back` checks
-/// whether a broker runs on the data directory of a given incarnation.
+/// For a partition without a leader: the brokers that had restarted on another data directory, and now run
+/// again on the directory that has all the records. `is_back` checks whether a broker's current directory
+/// holds the data of an incarnation (one run of that broker).
 pub fn returned(partition: &PartitionView, is_back: impl Fn(BrokerId, &str) -> bool) -> Vec<BrokerId> {
     if partition.leader != BrokerId::NONE {
         return Vec::new();
@@ -163,7 +170,8 @@ pub fn returned(partition: &PartitionView, is_back: impl Fn(BrokerId, &str) -> b
     back.map(|(broker, _)| *broker).filter(|broker| partition.replicas.contains(broker)).collect()
 }
 
-/// The partition with these returned replicas in its ISR, for an election.
+/// A copy of the partition with the `returned` brokers added to its ISR, as input to an election. These
+/// brokers are back on the data directories that have all the records.
 pub fn rejoined(partition: &PartitionView, returned: &[BrokerId]) -> PartitionView {
     let isr = [&partition.isr[..], returned].concat();
     PartitionView { isr, ..partition.clone() }
@@ -200,8 +208,9 @@ pub fn prefer(
     Ok(LeaderAndIsr::next(partition, preferred, partition.isr.clone()))
 }
 
-/// Elects the first other replica in sync that `may_lead`, in place of a leader that stays in the ISR. Like
-/// every member of the ISR, the new leader has every committed record. `None` if there is no such replica.
+/// Elects the first ISR member other than the current leader for which `may_lead` holds. The current leader
+/// stays in the ISR. Like every member of the ISR, the new leader has every committed record. `None` if there
+/// is no such replica.
 pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool) -> Option<LeaderAndIsr> {
     let is_successor = |replica: &BrokerId| {
         *replica != partition.leader && partition.isr.contains(replica) && may_lead(*replica)
@@ -210,8 +219,9 @@ pub fn hand_over(partition: &PartitionView, may_lead: impl Fn(BrokerId) -> bool)
     Some(LeaderAndIsr::next(partition, successor, partition.isr.clone()))
 }
 
-/// Ends a handover that the leader has not carried out. The successor leads if it is alive: it is in the ISR,
-/// and so has every committed record. Otherwise the leader stays.
+/// Forces the end of a planned leadership transfer that the leader has not carried out. The designated
+/// `successor` becomes leader if it is alive: it is in the ISR, and so has every committed record. Otherwise
+/// the current leader stays.
 pub fn end_handover(partition: &PartitionView, is_alive: impl Fn(BrokerId) -> bool) -> LeaderAndIsr {
     let successor = partition.successor.filter(|successor| is_alive(*successor));
     LeaderAndIsr::next(partition, successor.unwrap_or(partition.leader), partition.isr.clone())
@@ -237,8 +247,9 @@ pub fn leave(
         partition.leader
     };
 
-    // Always bump the leader epoch, so that this state is not mistaken for the election of a leader that has
-    // restarted meanwhile (decision 0005).
+    // Bump the leader epoch even if the leader stays. If the leader has restarted meanwhile, it would take
+    // this newer state for its re-election, and must not reuse an epoch from before its restart (decision
+    // 0005).
     Some(LeaderAndIsr::next(partition, leader, isr))
 }
 
@@ -258,8 +269,8 @@ pub fn keep_only(
     }
 
     let may_lead = |broker: &BrokerId| isr.contains(broker) && is_alive(*broker);
-    // Dropping a replica outside the ISR needs a new state too: the leader may be about to add that replica
-    // to the ISR, and the leader's write must fail.
+    // Write a new state even if the dropped replica is outside the ISR. The leader may be about to add that
+    // replica to the ISR, and the new state's version makes the leader's conditional write fail.
     let keeps_all =
         partition.replicas.iter().chain(&partition.elr.replicas).all(|broker| kept.contains(broker));
     if kept.contains(&partition.leader) && isr.len() == partition.isr.len() && keeps_all {
@@ -272,7 +283,8 @@ pub fn keep_only(
         kept.iter().copied().find(|broker| may_lead(broker)).unwrap_or(BrokerId::NONE)
     };
 
-    // Always a new epoch, as in Kafka: a removed replica must no longer be counted.
+    // Drop the removed replicas from the ELR too, and bump the leader epoch even if the leader stays, as
+    // Kafka does. So a removed replica no longer counts as in sync or as electable.
     let elr = partition.elr.filtered(|broker| kept.contains(broker));
     Ok(Some(LeaderAndIsr { elr, ..LeaderAndIsr::next(partition, leader, isr) }))
 }
@@ -345,7 +357,8 @@ mod tests {
         assert_eq!(elected(&partition(1, &[1]), &[1], true), Some((1, 6, vec![1])));
     }
 
-    /// What becomes of a state with this leader and ISR when broker 1 starts on another data directory.
+    /// The leader, ISR and `awaited` brokers after broker 1 has restarted on another data directory, for a
+    /// partition with this `leader` and `isr`; `None` if the state is unchanged.
     fn disowned(leader: i32, isr: &[i32], alive: &[i32]) -> Option<(i32, Vec<i32>, Vec<i32>)> {
         let isr = isr.iter().copied().map(BrokerId::new).collect();
         let state = PartitionState::new(BrokerId::new(leader), LeaderEpoch::new(5), 0, isr);

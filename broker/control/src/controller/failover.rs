@@ -7,10 +7,11 @@
 
 use std::time::{Duration, Instant};
 
-/// With fewer partitions than this, visiting all of them is too cheap to delay other work.
+/// In a cluster with fewer partitions than this, work that visits all partitions is too cheap to slow down
+/// leader elections, and need not wait for them.
 pub const MANY_PARTITIONS: usize = 5000;
-/// Background work stops waiting once the elections have made no progress for this long, as without a
-/// controller.
+/// Background work stops waiting for a failover once the leader elections have made no progress for this
+/// long, as when there is no controller.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The progress of the elections that replace lost leaders.
@@ -21,11 +22,12 @@ pub struct FailoverProgress {
 }
 
 impl FailoverProgress {
-    /// How often waiting work looks at the progress again.
+    /// How often background work that waits for a failover checks whether the leader elections are done.
     pub const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-    /// Notes that `unelected` of all `partitions` still have a leader that is not registered. Returns whether
-    /// other work should wait.
+    /// Notes that `unelected` of the cluster's `partitions` still name a dead broker as their leader. Returns
+    /// whether background work should wait, because the cluster is large and the elections are making
+    /// progress.
     pub fn observe(&mut self, unelected: usize, partitions: usize, now: Instant) -> bool {
         if unelected != self.unelected {
             self.unelected = unelected;

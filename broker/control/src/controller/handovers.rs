@@ -1,5 +1,6 @@
-//! Times out planned leader handovers, so that no handover waits forever for a leader that is registered but
-//! does not act, as on a hung disk. Pure.
+//! Times out planned leader handovers. In a handover, the partition's state names a successor, and the leader
+//! elects that successor once it has caught up. The timeout covers a leader that is registered but does not
+//! act, as on a hung disk. Pure.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,17 +9,21 @@ use loggos_protocol::ids::{LeaderEpoch, PartitionId, TopicId};
 
 use crate::metadata::TopicView;
 
-/// Extra time for a leader to see that a handover was announced, and to write the election.
+/// Added to a handover's timeout: time for the leader to see that the partition's state names a successor,
+/// and to write the state that elects the successor.
 const MARGIN: Duration = Duration::from_secs(10);
 
-/// When this controller first saw each announced handover. Each announcement has its own leader epoch.
+/// When this controller first saw each pending handover (a partition state that names the leader's
+/// successor). Naming a successor bumps the leader epoch, so the epoch in the key tells one handover from the
+/// next.
 #[derive(Default)]
 pub(super) struct HandoverDeadlines(BTreeMap<(TopicId, PartitionId, LeaderEpoch), Instant>);
 
 impl HandoverDeadlines {
-    /// Notes the handovers in `topics`, forgets all others, and returns the overdue partitions.
+    /// Notes which partitions of `topics` have a pending handover (their state names the leader's successor),
+    /// forgets all other handovers, and returns the partitions whose handover has timed out.
     ///
-    /// A leader that acts is never overdue. Its successor catches up or leaves the ISR within `lag`, which is
+    /// A healthy leader never times out. Its successor catches up or leaves the ISR within `lag`, which is
     /// `replica.lag.time.max.ms`, and the leader checks that at least twice in that time.
     pub fn overdue<'a>(
         &mut self,

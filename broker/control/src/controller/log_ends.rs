@@ -15,8 +15,8 @@ use super::states::ElectionWrite;
 use super::unclean::{UncleanElection, UncleanElectionTrigger};
 use crate::metadata::{ClusterView, Metadata};
 
-/// How long an unclean election waits for a live replica's log end. A broker registers before it serves its
-/// logs.
+/// How long an unclean election waits for a live replica to report its log end offset. The wait is needed
+/// because a starting broker registers before it has recovered its logs.
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// The first version of DescribeLogDirs with tagged fields.
@@ -35,8 +35,8 @@ pub trait LogDirsSource: Send + Sync {
     ) -> BoxFuture<'a, Option<DescribeLogDirsResponse>>;
 }
 
-/// Identifies a replica for as long as its log can't change: until a leader is elected or its broker
-/// restarts.
+/// The key under which a replica's log end offset is cached during an unclean election. The log can change
+/// only once a leader is elected or the broker restarts, and either changes an epoch in this key.
 type Replica = (TopicId, PartitionId, LeaderEpoch, BrokerId, BrokerEpoch);
 
 /// What a broker has responded about one replica.
@@ -65,7 +65,7 @@ impl LogEnds {
         deadline: Instant,
     ) -> (Arc<ClusterView>, Self) {
         let mut ends = Self::default();
-        // Always send the first round of requests, however short the time is.
+        // Make the first attempt even if `deadline` has already passed.
         let mut retry_at = Instant::now().min(deadline);
         loop {
             let view = metadata.view();

@@ -69,7 +69,7 @@ pub use log_ends::LogDirsSource;
 pub use moves::{ReassignmentOptions, ReassignmentTarget, TopicPartition};
 pub use upgrade::FeatureError;
 
-/// The size of a broker's block of producer ids.
+/// How many producer ids a broker reserves in the registry at a time.
 const PRODUCER_ID_BLOCK: i64 = 1000;
 /// How often to try a write that conflicts with concurrent writes.
 const ATTEMPTS: usize = 10;
@@ -171,10 +171,11 @@ pub struct Admin {
     metadata: Metadata,
     producer_ids: Arc<Mutex<std::ops::Range<i64>>>,
     placer: Arc<parking_lot::Mutex<ReplicaPlacer>>,
-    /// The configs that the broker was started with, and the time of that start.
+    /// The configs that the broker was started with. The next field is the time of that start.
     start: Arc<Configs>,
     started: Instant,
-    /// Whether the registry is known to have the node that finalizes share and streams groups.
+    /// Whether the registry is known to have the parent node of all group configs. Older brokers enable share
+    /// and streams groups only once that node exists, so `finalize_group_types` creates it.
     are_group_types_finalized: Arc<AtomicBool>,
     declared_topics: DeclaredTopics,
 }
@@ -262,7 +263,8 @@ impl Admin {
         let ignoring = view.brokers.iter().find(|(_, broker)| broker.features.contains(IGNORES_CASE));
         let Some((broker, _)) = ignoring else { return Ok(()) };
 
-        // The view may lack a topic that the same request has just created.
+        // List the topics from the registry, because the cached metadata may lack a topic that the same
+        // CreateTopics request has just created.
         let topics = self.registry.topic_names().await?;
         let collides =
             |other: &&TopicName| other.as_str() != name && other.as_str().eq_ignore_ascii_case(name);
@@ -316,7 +318,8 @@ impl Admin {
             AdminError::new(ErrorCode::NOT_CONTROLLER, "controllers are being elected; try again");
         for _ in 0..ATTEMPTS {
             match self.try_to_create(topic, epoch, checks).await {
-                // A new controller was elected, or another broker is still removing an earlier topic.
+                // Retry after a conflict: the controller epoch has changed, or another broker is still
+                // removing an earlier topic of this name.
                 Err(error) if matches!(error.root(), RegistryError::Conflict) => {
                     tokio::time::sleep(RETRY_PAUSE).await;
                 }
@@ -339,12 +342,15 @@ impl Admin {
         let fence = self.registry.current_fence().await?;
         match self.registry.create_topic_with_notes(topic, notes, epoch, checks, &fence).await {
             Err(RegistryError::Exists) => match self.registry.topic_partitions(&topic.name).await? {
-                // An earlier attempt succeeded, and its response was lost.
+                // The existing topic has the id that this request chose, so an earlier attempt succeeded and
+                // only its response was lost.
                 Some((id, _)) if id == topic.id => Ok(()),
                 Some(_) => Err(RegistryError::Exists),
                 None => {
-                    // The topic's node has no record, which a creation writes last. So no broker serves this
-                    // topic, and the deletion fails if that creation has finished meanwhile.
+                    // The topic's node exists but is empty, because a creation writes that node's data last
+                    // and has not finished. Delete the remains, and create the topic again. That is safe: no
+                    // broker serves an unfinished topic, and the deletion fails if the other creation has
+                    // finished meanwhile.
                     self.registry.delete_unfinished(&topic.name, &fence).await?;
                     self.registry.create_topic_with_notes(topic, notes, epoch, checks, &fence).await
                 }
@@ -353,14 +359,14 @@ impl Admin {
         }
     }
 
-    /// Deletes the topic of this name, if it has this id or none is given.
+    /// Deletes the topic `name`. With `id`, only if the topic has that id.
     ///
-    /// One write decides the deletion: it creates a mark in the registry, on condition that the topic exists
-    /// and has `id`, if that is given. All that follows is cleanup, which the controller repeats until the
-    /// mark is gone. So success may be reported while nodes remain, and a later error undoes nothing.
+    /// One write decides the deletion: it creates a deletion marker in the registry, on condition that the
+    /// topic exists (with `id`). All that follows is cleanup, which the controller repeats until the marker
+    /// is gone. So success may be reported while nodes remain, and a later error undoes nothing.
     ///
-    /// The cleanup can't hit a new topic of this name. Each of its writes requires the mark, and the last
-    /// removes the mark together with the topic's node, before which the name can't be taken again.
+    /// The cleanup can't hit a new topic of this name. Each of its writes requires the marker. The last write
+    /// removes the marker together with the topic's node, and only then can the name be used again.
     #[boxed]
     pub async fn delete_topic(&self, name: &TopicName, id: Option<TopicId>) -> Result<(), AdminError> {
         self.registry.mark_deleted(name, id).await?;
@@ -512,7 +518,8 @@ fn check_assignment_size<'a>(
     Err(AdminError::new(code, message))
 }
 
-/// Rejects new replicas on a retiring broker, whose machine may be shut down at any time once it is empty.
+/// Rejects new replicas on a broker that is being decommissioned (retiring). Its machine may be shut down at
+/// any time once it has no replicas.
 fn check_not_retiring<'a>(
     view: &ClusterView,
     brokers: impl IntoIterator<Item = &'a BrokerId>,
@@ -576,7 +583,7 @@ fn assign_replicas(
     }
 }
 
-/// The replicas of the partitions that a topic gains.
+/// Chooses the replica lists for `added` new partitions of an existing topic.
 fn assign_added(
     view: &ClusterView,
     placer: &mut ReplicaPlacer,
@@ -587,8 +594,9 @@ fn assign_added(
     let first = topic.partitions.values().map(|partition| partition.replicas.first());
     let leaders: Vec<BrokerId> = first.map(|leader| leader.copied().unwrap_or(BrokerId::NONE)).collect();
 
-    // Brokers that already host the topic stay candidates, so that a broker without tiered storage doesn't
-    // block adding partitions.
+    // Exclude the brokers that are unfit for this topic, as for lack of a listener, unless they already host
+    // the topic. If one of the topic's brokers lacks tiered storage, all other brokers count as unfit, and
+    // without this exception no partition could be added.
     let unfit = &PlacementEligibility::new(view).unfit_for(topic) - &topic.holders();
     let candidates: BTreeSet<BrokerId> = view.staying_brokers().filter(|id| !unfit.contains(id)).collect();
     let live = factor.min(candidates.len());

@@ -7,15 +7,16 @@ use loggos_protocol::ids::{BrokerId, PartitionId};
 
 use crate::metadata::{ClusterView, PlacementEligibility};
 
-/// The live brokers that a new topic may be placed on. A new broker that lacks one of the cluster's usual
-/// listeners is excluded. A broker that already has replicas is included, because a rolling restart may be
-/// adding the listener.
+/// The live brokers that a new topic may be placed on. A broker that lacks a listener which most brokers have
+/// is excluded, unless it already has replicas: then a rolling restart is probably adding that listener.
 pub(super) fn takers(view: &ClusterView) -> BTreeSet<BrokerId> {
     let unfit = PlacementEligibility::new(view).unfit_for_new_topics();
     view.staying_brokers().filter(|id| !unfit.contains(id) || view.replica_counts.contains_key(id)).collect()
 }
 
-/// The brokers' loads in a view plus what was placed since, so that topics created in a row are spread too.
+/// Places the replicas of new partitions on the least loaded brokers. Besides the replicas in the metadata,
+/// it counts its own placements that the metadata doesn't show yet, so that topics created in quick
+/// succession are spread too.
 #[derive(Debug, Default)]
 pub struct ReplicaPlacer {
     view_version: u64,
@@ -43,8 +44,8 @@ impl ReplicaPlacer {
 
         let mut brokers = view.live_brokers_for_planner();
         brokers.retain(|id, broker| candidates.contains(id) && broker.state != BrokerState::Retiring);
-        // Treat a broker that can't lead like a drained broker: it gets replicas only as a last resort, and
-        // no leaders.
+        // A broker with a bad network link or a missing listener should lead no new partition. Present it to
+        // the planner as `Drained`, so that it gets replicas only as a last resort, and no leaders.
         for id in PlacementEligibility::new(view).unfit_to_lead_new_partitions() {
             brokers.entry(id).and_modify(|broker| broker.state = BrokerState::Drained);
         }

@@ -26,8 +26,9 @@ impl ReassignmentStep {
         partition.replicas == *replicas && partition.adding == *adding && partition.removing == *removing
     }
 
-    /// Whether the step begins a reassignment to `target`, or with `None` cancels a reassignment. If not, the
-    /// step is only a preparatory handover of leadership.
+    /// Whether the step carries out the request: it begins a reassignment to `target`, or with `None` cancels
+    /// a reassignment. If not, the request would remove the leader, and this step only transfers the
+    /// leadership first.
     pub fn fulfils(&self, target: Option<&[BrokerId]>) -> bool {
         let Assignment { replicas, adding, removing } = &self.assignment;
         match target {
@@ -37,7 +38,9 @@ impl ReassignmentStep {
     }
 }
 
-/// The reassignment steps of one topic's partitions, with the topic's placement notes after these steps.
+/// The reassignment steps of one topic's partitions, which are written together. `notes` is the balancer's
+/// data about the topic after these steps: the partitions that it must not move, the throttle, and the
+/// reasons for its own moves.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TopicSteps {
     pub steps: BTreeMap<PartitionId, ReassignmentStep>,
@@ -45,7 +48,8 @@ pub struct TopicSteps {
 }
 
 impl TopicSteps {
-    /// An empty set of steps, with the topic's current placement notes.
+    /// An empty set of steps, which leaves the topic's `PlacementNotes` (the balancer's data about the topic)
+    /// as they are.
     pub fn new(topic: &TopicView) -> Self {
         Self { steps: BTreeMap::new(), notes: topic.placement.clone() }
     }
@@ -61,9 +65,11 @@ fn drops_leader(partition: &PartitionView, kept: &[BrokerId], is_alive: impl Fn(
     partition.leader != BrokerId::NONE && is_alive(partition.leader) && !kept.contains(&partition.leader)
 }
 
-/// The step to `assignment`, after which only `kept` stay in the ISR. A live leader may be the only replica
-/// with some acknowledged records. So if the step would remove the leader, it only hands the partition over,
-/// and the caller tries again.
+/// The step that sets the replica lists to `assignment`, and keeps only `kept` in the ISR.
+///
+/// A live leader may be the only replica with some acknowledged records. So if the leader is not in `kept`,
+/// the step leaves the replica lists unchanged and only transfers the leadership to a replica in `kept`. The
+/// caller then tries again.
 fn step_to(
     partition: &PartitionView,
     assignment: Assignment,
@@ -76,7 +82,7 @@ fn step_to(
 
     let may_lead = |broker: BrokerId| kept.contains(&broker) && is_alive(broker);
     let state = if partition.successor.is_some_and(may_lead) {
-        // The handover is under way.
+        // The partition's state already names a suitable successor to the leader, so no new state is needed.
         None
     } else {
         Some(election::hand_over(partition, may_lead).ok_or(ElectionError::NoneEligible)?)
@@ -86,7 +92,9 @@ fn step_to(
     Ok(ReassignmentStep { assignment: Assignment { replicas, adding, removing }, state })
 }
 
-/// Starts a reassignment to `target`, or redirects the one in progress; see [`ReassignmentStep::fulfils`].
+/// The step that starts a reassignment to `target`, or changes the target of the reassignment in progress. If
+/// that would drop the live leader, the step only transfers the leadership, which
+/// [`ReassignmentStep::fulfils`] detects.
 ///
 /// # Errors
 ///
@@ -106,15 +114,17 @@ pub fn begin(
     );
     assert!(adding.iter().all(|broker| !removing.contains(broker)), "a replica is both added and removed");
 
-    // With brokers of an older version, a removed replica may have returned to the ISR. Such a replica has
-    // deleted its log, and must not become electable by being added again.
+    // Keep in the ISR and the ELR only brokers that are replicas already. A leader of an older release may
+    // have put a replica back into the ISR after a reassignment removed it. That replica has deleted its log,
+    // and must not become electable when it is added again.
     let staying: Vec<BrokerId> =
         replicas.iter().copied().filter(|broker| partition.replicas.contains(broker)).collect();
     step_to(partition, Assignment { replicas, adding, removing }, &staying, is_alive)
 }
 
-/// Whether a reassignment can now remove its old replicas. The target may include a replica that is stopped
-/// or behind, but such a replica never replaces an in-sync replica.
+/// Whether a reassignment can now remove its old replicas: all added replicas are in sync, and the removal
+/// doesn't leave fewer in-sync replicas than the partition would have without the reassignment. So the target
+/// may keep a replica that is stopped or behind, but not in place of an in-sync replica.
 pub fn is_ready(partition: &PartitionView, min_in_sync: usize, is_alive: impl Fn(BrokerId) -> bool) -> bool {
     if !partition.is_reassigning() || !partition.adding.iter().all(|added| partition.isr.contains(added)) {
         return false;
@@ -127,16 +137,18 @@ pub fn is_ready(partition: &PartitionView, min_in_sync: usize, is_alive: impl Fn
     let without_move = in_sync(&original(partition));
     let for_writes = min_in_sync.min(in_sync(&partition.replicas));
 
-    // A lowered replication factor can't need more in-sync replicas than it has, and every partition needs a
-    // leader.
+    // The target needs as many live in-sync replicas as the original replicas have, and enough for
+    // `min.insync.replicas` if that is met now. The number is capped at the target's size, for a lowered
+    // replication factor, and is at least one, for the leader.
     let needed = without_move.max(for_writes).min(target.len()).max(1);
     in_sync(&target) >= needed
 }
 
-/// Completes a reassignment that [`is_ready`], once no live leader is among the replicas that it removes.
+/// The step that completes a reassignment by removing the old replicas. `None` unless the reassignment
+/// [`is_ready`], or while a live leader is among the replicas to remove.
 ///
-/// Removing those replicas is safe: a replica of the target is in the ISR, and so has every committed record,
-/// and the leader keeps the records that it has acknowledged alone.
+/// The removal loses no record. A replica of the target is in the ISR, and so has every committed record. And
+/// a live leader stays, with the `acks=1` records that only it may have.
 pub fn complete(
     partition: &PartitionView,
     min_in_sync: usize,
@@ -156,11 +168,12 @@ pub fn complete(
     Some(ReassignmentStep { assignment: Assignment { replicas: target, ..Assignment::default() }, state })
 }
 
-/// Cancels a reassignment, and restores the original replicas; see [`ReassignmentStep::fulfils`].
+/// The step that cancels a reassignment, and restores the original replicas. If that would drop the live
+/// leader, the step only transfers the leadership, which [`ReassignmentStep::fulfils`] detects.
 ///
 /// # Errors
 ///
-/// None of them is in sync, or none can take over from a live leader.
+/// No original replica is in sync, or none can take over from a live leader.
 pub fn cancel(
     partition: &PartitionView,
     is_alive: impl Fn(BrokerId) -> bool,

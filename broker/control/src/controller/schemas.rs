@@ -33,14 +33,16 @@ pub fn is_writable(configs: &Configs) -> bool {
     WRITABLE.is_enabled(configs)
 }
 
-/// Rejects deleting a writable `_schemas` or adding partitions to it. Truncation and retention need no check,
-/// since they are off in every compacted topic.
+/// Fails if these topic configs have `loggos.schemas.writable=true`, which marks the schema registry's topic
+/// `_schemas`. Guards the deletion of a topic, and the addition of partitions. DeleteRecords and retention
+/// need no guard, since neither applies to a compacted topic.
 pub fn check_unprotected(configs: &Configs) -> Result<(), SchemasError> {
     if is_writable(configs) { Err(SchemasError::Protected) } else { Ok(()) }
 }
 
-/// Adds the required configs when `_schemas` becomes writable, and rejects changes to them while it stays
-/// writable.
+/// Checks a change of a topic's configs from `before` to `after`. When `loggos.schemas.writable` is turned on
+/// for `_schemas`, adds the configs that the schema registry needs, such as compaction. While it stays on,
+/// rejects changes to those configs.
 pub fn pin(
     topic: &TopicName,
     partitions: usize,
@@ -56,8 +58,8 @@ pub fn pin(
                 return Err(SchemasError::Pinned(name, value));
             }
         }
-        // AlterConfigs drops every config that it doesn't name, so require the protection to be turned off
-        // explicitly.
+        // Refuse to turn `loggos.schemas.writable` off by omitting it: it must be set to false explicitly.
+        // AlterConfigs drops every config that it doesn't name, so an omission is probably a mistake.
         (true, false) if !after.contains_key(WRITABLE.name) => return Err(SchemasError::Protected),
         (_, false) => {}
     }

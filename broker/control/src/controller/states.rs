@@ -13,7 +13,8 @@ use crate::metadata::{BrokerLink, ClusterView, PartitionView, TopicView};
 #[derive(Clone, Debug)]
 pub struct ElectionWrite {
     pub state: NewState,
-    /// Further conditions that the registry write requires.
+    /// Further ZooKeeper `check` operations that must hold for the state to be written, such as that the
+    /// elected broker has not restarted.
     pub checks: Vec<Op>,
 }
 
@@ -49,8 +50,9 @@ pub fn new_state(
     Some(announcement)
 }
 
-/// The write that ends a handover without its leader, which is registered but does not act. Records that the
-/// leader alone has acknowledged may be lost, as in a failover.
+/// The write with which the controller forces a planned leadership transfer, because the leader is registered
+/// but has not handed over to its successor in time. Records that only the leader has (`acks=1`) may be lost,
+/// as in a failover.
 pub fn overdue_handover(
     view: &ClusterView,
     topic: &TopicView,
@@ -67,7 +69,8 @@ pub fn overdue_handover(
     state_of(view, topic, id, elected, controller_epoch)
 }
 
-/// The write that makes `elected` the partition's state at once.
+/// The registry write that makes `elected` the partition's state at once, without waiting for the old leader
+/// to hand over. `None` if the partition has no state node.
 fn state_of(
     view: &ClusterView,
     topic: &TopicView,
@@ -83,8 +86,8 @@ fn state_of(
         "an offline replica is elected"
     );
 
-    // Clear the ELR once enough replicas are in sync: records are then committed again, which the ELR would
-    // lack.
+    // Clear the ELR (eligible leader replicas) once the ISR has `min.insync.replicas` members. New records
+    // are then committed, which the ELR's members would lack.
     let is_enough = isr.len() >= view.min_in_sync(topic).min(partition.replication_factor());
     let elr = if is_enough || Bug::ForgetsEligibleReplicas.is_planted() { Elr::NONE } else { elr };
 
@@ -95,10 +98,12 @@ fn state_of(
     Some(NewState { topic: topic.name.clone(), topic_id: topic.id, partition: id, state, version })
 }
 
-/// The topics that may need the controller's attention, each reduced to the partitions that may. `settled` is
-/// an earlier view in which no partition needed attention.
+/// The topics that may need an election or have a reassignment in progress. `settled` is an earlier view in
+/// which no partition needed anything. Where possible, each returned topic has only the partitions that have
+/// changed since then.
 pub fn unsettled(view: &ClusterView, settled: Option<&ClusterView>) -> Vec<TopicView> {
-    // A change of the brokers can affect any partition, so then all are examined.
+    // Skip unchanged partitions only if the brokers, their states, network links and configs are also
+    // unchanged since `settled`. A change of those can affect any partition.
     let settled = settled.filter(|settled| {
         settled.brokers == view.brokers
             && settled.offline == view.offline
@@ -150,7 +155,8 @@ pub(super) fn clean_successor(
     elect(view, topic, id, partition).filter(|(elected, _)| elected.leader != BrokerId::NONE)
 }
 
-/// The election with which the broker `me` leaves a partition's ISR before it stops; `None` if it stays.
+/// The partition's leader and ISR once the stopping broker `me` has left the ISR. `None` if the broker is not
+/// in the ISR, or must stay because no other broker could lead.
 pub fn departure(
     view: &ClusterView,
     topic: &TopicView,
@@ -173,8 +179,8 @@ pub fn due_completions(view: &ClusterView, topic: &TopicView) -> Vec<(PartitionI
     steps.collect()
 }
 
-/// Whether the leader is online, and was elected in its present broker epoch or in an earlier epoch whose
-/// leaderships it has kept.
+/// Whether the partition's leader is online, and may still lead in the current leader epoch. A leader that
+/// has restarted since its election may not, unless its registration shows that the restart lost no offset.
 fn has_working_leader(
     view: &ClusterView,
     topic: TopicId,
@@ -194,13 +200,14 @@ fn needs_election(view: &ClusterView, topic: TopicId, id: PartitionId, partition
         || partition.removing.contains(&partition.leader)
 }
 
-/// Replaces a leader that is demoted and reaches none of its followers, as if it were dead. No successor
-/// could catch up with it, so records that only the leader has acknowledged go to `aside/`, as in a failover.
-/// The election is clean: a replica in the ISR or the ELR has every committed record.
+/// Replaces a leader that has bad network links to all its followers, as if it were dead. A planned handover
+/// is impossible, since no successor could catch up. So the old leader later truncates the records that only
+/// it has (`acks=1`), and saves them in `aside/`, as after a failover. The election is clean: a replica in
+/// the ISR or the ELR has every committed record.
 ///
-/// The leader stays unless at least two other replicas, and at least `min.insync.replicas`, can take over.
-/// The leader also stays while one of its links is only on probation: probes fail now and then on a link that
-/// is merely full, and followers can still copy over such a link.
+/// The leader stays unless at least two other replicas, and at least `min.insync.replicas`, can take over. It
+/// also stays if one of those links passes its probes again, even though it still counts as bad: probes fail
+/// now and then on a link that is merely saturated, and followers can still copy over such a link.
 fn cut_off_election(
     view: &ClusterView,
     topic: &TopicView,
@@ -225,18 +232,20 @@ fn cut_off_election(
     election::elect(partition, can_take_over, false).filter(|elected| elected.leader != BrokerId::NONE)
 }
 
-/// Replaces a working leader that is in maintenance or is demoted, or that a reassignment is ready to
-/// remove.
+/// Chooses a successor for a working leader that should stop leading: its broker is in maintenance or is
+/// demoted for a bad network link, or a reassignment is ready to remove its replica.
 fn planned_election(
     view: &ClusterView,
     topic: &TopicView,
     id: PartitionId,
     partition: &PartitionView,
 ) -> Option<LeaderAndIsr> {
-    // A successor has to catch up, which it can't do over a bad link.
+    // Don't choose a successor that has a bad network link to the leader. The leader hands over only once the
+    // successor has caught up, which it can't do over such a link.
     let is_reached = |broker: BrokerId| !view.is_cut(partition.leader, broker);
     if partition.successor.is_some_and(is_reached) {
-        // A handover is under way.
+        // The partition's state already names a successor that the leader can reach, so wait for that
+        // handover.
         return None;
     }
 
@@ -253,8 +262,8 @@ fn planned_election(
         return elected;
     }
 
-    // Fall back to a target replica in maintenance, so that the reassignment doesn't wait for the maintenance
-    // to end.
+    // A reassignment must remove the leader, but no remaining replica is fit to lead. Accept a replica whose
+    // broker is in maintenance or demoted, so that the reassignment doesn't wait for that to end.
     election::hand_over(partition, |broker| stays(broker) && is_online(broker) && is_reached(broker))
 }
 
@@ -281,14 +290,16 @@ fn elect(
         })
     };
     let returned = election::returned(partition, holds);
-    // A returned broker may have stopped since, and its id may now belong to another data directory. The
-    // write must then fail, so check the broker's incarnation.
+    // The brokers in `returned` are electable only because they are back on the data directory that has the
+    // records. Such a broker may since have restarted on another directory. So make the write fail if one of
+    // them has registered again.
     let incarnations =
         returned.iter().filter_map(|broker| Some((*broker, view.brokers.get(broker)?.incarnation_count)));
     let checks = incarnations.map(|(broker, count)| Registry::check_life(broker, count)).collect();
 
     let mut elected = election::elect(&election::rejoined(partition, &returned), is_alive, has_restarted)?;
-    // Every replica of the new ISR has all committed records, so prefer one whose broker is not demoted.
+    // If the chosen leader is demoted for a bad network link, prefer another member of the new ISR. That is
+    // safe, because every member has all committed records.
     if view.is_demoted(elected.leader) {
         let other = elected.isr.iter().copied().find(|broker| !view.is_demoted(*broker));
         elected.leader = other.unwrap_or(elected.leader);
@@ -336,7 +347,8 @@ mod tests {
         (ClusterView { brokers, ..ClusterView::default() }, topic)
     }
 
-    /// The leader and the successor in the state that is due.
+    /// The leader and its named successor in the state that the controller would write next; `None` if no
+    /// election is needed.
     fn due(view: &ClusterView, topic: &TopicView) -> Option<(BrokerId, Option<BrokerId>)> {
         let state = due_elections(view, topic, 1).pop()?.state.state;
         Some((state.leader, state.successor))

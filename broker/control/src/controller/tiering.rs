@@ -42,7 +42,8 @@ impl From<TieringError> for AdminError {
     }
 }
 
-/// Rejects new replicas of a tiered topic on brokers that couldn't read its history.
+/// For a topic with tiered storage, rejects new replicas on `brokers` that lack the cluster's shared remote
+/// store, and so couldn't read the topic's offloaded segments.
 pub(super) fn check_tier_store<'a>(
     view: &ClusterView,
     configs: &Configs,
@@ -60,8 +61,8 @@ pub(super) fn check_tier_store<'a>(
     ))
 }
 
-/// A broker that lacks the shared tier store, but that a new topic's placement can't avoid; `None` if there
-/// is none.
+/// A broker without the shared remote store that would have to hold a replica of a new topic: the manual
+/// assignment names it, or too few brokers have the store. `None` if the topic can avoid all such brokers.
 fn unavoidable_without_store(view: &ClusterView, assignment: &TopicPlacement) -> Option<BrokerId> {
     let fitness = PlacementEligibility::new(view);
     let without = fitness.without_tier();
@@ -160,8 +161,9 @@ impl Admin {
     }
 }
 
-/// Checks the `given` configs of a topic that is or was tiered. A broker's default for the local retention
-/// may exceed the topic's retention, which then applies.
+/// Checks the configs of a topic that has or had tiered storage. `given` are the topic's own configs, and
+/// `config` the effective values. A local retention above the total retention is rejected only if the topic
+/// itself sets it. If it comes from a broker default, the shorter total retention simply applies.
 fn check_configs(given: &Configs, config: &TopicConfig) -> Result<(), TieringError> {
     if !config.remote_storage_enable {
         return if config.remote_log_delete_on_disable { Ok(()) } else { Err(TieringError::Disabled) };

@@ -21,16 +21,17 @@ pub enum UncleanElectionTrigger {
     Request,
 }
 
-/// What the registry reveals about the log of a replica outside the ISR and the ELR. The variants are ordered
-/// from the most to the least likely to have the records.
+/// What the metadata reveals about the log of a candidate in an unclean election. It ranks the candidates if
+/// their log end offsets are unknown: the variants go from the most to the least likely to have the records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum ReplicaLogStatus {
     /// The log of a replica that has fallen out of sync.
     Outdated,
-    /// The copy that a reassignment is making. The partition's state doesn't tell whether the copy was ever
-    /// complete.
+    /// The log of a replica that a reassignment is still adding. The partition's state doesn't tell whether
+    /// this replica ever caught up.
     Unfinished,
-    /// The log of a data directory that has replaced an awaited one: empty, stale, or a complete copy.
+    /// The broker had all records, but has restarted on a different data directory. The log there may be
+    /// empty, stale, or a complete copy.
     Replaced,
 }
 
@@ -112,17 +113,17 @@ impl<'a> UncleanElection<'a> {
 
     /// The write that makes `winner` the leader, and the only member of the ISR.
     ///
-    /// The write requires the state's version, so it fails once a complete replica has returned and been
-    /// elected. The write also fails if the winner has restarted, perhaps on another directory than the one
-    /// that was ranked.
+    /// The write is conditional on the version of the partition's state, so it fails if an in-sync replica
+    /// has returned and been elected meanwhile. It also fails if the winner has restarted, perhaps on another
+    /// data directory than the one whose log was compared.
     pub fn elect(&self, winner: BrokerId, controller_epoch: i32) -> Option<ElectionWrite> {
         assert!(self.candidates.contains(&winner), "the winner of an unclean election is no candidate");
 
         let leader_epoch = self.partition.leader_epoch.next();
         let elected = LeaderAndIsr { leader: winner, leader_epoch, isr: vec![winner], elr: Elr::NONE };
         let mut state = states::new_state(self.view, self.topic, self.id, elected, controller_epoch)?;
-        // The unclean epoch tells the other replicas that records which they truncate may have been
-        // acknowledged.
+        // Record that this leader epoch began with an unclean election. Other replicas then know that the
+        // records which they truncate may have been acknowledged.
         state.state.unclean_epoch = Some(leader_epoch);
 
         let check = Registry::check_life(winner, self.view.brokers.get(&winner)?.incarnation_count);
@@ -130,11 +131,13 @@ impl<'a> UncleanElection<'a> {
     }
 }
 
-/// Whether a replica may win an automatic unclean election. A reassignment's unfinished copy never may,
-/// because all other replicas would truncate their logs to match that copy.
+/// Whether a replica may win an unclean election that no operator has requested. A replica that a
+/// reassignment is still adding never may, because all other replicas would truncate their logs to match its
+/// partial copy.
 ///
-/// A replica on a replaced data directory wins only if all replicas are on replaced directories, so that no
-/// stopped broker can bring records back. The topic's config is then how an operator accepts the loss.
+/// A broker that has restarted on a different data directory (`Replaced`) may win only if all replicas have
+/// done so. Then no stopped broker can bring the records back, and `unclean.leader.election.enable` is how
+/// the operator accepts the loss.
 fn may_win_unrequested(partition: &PartitionView, replica: BrokerId) -> bool {
     match ReplicaLogStatus::of(partition, replica) {
         ReplicaLogStatus::Outdated => true,

@@ -43,8 +43,9 @@ impl Admin {
         Ok(())
     }
 
-    /// Creates the parent of all group configs, before a share group, a streams group or a group config is
-    /// first used. Brokers of 0.7.0 and 0.8.0 take that node to mean that they must serve all three.
+    /// Creates the registry node that is the parent of all group configs, before a share group, a streams
+    /// group or a group config is first used. Brokers of releases 0.7.0 and 0.8.0, which may still run during
+    /// a rolling upgrade, enable these three features only once that node exists.
     ///
     /// # Errors
     ///

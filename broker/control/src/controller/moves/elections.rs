@@ -16,25 +16,29 @@ use crate::controller::unclean::{UncleanElection, UncleanElectionTrigger};
 use crate::controller::{Admin, AdminError};
 use crate::metadata::{ClusterView, PartitionView, TopicView};
 
-/// What a requested election still needs.
+/// The next step of a leader election that an operator has requested.
 enum Election {
     /// A partition state must be written, which names the winner as the leader or as the leader's successor.
     Due(ElectionWrite),
-    /// A handover to the winner is already announced, and only has to finish.
+    /// The partition's state already names the winner as the leader's successor. Nothing is written, and the
+    /// request only waits for the leader to hand over.
     UnderWay(Handover),
 }
 
-/// A handover of leadership that is announced in the partition's state.
+/// A pending transfer of leadership: the partition's state names a successor, which the leader elects once
+/// that replica has caught up.
 #[derive(Clone, Copy)]
 struct Handover {
     successor: BrokerId,
-    /// The node version of a partition state that announces the handover.
+    /// The ZooKeeper version of the partition's state node when it named the successor. Only a later version
+    /// can show the handover's outcome.
     version: i32,
 }
 
 impl Admin {
-    /// Holds preferred or unclean elections, and returns each partition's result. Without `requested`, covers
-    /// all partitions that need an election. Waits until `deadline` for the leaders that have to hand over.
+    /// Performs preferred or `unclean` leader elections, and returns each partition's result. Without
+    /// `requested`, covers all partitions that need an election. A live leader is replaced only once its
+    /// successor has caught up, which this method awaits until `deadline`.
     #[boxed]
     pub async fn elect_leaders(
         &self,
@@ -54,7 +58,8 @@ impl Admin {
         };
 
         let (view, ends) = if unclean {
-            // Half of the request's time is left for the writes.
+            // Spend at most half of the request's remaining time on asking the candidates for their log end
+            // offsets. The rest is for writing the elections to the registry.
             let now = Instant::now();
             let timeout = REPORT_TIMEOUT.min(deadline.saturating_duration_since(now) / 2);
             LogEnds::request(peers, &self.metadata, &all, UncleanElectionTrigger::Request, now + timeout)
@@ -122,7 +127,8 @@ impl Admin {
             }
         }
 
-        // The leaders work concurrently, so these waits overlap.
+        // Wait for each leader to hand over to its successor. The leaders do so concurrently, so awaiting
+        // them one by one takes only as long as the slowest.
         for (topic_partition, handover) in handovers {
             let outcome = self.await_handover(&topic_partition, handover, deadline).await;
             results.push((topic_partition, outcome));
@@ -132,7 +138,8 @@ impl Admin {
         results
     }
 
-    /// Waits until a handover has ended, and checks that its successor leads.
+    /// Waits until the partition's state no longer names `successor` as the next leader. Succeeds only if
+    /// that replica has become the leader.
     async fn await_handover(
         &self,
         topic_partition: &TopicPartition,
@@ -216,7 +223,8 @@ fn preferred_election(
     let new = new_state(view, topic, id, elected, fence.epoch).ok_or_else(unknown)?;
 
     match new.state.successor {
-        // Don't announce the same handover again, which would restart its deadlines.
+        // The partition's state already names this successor, so only wait. Writing the state again would
+        // restart the timeouts of the pending handover.
         Some(successor) if partition.successor == Some(successor) => {
             Ok(Election::UnderWay(Handover { successor, version: new.version }))
         }

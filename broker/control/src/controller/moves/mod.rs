@@ -1,6 +1,7 @@
-//! Requested elections, reassignments and controlled shutdown. Any broker writes them as one compare-and-set,
-//! fenced by the controller epoch, and the controller completes what takes longer. `elections` has the
-//! requested elections, and `shutdown` the transfers of a broker that stops.
+//! Leader elections, reassignments and controlled shutdown on request. The broker that gets the request
+//! writes the change to the registry itself, as a compare-and-set that also checks the controller epoch. The
+//! controller completes what takes longer, such as a reassignment. The submodule `elections` serves
+//! ElectLeaders, and `shutdown` moves the leaderships of a broker that stops.
 
 mod elections;
 mod shutdown;
@@ -30,8 +31,8 @@ pub type ReassignmentTarget = Option<Vec<BrokerId>>;
 /// Loggos's own options of a reassignment request. Kafka's tools send none of them.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ReassignmentOptions {
-    /// Whether to pin the partitions against the balancer. With `None`, a partition is pinned if the request
-    /// changes its replicas.
+    /// Whether to pin the partitions, so that the balancer doesn't move them again. With `None`, a partition
+    /// is pinned if the request changes its replicas.
     pub pin: Option<Pin>,
     /// The replication throttle, in bytes per second and broker. It lasts until the topic's last reassignment
     /// ends.
@@ -41,8 +42,9 @@ pub struct ReassignmentOptions {
 }
 
 impl ReassignmentOptions {
-    /// Whether the registry has a partition's reassignment with these options, and not as a move of the
-    /// balancer.
+    /// Whether the topic's metadata already reflects these options for partition `id`: the partition's pin
+    /// (which keeps the balancer from moving it) and the throttle are as requested, and the reassignment
+    /// isn't marked as one that the balancer began.
     fn are_stored_for(self, topic: &TopicView, id: PartitionId) -> bool {
         let notes = &topic.placement;
         let pin = self.pin.unwrap_or(Pin::Set);
@@ -70,21 +72,24 @@ impl Admin {
             let (mut steps, mut results) = steps_of(&view, name, targets);
             let Some(topic) = view.topics.get(name) else { return results };
 
-            // An attempt that failed midway, or whose response was lost, may have written some steps.
+            // Report success for each partition whose change an earlier attempt has already written. An
+            // attempt that failed midway, or whose response was lost, may have written some partitions.
             for (id, step) in &attempted {
                 let is_applied =
                     topic.partitions.get(id).is_some_and(|partition| step.is_applied_to(partition));
                 let is_cancellation = targets[id].is_none();
 
-                // Compare the options too: another writer may have begun the same move with different
-                // options.
+                // The partition is done only if the request's pin and throttle are stored too. Otherwise
+                // another writer has begun the same reassignment with other options, and this request must
+                // still write its own.
                 if is_applied && (is_cancellation || terms.are_stored_for(topic, *id)) {
                     steps.remove(id);
                     results.insert(*id, Ok(()));
                 }
             }
 
-            // If the request removes the current leader, that leader must hand the partition over first.
+            // Separate the partitions whose request would remove the current leader (`handovers`). For those,
+            // first transfer the leadership to a replica that stays, and then try again.
             let (steps, handovers): (BTreeMap<_, _>, BTreeMap<_, _>) =
                 steps.into_iter().partition(|(id, step)| step.fulfils(targets[id].as_deref()));
             if !handovers.is_empty() && Instant::now() < deadline {
@@ -102,8 +107,9 @@ impl Admin {
                 return results;
             }
 
-            // A drain (`Pin::Keep`) leaves the implied configs alone, so that the topic grows again when a
-            // broker joins.
+            // If the request lowers the replication factor, drop the configs that Loggos added for three
+            // replicas. Skip that for a request with `Pin::Keep`, as `loggos broker drain` sends: a drained
+            // broker's topics should regain their replicas when a broker joins.
             if terms.pin != Some(Pin::Keep)
                 && let Err(error) = self.fit_to_steps(topic, &steps, terms.sets_factor).await
             {
@@ -117,8 +123,9 @@ impl Admin {
                 return results;
             };
 
-            // Don't remember a step that this view already shows: while the view is stale, the step would
-            // look written.
+            // Remember the changes of this failed write, so that the next attempt can recognize those that
+            // were applied. Leave out a change that the metadata showed even before the write: in stale
+            // metadata, it would pass for applied.
             let changes =
                 write.steps.into_iter().filter(|(id, step)| !step.is_applied_to(&topic.partitions[id]));
             attempted.extend(changes);
@@ -126,7 +133,8 @@ impl Admin {
         }
     }
 
-    /// Announces the handovers of `steps`, and waits for a later view. The caller retries a failure.
+    /// Asks the leaders of the partitions in `steps` to hand over, by writing states that name their
+    /// successors. Then waits for newer metadata. A failed write is only logged, since the caller retries.
     async fn hand_over(
         &self,
         view: &ClusterView,
@@ -145,8 +153,8 @@ impl Admin {
         let patience = super::VIEW_TIMEOUT.min(deadline.saturating_duration_since(Instant::now()));
         let newer = self.metadata.wait_for(patience, |newer| newer.version > view.version).await;
         if newer.is_none() {
-            // Without this pause the caller would spin, since the wait ends at once if there will be no more
-            // views.
+            // Pause, or the caller's retry loop could spin: `wait_for` returns `None` at once if the metadata
+            // watcher has stopped.
             tokio::time::sleep(RETRY_PAUSE).await;
         }
     }
@@ -163,7 +171,8 @@ impl Admin {
     ) -> Result<(), AdminError> {
         let error = match error {
             RegistryError::Refused { .. } | RegistryError::Conflict => {
-                // This broker's view was stale, so wait for the next view.
+                // The conditional write was based on stale metadata, so wait for newer metadata before the
+                // retry.
                 self.metadata.wait_for(super::VIEW_TIMEOUT, |view| view.version > used.version).await;
                 AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing this topic; try again")
             }
@@ -268,7 +277,8 @@ fn steps_of(
     (steps, rejected)
 }
 
-/// Adds to a user's reassignment steps the notes that the balancer needs: pins and the throttle.
+/// Updates the topic's `PlacementNotes` for a user's reassignment, to be written together with the `steps`:
+/// stores the throttle, and which partitions are pinned, so that the balancer doesn't move them again.
 fn with_notes(
     topic: &TopicView,
     steps: BTreeMap<PartitionId, ReassignmentStep>,
@@ -284,11 +294,13 @@ fn with_notes(
         let partition = &topic.partitions[id];
         let changes_nothing = step.is_applied_to(partition) && !partition.is_reassigning();
         let pin = match (is_cancelled, was_balancers) {
-            // Don't pin by default if nothing changes: Kafka's tool submits the present replicas before each
-            // move between log directories.
+            // If the request repeats the present replicas, don't pin the partition (exempt it from the
+            // balancer) unless asked to. Kafka's tool sends such a request before each move between log
+            // directories.
             (false, _) if changes_nothing => terms.pin.unwrap_or(Pin::Keep),
             (false, _) => terms.pin.unwrap_or(Pin::Set),
-            // Without a pin, the balancer would begin the cancelled move again.
+            // The user cancels a move that the balancer began. Pin the partition (exempt it from the
+            // balancer), or the balancer would begin the move again.
             (true, true) => Pin::Set,
             (true, false) => Pin::Keep,
         };
@@ -324,7 +336,8 @@ fn check_target(
         return Err(invalid("There are no replicas in the list, or one twice.".to_owned()));
     }
 
-    // A stopped broker may keep its replica.
+    // Only the brokers that the reassignment adds must be live. A stopped broker that already has a replica
+    // may stay in the target.
     let is_absent =
         |broker: &&BrokerId| !partition.replicas.contains(broker) && !view.brokers.contains_key(broker);
     if let Some(unknown) = target.iter().find(is_absent) {

@@ -1,8 +1,9 @@
 //! Controlled shutdown: the registry writes with which a stopping broker gives up its leaderships and its
 //! registration.
 //!
-//! The broker announces no successors, because it is the leader itself. Callers pass `is_caught_up`, which
-//! tells whether a follower has every record that this broker has acknowledged.
+//! In other planned transfers, the partition's state first names a successor, and the leader elects it once
+//! it has caught up. Here the writer is the leader itself, so it elects the new leaders directly. Callers
+//! pass `is_caught_up`, which tells whether a follower has every record that this broker has acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -60,9 +61,11 @@ impl Admin {
         Ok(count)
     }
 
-    /// Transfers the remaining leaderships. The last write also deregisters this broker and resigns as
-    /// controller. So clients learn of the new leaders together with the broker's departure, and other
-    /// leaders shrink their ISRs while the broker still follows. Returns the new states.
+    /// The last step of a controlled shutdown: transfers the leaderships that this broker still has, and
+    /// returns the new partition states. The last write also deletes the broker's registration, and gives up
+    /// the controller's role. So clients learn of the new leaders together with the broker's departure. And
+    /// the leaders of other partitions see that departure, and shrink their ISRs, while this broker is still
+    /// fetching.
     pub async fn deregister(
         &self,
         is_caught_up: impl Fn(TopicId, PartitionId, BrokerId) -> bool,
@@ -75,7 +78,8 @@ impl Admin {
                 partition.leader == self.me && !transferred.contains_key(topic_partition)
             });
 
-            // Despite its released name, this operation only deletes the registration.
+            // `Registry::retire` only deletes the broker's registration node, and doesn't decommission the
+            // broker. The name stays because it is part of a released API.
             let deregistration = Registry::retire(self.me);
             let mut parts = vec![fence.check(), deregistration];
             if view.controller == Some(self.me) {
@@ -105,13 +109,15 @@ impl Admin {
                 return Ok(transferred.into_values().collect());
             }
 
-            // A leader or a new controller wrote first, so wait for the next view.
+            // The write was rejected, because somebody else changed a partition's state or the controller
+            // epoch. Wait for newer metadata, and try again.
             self.metadata.wait_for(RETRY_PAUSE, |newer| newer.version > view.version).await;
         }
         Err(AdminError::new(ErrorCode::REQUEST_TIMED_OUT, "others kept changing what this broker leads"))
     }
 
-    /// The new states of the selected partitions that another broker can lead.
+    /// For each partition that `is_selected` accepts, the new state in which this broker has left the ISR and
+    /// another broker leads. Skips a partition that no other broker can lead.
     fn departures(
         &self,
         view: &ClusterView,
@@ -132,8 +138,9 @@ impl Admin {
                 let lossless = election::leave(partition, self.me, is_ready);
                 let lossless = lossless.filter(|elected| elected.leader != BrokerId::NONE);
 
-                // If no follower has caught up, elect one that is behind: it would be elected after the stop
-                // anyway.
+                // If no follower has all of this leader's records, elect an ISR member that is behind. That
+                // may lose `acks=1` records, but the controller would make the same choice once this broker
+                // has stopped.
                 let elected = lossless.or_else(|| departure(view, topic, *id, self.me));
                 due.extend(elected.and_then(|elected| new_state(view, topic, *id, elected, fence.epoch)));
             }

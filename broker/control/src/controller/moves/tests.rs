@@ -1,4 +1,5 @@
-//! Tests what a reassignment pins, and what it reports when its first attempt conflicts with another writer.
+//! Tests when a reassignment request pins a partition (exempts it from the balancer), and what the request
+//! returns when its first attempt conflicts with another writer.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -40,7 +41,8 @@ impl LaggingBroker {
         Self { admin: Admin::new(OLD, registry, views.into(), BTreeMap::new()), topic, current, publish }
     }
 
-    /// Publishes the first view whose topic meets `condition`, with both brokers alive.
+    /// Waits until the topic's real metadata meets `condition`, and then lets the broker under test see that
+    /// metadata, with both brokers shown as live.
     async fn catch_up(&self, condition: impl Fn(&TopicView) -> bool) {
         let found = self.current.wait_for(TIMEOUT, |view| condition(&view.topics[&self.topic.name])).await;
         let mut view = ClusterView::clone(&found.expect("the change arrives"));
@@ -58,7 +60,8 @@ fn both_in_sync(topic: &NewTopic, partition: PartitionId, version: i32) -> NewSt
     NewState { topic: topic.name.clone(), topic_id: topic.id, partition, state, version }
 }
 
-/// Moves all partitions of a new topic up to the last step, without a pin or a throttle.
+/// Acts as another writer: begins to reassign all partitions from `OLD` to `NEW`, with both in sync, so that
+/// only the completion is missing. Sets no throttle, and doesn't exempt the partitions from the balancer.
 async fn begin_moves(registry: &Registry, topic: &NewTopic) {
     let assignment = Assignment { replicas: vec![NEW, OLD], adding: vec![NEW], removing: vec![OLD] };
     let changed = topic.replicas.keys().map(|id| (*id, assignment.clone())).collect();
@@ -138,7 +141,9 @@ async fn a_wide_cancellation_that_conflicts_midway_succeeds_for_every_partition(
     begin_moves(&theirs, &broker.topic).await;
     broker.catch_up(all_are_moving).await;
 
-    // This write makes the second batch fail, and the retry finds no move in the first batch's partitions.
+    // The cancellation of 600 partitions is written in two batches. Changing the last partition's state makes
+    // the second batch fail. The retry then finds no reassignment in the first batch's partitions, and must
+    // still report success for them.
     let concurrent = both_in_sync(&broker.topic, PartitionId::new(599), 1);
     theirs.set_states(&[concurrent], &[]).await.expect("no other writer");
 
