@@ -1,4 +1,5 @@
-//! Chooses which brokers to demote, so that no bad network link remains between the other brokers. Pure.
+//! Chooses which brokers to demote, so that no bad network link remains between the other brokers. A demoted
+//! broker keeps running, but gives up its partition leaderships and coordinator roles. Pure.
 
 use std::collections::BTreeSet;
 
@@ -6,12 +7,13 @@ use loggos_protocol::ids::BrokerId;
 
 use crate::metadata::BrokerLink;
 
-/// The brokers to demote: at least one end of each `bad` link. `None` if that would be half of the live
-/// `brokers` or more. The fault is then in the network and not in a broker, and the few remaining brokers
-/// could not do the work of all.
+/// The brokers to demote (relieve of leaderships and coordinator roles): at least one end of each `bad`
+/// network link. `None` if that would be half of the live `brokers` or more. The fault is then in the network
+/// and not in a broker, and the few remaining brokers could not do the work of all.
 ///
-/// The brokers that are `demoted` already stay so as long as they suffice, because each change moves clients.
-/// Otherwise the broker with the most bad links is demoted first, and among equals the highest in `rank`.
+/// The brokers that are `demoted` already are kept if they cover all bad links, because each change makes
+/// clients reconnect. Otherwise the broker with the most bad links is chosen first. Ties go to a broker that
+/// is demoted already, and then to the highest `rank`.
 pub(super) fn choose<Rank: Ord>(
     bad: &BTreeSet<BrokerLink>,
     brokers: usize,
@@ -42,7 +44,7 @@ pub(super) fn choose<Rank: Ord>(
     Some(needed).filter(is_minority)
 }
 
-/// The links of which no end is demoted.
+/// The `bad` network links that are not dealt with yet: neither of their two brokers is in `demoted`.
 fn remaining(bad: &BTreeSet<BrokerLink>, demoted: &BTreeSet<BrokerId>) -> Vec<BrokerLink> {
     bad.iter().copied().filter(|link| !link.ends().iter().any(|end| demoted.contains(end))).collect()
 }

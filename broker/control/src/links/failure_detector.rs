@@ -1,5 +1,6 @@
-//! The failure detector for links between brokers. Turns the brokers' reports into a verdict: the bad links,
-//! and the brokers to demote. A link stays bad until it has worked for a probation period. Pure.
+//! The failure detector for the network links between brokers. From each broker's report of the peers that it
+//! can't reach, it derives a *verdict*: which links are bad, and which brokers to demote (relieve of
+//! leaderships and coordinator roles). A link stays bad until it has worked for a probation period. Pure.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,20 +13,24 @@ use loggos_protocol::ids::BrokerId;
 use super::choice::choose;
 use crate::metadata::{BrokerLink, ClusterView, LinkVerdict};
 
-/// The probation: how long a link must work before it is trusted again. The time doubles after each relapse.
-/// The first probation is longer than a probe, so that a restarted broker can repeat its report.
+/// How long a bad network link must work again before it is trusted. The time doubles whenever the link fails
+/// anew. The shortest time is longer than one probe of the link, so that a restarted broker can find and
+/// report the failure again.
 const PROBATION: Backoff = Backoff::from_millis(5_000, 160_000);
-/// How long a link's history is kept. A failure after this time is no relapse, and a demoted broker that has
-/// been absent this long no longer keeps its links bad.
+/// How long the detector remembers that a network link was bad. If the link fails again later than this, its
+/// probation (the time that it must work to be trusted) doesn't double. Also, a demoted broker's links count
+/// as bad for at most this long while that broker is down.
 const FORGET_AFTER: Duration = Duration::from_secs(600);
 
-/// What this broker has seen of a link that is bad, or was bad recently.
+/// What this broker has seen of a network link between two brokers that is bad, or was bad recently.
 struct History {
-    /// Whether a verdict in the registry has listed the link since it last began to fail.
+    /// Whether the list of bad links in the registry had this link when it was last evaluated. If the link is
+    /// off that list and fails again, the failure is a relapse, which doubles `probation`.
     was_recorded: bool,
     bad_at: Instant,
     reported_at: Instant,
-    /// The last time at which the link was reported, or could not be probed.
+    /// The last time at which a broker reported the link as failing, or the link couldn't be tested because
+    /// its demoted broker was down. The link counts as bad until `probation` after this time.
     suspected_at: Instant,
     probation: Duration,
 }
@@ -37,8 +42,9 @@ pub(super) struct LinkFailureDetector {
 }
 
 impl LinkFailureDetector {
-    /// The verdict that should replace the verdict in `view`. Call this method for each view, and about once
-    /// a second while a link is bad.
+    /// Computes which network links are bad now, and which brokers to demote for them. The result should
+    /// replace `view.links.verdict` in the registry. Call this method for each new view, and about once a
+    /// second while a link is bad.
     pub fn verdict(&mut self, view: &ClusterView, now: Instant) -> LinkVerdict {
         let recorded = &view.links.verdict;
         let links = self.bad_links(view, now);
@@ -55,16 +61,17 @@ impl LinkFailureDetector {
         in_use.retain(|link| link.ends().iter().all(is_live));
         let mut chosen = choose(&in_use, view.brokers.len(), &recorded.demoted, rank);
         if chosen.is_none() {
-            // Retry without the links on probation: they work again, and must not prevent a demotion for the
-            // links that still fail.
+            // Covering all bad links would demote too many brokers. Retry with only the links that a broker
+            // still reports as failing. The other links work again and only wait to be trusted, so they must
+            // not prevent a demotion.
             in_use.retain(|link| view.links.is_reported(*link));
             chosen = choose(&in_use, view.brokers.len(), &recorded.demoted, rank);
         }
 
         debug_assert!(chosen.iter().flatten().all(is_live), "a broker that is down is chosen for demotion");
 
-        // A demoted broker that has lost its session stays demoted, so that it is still demoted when it
-        // returns.
+        // Keep a demoted broker demoted while it is not registered and its link counts as bad. The bad link
+        // may have cost it its session, and it should not get leaderships back as soon as it returns.
         let mut demoted = chosen.unwrap_or_default();
         let ends = links.iter().flat_map(|link| link.ends());
         demoted.extend(ends.filter(|end| !is_live(end) && recorded.demoted.contains(end)));
@@ -74,11 +81,13 @@ impl LinkFailureDetector {
         LinkVerdict { links, demoted }
     }
 
-    /// The links that fail now, and the last verdict's links that are still on probation.
+    /// The network links that fail now, plus the links that the registry lists as bad and that have not yet
+    /// worked for long enough to be trusted again.
     fn bad_links(&mut self, view: &ClusterView, now: Instant) -> BTreeSet<BrokerLink> {
         let recorded = &view.links.verdict;
         let mut links = &view.failing_links() | &recorded.links;
-        // Drop invalid links: a stored verdict may have any pair of broker ids.
+        // Drop malformed links, such as one from a broker to itself: the list in the registry may hold any
+        // pair of broker ids.
         links.retain(|link| link.is_between_two());
 
         self.histories.retain(|_, history| now.duration_since(history.bad_at) < FORGET_AFTER);
@@ -129,7 +138,8 @@ mod tests {
     use super::*;
     use crate::metadata::links::tests::{A, B, C, cluster, report};
 
-    /// Three brokers whose controller writes a verdict each second.
+    /// A simulated cluster of three brokers, in which the failure detector runs once a second and its result
+    /// is stored in the view.
     struct Cluster {
         view: ClusterView,
         judge: LinkFailureDetector,
@@ -143,7 +153,8 @@ mod tests {
             Self { view: cluster(3), judge: LinkFailureDetector::default(), now, changes: 0 }
         }
 
-        /// The demoted brokers after these `failures` have been reported for some `seconds`.
+        /// Lets `seconds` pass in which the `failures` are reported, each as (reporting broker, unreachable
+        /// broker). Returns the brokers that are then demoted.
         fn after(&mut self, seconds: u64, failures: &[(BrokerId, BrokerId)]) -> Vec<BrokerId> {
             self.view.links.reports.clear();
             for (from, to) in failures {
@@ -223,7 +234,9 @@ mod tests {
                 three.after(failing, &[if is_reversed { (B, C) } else { (C, B) }]);
                 three.after(working, &[]);
             }
-            // The sixth probation is longer than any time for which the link works.
+            // The time that the link must work to be trusted doubles with each failure. At the sixth it is
+            // 160 s, longer than the link ever works here. So there are at most six demotions and five
+            // returns.
             prop_assert!(three.changes <= 11);
         }
     }

@@ -1,6 +1,7 @@
-//! Detects bad network links between live brokers, and demotes one broker of each such link (decision 0083).
-//! The *verdict* in the registry lists the bad links and the demoted brokers. Other modules read the verdict
-//! from the view, and move partitions, groups and transactions away from demoted brokers.
+//! Detects bad network links between live brokers, and *demotes* one broker of each such link (decision
+//! 0083): other modules move partition leaderships, groups and transactions away from that broker. Each
+//! broker tests its links with *probes*, and reports failures in the registry. From these reports the
+//! controller writes the *verdict*, a registry node that lists the bad links and the demoted brokers.
 //!
 //! | File | Job |
 //! |---|---|
@@ -40,18 +41,22 @@ loggos_metrics::declare! {
         "1 while this broker leaves its partitions, groups and transactions to others, because of a bad link";
 }
 
-/// How long a broker must keep running while it is reported as unreachable, before it contradicts the report.
-/// The reporter probes each second, so by then it would have reached a broker that was only slow.
+/// When a peer reports this broker as unreachable, this broker waits until it has run for this long, and then
+/// states in the registry that it is running, so the network must be at fault. The peer retries each second,
+/// so by then it would have reached a broker that was only slow.
 const CONTRADICT_AFTER: Duration = Duration::from_millis(1500);
-/// The pause before a link report is written, so that probes that began together end up in one report.
+/// The pause before this broker writes its list of unreachable peers to the registry, so that probes that
+/// fail at about the same time cause only one write.
 const REPORT_PAUSE: Duration = Duration::from_millis(150);
-/// How often the verdict is reconsidered while a link is bad.
+/// While a network link is bad, how often this broker reevaluates which links are bad and which brokers are
+/// demoted.
 const JUDGE_INTERVAL: Duration = Duration::from_secs(1);
-/// The timeout for writing a verdict. In a lost registry session, the write would take longer to fail by
-/// itself.
+/// The timeout for writing the list of bad links and demoted brokers to the registry. Without it, a write in
+/// a lost ZooKeeper session would take longer to fail.
 const RECORD_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The brokers that report this broker as unreachable, each with the `since` of its report.
+/// The brokers that report this broker as unreachable, each with the time when its probes began to fail. That
+/// time identifies the failure.
 type Reporters = BTreeMap<BrokerId, Timestamp>;
 
 /// Monitors one broker's links to the other brokers. Must run only while the broker serves its port: a broker
@@ -81,8 +86,9 @@ impl LinkWatcher {
         );
     }
 
-    /// Publishes the reports that call this broker unreachable although it keeps running. Such a report
-    /// points to a bad link, and not to a stalled broker.
+    /// Finds the peers that report this broker as unreachable although it keeps running, and sends them to
+    /// `contradicted`, from where `keep_report` writes them to the registry. That tells the cluster that the
+    /// network link is bad, and that this broker hasn't merely stalled.
     async fn contradict(&self, contradicted: watch::Sender<Reporters>) {
         let reporters = |view: &ClusterView| -> Reporters {
             let failures = view.links.reports.keys().map(|id| (*id, view.links.failure(*id, self.me)));
@@ -110,8 +116,10 @@ impl LinkWatcher {
         }
     }
 
-    /// Keeps this broker's link report in the registry up to date. Compares with the last write and not with
-    /// the view, because behind a wrong MTU no further view may arrive.
+    /// Keeps this broker's `LinkReport` in the registry up to date: the peers that it can't reach
+    /// (`unreachable`), and the peers that can't reach it although it runs (`contradicted`). Detects changes
+    /// by comparing with its own last write, and not with the cached metadata: with a wrong MTU, large
+    /// metadata updates may no longer arrive.
     async fn keep_report(
         &self,
         mut unreachable: watch::Receiver<BTreeMap<BrokerId, LinkFailure>>,
@@ -143,15 +151,16 @@ impl LinkWatcher {
             let report = if is_empty { None } else { Some(report) };
             is_write_due |= report != written;
 
-            // Write only in the registered broker epoch: in another epoch, the broker id and its report may
-            // belong to another process.
+            // Write the report only if the metadata shows this broker as registered with `broker_epoch`.
+            // Otherwise another process may have taken over the broker id, and its report must not be
+            // overwritten.
             let registered = self.metadata.view().brokers.get(&self.me).map(|me| me.epoch);
             if !is_write_due || registered != Some(broker_epoch) {
                 continue;
             }
 
-            // Abort the write when the broker epoch changes: a write in a lost session fails only seconds
-            // after the next session has begun.
+            // Abort the write if this broker registers anew, which changes its epoch. The write was sent in
+            // the lost session, and would hold up the next report for seconds before it fails.
             let result = tokio::select! {
                 result = LinkReport::write(&self.registry, self.me, report.as_ref()) => result,
                 Ok(()) = epochs.changed() => Err(RegistryError::Expired),
@@ -166,15 +175,17 @@ impl LinkWatcher {
         }
     }
 
-    /// Keeps the verdict up to date. Every broker computes verdicts, so that a new controller knows which
-    /// links have relapsed.
+    /// Keeps the registry's list of bad links and demoted brokers (the verdict) up to date. Normally only the
+    /// controller writes it. But every broker computes it, so that a new controller knows which links have
+    /// failed repeatedly.
     async fn keep_verdict(&self) {
         let mut views = self.metadata.changes();
         let mut judge = LinkFailureDetector::default();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
             let verdict = judge.verdict(&view, Instant::now());
-            // The verdict is reconsidered anyway, so a write that has timed out needs no other retry.
+            // Ignore a timeout: the next iteration of this loop computes the verdict again, and retries the
+            // write.
             let _ = tokio::time::timeout(RECORD_TIMEOUT, self.record(&view, &verdict)).await;
 
             let is_settled = verdict.links.is_empty() && verdict == view.links.verdict;
@@ -186,12 +197,12 @@ impl LinkWatcher {
         }
     }
 
-    /// Writes a changed verdict if this broker is the controller. Any broker may write a verdict that demotes
-    /// the controller, and thereby deposes the controller, whose bad link may keep it from reading or
-    /// writing.
+    /// Writes `verdict` (the bad network links and the demoted brokers) to the registry, if it has changed
+    /// and this broker is the controller. If it demotes the controller, any broker writes it and deposes the
+    /// controller, whose bad link may keep it from doing so itself.
     ///
-    /// No verdict is unsafe. A verdict only says which brokers to prefer, and each move is fenced as after a
-    /// broker's start.
+    /// A wrong verdict can't lose data. It only says which brokers to prefer, and the resulting changes of
+    /// leaders and coordinators are fenced by epochs like any others.
     async fn record(&self, view: &ClusterView, verdict: &LinkVerdict) {
         let Some(controller) = view.controller else { return };
         let deposes = verdict.demoted.contains(&controller);
@@ -207,18 +218,20 @@ impl LinkWatcher {
             self.registry.session().multi(&[replacement]).await.map(drop)
         };
 
-        // After a conflict, the next view has another broker's verdict.
+        // A failed write needs no handling. After a conflict, another broker's write shows in the next view,
+        // and the caller then evaluates the links again.
         if let Err(error) = written {
             tracing::debug!(%error, "the verdict on the links was not written");
         }
         self.metadata.wait_for(JUDGE_INTERVAL, |later| later.links.version != view.links.version).await;
     }
 
-    /// Deletes the controller's node in the same `multi` that writes `verdict`, unless `controller` has
-    /// already been replaced.
+    /// Deletes the controller's node, which triggers a controller election, in the same `multi` as the
+    /// operation `verdict`, which writes the list of demoted brokers. Fails if `controller` is no longer the
+    /// controller.
     async fn depose(&self, controller: BrokerId, verdict: Op) -> Result<(), RegistryError> {
-        // Read the controller epoch first: if the controller is still the same afterwards, the epoch can't
-        // belong to a newer controller.
+        // Read the controller epoch first, and then check that `controller` still holds the role. In the
+        // other order, the epoch could be a newer controller's, which the `multi` would then depose.
         let fence = self.registry.current_fence().await?;
         if self.registry.controller().await? != Some(controller) {
             return Err(RegistryError::Conflict);
@@ -228,7 +241,8 @@ impl LinkWatcher {
         self.registry.session().multi(&ops).await.map(drop)
     }
 
-    /// Logs the changes of this broker's own links, and sets the gauges.
+    /// Logs when a network link of this broker turns bad or recovers, and when the broker is demoted for a
+    /// bad link or restored. Also sets the matching gauges.
     async fn tell_operator(&self) {
         let mut views = self.metadata.changes();
         let mut known: BTreeMap<(BrokerId, String), BadLink> = BTreeMap::new();

@@ -1,4 +1,5 @@
-//! One probe of a link: an ApiVersions request with padding, which the peer sends back.
+//! One test (probe) of the network link to another broker: an ApiVersions request with a large padding field,
+//! which the peer sends back. The padding exposes links that drop large packets, as with a wrong MTU.
 
 use std::time::Duration;
 
@@ -14,9 +15,10 @@ use tokio::time::Instant;
 
 use crate::dialer::Dialer;
 
-/// The tagged field with the padding.
+/// The tag of Loggos's own field in ApiVersions that carries a probe's padding.
 pub const PADDING_TAG: i32 = PrivateTag::Padding as i32;
-/// More than a jumbo frame, so that each direction carries a packet of the full size.
+/// The size of a probe's padding. It exceeds a jumbo frame, so that the request and the response each need a
+/// packet of the full MTU.
 pub const PADDING_BYTES: usize = 9216;
 
 /// A probe fails after this time.
@@ -25,10 +27,11 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 /// packets, or one connection that a firewall has forgotten, don't mark the link as bad.
 const ATTEMPT_PAUSE: Duration = Duration::from_secs(1);
 const ATTEMPTS: u32 = 3;
-/// The timeout of a probe's connections and calls. It is longer than any probe, because a probe measures its
-/// own time.
+/// The timeout given to a probe's connects and calls. It is deliberately too long to fire: `PROBE_TIMEOUT`
+/// ends a probe, and doesn't count time in which this broker itself was stalled.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
-/// The step in which [`run_for`] sleeps, and the most time that one delayed step counts for.
+/// [`run_for`] sleeps in steps of `TICK`. A step that overruns, because this process was stalled, counts as
+/// at most `TICK_MAX`.
 const TICK: Duration = Duration::from_millis(100);
 const TICK_MAX: Duration = Duration::from_millis(250);
 /// The first version of ApiVersions with tagged fields.
@@ -49,15 +52,17 @@ pub(super) enum LinkProbeResult {
     Failed { passes_small_requests: bool },
 }
 
-/// Probes the link to `peer`. With `must_connect`, only a new connection passes.
+/// Tests the network link to `peer`. With `must_connect`, the test opens a new connection instead of reusing
+/// one from `connections`, and so also fails if only connecting is broken.
 pub(super) async fn probe(
     dialer: &Dialer,
     peer: BrokerId,
     connections: &mut ProbeConnections,
     must_connect: bool,
 ) -> LinkProbeResult {
-    // The peer closes the idle spare connection after some minutes. The probe's connection then becomes the
-    // spare, and the probe connects anew.
+    // Reuse the last probe's connection if it is still open. But if `spare`, the connection for small
+    // requests, is missing or was closed as idle, let the last probe's connection replace it. This probe then
+    // opens a new connection.
     let mut open = connections.for_probes.take().filter(|connection| !connection.is_broken());
     if connections.spare.as_ref().is_none_or(Connection::is_broken) {
         connections.spare = open.take();
@@ -113,9 +118,9 @@ async fn echo(dialer: &Dialer, peer: BrokerId, open: Option<Connection>) -> Resu
     Ok(connection)
 }
 
-/// Whether the peer responds to a small request in the middle of a probe, which suggests that only large
-/// packets are lost. A peer that is merely slow would answer the probe first, since the probe was sent
-/// earlier and has another second left.
+/// Whether the peer answers a small request on the `spare` connection while a large probe request is still
+/// unanswered, which suggests that only large packets are lost. A peer that is merely slow would answer the
+/// large request first, since that was sent a second earlier, and also has a second longer to finish.
 async fn responds_meanwhile(spare: Option<&Connection>) -> bool {
     let Some(spare) = spare else { return false };
     run_for(ATTEMPT_PAUSE).await;

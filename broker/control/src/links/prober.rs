@@ -1,7 +1,8 @@
-//! Decides when to probe which peer, and keeps the list of unreachable peers.
+//! Decides when to test (probe) the network link to which other broker, and keeps the list of unreachable
+//! brokers.
 //!
-//! A link in use shows its own failure, and is probed on suspicion. Idle links are probed in turn at a fixed
-//! rate, so that an idle broker's cost doesn't grow with the cluster.
+//! A link in use is probed when its user reports a late response or a failed connection. Besides, all links
+//! are probed round-robin at a fixed total rate, so that an idle broker's cost doesn't grow with the cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,10 +21,12 @@ use super::suspicions::{LinkSuspicion, LinkSuspicions, PAUSE};
 use crate::dialer::{Dialer, LinkSymptom};
 use crate::metadata::{ClusterView, LinkFailure, Metadata};
 
-/// The pause between two turns of routine probes. Each turn probes the next few peers, round-robin.
+/// The interval of routine probing. Each time (a *turn*), the next `PEERS_PER_TURN` brokers are probed,
+/// round-robin.
 const TURN_PAUSE: Duration = Duration::from_secs(4);
-/// How many peers one turn probes. A first suspicion begins a turn too. If the fault is this broker's own,
-/// its first report then lists several links, and the first suspected peer is not wrongly demoted.
+/// How many other brokers are probed in each step of the round-robin. An extra step runs when a peer is first
+/// suspected. So if this broker's own network is at fault, its first report lists several unreachable peers,
+/// and the one suspected peer is not wrongly blamed.
 const PEERS_PER_TURN: usize = 2;
 
 struct Peer {
@@ -56,12 +59,13 @@ pub(super) struct LinkProber {
     probes: FuturesUnordered<BoxFuture<'static, FinishedProbe>>,
     /// The peer that was probed last in the round-robin of routine probes.
     turn: BrokerId,
-    /// When the last turn began.
+    /// When the last step of the round-robin of probes began.
     turned_at: Instant,
-    /// When the next routine turn begins.
+    /// When the next regular step of the round-robin of probes is due.
     next_turn: Instant,
     suspicions: LinkSuspicions,
-    /// The peers that are demoted, or that report this broker as unreachable, in the last view.
+    /// The brokers that, in the last metadata view, were demoted for a bad link or reported this broker as
+    /// unreachable. Kept so that only brokers that newly enter this set are probed at once.
     suspected: BTreeSet<BrokerId>,
     unreachable: watch::Sender<BTreeMap<BrokerId, LinkFailure>>,
 }
@@ -119,7 +123,8 @@ impl LinkProber {
                     self.next_turn = Instant::now() + TURN_PAUSE;
                     self.take_turn();
 
-                    // Also probe this broker's links on probation, which have to show that they work.
+                    // Also probe each of this broker's links that the registry lists as bad. Such a link is
+                    // trusted again after a time without failures, so it must be tested during that time.
                     let view = metadata.view();
                     for link in &view.links.verdict.links {
                         if let Some(peer) = link.other_end(self.me) {
@@ -131,7 +136,8 @@ impl LinkProber {
         }
     }
 
-    /// Probes the peers that are new in `view`, or newly suspected, and forgets peers that have left.
+    /// Updates the peers from new metadata, and forgets brokers that have left. Probes the brokers that have
+    /// just joined, have just been demoted, or have just reported this broker as unreachable.
     fn follow(&mut self, view: &ClusterView) {
         let me = self.me;
         let is_peer = |id: &BrokerId| *id != me && view.brokers.contains_key(id);
@@ -156,7 +162,8 @@ impl LinkProber {
 
         let mut suspected = view.links.verdict.demoted.clone();
         suspected.extend(view.links.reports.keys().filter(|id| view.links.failure(**id, me).is_some()));
-        // Some broker's probe has already failed for these peers, so probe them without backoff.
+        // Probe the newly suspected peers at once, without the backoff for local suspicions: some broker's
+        // probe has already failed on one of their links.
         for peer in &suspected - &self.suspected {
             if self.probe_suspect((peer, LinkSymptom::Silence)) {
                 self.take_turn();
@@ -165,9 +172,10 @@ impl LinkProber {
         self.suspected = suspected;
     }
 
-    /// Handles a new registration of this broker. While the broker was unregistered, peers refused its new
-    /// connections but kept its open connections. So small requests that passed meanwhile are no evidence of
-    /// a bad link.
+    /// Handles a new registration of this broker, as after a lost session. Clears `passes_small_requests` in
+    /// all failures, since that flag would prove a bad link. While this broker was unregistered, peers
+    /// refused its new connections but served its open ones, so probes may have failed and small requests
+    /// passed on a healthy link.
     fn note_registration(&mut self) {
         self.registered_at = Instant::now();
         self.unreachable.send_modify(|unreachable| {
@@ -176,11 +184,13 @@ impl LinkProber {
             }
         });
 
-        // Probe at once, since a bad link may have caused the loss of the session.
+        // Probe the next few peers at once, since a bad network link may be why this broker lost its
+        // ZooKeeper session.
         self.take_turn();
     }
 
-    /// Probes the links whose suspicions are due.
+    /// Probes the peers for which a late response or a failed connection was reported, and whose backoff has
+    /// ended.
     fn probe_suspects(&mut self) {
         let now = Instant::now().into_std();
         for suspicion in self.suspicions.take_due(now) {
@@ -189,8 +199,9 @@ impl LinkProber {
             }
 
             if self.suspicions.is_repeated(suspicion) {
-                // Repeated suspicions only bring the next routine turn forward, so the number of probes
-                // doesn't grow with the load.
+                // This peer was suspected recently too. Don't probe further peers at once, as for a first
+                // suspicion. Only bring the next routine probes forward, so that the number of probes doesn't
+                // grow with the load.
                 self.next_turn = self.next_turn.min(self.turned_at + PAUSE.max);
             } else {
                 self.take_turn();
@@ -237,7 +248,8 @@ impl LinkProber {
     }
 
     fn note(&mut self, FinishedProbe { peer: id, epoch, began, connections, outcome }: FinishedProbe) {
-        // A peer that has left and returned meanwhile has a later probe, whose outcome counts instead.
+        // Ignore the result if the peer has left the cluster. Also ignore it if the peer has left and
+        // returned since the probe began: a later probe is then under way, and counts instead.
         let Some(peer) = self.peers.get_mut(&id) else { return };
         if peer.probed_at != began {
             return;
@@ -263,7 +275,8 @@ impl LinkProber {
             unreachable.insert(id, failure) != Some(failure)
         });
 
-        // Keep probing until a probe passes, so that the report ends as soon as the link works again.
+        // The probe has failed, so start the next at once. The peer is then removed from the unreachable
+        // peers as soon as the link works again.
         self.begin_probe(id, false);
     }
 }

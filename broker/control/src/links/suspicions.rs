@@ -1,4 +1,5 @@
-//! Decides when a suspected link is probed. Pure.
+//! Decides when to probe the network link to a peer after a *suspicion*: a late response or a failed
+//! connection. Pure.
 //!
 //! An overloaded peer is suspected again and again, and a probe each time would add to its load. So repeated
 //! suspicions back off while the probes pass. They are delayed and not dropped: a fetcher suspects its leader
@@ -12,18 +13,20 @@ use loggos_protocol::ids::BrokerId;
 
 use crate::dialer::LinkSymptom;
 
-/// The pause between two probes on suspicion. A link goes bad after its last passed probe, and a symptom
-/// takes about a second to show. So the longest pause costs one more second, and a bad link is still avoided
-/// within ten.
+/// The backoff between two probes of a peer that keeps being suspected. The maximum is small enough not to
+/// delay detection much: after a passed probe, a link that goes bad takes about a second to cause a late
+/// response anyway. So the backoff adds at most one second, and brokers still stop using a bad link within
+/// ten seconds.
 pub(super) const PAUSE: Backoff = Backoff::from_millis(500, 2_000);
-/// After this time without a probe on suspicion, the next suspicion starts without backoff.
+/// If a peer's symptom has caused no probe for this long, the backoff is reset, and the next such symptom is
+/// probed at once.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// A peer with a symptom. A probe on an open connection says nothing about new connections, so each symptom
-/// has its own backoff.
+/// A peer, and why its network link is suspected: a late response or a failed connection. Each symptom has
+/// its own backoff, because a probe that passes on an open connection says nothing about new connections.
 pub(super) type LinkSuspicion = (BrokerId, LinkSymptom);
 
-/// The last probe for a suspicion.
+/// When the last probe for a suspected peer began, and the pause until the next probe may begin.
 struct LastProbe {
     began: Instant,
     pause: Duration,
@@ -51,7 +54,8 @@ impl LinkSuspicions {
         self.waiting.values().copied().min()
     }
 
-    /// Takes the suspicions that are due. If a peer has several, the worse symptom comes first.
+    /// Removes and returns the suspected peers whose probe is due. If a peer has both symptoms, the failed
+    /// connection comes before the late response.
     pub fn take_due(&mut self, now: Instant) -> Vec<LinkSuspicion> {
         let due = self.waiting.iter().rev().filter(|(_, due)| **due <= now);
         let due = Vec::from_iter(due.map(|(suspicion, _)| *suspicion));
