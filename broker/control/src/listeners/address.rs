@@ -68,7 +68,7 @@ fn host_and_port(text: &str) -> Result<(String, u16), Problem> {
     let (host, digits) = text.rsplit_once(':').ok_or(Problem::NoPort)?;
     let port = match digits.parse::<u16>() {
         Ok(0) => return Err(Problem::PortZero),
-        // `+9092` and `09092` parse, but are not ports.
+        // Accept a port only in its canonical spelling: `parse` would also take `+9092` and `09092`.
         Ok(port) if port.to_string() == digits => port,
         _ => return Err(Problem::Port),
     };

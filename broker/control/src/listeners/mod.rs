@@ -56,7 +56,8 @@ impl SecurityProtocol {
 pub struct ListenerSpec {
     /// The listener's name, in capitals.
     pub name: String,
-    /// What clients must speak; `None` for the default listener, which follows the cluster's security mode.
+    /// The security protocol that clients must use. `None` for the default listener, which accepts plaintext
+    /// and anonymous clients until the operator makes security required in the cluster.
     pub protocol: Option<SecurityProtocol>,
     pub listen: SocketAddr,
     pub advertise: Option<(String, u16)>,
@@ -116,8 +117,9 @@ pub enum ListenerProblem {
     Duplicate(String),
 }
 
-/// Parses the listener configs into at least one listener. A lone `PLAINTEXT` listener behaves like the
-/// default listener, and follows the cluster's security mode.
+/// Parses Kafka's listener configs into at least one listener. Without `listeners`, the result is `default`,
+/// the listener of `--listen`. A lone `PLAINTEXT` listener gets no fixed protocol, like that default: it
+/// demands TLS and a login once the operator makes security required in the cluster.
 pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpec>, ListenerError> {
     let protocols = entries(configs, PROTOCOLS, ":")?.into_iter().collect();
     let named = entries(configs, LISTENERS, "://")?
@@ -142,7 +144,8 @@ pub fn parse(configs: &Configs, default: ListenerSpec) -> Result<Vec<ListenerSpe
 
     for (name, address) in entries(configs, ADVERTISED, "://")? {
         let listener = find(&mut all, &name).map_err(|problem| invalid(configs, ADVERTISED, problem))?;
-        // An empty host stands for this machine, as when nothing is advertised.
+        // An advertised address of just `:PORT`, with the listener's own port, is treated as if nothing were
+        // advertised.
         if address != format!(":{}", listener.listen.port()) {
             listener.advertise = Some(address::dialable("--set advertised.listeners", address)?);
         }
@@ -175,7 +178,8 @@ fn named(
     let listen =
         listen.ok_or_else(|| ListenerProblem::Address { name: name.clone(), address: given.to_owned() })?;
 
-    // As in Kafka, a host name to listen on is also advertised.
+    // If the listener binds to a host name, and not to an IP address, that name is also its default
+    // advertised address, as in Kafka.
     let advertise =
         address::dialable(LISTENERS, given).ok().filter(|(host, _)| host.parse::<IpAddr>().is_err());
     Ok(ListenerSpec { name, protocol: Some(protocol), listen, advertise, is_inter_broker: false })
