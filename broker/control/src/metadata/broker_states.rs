@@ -1,6 +1,7 @@
-//! What operators have declared to the balancer: the brokers' states, and a request to balance once. All
-//! states share one node, so that two concurrent retirements can't each count on the other broker staying.
-//! The controller also publishes the nearly full disks here, because any broker may place a new topic.
+//! The registry node with operators' instructions to the balancer: each broker's state (active, maintenance,
+//! drained or retiring), and the flag of `loggos balance --execute`. All states share one node, so that two
+//! concurrent requests to retire a broker can't each count on the other broker staying. The controller also
+//! stores the nearly full disks here, because any broker may place a new topic.
 
 use std::collections::BTreeMap;
 
@@ -18,11 +19,13 @@ const WRITE_ATTEMPTS: usize = 100;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct BrokerStates {
-    /// The brokers that are not active.
+    /// The state (maintenance, drained or retiring) of each broker that is not `Active`. This says nothing
+    /// about whether a broker is running.
     states: BTreeMap<BrokerId, BrokerState>,
     /// Whether `loggos balance --execute` is running.
     pub is_balance_requested: bool,
-    /// The disks that new partitions avoid, with their usage when this set last changed.
+    /// The brokers whose disks are nearly full, and which new partitions therefore avoid. The usage figures
+    /// are updated only when the set of brokers changes.
     pub nearly_full_disks: BTreeMap<BrokerId, Disk>,
     /// The version of the node that these states were read from; `None` if the node doesn't exist yet.
     #[serde(skip)]
@@ -38,7 +41,7 @@ impl BrokerStates {
         self.states.get(&broker).copied().unwrap_or_default()
     }
 
-    /// The brokers that are not active.
+    /// The brokers that are in maintenance, drained or retiring.
     pub fn brokers(&self) -> impl Iterator<Item = BrokerId> + '_ {
         self.states.keys().copied()
     }
@@ -57,7 +60,7 @@ impl BrokerStates {
         self.states != earlier.states || is_newly_requested
     }
 
-    /// Whether these states were read after a write that replaced `earlier`.
+    /// Whether these states were read from a later version of their registry node than `earlier`.
     pub fn is_newer_than(&self, earlier: &Self) -> bool {
         self.version > earlier.version
     }
@@ -66,7 +69,8 @@ impl BrokerStates {
     pub async fn read(registry: &Registry) -> Result<Self, RegistryError> {
         let Some(node) = registry.session().get(NODE).await? else { return Ok(Self::default()) };
 
-        // A corrupt node must not stop the metadata of the cluster. The next write replaces it.
+        // Treat a corrupt node as empty. An error here would stop all metadata updates on every broker. The
+        // next write replaces the node.
         let states = Self::from_bytes(&node.data).unwrap_or_else(|error| {
             tracing::error!(%error, "the brokers' states in the registry are corrupt and ignored");
             Self::default()
@@ -95,9 +99,9 @@ impl BrokerStates {
         }
     }
 
-    /// Makes a starting broker active again if the start ends its state. A drain lasts until a restart. A
-    /// retirement belongs to one data directory, so a new machine that inherits the broker id takes replicas
-    /// again.
+    /// Resets a starting broker's state to `Active` in two cases. `Drained` always ends with a restart.
+    /// `Retiring` ends if the broker starts on a new data directory, so that a new machine that inherits the
+    /// broker id takes replicas again.
     #[boxed]
     pub async fn note_start(
         registry: &Registry,

@@ -1,5 +1,5 @@
-//! Reads the brokers' registrations into a view, with the nodes that are valid only for a current
-//! registration.
+//! Reads the brokers' registrations into the metadata view, together with each broker's offline replicas and
+//! its report of unreachable peers. Those two are valid only for the broker's current registration.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,8 @@ pub(super) async fn list(registry: &Registry) -> Result<BTreeSet<BrokerId>, Regi
     Ok(names.iter().filter_map(|name| name.parse().ok()).map(BrokerId::new).collect())
 }
 
-/// Reads the changed brokers and link reports into `view`, and keeps the other brokers as they are.
+/// Rereads into `view` the registrations, offline replicas and reports of unreachable peers that `changes`
+/// names. The other brokers stay as they are.
 pub(super) async fn read(
     registry: &Registry,
     view: &mut ClusterView,
@@ -30,8 +31,9 @@ pub(super) async fn read(
         view.brokers.extend(live.into_iter().map(|(id, stored)| (id, broker_view(stored))));
     }
 
-    // An offline list and a link report count only in their broker's present epoch. So both are read again
-    // after each registration, as is the broker's state, which a start may have ended.
+    // When a broker's registration has changed, also reread its offline replicas and its report of
+    // unreachable peers, since both are valid for only one broker epoch. Reread the brokers' states too,
+    // because a restart resets a state such as `Drained`.
     let reporters = changed | &changes.link_reports;
     let epochs: BTreeMap<_, _> =
         reporters.iter().filter_map(|id| Some((*id, view.brokers.get(id)?.epoch))).collect();

@@ -18,7 +18,8 @@ pub(super) enum ViewPart {
     /// The dynamic configs of all brokers. They are read together because they override each other: a new
     /// default combined with an outdated override could delete records.
     BrokerConfigs,
-    /// The last agreement on the topic defaults, with the defaults of all brokers.
+    /// The cluster-wide topic defaults that the brokers last agreed on, together with the defaults that each
+    /// broker has published from its own configs.
     TopicDefaults,
     Controller,
     Deletions,
@@ -38,9 +39,10 @@ pub(super) struct TopicChanges {
 /// The parts of the metadata view that must be read again from the registry.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ViewChanges {
-    /// The brokers whose registration, last incarnation or offline replicas have changed.
+    /// The brokers for which one of three nodes has changed: the registration, the persistent record of the
+    /// broker's last run, or the list of offline replicas.
     pub brokers: BTreeSet<BrokerId>,
-    /// The brokers whose report of their links has changed.
+    /// The brokers whose report of the peers that they can't reach has changed.
     pub link_reports: BTreeSet<BrokerId>,
     pub topics: TopicChanges,
     /// The groups whose configs have changed.
@@ -64,8 +66,9 @@ impl ViewChanges {
     }
 
     fn add_topic_or_part(&mut self, path: &str) {
-        // If a deletion mark has changed, read the whole topic: the deletion may be complete, and the mark
-        // must not be forgotten before the topic is found to be gone.
+        // If `path` is a topic's deletion marker, reread that whole topic. The deletion may be complete. The
+        // watcher forgets the marker after this update, and a topic that is found missing only later would
+        // not count as deleted on purpose.
         self.topics.whole.extend(SeenMarks::topic_of(path));
 
         let part = match path::subject(path) {
@@ -108,8 +111,8 @@ impl TopicChanges {
             self.states.insert((name.clone(), PartitionId::new(partition)));
             self.nodes.insert(name);
         } else {
-            // A topic's identity node and the parent of its partitions are created and deleted only with the
-            // topic.
+            // The remaining nodes (the child that holds the topic's id, and the parent of its partitions) are
+            // created and deleted only with the topic itself. So reread the whole topic.
             self.whole.insert(name);
         }
     }

@@ -19,7 +19,7 @@ use loggos_registry::{Fence, GroupSession, Op, Registry, RegistryError};
 
 const ROOT: &str = "/cluster/deleted_topics";
 const SHARDS: u8 = 64;
-/// How many ids a shard keeps.
+/// How many deleted topics' ids each of the `SHARDS` registry nodes keeps. Older ids are dropped.
 const KEPT: usize = 256;
 const ATTEMPTS: usize = 10;
 
@@ -31,7 +31,7 @@ fn shard_of(id: TopicId) -> String {
 #[derive(Clone, Debug, Default)]
 pub struct DeletedTopics {
     by_id: imbl::OrdMap<TopicId, Deletion>,
-    /// The topic names whose most recent topic is among the deletions.
+    /// The names of deleted topics, except names that a newer topic has taken since.
     names: imbl::OrdSet<TopicName>,
     /// The deletions, oldest first, so that the oldest can be forgotten.
     order: imbl::Vector<(TopicId, Option<TopicName>)>,
@@ -42,12 +42,14 @@ impl DeletedTopics {
         self.by_id.get(&id).copied()
     }
 
-    /// Whether the most recent topic of this name was deleted. For data that records no topic id.
+    /// Whether the latest topic with this name is known to have been deleted. Serves to clean up data that
+    /// names its topic but doesn't record the topic id.
     pub fn has_name(&self, name: &TopicName) -> bool {
         self.names.contains(name)
     }
 
-    /// The deletions among `ids` that this broker has witnessed, or that the registry has recorded.
+    /// Finds out which of the topics `ids` were provably deleted: this broker has seen the deletion, or the
+    /// registry's list of deleted topics has the id.
     #[boxed]
     pub async fn among(
         &self,
@@ -85,25 +87,29 @@ impl DeletedTopics {
         }
     }
 
-    /// Forgets earlier deletions of a topic that exists now, so that they can't delete its data.
+    /// Forgets the deletions with this name or id, because such a topic exists again (recreated or restored).
+    /// Otherwise the old deletion could cause the new topic's data to be deleted.
     pub(super) fn forget(&mut self, name: &TopicName, id: TopicId) {
         self.by_id.remove(&id);
         self.names.remove(name);
     }
 }
 
-/// Records the deletion of a marked topic, and then removes its nodes and its mark. So no broker can find the
-/// topic gone while its id is not yet recorded.
+/// Completes the deletion of a topic that has a deletion marker. First adds the topic's id to the registry's
+/// list of deleted topics, and then removes the topic's nodes and the marker. In this order, a broker that
+/// finds the topic gone also finds the proof that it may delete the topic's data.
 ///
 /// # Errors
+///
 /// As [`Registry::delete_topic`].
 pub(crate) async fn complete_deletion(
     registry: &Registry,
     name: &TopicName,
     fence: &Fence,
 ) -> Result<(), RegistryError> {
-    // Read the topic's id before and after checking the mark. If both ids agree, the mark belongs to that
-    // topic.
+    // The deletion marker names the topic only by name. Read the topic's id before and after checking that
+    // the marker exists. If the id is the same, the topic wasn't recreated in between, so the marker is for
+    // that id.
     registry.session().sync().await?;
     if let Some(id) = id_of(registry, name).await?
         && registry.session().get(&path::deletion(name)).await?.is_some()
@@ -111,8 +117,8 @@ pub(crate) async fn complete_deletion(
     {
         match record_deletion(registry, id).await {
             Err(error) if error.retriable() || matches!(error, RegistryError::Conflict) => return Err(error),
-            // Delete the topic anyway, since a full registry must still be freed. The running brokers have
-            // seen the mark.
+            // The id can't be recorded, probably because the registry is full. Delete the topic anyway, since
+            // that frees space. Running brokers have seen the deletion marker, and still delete their data.
             Err(error) => {
                 tracing::warn!(topic = %name, %error, "can't record a deletion; absent brokers keep the records as strays")
             }
@@ -130,11 +136,11 @@ async fn id_of(registry: &Registry, name: &TopicName) -> Result<Option<TopicId>,
     }
 }
 
-/// Records the id of a topic whose deletion is decided.
+/// Adds `id` to the registry's list of deleted topics.
 ///
-/// An entry lets brokers delete records, so the topic must have been marked first. An entry names the topic
-/// by id, which a new topic of the same name doesn't share. An entry that is missing, or that newer entries
-/// have pushed out, only leaves strays for an operator to drop.
+/// An entry lets brokers delete the topic's records, so the topic must already have a deletion marker. A new
+/// topic of the same name is safe, because it has another id. If an entry is missing, or newer entries have
+/// pushed it out, brokers merely keep the topic's logs unserved until an operator drops them.
 async fn record_deletion(registry: &Registry, id: TopicId) -> Result<(), RegistryError> {
     let session = registry.session();
     let shard = shard_of(id);
@@ -157,7 +163,8 @@ async fn record_deletion(registry: &Registry, id: TopicId) -> Result<(), Registr
         };
 
         match session.multi(&[write]).await {
-            // Another deletion has written the shard meanwhile, so try again.
+            // A concurrent deletion has changed this node of deleted ids since it was read, so read it again
+            // and retry.
             Err(RegistryError::Refused { .. }) => {}
             written => return written.map(drop),
         }

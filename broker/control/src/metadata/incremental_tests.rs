@@ -42,7 +42,7 @@ async fn report_link(registry: &Registry, id: BrokerId, broker_epoch: BrokerEpoc
     LinkReport::write(registry, id, Some(&report)).await.expect("written");
 }
 
-/// All that a view has from the registry.
+/// The parts of a metadata view that are read from the registry, as text for comparing two views.
 fn contents(view: &ClusterView) -> String {
     let brokers = (&view.brokers, &view.offline, &view.broker_states, &view.links, view.controller);
     let topics = (&view.topics, &view.names, &view.replica_counts, &view.deletions);
@@ -161,7 +161,7 @@ impl Writer {
         match self.rng.random_range(0..12) {
             choice if is_marked && choice < 9 => {
                 complete_deletion(&registry, &name, &fence).await.expect("deleted");
-                // A restore brings a topic back with its id.
+                // Sometimes recreate the deleted topic with its old id, as restoring a topic does.
                 if choice < 3 {
                     self.create(name, topic.id).await;
                 }
@@ -233,13 +233,16 @@ fn first_epoch(id: TopicId) -> LeaderEpoch {
     LeaderEpoch::new(i32::from(id.to_bytes()[0]) * EPOCHS_PER_TOPIC)
 }
 
-/// Asserts that each state belongs to its topic and to its replicas, however far the events lag.
+/// Asserts that no partition state in `view` was combined with the wrong topic or replica list: each ISR is a
+/// subset of the replicas, and each leader epoch is in its topic's range. This must hold however late the
+/// watch events are.
 fn assert_states_fit(view: &ClusterView) {
     for topic in view.topics.values().filter(|topic| !view.deletions.contains(&topic.name)) {
         for partition in topic.partitions.values() {
             assert!(partition.isr.iter().all(|id| partition.replicas.contains(id)), "{topic:?}");
 
-            // An added partition begins in epoch 0.
+            // A leader epoch must be in its topic's own range, or in the lowest range: a partition that was
+            // added to the topic later starts at epoch 0.
             let epochs = [0, first_epoch(topic.id).raw() / EPOCHS_PER_TOPIC];
             assert!(epochs.contains(&(partition.leader_epoch.raw() / EPOCHS_PER_TOPIC)), "{topic:?}");
         }
@@ -263,13 +266,15 @@ async fn follow_random_changes(seed: u64) {
             writer.write().await;
         }
 
-        // The marker's watch event arrives after the events of all earlier writes.
+        // Collect the watch events of the writes above. Write `MARKER` last, and read events until its event
+        // arrives, which ZooKeeper delivers after all earlier ones.
         writer.registry.session().set(MARKER, b"", None).await.expect("written");
         while let Some(path) = watch.changed().await.filter(|path| path != MARKER) {
             events.push_back(path);
         }
 
-        // A read may see writes whose events come only with a later batch.
+        // Half of the time, hold back the last `late` events until a later iteration. The view's reads then
+        // see writes whose watch events haven't been handled yet.
         let late = if writer.rng.random_bool(0.5) { writer.rng.random_range(0..=events.len()) } else { 0 };
         while events.len() > late {
             let count = writer.rng.random_range(1..=events.len() - late);
@@ -279,7 +284,8 @@ async fn follow_random_changes(seed: u64) {
             assert_states_fit(&view);
         }
 
-        // A view keeps a marked topic as it was until the deletion is complete.
+        // Compare with a full read only if all events are handled and no topic is being deleted. An
+        // incrementally updated view doesn't reread a topic until its deletion is complete.
         if events.is_empty() && view.deletions.is_empty() {
             comparisons += 1;
             let whole = read_all(&reader, &view).await.expect("a view");
@@ -300,7 +306,8 @@ fn reading_the_changes_in_any_batches_equals_reading_everything() {
     });
 }
 
-/// Stands between sessions and the coordinator, counts their bytes, and can cut them off.
+/// A TCP proxy between ZooKeeper clients and the coordination server. It counts the bytes that it forwards,
+/// and can cut the connections.
 struct Relay {
     address: String,
     bytes: Arc<AtomicUsize>,
@@ -365,7 +372,8 @@ async fn wait_until(metadata: &Metadata, condition: impl Fn(&ClusterView) -> boo
     metadata.wait_for(TIMEOUT, condition).await.expect("such a view");
 }
 
-/// Waits for a view that has all writes, of which no more may follow.
+/// Waits until the incrementally updated view in `metadata` equals a full read of the registry. Nothing may
+/// write to the registry meanwhile.
 async fn wait_until_current(metadata: &Metadata, registry: &Registry) {
     let mut views = metadata.changes();
     loop {
@@ -408,8 +416,9 @@ async fn a_view_catches_up_after_lost_events_and_an_expired_session() {
     coordinator.shutdown().await;
 }
 
-/// The bytes that one broker of a cluster of this size exchanges with the coordinator for another broker's
-/// restart, and for that broker's link report.
+/// Measures the ZooKeeper traffic of one broker's metadata watcher in a cluster of `brokers`. Returns the
+/// bytes caused by another broker's restart, and the total once that broker has also written a report on its
+/// network links.
 async fn bytes_of_restart_and_report(brokers: i32) -> [usize; 2] {
     let dir = tempfile::tempdir().expect("a directory");
     let (coordinator, _, writer) = two_sessions(&dir).await;

@@ -1,6 +1,6 @@
-//! The registry's state of the network links between brokers (decision 0083): each broker's report of the
-//! peers that it can't reach, and the *verdict*, which lists the bad links and the demoted brokers. The
-//! module `links` writes both.
+//! The registry's state of the network links between brokers (decision 0083): each broker's *report* of the
+//! peers that it can't reach, and the *verdict*, which lists the bad links and the demoted brokers. A demoted
+//! broker leaves its leaderships and coordinator roles to others. The module `links` writes both.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,10 +12,12 @@ use serde::{Deserialize, Serialize};
 
 use super::{ClusterView, TopicView};
 
-/// The node of the verdict. Its children are the reports.
+/// The registry node that lists the bad network links and the demoted brokers. It has a child for each broker
+/// that reports on its own links.
 pub(super) const ROOT: &str = "/brokers/links";
-/// Transactions are confined to the brokers without any bad link only if those are at least 1/N of all
-/// brokers.
+/// While a broker is demoted for a bad network link, only brokers without any bad link coordinate
+/// transactions, provided that they are at least 1/N of the live brokers. Otherwise all brokers that aren't
+/// demoted do.
 const COORDINATORS_DIVISOR: usize = 3;
 
 /// The link between two brokers, in both directions.
@@ -42,26 +44,30 @@ impl BrokerLink {
     }
 }
 
-/// A peer that has failed this broker's probes for several seconds.
+/// A broker's observation that it can't reach a peer: its test requests (probes) have failed for several
+/// seconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkFailure {
     /// The peer's broker epoch when the last failed probe began.
     pub peer_epoch: BrokerEpoch,
-    /// When the first probe in that epoch failed. The time serves only to distinguish one failure from the
-    /// next.
+    /// When the first probe failed in the peer's broker epoch `peer_epoch`. The time serves only to
+    /// distinguish one failure from the next.
     pub since: Timestamp,
-    /// Whether the peer has responded to a small request while a probe was waiting.
+    /// Whether the peer has answered a small request while a large probe request went unanswered. If so, the
+    /// peer is running, and the link probably drops large packets.
     pub passes_small_requests: bool,
 }
 
-/// What one broker knows of its links.
+/// One broker's report in the registry on its network links: the peers that it can't reach, and the peers
+/// that can't reach it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkReport {
-    /// The report is valid only in this broker epoch, so nobody has to remove the report after a crash.
+    /// The broker's epoch when it wrote this report. The report is ignored in any other epoch, so nobody has
+    /// to remove it after a crash.
     pub broker_epoch: BrokerEpoch,
     pub unreachable: BTreeMap<BrokerId, LinkFailure>,
-    /// The brokers that report this broker as unreachable although it is running, each with the `since` of
-    /// its report.
+    /// The peers that report this broker as unreachable although it is running, which shows that the network
+    /// is at fault. Each has the `LinkFailure::since` of its report, to identify the failure that is meant.
     pub running_despite: BTreeMap<BrokerId, Timestamp>,
 }
 
@@ -89,8 +95,9 @@ fn report_node(broker: BrokerId) -> String {
     format!("{ROOT}/{}", broker.raw())
 }
 
-/// The reports that these brokers have written in these epochs. A node that is empty or corrupt counts as
-/// none, and the next write replaces it.
+/// Reads the brokers' reports on their network links. A report counts only if it was written in the broker's
+/// current epoch, which `epochs` gives. An empty or corrupt node counts as no report, and the next write
+/// replaces it.
 pub(super) async fn read_reports(
     registry: &Registry,
     epochs: BTreeMap<BrokerId, BrokerEpoch>,
@@ -109,14 +116,16 @@ pub(super) async fn read_reports(
     Ok(reports.collect())
 }
 
-/// The cluster's decision on which links count as bad, and which brokers are demoted for them.
+/// The cluster's decision on which network links count as bad, and which brokers are demoted for them. A
+/// demoted broker leaves its leaderships and coordinator roles to others.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LinkVerdict {
-    /// The links that fail, or that have not yet worked for their probation period.
+    /// The links that fail, or that failed recently and have not yet worked for long enough to be trusted
+    /// again.
     pub links: BTreeSet<BrokerLink>,
-    /// The demoted brokers. A demotion outlasts a broker epoch, because a bad link may also cost the broker
-    /// its session.
+    /// The brokers that must leave their leaderships and coordinator roles to others. A broker stays listed
+    /// when it registers anew, because a bad link may also cost the broker its ZooKeeper session.
     #[serde(rename = "aside")]
     pub demoted: BTreeSet<BrokerId>,
 }
@@ -125,18 +134,21 @@ impl Record for LinkVerdict {
     const WHAT: &'static str = "the verdict on the brokers' links";
 }
 
-/// The brokers' link reports and the verdict on them, as a view has read them from the registry.
+/// The state of the network links between brokers, as read from the registry: each broker's report of
+/// unreachable peers, and the cluster's decision (`verdict`) on bad links and demoted brokers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BrokerLinks {
     pub verdict: LinkVerdict,
     /// The reports of live brokers, in their present broker epochs.
     pub reports: BTreeMap<BrokerId, LinkReport>,
-    /// The version of the verdict's node; `None` before the first report.
+    /// The ZooKeeper version of the node that stores `verdict`. `None` until the node exists: it is created
+    /// as the parent of the first report.
     pub(crate) version: Option<i32>,
 }
 
 impl BrokerLinks {
-    /// Reads the verdict again. A node that is empty or corrupt counts as none, until the next write.
+    /// Rereads the list of bad links and demoted brokers from the registry. An empty or corrupt node counts
+    /// as an empty list, until the next write.
     pub(super) async fn read_verdict(&mut self, registry: &Registry) -> Result<(), RegistryError> {
         let node = registry.session().get(ROOT).await?;
         self.version = node.as_ref().map(|node| node.version);
@@ -144,8 +156,8 @@ impl BrokerLinks {
         Ok(())
     }
 
-    /// The registry operation that replaces the verdict, conditional on its node being unchanged since the
-    /// last read.
+    /// The registry operation that stores a new list of bad links and demoted brokers, on condition that its
+    /// node is unchanged since the last read. `None` if the node doesn't exist yet.
     pub(crate) fn replace_verdict(&self, verdict: &LinkVerdict) -> Option<Op> {
         Some(Op::Set { path: ROOT.to_owned(), data: verdict.to_bytes(), version: Some(self.version?) })
     }
@@ -162,10 +174,12 @@ impl BrokerLinks {
 }
 
 impl ClusterView {
-    /// The links that are shown to be bad: one end can't reach the other, and that other end is running.
+    /// The network links that are proven bad: one broker can't reach the other, and that other broker is
+    /// known to be running.
     ///
-    /// A peer that is dead, paused, starting or overloaded is unreachable too. But such a peer doesn't
-    /// respond to small requests, and neither writes nor contradicts reports.
+    /// A peer that is dead, paused, starting or overloaded is unreachable too, and must not count. So a peer
+    /// counts as running only if it answers small requests, has stated in the registry that it runs despite
+    /// this failure, or reports the same link as failing from its side.
     pub fn failing_links(&self) -> BTreeSet<BrokerLink> {
         let current_failure = |from: BrokerId, to: BrokerId| {
             let epoch = self.brokers.get(&to)?.epoch;
@@ -189,20 +203,23 @@ impl ClusterView {
         failing
     }
 
-    /// Whether a broker is demoted for a bad link.
+    /// Whether a broker has a bad network link, and was chosen to leave its leaderships and coordinator roles
+    /// to other brokers.
     pub fn is_demoted(&self, broker: BrokerId) -> bool {
         self.links.verdict.demoted.contains(&broker)
     }
 
-    /// Whether two brokers have a bad link, for which one of them is demoted.
+    /// Whether the network link between two brokers is listed as bad, and at least one of them is demoted
+    /// (relieved of leaderships and coordinator roles).
     pub fn is_cut(&self, one: BrokerId, other: BrokerId) -> bool {
         (self.is_demoted(one) || self.is_demoted(other))
             && self.links.verdict.links.contains(&BrokerLink::between(one, other))
     }
 
-    /// Whether a partition's leader keeps `follower` out of the ISR. The leader does so if the follower is
-    /// demoted for the link between them, and `min.insync.replicas` remain without the follower. With a wrong
-    /// MTU, the follower would otherwise join whenever the partition is idle, and stall the next large batch.
+    /// Whether a partition's leader must keep `follower` out of the ISR. That is so if the two have a bad
+    /// network link, the follower is demoted for it, and the ISR has `min.insync.replicas` members without
+    /// the follower. On a link that drops only large packets, the follower would otherwise rejoin whenever
+    /// the partition is idle, and then stall the next large batch.
     pub fn shuns(&self, topic: &TopicView, id: PartitionId, follower: BrokerId) -> bool {
         if !self.is_demoted(follower) {
             return false;
@@ -216,23 +233,24 @@ impl ClusterView {
         is_cut_off(follower) && partition.isr.iter().filter(remains).count() >= needed
     }
 
-    /// Whether a broker is demoted, and so leaves groups, transactional ids and the controller's role to
-    /// other brokers.
+    /// Whether a broker must leave groups, transactional ids and the controller's role to other brokers. That
+    /// is so if it is demoted for a bad network link, unless all live brokers are.
     pub fn yields_coordination(&self, broker: BrokerId) -> bool {
         let demoted = &self.links.verdict.demoted;
         demoted.contains(&broker) && self.brokers.keys().any(|id| !demoted.contains(id))
     }
 
-    /// The brokers among which groups are spread.
+    /// The brokers that may be group coordinators: the live brokers, without those that are demoted for a bad
+    /// network link.
     pub fn group_coordinators(&self) -> impl Iterator<Item = BrokerId> {
         self.brokers.keys().copied().filter(move |id| !self.yields_coordination(*id))
     }
 
-    /// The brokers among which transactional ids are spread.
+    /// The brokers that may be transaction coordinators.
     ///
-    /// A broker that is demoted still leads where it has the only in-sync replica, and needs markers there.
-    /// So the other end of its bad link coordinates no transactions either, unless that leaves too few
-    /// brokers.
+    /// Brokers that are demoted for a bad network link are excluded. But a demoted broker still leads the
+    /// partitions where it has the only in-sync replica, and coordinators must send it transaction markers.
+    /// So the brokers at the other end of its bad links are excluded too, unless that leaves too few.
     pub fn transaction_coordinators(&self) -> Vec<BrokerId> {
         let mut coordinators = Vec::from_iter(self.group_coordinators());
         if coordinators.len() == self.brokers.len() {
@@ -301,7 +319,7 @@ pub(crate) mod tests {
         report_of(view, from).unreachable.insert(to, failure);
     }
 
-    /// Demotes B for its links to `peers`.
+    /// Marks the network links between broker `B` and each of `peers` as bad, and `B` as the demoted broker.
     pub(crate) fn demote(view: &mut ClusterView, peers: &[BrokerId]) {
         let links = peers.iter().map(|peer| BrokerLink::between(B, *peer)).collect();
         view.links.verdict = LinkVerdict { links, demoted: [B].into() };

@@ -1,7 +1,8 @@
-//! This broker's view of the cluster, read from the registry and kept current by watches. Brokers don't push
-//! metadata to each other.
+//! This broker's *view* of the cluster: a cached snapshot of the metadata in the registry (the
+//! ZooKeeper-protocol tree), kept current by watches. Brokers don't push metadata to each other.
 //!
-//! Everything is read at the start and after a reconnect. In between, only what the watches name is read.
+//! Everything is read at the start and after a reconnect. In between, only the nodes that watch events name
+//! are read again.
 
 mod broker_states;
 mod brokers;
@@ -49,7 +50,8 @@ use watcher::{MetadataWatcher, MetadataWatches};
 const GROUP_READS: usize = 64;
 /// How many topics' config nodes are read in one request.
 const CONFIG_READS: usize = 500;
-/// The configs for a topic whose own configs are lost. They delete no records.
+/// The fallback configs for a topic whose config node is missing from the registry, when its earlier configs
+/// are unknown too. With these configs no records are deleted.
 const KEEPING_ALL: [(&str, &str); 4] = [
     ("cleanup.policy", "delete"),
     ("retention.bytes", "-1"),
@@ -64,7 +66,8 @@ pub struct Metadata {
 }
 
 impl From<watch::Receiver<Arc<ClusterView>>> for Metadata {
-    /// Follows views that are published elsewhere, as in a simulation.
+    /// Wraps a channel of metadata snapshots that the caller publishes, as in a simulation. No registry is
+    /// read.
     fn from(views: watch::Receiver<Arc<ClusterView>>) -> Self {
         Self { views, has_gone_back: Arc::default() }
     }
@@ -115,7 +118,8 @@ impl Metadata {
         found.ok()?.ok().map(|view| Arc::clone(&view))
     }
 
-    /// Waits for a view with a topic that meets `condition`; `None` if there will be no more views.
+    /// Waits until some topic in the metadata meets `condition`, and returns that metadata view. `None` if
+    /// the metadata watcher has stopped.
     #[boxed]
     pub async fn wait_for_topic(&self, condition: fn(&TopicView) -> bool) -> Option<Arc<ClusterView>> {
         let mut views = self.changes();
@@ -131,7 +135,9 @@ impl Metadata {
     }
 }
 
-/// Reads a complete new view. From `before`, keeps only what the registry may lack.
+/// Reads all metadata from the registry into a new view. Takes from the previous view `before` only what the
+/// registry may not have: the known topic deletions, and the topic defaults and topic configs whose nodes
+/// have vanished.
 async fn read_all(registry: &Registry, before: &ClusterView) -> Result<ClusterView, RegistryError> {
     let session = Some(registry.session().id());
     let mut view = ClusterView {
@@ -178,7 +184,8 @@ async fn read_group_configs(
 ) -> Result<(), RegistryError> {
     let reads = groups.into_iter().map(|group| async move {
         match registry.configs_at(&path::group_config(&group)).await {
-            // One group's corrupt node must not stop the metadata of the cluster.
+            // Ignore a group's corrupt config node. An error here would stop all metadata updates on every
+            // broker.
             Err(RegistryError::Malformed(error)) => {
                 tracing::error!(%group, %error, "a group's configs in the registry are corrupt and ignored");
                 Ok((group, Configs::new()))
@@ -199,7 +206,7 @@ async fn read_group_configs(
     Ok(())
 }
 
-/// Reads what has changed into `view`.
+/// Rereads from the registry the parts of the metadata that `changes` names, and updates `view` with them.
 async fn read(
     registry: &Registry,
     view: &mut ClusterView,
@@ -224,14 +231,15 @@ async fn read(
                 topics.whole.extend(view.deletions.difference(&marked).cloned());
                 view.deletions = marked;
             }
-            // The brokers' states were read with the brokers above, and the topic defaults are read after the
-            // topics.
+            // These parts are handled elsewhere in this function: the brokers' states by `brokers::read`
+            // above, and the topic defaults below.
             ViewPart::BrokerStates | ViewPart::TopicDefaults => {}
         }
     }
     topics::read(registry, view, topics).await?;
 
-    // The defaults are read after the topics, which show the stopped brokers that must agree.
+    // Derive the cluster-wide topic defaults after reading the topics. The defaults depend on the configs of
+    // stopped brokers that hold replicas, and only the topics' replica lists show those brokers.
     if changes.parts.contains(&ViewPart::TopicDefaults) {
         topic_defaults::read_all(registry, view).await?;
     } else if !changes.brokers.is_empty()
@@ -247,9 +255,9 @@ async fn read(
     Ok(())
 }
 
-/// Gives each topic whose config node has vanished the configs that it had in `before`, or else configs that
-/// delete nothing. The node is normally created and deleted with its topic, and the brokers' defaults might
-/// delete records that the topic's own configs would keep.
+/// Handles topics whose config node is missing from the registry, as after somebody deleted it by hand. Such
+/// a topic keeps the configs that it had in `before`, or else gets configs that delete nothing. Falling back
+/// to the brokers' defaults might delete records that the topic's own configs would keep.
 async fn keep_vanished_configs(
     registry: &Registry,
     before: &ClusterView,

@@ -12,13 +12,15 @@ use loggos_registry::{Registry, RegistryError};
 use serde::{Deserialize, Serialize};
 
 pub(super) const ROOT: &str = "/brokers/offline";
-/// The most replicas in one list, which then fits into one node with room to spare.
+/// The most offline replicas that one broker lists. The limit keeps the list well below the size limit of a
+/// registry node.
 const LISTED_MAX: usize = 20_000;
 
 /// One broker's offline replicas.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OfflineReplicas {
-    /// The list is valid only in this broker epoch, so nobody has to remove the list after a crash.
+    /// The broker's epoch when it wrote this list. The list is ignored in any other epoch, so nobody has to
+    /// remove it after a crash.
     broker_epoch: BrokerEpoch,
     /// The partition numbers, by topic id.
     topics: BTreeMap<String, BTreeSet<PartitionId>>,
@@ -71,7 +73,8 @@ pub(super) async fn read(
     registry: &Registry,
     brokers: Vec<BrokerId>,
 ) -> Result<BTreeMap<BrokerId, Arc<OfflineReplicas>>, RegistryError> {
-    // One request each, because together the lists could exceed the limit of a response.
+    // Read each broker's list in its own request, because together the lists could exceed the size limit of a
+    // ZooKeeper response.
     let reads =
         brokers.clone().into_iter().map(|broker| async move { registry.session().get(&node(broker)).await });
     let nodes = futures::future::try_join_all(reads).await?;

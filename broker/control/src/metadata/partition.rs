@@ -20,12 +20,14 @@ pub struct PartitionView {
     pub leader_epoch: LeaderEpoch,
     pub isr: Vec<BrokerId>,
     pub elr: Elr,
-    /// The in-sync replica to which the leader must hand the partition over, if a handover is announced.
+    /// During a planned leadership transfer: the in-sync replica that the leader must elect once that replica
+    /// has caught up.
     pub successor: Option<BrokerId>,
-    /// The leader epoch that the last unclean election has begun.
+    /// The leader epoch that began with the partition's last unclean election, if there was one.
     pub unclean_epoch: Option<LeaderEpoch>,
-    /// Brokers that had all records in the named incarnation, but have returned without that data directory.
-    /// A leaderless partition waits for such a directory.
+    /// Brokers that had all of the partition's records, but then restarted on a different data directory.
+    /// Each has the id of its last run (incarnation) on the old directory. While the partition has no leader,
+    /// such a broker is elected cleanly if it returns with that directory.
     pub awaited: BTreeMap<BrokerId, String>,
     /// The version of the partition's state node; `None` if the node doesn't exist yet.
     pub state_version: Option<i32>,
@@ -36,7 +38,7 @@ pub struct PartitionView {
 }
 
 impl Default for PartitionView {
-    /// A partition that no controller has seen.
+    /// A partition without replicas, leader or state node.
     fn default() -> Self {
         Self {
             replicas: Vec::new(),
@@ -62,8 +64,8 @@ impl PartitionView {
         self.leader_epoch = stored.state.leader_epoch;
         self.isr = stored.state.isr;
         self.elr = stored.state.elr;
-        // Ignore a successor outside the ISR: the leader would wait forever for a successor that it can't
-        // elect.
+        // Ignore a stored `successor` (the next leader in a planned transfer) that is outside the ISR or
+        // already leads. The leader would wait forever to hand over to it.
         let is_electable = |successor: &BrokerId| *successor != self.leader && self.isr.contains(successor);
         self.successor = stored.state.successor.filter(is_electable);
         self.unclean_epoch = stored.state.unclean_epoch;
@@ -77,9 +79,9 @@ impl PartitionView {
         !self.adding.is_empty() || !self.removing.is_empty()
     }
 
-    /// Whether the `later` state may belong to a different replica list, which is stored in a separate node.
-    /// Removing a replica always raises the leader epoch, and an added replica matters only once it is in the
-    /// ISR.
+    /// Whether a reassignment may have changed the replica list between this cached state and the `later`
+    /// state. The caller must then check the topic's node, which stores the list. Two signs suffice: removing
+    /// a replica always raises the leader epoch, and an added replica matters only once it is in the ISR.
     pub(super) fn may_be_reassigned_in(&self, later: &StoredState) -> bool {
         later.state.leader_epoch != self.leader_epoch
             || later.state.isr.iter().any(|broker| !self.replicas.contains(broker))
@@ -95,9 +97,10 @@ impl PartitionView {
         self.replicas.iter().copied().filter(|replica| !self.removing.contains(replica)).collect()
     }
 
-    /// Whether this state was written before `epoch`, the broker epoch since which the leader's broker has
-    /// lost no offset. If so, the broker may have lost records that it served in this leader epoch, and must
-    /// not lead in the same epoch again (decision 0005).
+    /// Whether this partition state was written before its leader's last restart that may have lost records.
+    /// `epoch` is the broker epoch that began with that restart; broker epochs are zxids, so the two compare.
+    /// If so, the broker may have lost records that it served in this leader epoch, and must not lead in the
+    /// same leader epoch again (decision 0005).
     pub fn is_older_than(&self, epoch: BrokerEpoch) -> bool {
         self.state_written.raw() < epoch.raw() && !Bug::KeepsEpochAfterRestart.is_planted()
     }

@@ -1,5 +1,6 @@
 //! Decides which live brokers may hold a topic's replicas. A broker is unfit if it lacks a listener that the
-//! topic's clients use, lacks tiered storage, or has a shorter retention. Pure.
+//! topic's clients use, lacks the tiered storage that the topic uses, or has a shorter default retention than
+//! the topic's current brokers. Pure.
 //!
 //! The listeners that a topic's clients use are unknown. So a topic needs every listener that all its brokers
 //! serve today.
@@ -26,8 +27,9 @@ impl<'a> PlacementEligibility<'a> {
         let mut missing_listeners = BTreeMap::<_, BTreeSet<_>>::new();
         for owner in view.brokers.values() {
             for listener in owner.endpoints.for_clients() {
-                // Clients of a default listener can also be sent to another broker's listener of the same
-                // protocol.
+                // Find the brokers that can't serve this listener's clients. Normally a broker needs a
+                // listener of the same name. But for a default listener, which is named after its protocol,
+                // it suffices that the other broker's primary listener has that protocol.
                 let is_default = owner.endpoints.inter_broker.is_none() && listener.name == listener.protocol;
                 let serves = |broker: &BrokerView| {
                     let has_protocol =
@@ -41,14 +43,16 @@ impl<'a> PlacementEligibility<'a> {
             }
         }
 
-        // Only a single-broker cluster may use tiered storage without a shared store.
+        // Find the brokers without a shared remote store for tiered storage. The only broker of a cluster
+        // needs no shared store, so it never counts as lacking one.
         let lacks_tier = |id: &BrokerId| view.brokers.len() > 1 && view.lacks(*id, TIER_STORE);
         let without_tier = view.brokers.keys().copied().filter(lacks_tier).collect();
         Self { view, missing_listeners, without_tier }
     }
 
-    /// What each broker lacks to hold replicas of `topic`. A broker that already holds the topic can lack
-    /// only the tier.
+    /// The brokers that are unfit for replicas of `topic`, each with what it lacks: a listener, tiered
+    /// storage, or a long enough retention. A broker that already has replicas of the topic is listed only if
+    /// it lacks tiered storage.
     pub fn lacks_for(&self, topic: &TopicView) -> Vec<(BrokerId, Lack)> {
         let shorter = self.view.topic_defaults.with_shorter_retention(topic);
         let mut lacks: Vec<_> = shorter.into_iter().map(|id| (id, Lack::Retention)).collect();
@@ -75,7 +79,9 @@ impl<'a> PlacementEligibility<'a> {
     pub fn unfit_for(&self, topic: &TopicView) -> BTreeSet<BrokerId> {
         let unfit: BTreeSet<BrokerId> = self.lacks_for(topic).into_iter().map(|(id, _)| id).collect();
 
-        // A tiered partition's history doesn't move with its replicas, so both ends of a move need the store.
+        // If one of the topic's current brokers lacks the shared remote store, allow no move at all. A
+        // reassignment doesn't copy offloaded segments, so both the old and the new broker must use the
+        // shared store.
         if !unfit.is_empty() && !unfit.is_disjoint(&topic.holders()) {
             return self.view.brokers.keys().copied().collect();
         }
@@ -98,20 +104,21 @@ impl<'a> PlacementEligibility<'a> {
         let unfit: BTreeSet<BrokerId> =
             self.missing_listeners.values().filter(is_usual).flatten().copied().collect();
 
-        // If every established broker lacks some other broker's listener, none is a better place, so exclude
-        // none.
+        // If every broker that already has replicas (`established`) lacks some listener, none of them is
+        // better than another. Then exclude only unfit brokers that have no replicas yet.
         if established.is_subset(&unfit) { &unfit - &established } else { unfit }
     }
 
-    /// The brokers that should lead no new partition: brokers that are unfit for new topics, and brokers that
-    /// are demoted for a bad link.
+    /// The brokers that should lead no new partition: those that lack a listener which most brokers have, and
+    /// those that are demoted for a bad network link.
     pub fn unfit_to_lead_new_partitions(&self) -> BTreeSet<BrokerId> {
         let mut unfit = self.unfit_for_new_topics();
         unfit.extend(self.view.brokers.keys().filter(|id| self.view.is_demoted(**id)));
         unfit
     }
 
-    /// The live brokers that can't read a tiered topic's history.
+    /// The live brokers without the cluster's shared remote store, which therefore can't read a tiered
+    /// topic's offloaded segments.
     pub const fn without_tier(&self) -> &BTreeSet<BrokerId> {
         &self.without_tier
     }
@@ -125,8 +132,8 @@ mod tests {
     use super::*;
     use crate::metadata::PartitionView;
 
-    /// A view with brokers numbered from 1. Each word names a listener, except that `tier` means the shared
-    /// store.
+    /// A view with one broker per string, numbered from 1. Each word in a string is the name of one of the
+    /// broker's listeners, except that `tier` gives the broker the shared store for tiered storage.
     fn view_of(brokers: &[&str]) -> ClusterView {
         let broker = |words: &&str| {
             let mut broker = BrokerView::in_epoch(BrokerEpoch::new(1));

@@ -1,5 +1,6 @@
-//! Tests that no view pairs a partition's state with the replica list from the other side of a reassignment,
-//! or mistakes a vanished node for a deletion.
+//! Tests of the metadata view. It must never combine a partition's state from after a reassignment with the
+//! replica list from before, or the reverse. And it must not take a topic whose nodes were removed by hand
+//! for a deleted topic.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,8 @@ use super::*;
 use crate::registry_races::{part_of, two_sessions};
 
 const LEADER: BrokerId = BrokerId::new(1);
-/// Ids of ten digits fill a topic's node with fewer partitions.
+/// The first follower's broker id. Ten-digit ids make the replica lists long, so that a test reaches the size
+/// limit of a topic's node with fewer partitions.
 const FIRST_FOLLOWER: i32 = 1_000_000_000;
 
 async fn create(registry: &Registry, name: &str, partitions: i32, followers: i32) -> NewTopic {
@@ -49,7 +51,9 @@ async fn remove_replica(registry: &Registry, topic: &NewTopic) -> Result<(), Reg
     registry.reassign((&topic.name, topic.id, 1), &changed, &states, &fence).await
 }
 
-/// Counts the reassigned partitions. All replicas are in sync, both before the reassignment and after it.
+/// Counts the partitions whose replicas in `seen` differ from those at creation. Also asserts that each ISR
+/// equals its replica list, which holds in these tests unless the two were read on different sides of a
+/// reassignment.
 fn count_reassigned(created: &NewTopic, seen: &TopicView) -> usize {
     for (id, partition) in &seen.partitions {
         assert_eq!(partition.isr, partition.replicas, "partition {id} of {}", seen.name);
@@ -57,7 +61,8 @@ fn count_reassigned(created: &NewTopic, seen: &TopicView) -> usize {
     created.replicas.iter().filter(|(id, replicas)| seen.partitions[*id].replicas != **replicas).count()
 }
 
-/// Reads the change of the first partition's state, as if the other events were still on their way.
+/// Updates `view` as if only the watch event for the state of the topic's partition 0 had arrived, and the
+/// events for other changes were still on their way.
 async fn read_state_event(registry: &Registry, view: &mut ClusterView, name: &TopicName) {
     let mut changes = ViewChanges::default();
     changes.add(&path::state(name, PartitionId::new(0)));
@@ -71,8 +76,8 @@ async fn the_state_of_a_recreated_topic_is_not_taken_for_one_of_its_predecessor(
     let first = create(&writer, "orders", 1, 0).await;
     let mut view = read_all(&reader, &ClusterView::default()).await.expect("a view");
 
-    // The recreated topic's node has the same version as the old topic's, and its partition state a higher
-    // version.
+    // Recreate the topic so that versions alone can't reveal it: the new topic's node gets the same version
+    // as the old one, and its partition state a higher version, like an ordinary update.
     remove_by_hand(&writer, &first).await;
     let second = create(&writer, "orders", 1, 1).await;
     let partition = PartitionId::new(0);
@@ -141,7 +146,8 @@ async fn a_wide_reassignment_that_fails_midway_leaves_each_partition_whole() {
 async fn a_topic_whose_node_nearly_fills_a_request_is_reassigned() {
     let dir = tempfile::tempdir().expect("a directory");
     let (coordinator, reader, writer) = two_sessions(&dir).await;
-    // The replica lists take 890 kB, and a batch of 500 states in the same write would add 600 kB.
+    // The topic's node takes 890 kB. The usual batch of 500 partition states in the same write would add 600
+    // kB and exceed the 1 MiB request limit, so the reassignment must use smaller batches.
     let topic = create(&writer, "widest", 800, 100).await;
 
     remove_replica(&writer, &topic).await.expect("smaller batches fit");

@@ -1,12 +1,14 @@
-//! The topic defaults and the agreed broker configs that hold in the whole cluster.
-//! `loggos_config::agreement` has the rules.
+//! Makes broker configs that act as topic defaults, such as the retention, uniform across the cluster. Each
+//! broker publishes its own values in the registry. Values that all brokers share form the *agreement*, which
+//! stays in force when a broker later differs. `loggos_config::agreement` has the rules.
 //!
-//! Each view derives the defaults from what the brokers have published and from the last agreement in the
+//! Each metadata view derives the defaults from the published values and from the last agreement in the
 //! registry. So a change takes effect with the view that shows it, and waits for no write. Any broker then
 //! records the new agreement, for the time when brokers differ again.
 //!
-//! No view derives a default that deletes more, because a view can't tell an operator's change from a
-//! broker's departure. The broker that carries out the operator's change records that agreement.
+//! No view derives a default that deletes more records. The brokers may agree on such a value only because a
+//! dissenting broker has left, and a view can't tell that from an operator's change. Instead, the broker that
+//! carries out an operator's change records that agreement.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,10 +29,12 @@ use super::{ClusterView, Metadata, TopicView};
 pub(super) const NODE: &str = "/brokers/topic_defaults";
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const ATTEMPTS: usize = 10;
-/// How long a broker waits for its own view to show the agreement that the broker has recorded.
+/// After writing new cluster-wide topic defaults to the registry, how long a broker waits for its cached
+/// metadata to show them.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The brokers' last agreement on the topic defaults, as stored in the registry.
+/// The values of the topic defaults (such as the retention) that all brokers last had in common, as stored in
+/// the registry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct RecordedAgreement {
     values: Configs,
@@ -42,7 +46,8 @@ impl RecordedAgreement {
     fn of(node: Option<Znode>) -> Self {
         let Some(node) = node else { return Self::default() };
 
-        // A corrupt node must not stop the metadata of the cluster. The next agreement replaces it.
+        // Treat a corrupt node as empty. An error here would stop all metadata updates on every broker. The
+        // node is replaced when the brokers next agree on the topic defaults.
         let values = match ConfigRecord::from_bytes(&node.data) {
             Ok(record) => record.config,
             Err(error) => {
@@ -53,8 +58,8 @@ impl RecordedAgreement {
         Self { values, version: Some(node.version) }
     }
 
-    /// Writes a new agreement, conditional on the version that was read. Returns false if another broker
-    /// wrote first; that write then produces a new view.
+    /// Stores `values` as the topic defaults that all brokers agree on, if the node is unchanged since `self`
+    /// was read. Returns false if another broker wrote first; that write then triggers a metadata update.
     async fn replace(&self, registry: &Registry, values: &Configs) -> Result<bool, RegistryError> {
         let data = ConfigRecord::new(values.clone()).to_bytes();
         let op = match self.version {
@@ -72,31 +77,32 @@ impl RecordedAgreement {
     }
 }
 
-/// The topic defaults of one view.
+/// The cluster-wide topic defaults (such as the retention) in one metadata view, derived from the configs of
+/// all brokers.
 #[derive(Clone, Debug, Default)]
 pub struct TopicDefaults {
     /// The values that the brokers have agreed on, keyed by the names in `agreement::keys`.
     agreed: Configs,
-    /// The defaults in effect while a majority of the brokers runs. For a key that is missing here, each
-    /// broker applies its own value.
+    /// The defaults that override each broker's own configs while a majority of the brokers runs. For a key
+    /// that is missing here, each broker applies its own value.
     in_effect: Configs,
-    /// Whether at most half of the participants are running. Participants are the brokers that are live or
-    /// hold replicas.
+    /// Whether at most half of the brokers are running, among the brokers that are live or hold replicas.
     pub lacks_majority: bool,
-    /// The default `min.insync.replicas`. Until the brokers agree, this is the lowest of their values, since
-    /// no leader commits with fewer in-sync replicas.
+    /// The cluster's default `min.insync.replicas`. If the brokers' configs have never agreed, this is the
+    /// lowest of their values, since no leader commits with fewer in-sync replicas than that.
     pub min_in_sync: Option<usize>,
-    /// The last host of each broker that is live or holds replicas, read from the same node as the broker's
-    /// defaults.
+    /// The host name from the latest run of each broker that is live or holds replicas. It is kept here
+    /// because it is stored in the same registry node as the broker's topic defaults.
     pub hosts: BTreeMap<BrokerId, String>,
-    /// The defaults of each broker that is live or holds replicas.
+    /// For each broker that is live or holds replicas, the topic defaults that its own static and dynamic
+    /// configs would give.
     proposals: BTreeMap<BrokerId, Proposal>,
     recorded: RecordedAgreement,
 }
 
 impl TopicDefaults {
-    /// Derives the defaults from the `last` agreement and the brokers' proposals. The caller fills in
-    /// `recorded` and `hosts`.
+    /// Derives the cluster's topic defaults from `last`, the values that the brokers last agreed on, and
+    /// `proposals`, each broker's own values. The caller fills in the fields `recorded` and `hosts`.
     fn following(last: &Configs, proposals: BTreeMap<BrokerId, Proposal>) -> Self {
         let participants = Vec::from_iter(proposals.values().cloned());
         let agreed = agreement::next(last, &participants);
@@ -114,7 +120,9 @@ impl TopicDefaults {
         Self { agreed, in_effect, lacks_majority, min_in_sync, proposals, ..Self::default() }
     }
 
-    /// The agreed defaults that override the own values of a broker with these config sources.
+    /// The cluster-wide topic defaults that a broker must apply in place of its own values. `own` are that
+    /// broker's static and dynamic configs, which affect the result only while no majority of the brokers is
+    /// running.
     pub(super) fn applied_by(&self, own: &ConfigSources) -> Configs {
         if !self.lacks_majority {
             return self.in_effect.clone();
@@ -125,7 +133,8 @@ impl TopicDefaults {
         agreement::without_majority(&self.in_effect, &own)
     }
 
-    /// Whether each broker applies the same defaults as under `other`, if its own configs are the same.
+    /// Whether `self` and `other` make every broker apply the same topic defaults, provided that the broker's
+    /// own configs are unchanged.
     pub fn has_effect_of(&self, other: &Self) -> bool {
         self.in_effect == other.in_effect && self.lacks_majority == other.lacks_majority
     }
@@ -154,9 +163,9 @@ impl TopicDefaults {
         differences
     }
 
-    /// The brokers without a replica of `topic` whose retention would delete records sooner than that of a
-    /// broker with a replica. Such brokers exist only before the first agreement, as after an upgrade of
-    /// brokers with different configs.
+    /// The brokers without a replica of `topic` whose default retention would delete records sooner than that
+    /// of a broker with a replica. There are such brokers only while the brokers have never agreed on a
+    /// default retention, as after an upgrade of brokers with different configs.
     pub(super) fn with_shorter_retention(&self, topic: &TopicView) -> BTreeSet<BrokerId> {
         let mut shorter = BTreeSet::new();
         for key in [retention_bytes, retention_ms] {
@@ -177,7 +186,8 @@ impl TopicDefaults {
         shorter
     }
 
-    /// Writes the agreement to the registry, if it is new.
+    /// Stores the topic defaults that all brokers agree on in the registry, if they differ from the stored
+    /// values.
     #[boxed]
     pub async fn record(&self, registry: &Registry) -> Result<(), RegistryError> {
         if self.agreed == self.recorded.values {
@@ -186,16 +196,18 @@ impl TopicDefaults {
         self.recorded.replace(registry, &self.agreed).await.map(drop)
     }
 
-    /// The defaults whose value on `broker` has changed since its last run, in which it `published` these
-    /// values.
+    /// The topic defaults that an operator has changed by restarting `broker` with other configs. `published`
+    /// are the values that the broker published in its previous run.
     pub fn changed_by_restart(&self, broker: BrokerId, published: &Configs) -> Changed {
         self.proposals.get(&broker).map(|now| now.changed_since(published)).unwrap_or_default()
     }
 
-    /// Applies the defaults that an operator has just `changed`, where all participants now agree, even if
-    /// the new values delete more records. The change must already be in the registry.
+    /// Puts into effect the topic defaults that an operator has just `changed`, if all brokers that are live
+    /// or hold replicas now have the same value. Unlike an ordinary metadata update, this method also accepts
+    /// values that delete more records. The changed broker configs must already be in the registry.
     ///
-    /// If this call fails, or the process ends first, the records stay, and `doctor` reports the difference.
+    /// If this call fails, or the process ends first, the old defaults stay in effect and no records are
+    /// deleted. `loggos doctor` then reports the difference.
     #[boxed]
     pub async fn apply_change(
         registry: &Registry,
@@ -230,14 +242,15 @@ impl TopicDefaults {
         Err(RegistryError::Conflict)
     }
 
-    /// Records each new agreement, for as long as there are views.
+    /// The background task that stores the topic defaults in the registry whenever all brokers agree on new
+    /// values. Returns when the metadata watcher has stopped.
     #[boxed]
     pub async fn keep_recorded(registry: Registry, metadata: Metadata) {
         let mut views = metadata.changes();
         loop {
             let view = Arc::clone(&views.borrow_and_update());
-            // Record only from a view of the current session: an older view may be long out of date, and a
-            // new view will follow.
+            // Store the agreed defaults only if `view` was read in the current ZooKeeper session. A view from
+            // an earlier session may be long out of date, and a new view will follow.
             let is_current = view.session == Some(registry.session().id());
             if is_current && let Err(error) = view.topic_defaults.record(&registry).await {
                 tracing::warn!(%error, "can't record the topic defaults on which all brokers agree; retrying");
@@ -252,11 +265,15 @@ impl TopicDefaults {
         }
     }
 
-    /// Updates the recorded agreement before a broker that publishes these defaults registers.
+    /// Updates the cluster's agreed topic defaults in the registry, before a starting broker registers with
+    /// its own defaults, `published`.
     ///
-    /// A cluster's first broker records its own defaults, so that no second broker finds the cluster without
-    /// an agreement. And an agreement from before a rollback of all brokers is ended: once this broker has
-    /// published its defaults, nothing would show that the agreement is outdated.
+    /// A cluster's first broker stores its own defaults as agreed, so that they also bind a second broker
+    /// with other configs.
+    ///
+    /// If all brokers were meanwhile rolled back to a release that publishes no defaults, the stored values
+    /// are outdated, and are cleared. That must happen now: once this broker has published its defaults,
+    /// nothing would show the rollback.
     #[boxed]
     pub async fn prepare_registration(
         registry: &Registry,
@@ -277,9 +294,9 @@ impl TopicDefaults {
     }
 }
 
-/// Whether all brokers may have been rolled back to an older release: some broker last ran without publishing
-/// its defaults, and no live broker has published any. This cheap check spares most starts a second read of
-/// all topics.
+/// Whether all brokers may have been rolled back to a release that doesn't publish topic defaults: some
+/// broker last ran without publishing any, and no live broker has published any. The exact check reads all
+/// topics, and this cheap check spares most broker starts that read.
 async fn may_be_rolled_back(registry: &Registry) -> Result<bool, RegistryError> {
     let session = registry.session();
     let live = session.children(path::BROKER_IDS).await?;
@@ -312,12 +329,14 @@ fn participants(view: &ClusterView) -> BTreeSet<BrokerId> {
     view.brokers.keys().chain(view.replica_counts.keys()).copied().collect()
 }
 
-/// Whether the set of brokers that must agree has changed since the view's defaults were read.
+/// Whether the set of brokers that are live or hold replicas has changed since the view's topic defaults were
+/// derived from those brokers' configs.
 pub(super) fn has_other_participants(view: &ClusterView) -> bool {
     participants(view).iter().ne(view.topic_defaults.proposals.keys())
 }
 
-/// Reads the agreement and all brokers' published defaults, and derives the topic defaults of `view`.
+/// Reads the topic defaults that the brokers last agreed on, and those that each broker has published, and
+/// derives from them `view.topic_defaults`.
 pub(super) async fn read_all(registry: &Registry, view: &mut ClusterView) -> Result<(), RegistryError> {
     let (recorded, lives) = read_nodes(registry, participants(view)).await?;
     if recorded != view.topic_defaults.recorded {
@@ -338,8 +357,8 @@ pub(super) async fn read_changed(
     unread.retain(|id| changed.contains(id) || !view.topic_defaults.proposals.contains_key(id));
     let (recorded, lives) = read_nodes(registry, unread).await?;
 
-    // If the agreement has changed, read all brokers again: their cached defaults may be older than the new
-    // agreement.
+    // If the stored agreed defaults have changed, reread every broker's published defaults. The cached ones
+    // may be older than the agreed values, and would then wrongly override them.
     if recorded != view.topic_defaults.recorded {
         return read_all(registry, view).await;
     }
@@ -348,11 +367,13 @@ pub(super) async fn read_changed(
     Ok(())
 }
 
-/// The node of each broker's last incarnation; `None` if the node has vanished.
+/// For each broker, the persistent registry node that describes its latest run, including its topic defaults;
+/// `None` if the node is missing.
 type IncarnationNodes = BTreeMap<BrokerId, Option<Znode>>;
 
-/// Reads the agreement, and then the brokers' nodes. The order matters: combined with older proposals, a
-/// default that an operator has just lowered would be raised again for good.
+/// Reads the stored agreed topic defaults, and then the nodes in which `brokers` have published their own
+/// defaults. The order matters. If a newly lowered agreed value were combined with the brokers' older, higher
+/// values, the brokers would seem to agree on the higher value, and it would be stored again for good.
 async fn read_nodes(
     registry: &Registry,
     brokers: BTreeSet<BrokerId>,
@@ -365,8 +386,10 @@ async fn read_nodes(
     Ok((recorded, brokers.into_iter().zip(nodes).collect()))
 }
 
-/// Replaces the topic defaults of `view`. A broker that is not in `lives` keeps its proposal from the last
-/// view. So does a broker whose node has vanished, so that no broker falls back to a default of its own.
+/// Recomputes `view.topic_defaults` from the stored agreed values (`recorded`) and the brokers' published
+/// defaults. `lives` has the nodes of the brokers that were just reread; for other brokers, the cached values
+/// are used. They are also used if a broker's node has vanished, so that the agreed defaults stay in force,
+/// and no broker falls back to its own.
 fn derive(view: &mut ClusterView, recorded: RecordedAgreement, mut lives: IncarnationNodes) {
     let earlier = Arc::clone(&view.topic_defaults);
     let mut proposals = BTreeMap::new();
@@ -420,7 +443,8 @@ mod tests {
         registry.begin_life(id, &record, ("life", lives)).await.expect("a response").expect("a vacant id");
     }
 
-    /// Reads a new view, records its agreement, and returns the agreed retention.
+    /// Reads the metadata anew, stores the topic defaults that all brokers agree on, and returns the agreed
+    /// `retention.ms`.
     async fn retention(registry: &Registry) -> Option<String> {
         let view = Metadata::start(registry.clone(), CLUSTER.to_owned()).await.expect("a view").view();
         view.topic_defaults.record(registry).await.expect("recorded");

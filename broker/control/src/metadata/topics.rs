@@ -1,9 +1,10 @@
-//! Reads the changes of topics into a view.
+//! Rereads changed topics and partition states into the metadata view.
 //!
-//! No view may have a partition state that is newer than the partition's replica list, which is in the
-//! topic's node. With that state's version, a leader could return a removed replica to the ISR, although that
-//! replica deletes its log. An older state is harmless: a watch event will update it, and any write based on
-//! the old version fails.
+//! A view must never combine a partition's state with an older replica list, which is stored in the topic's
+//! node. A leader would then have the state's current version, so its conditional write would succeed, and it
+//! could add to the ISR a replica that a reassignment has removed and that deletes its log. A state that is
+//! older than the replica list is harmless: a watch event will update it, and any write based on the old
+//! version fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -20,14 +21,16 @@ const TOPIC_READS: usize = 4;
 /// How many topics' node versions are checked concurrently.
 const VERSION_READS: usize = 64;
 
-/// A topic of the last view, whose unchanged partitions need no read.
+/// A topic as the previous metadata view has it, with the partitions whose state has changed since. The
+/// states of the other partitions need not be read again.
 pub(super) struct KnownTopic {
     topic: Arc<TopicView>,
     changed_states: BTreeSet<PartitionId>,
 }
 
 impl KnownTopic {
-    /// Whether a partition has the same replicas as in the last view, and no change of its state is reported.
+    /// Whether the cached state of partition `id` is still valid: the topic id and the replica lists just
+    /// read (`stored`) equal the cached ones, and no watch event has named the partition's state.
     fn has(&self, topic_id: TopicId, id: PartitionId, stored: &StoredPartition) -> bool {
         let is_alike = |known: &PartitionView| {
             known.replicas == stored.replicas
@@ -40,13 +43,16 @@ impl KnownTopic {
     }
 }
 
-/// Reads `changes` into `view`, which must have the current marks for deletion.
+/// Rereads the changed topics and partition states into `view`. `view.deletions`, the topics that are marked
+/// for deletion, must already be up to date.
 pub(super) async fn read(
     registry: &Registry,
     view: &mut ClusterView,
     TopicChanges { nodes, whole, states }: TopicChanges,
 ) -> Result<(), RegistryError> {
-    // A wide topic is deleted in many writes, so it is read only after the last, which removes the mark.
+    // Don't reread a known topic while it is marked for deletion. A topic with many partitions is deleted in
+    // many writes, each of which would cause a read. The topic is read after the last write, which removes
+    // the deletion marker.
     let is_due = |view: &ClusterView, name: &TopicName| {
         !view.deletions.contains(name) || !view.topics.contains_key(name)
     };
@@ -79,8 +85,8 @@ pub(super) async fn read(
     Ok(())
 }
 
-/// Reads partitions' states into `view`. Returns the partitions that were skipped because their topic has
-/// changed too, and must be read together with their states.
+/// Reads the states of `partitions` into `view`. Skips and returns the partitions whose topic has also
+/// changed (reassigned or recreated), so that the caller reads the topic and these states together.
 async fn read_states(
     registry: &Registry,
     view: &mut ClusterView,
@@ -96,8 +102,8 @@ async fn read_states(
         let Some(known) = topic.partitions.get(id) else { continue };
 
         if *created > known.state_written {
-            // The state node is newer than the node that the view has read, so it may belong to a recreated
-            // topic.
+            // The state node was created after the last write that the view knows of, so the topic may have
+            // been deleted and recreated. Reread the whole topic.
             outdated.insert(name.clone());
         } else if known.may_be_reassigned_in(stored) && !view.deletions.contains(name) {
             versions_to_check.insert(name.clone(), topic.version);
@@ -127,7 +133,8 @@ async fn read_states(
     Ok(left_out)
 }
 
-/// Reads a topic's replicas and configs, and the states that are not `known`.
+/// Reads a topic's replicas, configs and partition states. States that are still valid in `known`, the
+/// previous view's copy of the topic, are reused and not read.
 pub(super) async fn read_topic(
     registry: &Registry,
     name: &TopicName,

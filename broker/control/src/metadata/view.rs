@@ -36,15 +36,20 @@ pub struct BrokerView {
     pub rack: Option<String>,
     pub features: BTreeSet<String>,
     pub epoch: BrokerEpoch,
-    /// An earlier broker epoch since which the broker has lost no offset (decision 0005).
+    /// Set if the broker has restarted without losing any records, as a lone server does after a clean stop:
+    /// the earlier broker epoch since which its logs are intact. The broker keeps the leaderships that it has
+    /// had since then, without elections (decision 0005).
     pub continues: Option<BrokerEpoch>,
     /// How many times this broker id has been registered.
     pub incarnation_count: i32,
-    /// The broker's incarnations whose data is completely present in its data directory.
+    /// The ids of the broker's runs (incarnations) whose data is completely present in its current data
+    /// directory. They let the controller tell whether the broker is back on a directory that a partition
+    /// waits for.
     pub incarnations: Vec<String>,
 }
 
-/// A topic's partitions. A clone shares its structure, so a new view costs only its changes.
+/// A topic's partitions, in a persistent map: a clone shares memory with the original, so a new metadata view
+/// copies only the partitions that changed.
 pub type Partitions = imbl::OrdMap<PartitionId, PartitionView>;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -62,7 +67,7 @@ pub struct TopicView {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaCounts {
     pub all: usize,
-    /// The replicas that are their partition's preferred leader.
+    /// How many of the broker's replicas are their partition's preferred leader.
     pub preferred: usize,
 }
 
@@ -79,10 +84,12 @@ pub struct TopicChange<'a> {
 pub struct ClusterView {
     /// The view's sequence number, which increases with each new view.
     pub version: u64,
-    /// The registry session in which the whole view was read; `None` if the view spans several sessions.
+    /// The id of the ZooKeeper session in which the whole view was read; `None` if parts were read in
+    /// different sessions.
     pub session: Option<i64>,
-    /// The version of the view that was last read in full, as after a reconnect. The registry may have been
-    /// rolled back before that view.
+    /// The `version` of the latest view that was read in full, as after a reconnect. If two views differ in
+    /// this value, changes between them may have been missed, and the registry may even have been rolled
+    /// back.
     pub read_whole_at: u64,
     pub cluster_id: String,
     pub controller: Option<BrokerId>,
@@ -91,7 +98,8 @@ pub struct ClusterView {
     /// The replicas that live brokers can't serve; see [`ClusterView::is_online`].
     pub offline: BTreeMap<BrokerId, Arc<OfflineReplicas>>,
     pub broker_states: BrokerStates,
-    /// The bad links between brokers; see [`ClusterView::is_demoted`].
+    /// The bad network links between brokers, and the brokers that give up their leaderships because of them;
+    /// see [`ClusterView::is_demoted`].
     pub links: BrokerLinks,
     pub topics: imbl::OrdMap<TopicName, Arc<TopicView>>,
     pub names: imbl::OrdMap<TopicId, TopicName>,
@@ -101,22 +109,23 @@ pub struct ClusterView {
     pub move_throttles: BTreeMap<TopicName, u64>,
     /// Dynamic broker configs; the cluster default is under `None`.
     pub broker_configs: BTreeMap<Option<BrokerId>, Configs>,
-    /// The overrides of the groups that have any.
+    /// The group-level configs of each group that has any.
     pub group_configs: imbl::OrdMap<GroupId, Configs>,
-    /// For each group, the version of the view that last read the group's configs. The version also reveals a
-    /// change that was undone before this broker saw it.
+    /// For each group, the `version` of the view in which its configs were last read. The entry changes with
+    /// every write of the configs, so it also reveals a change that was undone before this broker read it.
     pub group_configs_read_at: imbl::OrdMap<GroupId, u64>,
-    /// The defaults of topics that hold on all brokers.
+    /// The topic defaults, such as the retention, that apply on all brokers even if their own configs differ.
     pub topic_defaults: Arc<TopicDefaults>,
     /// Topics that are marked for deletion.
     pub deletions: BTreeSet<TopicName>,
-    /// The topics of earlier views whose deletion is proven. Any other missing topic has merely vanished, and
-    /// its records are kept.
+    /// The topics that earlier views had, and that are known to have been deleted on purpose. If any other
+    /// topic is missing from the registry, as after its nodes were removed by hand, its records are kept.
     pub deleted: DeletedTopics,
 }
 
 impl BrokerView {
-    /// The broker may act as leader under partition states that were written since this broker epoch.
+    /// The broker epoch since which this broker has lost no records. It may lead a partition only under a
+    /// state that was written since then; with an older state it needs a new leader epoch.
     pub fn leads_since(&self) -> BrokerEpoch {
         self.continues.unwrap_or(self.epoch)
     }
@@ -149,7 +158,7 @@ impl TopicView {
         holders
     }
 
-    /// The partitions that `other` lacks, or has differently.
+    /// This topic's partitions that are missing from `other`, or that differ there.
     pub fn partitions_unlike<'a>(&'a self, other: &Self) -> Vec<(&'a PartitionId, &'a PartitionView)> {
         let unlike = other.partitions.diff(&self.partitions).filter_map(|difference| match difference {
             DiffItem::Add(id, partition) | DiffItem::Update { new: (id, partition), .. } => {
@@ -166,8 +175,9 @@ impl ClusterView {
         self.names.get(&id).and_then(|name| self.topics.get(name))
     }
 
-    /// [`BrokerView::leads_since`] for a broker's registration in `epoch`. If this view doesn't show that
-    /// registration, returns `epoch` itself.
+    /// The broker epoch since which `broker` has lost no records (see [`BrokerView::leads_since`]), given
+    /// that its current epoch is `epoch`. If this view doesn't show the broker with that epoch, returns
+    /// `epoch` itself.
     pub fn leads_since(&self, broker: BrokerId, epoch: BrokerEpoch) -> BrokerEpoch {
         self.brokers.get(&broker).filter(|live| live.epoch == epoch).map_or(epoch, BrokerView::leads_since)
     }
@@ -178,8 +188,8 @@ impl ClusterView {
         self.offline.get(&broker).is_none_or(|offline| !offline.contains(live.epoch, topic, partition))
     }
 
-    /// Whether a replica may replace a working leader: it is online, and its broker is not in maintenance or
-    /// demoted.
+    /// Whether a replica may take over from a working leader: it is online, and its broker is neither in
+    /// maintenance nor demoted for a bad network link.
     pub fn may_lead(&self, broker: BrokerId, topic: TopicId, partition: PartitionId) -> bool {
         self.is_online(broker, topic, partition)
             && self.broker_states.of(broker) != BrokerState::Maintenance
@@ -190,12 +200,13 @@ impl ClusterView {
         self.broker_states.of(broker) == BrokerState::Retiring
     }
 
-    /// The live brokers that take new replicas.
+    /// The live brokers that are not being decommissioned, and so may get new replicas.
     pub fn staying_brokers(&self) -> impl Iterator<Item = BrokerId> + '_ {
         self.brokers.keys().copied().filter(|id| !self.is_retiring(*id))
     }
 
-    /// The brokers that are not live, but have replicas or a state.
+    /// The brokers that are not live, but still have replicas, or are marked as in maintenance, drained or
+    /// retiring.
     pub fn absent_brokers(&self) -> impl Iterator<Item = BrokerId> + '_ {
         let without_replicas =
             self.broker_states.brokers().filter(|id| !self.replica_counts.contains_key(id));
@@ -226,12 +237,14 @@ impl ClusterView {
         self.broker_configs.get(&broker).cloned().unwrap_or_default()
     }
 
-    /// The configs of a broker that was started with `startup`, with the cluster's defaults.
+    /// The effective configs of a broker: its static configs `startup`, combined with the dynamic configs and
+    /// the cluster-wide topic defaults in this view.
     pub fn broker_config(&self, broker: BrokerId, startup: &Configs) -> BrokerConfig {
         BrokerConfig::new(self.config_sources(broker, startup))
     }
 
-    /// The sources of [`ClusterView::broker_config`].
+    /// The layers from which [`ClusterView::broker_config`] is computed: the static configs `startup`, the
+    /// broker's and the cluster's dynamic configs, and the topic defaults that all brokers have agreed on.
     pub fn config_sources(&self, broker: BrokerId, startup: &Configs) -> ConfigSources {
         let own = ConfigSources {
             startup: startup.clone(),
@@ -242,7 +255,8 @@ impl ClusterView {
         ConfigSources { agreed: self.topic_defaults.applied_by(&own), ..own }
     }
 
-    /// A group's effective configs; without overrides they are shared with `broker`.
+    /// A group's effective configs: its own configs on top of the defaults in `broker`. A group without
+    /// configs of its own gets the shared default object, without an allocation.
     pub fn group_config(&self, group: &GroupId, broker: &BrokerConfig) -> Arc<GroupConfig> {
         match self.group_configs.get(group) {
             Some(overrides) => Arc::new(GroupConfig::new(overrides, broker)),
@@ -250,16 +264,18 @@ impl ClusterView {
         }
     }
 
-    /// A group's `loggos.group.paused.until`, if that is later than `now`.
+    /// The time until which an operator has paused a group (`loggos.group.paused.until`); `None` unless that
+    /// is later than `now`.
     ///
-    /// Every heartbeat and share fetch calls this method, so it parses no other override, and reads the clock
-    /// only for a group that has this config.
+    /// Every heartbeat and share fetch calls this method, so it parses none of the group's other configs, and
+    /// reads the clock only for a group that has this config.
     pub fn group_paused_until(&self, group: &GroupId, now: impl FnOnce() -> Timestamp) -> Option<Timestamp> {
         let until = self.group_configs.get(group)?.get(keys::group::loggos_group_paused_until.name)?;
         Some(Timestamp::new(until.trim().parse().ok()?)).filter(|until| *until > now())
     }
 
-    /// Whether one of Loggos's own tools [keeps its bookmarks](internal::is_bookmark) in a group.
+    /// Whether `group` is no real consumer group, but a [group in which one of Loggos's own
+    /// tools](internal::is_bookmark) commits offsets to remember its position.
     pub fn is_bookmark(&self, group: &GroupId) -> bool {
         internal::is_bookmark(group, |owner| {
             self.group_configs.get(owner).and_then(dead_letter_topic).is_some()
@@ -302,14 +318,16 @@ impl ClusterView {
         earlier.filter(|topic| !self.names.contains_key(&topic.id)).cloned().collect()
     }
 
-    /// Notes the deletion of a topic that this view no longer has.
+    /// Adds a deleted topic, which this view no longer has, to `deleted`. The name is recorded as deleted
+    /// only if no new topic has taken it.
     pub fn note_deleted(&mut self, name: &TopicName, deletion: Deletion) {
         let is_name_free = !self.topics.contains_key(name);
         self.deleted.insert(deletion, is_name_free.then(|| name.clone()));
     }
 
-    /// The topics of `before` that this view lacks, or has in an older state, although neither view has a
-    /// deletion mark for them. Only a deletion or a rolled-back registry can cause that.
+    /// The topics of `before` that this view lacks, or has with an older version or leader epoch, although
+    /// neither view has them marked for deletion. Each was either deleted between the two views, or the
+    /// registry was rolled back, as by a restore from a backup.
     pub(super) fn undone_since(&self, before: &Self) -> BTreeSet<TopicId> {
         let is_undone = |earlier: &TopicView, now: &TopicView| {
             let is_older = |(id, earlier): (&PartitionId, &PartitionView)| {
@@ -346,8 +364,9 @@ impl ClusterView {
             self.topics.get_next(prefix).is_some_and(|(next, _)| next.as_str().starts_with(prefix.as_str()))
         };
 
-        // Extend only the spellings that are a prefix of some topic's name, so that their number doesn't
-        // double with each word.
+        // Build the alternative spellings word by word, joined by `.` or `_`. After each word, keep only the
+        // spellings that are a prefix of some existing topic's name, so that their number doesn't double with
+        // each word.
         let mut words = name.split(['.', '_']);
         let mut prefixes = vec![TopicName::new(words.next()?)];
         for word in words {
@@ -389,7 +408,8 @@ impl ClusterView {
         }
     }
 
-    /// Applies partition states that were read after this view.
+    /// Updates this view with partition states that were just read. A state is ignored unless its version is
+    /// newer than the cached one.
     pub(super) fn set_states(&mut self, read: Vec<((TopicName, PartitionId), Option<StoredState>)>) {
         for ((name, partition), stored) in read {
             let Some(stored) = stored else { continue };

@@ -15,13 +15,14 @@ use tokio::task::JoinSet;
 use super::changes::ViewChanges;
 use super::{ClusterView, TopicView, keep_vanished_configs, read, read_all};
 
-/// The capacity of the queue of changes; a watcher waits when it is full.
+/// The capacity of the channel of watch events. A task that forwards events waits while the channel is full.
 const CHANGES_MAX: usize = 8192;
 /// A batch of this many changes counts as a burst: more are likely to follow, as when a broker joins or
 /// leaves.
 const BURST_CHANGES: usize = 100;
-/// After a burst, the watcher collects further changes for one millisecond per this many partitions, because
-/// some readers of a view visit all partitions.
+/// After a large batch of changes, the watcher pauses for 1 ms per this many partitions in the cluster, so
+/// that further changes are merged into one view. Some users of a view visit all partitions, so frequent
+/// views are costly in a large cluster.
 const BURST_PARTITIONS_PER_MS: usize = 5000;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -38,8 +39,9 @@ impl MetadataWatches {
         let mut tasks = JoinSet::new();
         for root in ["/brokers", "/config", "/controller", "/admin"] {
             let watch = registry.session().watch_tree(root).await?;
-            // Run unconstrained, so that all events of one write end up in one view. The bounded channel
-            // makes the task yield.
+            // Exempt the task from Tokio's cooperative budget, which could interrupt it among the events of
+            // one `multi` and split them over two views. The task still yields when the bounded channel is
+            // full.
             tasks.spawn(tokio::task::coop::unconstrained(forward(watch, sender.clone())));
         }
         Ok(Self { paths, tasks })
@@ -77,10 +79,11 @@ pub(super) struct MetadataWatcher {
     publish: watch::Sender<Arc<ClusterView>>,
     has_gone_back: Arc<AtomicBool>,
     watches: MetadataWatches,
-    /// The changes that have been reported, but not read yet.
+    /// The changes that watch events have reported, and that have not been read from the registry yet.
     unread: ViewChanges,
-    /// The deletion marks seen in events that no view reflects yet, and the marks of topics that are still
-    /// being deleted.
+    /// The topics for which this watcher has seen a deletion marker: in a watch event that no view reflects
+    /// yet, or because the deletion is still in progress. A seen marker proves that a missing topic was
+    /// deleted on purpose.
     marks: SeenMarks,
 }
 
@@ -117,7 +120,8 @@ impl MetadataWatcher {
                     () = self.publish.closed() => return,
                 };
 
-                // All watches have ended, with their connection or their session.
+                // No path means that the watches have ended, because the ZooKeeper connection or session was
+                // lost. Set new watches and read everything again.
                 let Some(path) = path else {
                     generation.mark_unchanged();
                     self.reload().await;
@@ -170,7 +174,8 @@ impl MetadataWatcher {
         let view = loop {
             match self.read_changes(&before, batch).await {
                 Ok(view) => break view,
-                // Drop the batch: the next session reads everything anyway.
+                // The ZooKeeper session has expired. Drop these changes, since all metadata is read again in
+                // the next session.
                 Err(RegistryError::Expired) => return,
                 Err(error) => failures.log(&error),
             }
@@ -200,8 +205,8 @@ impl MetadataWatcher {
         Ok(view)
     }
 
-    /// Sets new watches and reads everything, after a reconnect or a new session. Publishes nothing if the
-    /// registry was rolled back.
+    /// Sets new watches and reads all metadata, after a reconnect or in a new session. Publishes no view if
+    /// the registry turns out to be older than the last view, as after a restore from a backup.
     async fn reload(&mut self) {
         self.watches.tasks.abort_all();
         let before = self.last_view();
@@ -227,8 +232,9 @@ impl MetadataWatcher {
         let mut view = read_all(&self.registry, before).await?;
         self.find_deletions(before, &mut view).await?;
 
-        // A deletion is recorded before any node is removed. So a topic that is gone or older without such a
-        // record means that the registry was rolled back.
+        // Detect a registry that was rolled back, as by a restore from a backup. Deleting a topic adds its id
+        // to the list of deleted topics before any node is removed. So a topic that is missing or has an
+        // older version, and is not on that list, proves a rollback.
         let undone = view.undone_since(before);
         if view.deleted.among(self.registry.session(), &undone).await?.len() < undone.len() {
             self.has_gone_back.store(true, Ordering::Release);
@@ -236,7 +242,9 @@ impl MetadataWatcher {
         Ok(view)
     }
 
-    /// Finds the topics of `before` that are gone, and adds those with a proven deletion to `view.deleted`.
+    /// Finds the topics of `before` that `view` lacks. Adds a topic to `view.deleted`, which lets brokers
+    /// delete its records, only with proof of a deliberate deletion: the registry lists its id as deleted, or
+    /// this watcher has seen its deletion marker.
     async fn find_deletions(
         &mut self,
         before: &ClusterView,
@@ -250,9 +258,10 @@ impl MetadataWatcher {
         let ids: BTreeSet<TopicId> = gone.iter().map(|topic| topic.id).collect();
         let recorded = view.deleted.among(self.registry.session(), &ids).await?;
 
-        // A deletion is not recorded if the registry is full, or by a broker of release 0.3.0. So also use
-        // the deletion marks. Their events were sent before the response that showed the deletion, but may
-        // have arrived after this batch was taken.
+        // The registry's list of deleted topics misses a deletion if the registry was full, or if a broker of
+        // release 0.3.0 did the deletion. So also accept a deletion marker that this watcher has seen. Drain
+        // the waiting watch events first: a marker's event is sent before the response that shows the topic
+        // gone, but may have arrived after the current batch of changes was taken.
         self.note_waiting_changes();
         for name in &before.deletions {
             self.marks.note(&path::deletion(name));
@@ -274,7 +283,8 @@ impl MetadataWatcher {
     }
 
     fn publish_view(&mut self, before: &ClusterView, view: ClusterView) {
-        // Forget a deletion mark with its topic, or the mark would count against the next topic of that name.
+        // Forget the deletion markers of topics that are gone. Otherwise a marker would pass as proof of
+        // deletion for a later topic of the same name.
         if self.unread.is_empty() {
             self.marks.retain(|name| view.deletions.contains(name));
         } else {
