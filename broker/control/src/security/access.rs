@@ -1,4 +1,5 @@
-//! Authorizes one client's requests under the cluster's current security mode, and reports denials.
+//! Authorizes one client's requests, and reports denials. Whether ACLs are enforced depends on the authorizer
+//! config, and on whether the cluster's security mode is `required`.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -25,7 +26,8 @@ loggos_metrics::declare! {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Enforcement {
     Off,
-    /// Denials are counted and reported, and the request is served.
+    /// ACLs are evaluated but not enforced: a denial is counted and reported, and the request is served
+    /// anyway.
     DryRun,
     On,
 }
@@ -82,7 +84,7 @@ impl AccessRuling {
     }
 }
 
-/// The sender of a request, and its rights.
+/// The client that sent a request, with the methods that authorize its operations.
 #[derive(Clone)]
 pub struct ClientAccess {
     security: Arc<Security>,
@@ -128,12 +130,14 @@ impl ClientAccess {
         }
     }
 
-    /// Whether the operation is served. Nothing is logged.
+    /// Whether the operation may proceed: the ACLs grant it, or they are not enforced for this client.
+    /// Nothing is logged.
     pub fn allows(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.enforcement() != Enforcement::On || self.is_granted(operation, resource)
     }
 
-    /// Whether the ACLs grant the operation. Unlike `allows`, returns false for a denial in a dry run.
+    /// Whether the ACLs grant the operation. Unlike `allows`, also returns false if the denial would only be
+    /// reported and not enforced (`Enforcement::DryRun`).
     pub fn is_granted(&self, operation: Operation, resource: Resource<'_>) -> bool {
         self.basis(&self.security.store.state().authorizer, operation, resource).is_allowed()
     }
@@ -147,7 +151,8 @@ impl ClientAccess {
     /// The resource to authorize for creating or deleting a topic: the cluster if the operation is granted on
     /// the cluster, else the topic.
     pub fn cluster_or_topic<'a>(&self, operation: Operation, topic: &'a str) -> Resource<'a> {
-        // `audit::protects` guards only the topic's resource, which a right on the cluster must not bypass.
+        // Always authorize the audit topic as a topic. `audit::protects` checks only the topic resource, so a
+        // permission on the cluster would bypass that protection.
         if topic != audit::TOPIC && self.is_granted(operation, Resource::CLUSTER) {
             Resource::CLUSTER
         } else {
@@ -191,7 +196,8 @@ impl ClientAccess {
             }
             _ if operation == Operation::IdempotentWrite => "allow it to write a topic".to_owned(),
             (_, None) => "let the client use an ordinary name".to_owned(),
-            // Producers and consumers need Describe first, and then Read or Write, so suggest those too.
+            // If Describe is denied, the suggested ACL command also mentions Read and Write. A consumer or
+            // producer is denied Describe first, and would need one of those next.
             (_, Some(command)) if operation == Operation::Describe && resource != Resource::CLUSTER => {
                 format!("{command} (or read for a consumer, write for a producer)")
             }
@@ -209,7 +215,9 @@ impl ClientAccess {
         }
     }
 
-    /// Logs, counts and audits a decision, as far as each applies.
+    /// Reports an authorization decision. An allowed action only goes to the audit log, if that records such
+    /// events. A denial is counted, logged and audited. A denial that isn't enforced is only noted for the
+    /// report of clients that required security would deny.
     pub fn report(&self, api: &str, ruling: &AccessRuling) {
         let AccessRuling { is_allowed, code, action, reason, remedy } = ruling;
         let event = |kind| AuditEvent {
@@ -224,7 +232,8 @@ impl ClientAccess {
             Enforcement::DryRun => {
                 self.record_unenforced_denial(&format!("may not {action} ({reason})"), remedy)
             }
-            // The listener has already logged the missing login.
+            // Don't report a denial that is only due to a missing login, which the listener has already
+            // logged.
             Enforcement::On if self.lacks_login() => {}
             Enforcement::On => {
                 AUTHORIZATION_DENIALS_TOTAL.increment(1);
@@ -240,7 +249,8 @@ impl ClientAccess {
         }
     }
 
-    /// In open mode, notes a request on a connection that lacks TLS or a login.
+    /// While the cluster's security mode is `open` (security is available but not required), notes a client
+    /// that lacks TLS or a login. Operators see such clients before they make security required.
     pub fn report_if_insecure(&self) {
         if self.security.trust.mode() != Mode::Open {
             return;

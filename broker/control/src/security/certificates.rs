@@ -1,8 +1,9 @@
-//! Decides which certificates from the cluster's authority belong to Kafka users, and records the
+//! Decides which certificates from the cluster's built-in CA belong to Kafka users, and records the
 //! certificates in use.
 //!
-//! The authority also certifies registry users, who may have a Kafka user's name. An *unmarked* certificate
-//! is from a release that didn't state the kind of its user.
+//! That CA also issues certificates to *registry users* (clients of the ZooKeeper-protocol port), who may
+//! have the same name as a Kafka user. An *unmarked* certificate is from an older release, which didn't state
+//! in the certificate which kind of user it is for.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,13 +16,16 @@ use rustls::pki_types::CertificateDer;
 use super::Security;
 use super::audit::AuditedChange;
 
-/// A registry user's certificate was issued within this many seconds of the time in the user's record.
+/// The record of a registry user (a client of the ZooKeeper-protocol port) has a timestamp. That user's
+/// certificate is assumed to have been issued at most this many seconds later.
 const ISSUANCE_SECONDS: i64 = 60;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 impl Security {
-    /// The subject of a certificate chain. An unmarked certificate counts as a Kafka user's if it can't have
-    /// been issued to a registry user.
+    /// The subject of a certificate chain from the cluster's built-in CA. A certificate from an older release
+    /// (`UnmarkedUser`) doesn't say whether it is for a Kafka user or for a user of the ZooKeeper-protocol
+    /// port. It counts as a Kafka user's if that user exists, and it was issued later than any such
+    /// certificate for a ZooKeeper-protocol user of the same name.
     pub(crate) fn identify(&self, chain: &[CertificateDer<'_>]) -> Option<Subject> {
         Some(match self.trust.credentials()?.authority().identify(chain)? {
             Subject::UnmarkedUser { name, issued_at }
@@ -33,26 +37,30 @@ impl Security {
         })
     }
 
-    /// Whether a Kafka user exists. Even a user with a certificate has a password, which is random and never
-    /// shown.
+    /// Whether a Kafka user exists, judged by its SCRAM credentials. Even a user who logs in by certificate
+    /// has credentials, for a random password that is never shown.
     fn has_credentials(&self, user: &str) -> bool {
         let configs = self.store.user_config(user).unwrap_or_default();
         Hash::ALL.iter().any(|hash| configs.contains_key(hash.mechanism().name()))
     }
 
-    /// The latest time at which a registry user of this name can have been given an unmarked certificate.
+    /// The latest time, in seconds, at which a present or former user of the ZooKeeper-protocol port with
+    /// this name can have been given a certificate that doesn't state its kind of user. `i64::MIN` if there
+    /// was no such user.
     fn last_registry_certificate(&self, name: &str) -> i64 {
         let state = self.store.state();
         let current =
             state.registry_users.get(name).and_then(|data| self.registry_user(name, data)?.unmarked_since());
         let former = state.former_registry_users.get(name);
-        // An unreadable node may have named any time, so no unmarked certificate of this name counts.
+        // A former user's node holds the time of that user's certificate. If the node is unreadable, assume
+        // the latest possible time, so that no ambiguous certificate of this name is accepted as a Kafka
+        // user's.
         let former = former.map(|data| String::from_utf8_lossy(data).parse().unwrap_or(i64::MAX));
         current.max(former).map_or(i64::MIN, |since| since.saturating_add(ISSUANCE_SECONDS))
     }
 
-    /// Records each user's certificate at its first use, so that the certificate survives a replacement of
-    /// the secret.
+    /// Stores each user's certificate in the registry when it is first used, and audits that use. A stored
+    /// certificate stays valid when the cluster's secret, from which the built-in CA derives, is replaced.
     pub(super) async fn record_certificates(&self, registry: &Registry) {
         let mut policies = self.trust.changes();
         let mut recorded = BTreeSet::new();

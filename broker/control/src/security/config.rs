@@ -16,8 +16,8 @@ pub struct SecurityConfig {
     pub(super) has_authorizer: bool,
     pub(super) quota_window: Duration,
     pub(super) audit_level: AuditScope,
-    /// Whether clients use the default listener, which follows the security mode, and so will need TLS once
-    /// security is required.
+    /// Whether the broker has a listener without a configured protocol. Such a listener accepts plaintext for
+    /// now, but its clients will need TLS once the operator makes security required.
     pub(super) has_default_listener: bool,
 }
 

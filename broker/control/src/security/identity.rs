@@ -9,7 +9,7 @@ pub use loggos_trust::principal::Principal;
 pub struct ClientIdentity {
     pub principal: Principal,
     pub listener: Arc<str>,
-    /// A SASL mechanism, `certificate` or `none`.
+    /// How the client has authenticated: the name of a SASL mechanism, `certificate` or `none`.
     pub mechanism: &'static str,
     pub is_encrypted: bool,
 }

@@ -55,7 +55,8 @@ pub struct Security {
 }
 
 impl Security {
-    /// Reads the ACLs, users and quotas. The returned future is the background work.
+    /// Reads the ACLs, users and quotas. The caller must also run the returned future, which keeps them
+    /// current, and runs the background tasks of auditing and quotas.
     #[boxed]
     pub async fn start(
         me: BrokerId,
@@ -95,7 +96,8 @@ impl Security {
         self.has_authorizer || self.trust.mode() == Mode::Required
     }
 
-    /// Whether a principal may do this operation, for filtering lists. Nothing is logged.
+    /// Whether a principal may do this operation. Serves to hide from a listing the resources that the
+    /// principal may not see, so a denial is not logged.
     pub fn allows(
         self: &Arc<Self>,
         principal: &Principal,
@@ -107,7 +109,8 @@ impl Security {
         ClientAccess::new(self, identity, SocketAddr::new(host, 0), None).allows(operation, resource)
     }
 
-    /// Authorizes an HTTP request. A denial is checked again with current ACLs, and then reported.
+    /// Authorizes an HTTP request. Before a denial, syncs the cached ACLs with the registry and checks again,
+    /// in case an ACL was just created. The final decision is logged and audited.
     #[boxed]
     pub async fn authorize(
         self: &Arc<Self>,

@@ -28,11 +28,12 @@ const THROTTLE_MAX: Duration = Duration::from_secs(25);
 /// The longest throttle time for `request_percentage`. It is short, because this quota also delays
 /// heartbeats.
 const REQUEST_THROTTLE_MAX: Duration = Duration::from_secs(1);
-/// The most token buckets that are kept. Beyond that, new clients share one bucket for each default quota.
+/// The most token buckets that are kept. Normally a default quota gives each user or client id its own
+/// bucket. Beyond this limit, all further clients under one default quota share a bucket.
 const METERS_MAX: usize = 100_000;
-/// The most throttled clients that are reported.
+/// The most entries in the list of recently throttled clients that operators can query.
 const REPORTED_MAX: usize = 100;
-/// For how long after its last throttle time a client is reported.
+/// For how long after it was last throttled a client stays in the list of recently throttled clients.
 const REPORTED_FOR_MS: i64 = 5 * 60 * 1000;
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -48,8 +49,9 @@ fn precedence(user: &EntityName, client: &EntityName) -> Vec<ClientEntity> {
     entities
 }
 
-/// The entity that shares one token bucket under the quota of `entity`. A default quota gives each user or
-/// client id its own bucket.
+/// The key of the token bucket for a client under the quota that is configured for `entity`. Connections with
+/// the same key share a bucket. The key has the client's actual names in place of `<default>`, so a default
+/// quota gives each user or client id its own bucket.
 fn sharers(entity: &ClientEntity, user: &EntityName, client: &EntityName) -> ClientEntity {
     match entity {
         ClientEntity::User(_) => ClientEntity::User(user.clone()),
@@ -58,7 +60,8 @@ fn sharers(entity: &ClientEntity, user: &EntityName, client: &EntityName) -> Cli
     }
 }
 
-/// A token bucket that several connections share, with the throttle time that it has caused.
+/// A token bucket that several connections share, with the total time for which it has throttled them
+/// recently.
 struct Meter {
     bucket: TokenBucket,
     limit: f64,
@@ -81,8 +84,9 @@ impl ClientQuotaManager {
         Self { store, window, meters: Mutex::default() }
     }
 
-    /// The throttle for a request. `cached` is the connection's last throttle, and is replaced when it is out
-    /// of date.
+    /// The quotas that apply to a request from this principal and client id. `cached` holds the result for
+    /// the connection's previous request, and is recomputed if the principal, the client id or the stored
+    /// quotas have changed.
     pub fn throttle(
         &self,
         cached: &Mutex<ConnectionThrottle>,
@@ -93,8 +97,8 @@ impl ClientQuotaManager {
             return ConnectionThrottle::default();
         }
 
-        // Read the version before the quotas, so that a change in between leaves the cache outdated, and not
-        // wrongly current.
+        // Read the store's version before its quotas. If the quotas change in between, the cache gets the old
+        // version, and the next request recomputes it. In the other order, old quotas could pass for current.
         let version = self.store.version();
         let user = principal.name();
         let mut cached = cached.lock();
@@ -131,8 +135,9 @@ impl ClientQuotaManager {
         limits
     }
 
-    /// A connection's share of a quota. A new connection inherits the bucket's debt, so that reconnecting
-    /// gains nothing.
+    /// Attaches a connection to the token bucket with the key `sharers`, and creates the bucket if needed.
+    /// `set_for` is the entity on which the quota is configured. If the bucket is overdrawn, the connection
+    /// starts out throttled, so that reconnecting gains nothing.
     fn limit(&self, quota: QuotaType, limit: f64, set_for: &ClientEntity, sharers: ClientEntity) -> Limit {
         let now = Instant::now();
         let mut meters = self.meters.lock();
@@ -174,8 +179,8 @@ impl ClientQuotaManager {
                 if meter.last_throttled_ms <= since {
                     meter.throttled = Duration::ZERO;
                 }
-                // A full bucket that no connection holds equals a new bucket, so evicting it forgives no
-                // debt.
+                // Keep a bucket while a connection uses it, it has throttled recently, or it hasn't refilled.
+                // Any other bucket equals a new one, so evicting it lets no client escape throttling.
                 Arc::strong_count(shared) > 1 || !meter.throttled.is_zero() || !meter.bucket.is_full(now)
             });
         }
@@ -209,15 +214,16 @@ fn capped(quota: QuotaType, wait: Duration) -> Duration {
     wait.min(if quota == QuotaType::Request { REQUEST_THROTTLE_MAX } else { THROTTLE_MAX })
 }
 
-/// One quota of one connection.
+/// One connection's state for one type of quota: the shared token bucket, and the end of the connection's
+/// throttle time.
 struct Limit {
     meter: Arc<Mutex<Meter>>,
-    /// When this connection's throttle time ends. Other connections' later debts don't postpone it, so no
-    /// connection starves.
+    /// When this connection's throttle time ends. Later usage by other connections that share the bucket
+    /// doesn't postpone it, so no connection starves.
     until: Mutex<Instant>,
 }
 
-/// The quotas of a user and client id, at a version of the store.
+/// The quotas that apply to a user and client id, as resolved when the `SecurityStore` had this `version`.
 struct ResolvedQuotas {
     version: u64,
     user: String,
@@ -239,7 +245,8 @@ impl ConnectionThrottle {
         self.of(quota).map(|limit| limit.meter.lock().limit)
     }
 
-    /// Records usage, which may begin a throttle time.
+    /// Charges `amount` to the quota's token bucket. If that overdraws the bucket, this connection is
+    /// throttled.
     pub fn charge(&self, quota: QuotaType, amount: f64) {
         let limit = match self.of(quota) {
             Some(limit) if amount > 0.0 => limit,
@@ -275,7 +282,8 @@ impl ConnectionThrottle {
             .map_or(Duration::ZERO, |limit| limit.until.lock().saturating_duration_since(Instant::now()))
     }
 
-    /// `throttle_time_ms` for a response that counts against `quota` and the request quota.
+    /// The `throttle_time_ms` for a response: the remaining throttle time under `quota` or under
+    /// `request_percentage`, whichever is longer.
     pub fn time_ms(&self, quota: QuotaType) -> i32 {
         let remaining = self.remaining(quota).max(self.remaining(QuotaType::Request));
         i32::try_from(remaining.as_micros().div_ceil(1000)).unwrap_or(i32::MAX)

@@ -1,5 +1,6 @@
-//! Audits the changes of registry users. Tools write these users directly to the coordinator's tree, so no
-//! broker gets a request.
+//! Audits the changes of *registry users*: the accounts for the server's ZooKeeper-protocol port. Tools write
+//! these accounts directly to the ZooKeeper tree, so no broker gets a request that it could audit. Instead,
+//! each broker watches the nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,12 +11,13 @@ use super::Security;
 use super::audit::AuditedChange;
 
 impl Security {
-    /// Decrypts the node of a registry user.
+    /// Decrypts, with the cluster's secret, the stored account of a user of the ZooKeeper-protocol port.
     pub(super) fn registry_user(&self, name: &str, data: &[u8]) -> Option<RegistryUser> {
         RegistryUser::open(data, self.trust.credentials()?.secret(), &policy_path::registry_user(name)?)
     }
 
-    /// Audits every change of the registry users, starting from the `known` nodes.
+    /// Writes an audit entry whenever an account for the ZooKeeper-protocol port is created, replaced or
+    /// deleted. `known` has the accounts' encrypted nodes at the start, by name.
     pub(super) async fn audit_registry_users(&self, mut known: BTreeMap<String, Vec<u8>>) {
         let mut changes = self.store.changes();
         changes.mark_changed();

@@ -1,5 +1,5 @@
-//! Publishes in the registry the clients that would be denied if security were required, for `loggos security
-//! required`. A broker with nothing to report writes nothing.
+//! While security is optional, publishes in the registry the clients that would be denied if it were
+//! required. `loggos security required` reads these reports. A broker with nothing to report writes nothing.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
@@ -16,14 +16,16 @@ loggos_metrics::declare! {
         "Requests that open mode served and required mode would deny";
 }
 
-/// How soon a new client is reported.
+/// How often the broker checks for further clients that required security would deny, and publishes them in
+/// the registry.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How soon new counts of known clients are reported.
+/// How often the report is rewritten if only the request counts of the clients in it have changed.
 const COUNTS_INTERVAL: Duration = Duration::from_secs(60);
 const DENIALS_MAX: usize = 500;
 const REPORT_BYTES_MAX: usize = 256 << 10;
 
-/// The denials of the last hour that open mode did not enforce.
+/// The requests of the last hour that were served only because the cluster doesn't require security yet,
+/// counted by client and reason.
 #[derive(Default)]
 pub(super) struct UnenforcedDenials(Mutex<Tally>);
 
@@ -65,7 +67,8 @@ impl UnenforcedDenials {
     }
 }
 
-/// Keeps this broker's report current.
+/// Keeps this broker's report in the registry current. The report lists the clients that would be denied if
+/// security were required.
 pub(super) async fn publish(me: BrokerId, registry: Registry, denials: &UnenforcedDenials) {
     let mut published = ClientReport::default();
     let mut published_at = Instant::now();

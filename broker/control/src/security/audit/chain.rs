@@ -51,7 +51,7 @@ impl AuditChainPosition {
     }
 }
 
-/// The part of a hash chain that has been verified so far.
+/// One broker run's hash chain of audit entries, as far as the verifier has read it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct AuditChain {
     pub broker: i32,
@@ -63,7 +63,8 @@ pub struct AuditChain {
     pub last: u64,
     /// The last entry's hash.
     pub hash: String,
-    /// The latest hashes, to recognise entries that were sent twice.
+    /// The hashes of the latest entries, by sequence number, to recognise an entry that a producer retry
+    /// wrote twice.
     #[serde(skip)]
     recent: BTreeMap<u64, String>,
 }
@@ -85,7 +86,7 @@ pub enum ChainError {
     /// The entries of this inclusive range are missing before the checked entry.
     #[error("entries {1} to {2} of broker {0} are missing")]
     Missing(i32, u64, u64),
-    /// The entry names another predecessor.
+    /// The entry's `previous` field is not the hash of the entry before it.
     #[error("entry {1} of broker {0} does not follow the one before it")]
     BrokenLink(i32, u64),
 }
@@ -97,7 +98,8 @@ pub struct AuditChainVerifier {
 }
 
 impl AuditChainVerifier {
-    /// Checks the next entry. Verification goes on after an error.
+    /// Checks the next audit entry against the hash chain of its broker run. After an error, the caller can
+    /// go on with the following entries.
     pub fn check(&mut self, entry: &[u8]) -> Result<(), ChainError> {
         let (AuditChainPosition { broker, started_ms, sequence, previous }, own, stated) =
             parse(entry).ok_or(ChainError::NotAnEntry)?;
@@ -128,8 +130,8 @@ impl AuditChainVerifier {
         };
 
         chain.last = sequence;
-        // Continue from the stated hash, so that an altered entry doesn't also fail the link of its intact
-        // successor.
+        // Check the next entry against the hash that this entry states, and not against the computed hash.
+        // Otherwise one altered entry would also make its intact successor fail.
         chain.hash = stated.to_owned();
         chain.recent.insert(sequence, own);
         if chain.recent.len() > 2 * BATCH_ENTRIES {
@@ -138,7 +140,7 @@ impl AuditChainVerifier {
         result
     }
 
-    /// The chains seen, by broker and start.
+    /// The hash chains seen so far, one for each run of a broker, ordered by broker id and start time.
     pub fn chains(&self) -> impl Iterator<Item = &AuditChain> {
         self.chains.values()
     }

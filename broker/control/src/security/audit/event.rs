@@ -71,7 +71,9 @@ impl AuditEvent {
         }
     }
 
-    /// A change that didn't come through this broker. Only a holder of the secret can have made it.
+    /// The event for a change that this broker has only seen in the registry, without handling a request for
+    /// it. The principal is the server principal, since only a holder of the cluster's secret can make such a
+    /// change.
     pub(super) fn observed(action: String, change: AuditedChange) -> Self {
         let identity = ClientIdentity { principal: Principal::Server, ..ClientIdentity::default() };
         Self {

@@ -1,5 +1,6 @@
-//! The audit log: administrative changes, denials and failed logins, as JSON in the log target `audit` and in
-//! a topic. Recording never waits: an entry that finds the topic's queue full is only logged, and counted.
+//! The audit log: administrative changes, denials and failed logins, as JSON. Each entry goes to the server's
+//! log (target `audit`), and through a queue to the audit topic. Recording never waits: if that queue is
+//! full, the entry goes only to the server's log, and is counted as dropped.
 
 mod chain;
 mod event;
@@ -35,13 +36,15 @@ loggos_metrics::declare! {
         "Audit events that the audit topic will not get";
 }
 
-/// What [`protects`] enforces.
+/// The access rule for the audit topic that [`protects`] enforces, in words for denial messages.
 pub const TOPIC_RULE: &str =
     "only servers write or delete the audit topic, and anything else also needs alter on the cluster";
 
-/// Repeats of an event within this time become one entry.
+/// An audit event's first occurrence is written at once. Its repeats within this time are merged into one
+/// entry with a count.
 const MERGE_INTERVAL: Duration = Duration::from_secs(60);
-/// The most distinct events of one kind that are recorded per [`MERGE_INTERVAL`]. Changes have no limit.
+/// The most distinct denials, allowed actions or failed logins (each) that are audited per
+/// [`MERGE_INTERVAL`]. Administrative changes have no limit.
 const DISTINCT_MAX: usize = 1000;
 /// How long a shutdown waits for the queued entries to reach the audit topic.
 const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
@@ -49,13 +52,15 @@ const FLUSH_DEADLINE: Duration = Duration::from_secs(2);
 const QUEUE_BYTES: usize = 8 << 20;
 /// The most actions, reasons and errors in one entry. A larger change is split into several entries.
 const ITEMS_MAX: usize = 25;
-/// The most changed values in one entry. With [`ITEM_LENGTH_MAX`], the limits keep an entry below the audit
-/// topic's largest batch.
+/// The most changed values in one audit entry. This limit, `ITEMS_MAX` and [`ITEM_LENGTH_MAX`] together keep
+/// an entry below the audit topic's `max.message.bytes`.
 const CHANGES_MAX: usize = 8;
-/// The listener name in entries about the coordinator's port.
+/// The listener name in audit entries about failed logins on the server's ZooKeeper-protocol port.
 const COORDINATOR: &str = "COORDINATOR";
 
-/// Whether the action is denied because it is on the audit topic, whatever that topic's ACLs say.
+/// Whether the audit topic's built-in protection denies this action, whatever the topic's ACLs say. Reading
+/// or describing the topic, and altering its configs, need Alter on the cluster. All other operations on it
+/// are denied.
 pub fn protects(authorizer: &Authorizer, action: AclAction<'_>, resource: Resource<'_>) -> bool {
     if resource != Resource::topic(TOPIC) {
         return false;
@@ -80,7 +85,8 @@ pub(super) enum AuditScope {
 }
 
 impl AuditScope {
-    /// Derives the level from the config `loggos.audit`.
+    /// Derives which events are audited from the config `loggos.audit`. With `auto` and no configured
+    /// authorizer, events are audited only while the cluster requires security.
     pub(super) fn new(config: AuditLevel, has_authorizer: bool) -> Self {
         match config {
             AuditLevel::Off => Self::Off,
@@ -98,7 +104,8 @@ struct Queue {
     bytes: usize,
 }
 
-/// The events of the current merge interval, each with how often it has repeated since its entry was written.
+/// The audit events that were written recently, each with how often it has repeated since. The repeats are
+/// written as one entry every `MERGE_INTERVAL`.
 type Repeats = BTreeMap<EventKind, BTreeMap<AuditEvent, u64>>;
 
 /// One broker's audit log, which writes each entry to the log and queues it for the audit topic.
@@ -106,8 +113,9 @@ pub struct AuditLog {
     level: AuditScope,
     trust: Trust,
     next: Mutex<AuditChainPosition>,
-    /// The repeated events. The lock is held while an event is recorded, so that no event follows the switch
-    /// to mode `open`.
+    /// The counts of repeated events that have yet to be written. This lock is also held while any event is
+    /// recorded, which orders events with changes of the security mode. So no event is written after the
+    /// entry that says that security is no longer required.
     repeats: Mutex<Repeats>,
     queue: watch::Sender<Queue>,
 }
@@ -115,7 +123,8 @@ pub struct AuditLog {
 impl AuditLog {
     pub(super) fn new(me: BrokerId, level: AuditScope, trust: Trust) -> Self {
         if trust.options().is_unused {
-            // The security policy that a new server starts with is not a change, so discard its notices.
+            // On a new server, discard the notifications that `trust` has queued about its security mode and
+            // secret. Setting them up for the first time is not a change to audit.
             trust.take_notices();
         }
 
@@ -156,7 +165,7 @@ impl AuditLog {
         });
     }
 
-    /// Records a change that didn't come through this broker.
+    /// Records a change that this broker has only seen in the registry, without handling a request for it.
     pub(super) fn observed(&self, action: String, change: AuditedChange) {
         self.record(AuditEvent::observed(action, change));
     }
@@ -164,7 +173,8 @@ impl AuditLog {
     pub fn record(&self, event: AuditEvent) {
         if self.records(event.event) {
             let mut repeats = self.repeats.lock();
-            // A waiting notice, such as the switch to mode `required`, happened before this event.
+            // First audit what `trust` has queued, such as a switch of the security mode to `required`. That
+            // happened before this event, so its entry must come first.
             self.record_notices(&mut repeats);
             self.record_locked(&mut repeats, event);
         }
@@ -213,7 +223,8 @@ impl AuditLog {
 
         let [before, after] = modes;
         if before != after {
-            // The repeats happened in the old mode, so their entries come before the switch.
+            // Write the pending counts of repeated events first. Those events happened under the old security
+            // mode, so their entries belong before the entry for the switch.
             self.append_repeats(repeats);
             let change =
                 AuditedChange::new("security mode", Some(before.to_string()), Some(after.to_string()));
@@ -236,7 +247,8 @@ impl AuditLog {
     }
 
     fn append(&self, event: &AuditEvent, count: u64) {
-        // Hold the lock to the end, so that the log and the queue get the entries in the chain's order.
+        // Hold this lock until the function ends, so that the server's log and the audit topic's queue get
+        // the entries in the order of their hash chain.
         let mut next = self.next.lock();
         let entry = next.append(clock::now().raw(), event, count);
         tracing::info!(target: "audit", reserved = tracing::field::Empty, "audit {entry}");
@@ -251,8 +263,9 @@ impl AuditLog {
         });
     }
 
-    /// The background task: records the server's security notices, and the repeated events at the end of each
-    /// interval.
+    /// The background task. Audits what `trust` reports: changes of the security mode or the cluster's
+    /// secret, and failed logins on the ZooKeeper-protocol port. Every `MERGE_INTERVAL`, also writes the
+    /// counts of repeated events.
     pub(super) async fn run(&self) {
         let mut next_merge = Instant::now() + MERGE_INTERVAL;
         loop {
@@ -266,7 +279,8 @@ impl AuditLog {
         }
     }
 
-    /// Before a shutdown: writes the pending repeats, and gives the topic a moment to take everything.
+    /// Before a shutdown: writes the pending counts of repeated events, and waits up to `FLUSH_DEADLINE` for
+    /// the queued entries to reach the audit topic.
     #[boxed]
     pub async fn flush(&self) {
         self.append_pending();

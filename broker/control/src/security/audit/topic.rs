@@ -18,12 +18,12 @@ use crate::metadata::Metadata;
 use crate::security::Security;
 use crate::transaction::{BrokerConnectionPool, PeerError};
 
-/// How long each step of a write may take.
+/// The timeout for creating the audit topic, and for each produce request to it.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
 /// A warning is logged after this many failures in a row. A new topic or leader causes a few failures.
 const FAILURES_TOLERATED: u64 = 20;
-/// A batch ends with the entry that passes this size.
+/// Entries are added to a record batch until their total size reaches this limit.
 const BATCH_BYTES: usize = 256 << 10;
 /// The audit topic's configs: a retention of 90 days or 1 GiB, whatever the brokers' defaults are.
 const CONFIGS: [(&str, &str); 5] = [
@@ -67,8 +67,8 @@ impl TopicWriter {
             let (count, batch) =
                 unacknowledged.take().unwrap_or_else(|| first_batch(&queue.borrow(), producer));
             let Err(error) = self.write(batch.clone()).await else {
-                // The ISR has the batch. Only this task removes entries, so the batch is still the queue's
-                // first `count` entries.
+                // The batch is acknowledged, so remove its entries from the queue. Only this task removes
+                // entries, so they are still the first `count`.
                 failures = 0;
                 producer.base_sequence = producer.base_sequence.plus(count as i32);
                 queue.send_modify(|queue| {
@@ -80,8 +80,8 @@ impl TopicWriter {
             };
 
             match error {
-                // The leader will never accept this batch, as after an unclean election, so start over with a
-                // new producer id.
+                // After a non-retriable error, such as an out-of-order sequence after an unclean election,
+                // the leader will never accept this batch. Send the entries again under a new producer id.
                 WriteError::Produce(PeerError::Rejected(code)) if !code.retriable() => {
                     producer = new_producer()
                 }

@@ -30,7 +30,8 @@ impl AuditedChanges {
         }));
     }
 
-    /// Notes the quotas and credentials of an entity that differ.
+    /// Notes each quota or SCRAM credential of `entity` (a user, client id or IP address) that differs
+    /// between `before` and `after`.
     pub fn configs(&self, entity: &ClientEntity, before: &Configs, after: &Configs) {
         let keys: BTreeSet<&String> = before.keys().chain(after.keys()).collect();
         self.0.lock().extend(keys.into_iter().filter(|key| before.get(*key) != after.get(*key)).map(|key| {

@@ -1,4 +1,5 @@
-//! Advice about ACLs, for logs and tools.
+//! Advice about ACLs, for logs and tools: the command that would allow a denied operation, and why an ACL can
+//! never match.
 
 use std::net::IpAddr;
 
@@ -8,7 +9,7 @@ use loggos_protocol::printable::{self, shell_word};
 
 use super::USER_TYPE;
 
-/// The longest name in an advised command, in bytes.
+/// The longest user or resource name, in bytes, for which a `loggos acl allow` command is suggested.
 const NAME_BYTES_MAX: usize = 400;
 
 /// The `loggos acl allow` command that grants exactly this user this operation on this resource. The names
@@ -25,7 +26,8 @@ pub fn allow_command(user: &str, operation: Operation, resource: Resource<'_>) -
         return None;
     }
 
-    // Prefix `User:` if the name would otherwise be parsed as a whole principal, or as an option.
+    // Prefix `User:` if `loggos acl allow` would otherwise misread the name: one with a colon as `Type:name`,
+    // and one with a leading dash as an option.
     let user_type = if user.contains(':') || user.starts_with('-') { USER_TYPE } else { "" };
     let literal = if name.ends_with(WILDCARD) { "--literal " } else { "" };
     let end_of_options = if name.starts_with('-') { "-- " } else { "" };

@@ -135,7 +135,8 @@ impl PatternAcls {
     }
 }
 
-/// Whether an entry is about this operation and host. Only an entry that allows implies other operations.
+/// Whether an ACL entry covers the action's operation and client host. As in Kafka, Allow for Read, Write,
+/// Delete or Alter implies Describe, and for AlterConfigs implies DescribeConfigs. Deny implies nothing.
 fn applies(entry: &AclEntry, action: AclAction<'_>) -> bool {
     use Operation::{All, Alter, AlterConfigs, Delete, Describe, DescribeConfigs, Read, Write};
     let covers = match (entry.operation, action.operation) {
@@ -251,7 +252,8 @@ impl Authorizer {
 
     /// Whether the action is allowed on some resource of a type (KIP-679). Takes time linear in the patterns.
     pub fn allows_any(&self, action: AclAction<'_>, resource_type: ResourceType) -> bool {
-        // The empty name stands for all resources that only the wildcard pattern matches.
+        // First decide for the empty name, which only the wildcard pattern `*` matches. If that gives a
+        // decision, it is the answer, and no other pattern needs checking.
         match self.decide(action, Resource { resource_type, name: "" }) {
             AclDecision::NoMatch => {}
             decision => return decision.is_allowed(),

@@ -1,5 +1,5 @@
-//! This broker's copy of the registry's ACLs, quotas, Kafka users and registry users, and the writes that
-//! change them.
+//! This broker's copy of the registry's ACLs, quotas, Kafka users and registry users (the accounts for the
+//! ZooKeeper-protocol port), and the writes that change them.
 //!
 //! Watches keep the copy current within milliseconds. A caller that is about to deny a client calls
 //! [`SecurityStore::refresh`] first, so a user or an ACL works on every broker as soon as its creation is
@@ -32,7 +32,8 @@ use crate::controller::AdminError;
 use loggos_config::Configs;
 pub use state::SecurityState;
 
-/// How long a caller waits for a refresh. After that, the cached state decides.
+/// How long a caller waits for the cached ACLs and users to be synced with the registry. After that, it
+/// decides by the cache as it is.
 const REFRESH_DEADLINE: Duration = Duration::from_secs(2);
 /// How often to try a change that conflicts with other brokers' changes.
 const ATTEMPTS: u64 = 20;
@@ -56,13 +57,16 @@ struct Shared {
     state: RwLock<SecurityState>,
     has_quotas: AtomicBool,
     version: watch::Sender<u64>,
-    /// The number of refreshes that have been requested. Each request takes the next number as its ticket.
+    /// How many syncs with the registry callers have requested. Each caller increments this counter, and
+    /// keeps the new value as its ticket. It then waits until `served` reaches the ticket.
     tickets: AtomicU64,
-    /// The highest ticket whose refresh is complete.
+    /// The value that `tickets` had when the last completed sync with the registry began. Callers with a
+    /// ticket up to this value can stop waiting.
     served: watch::Sender<u64>,
     refresh_requested: Notify,
     catch_up_requested: Notify,
-    /// Keeps this broker's own changes from conflicting with each other.
+    /// Held while this broker writes ACLs, quotas or credentials, so that its own compare-and-set writes
+    /// don't conflict with each other.
     writing: Mutex<()>,
 }
 
@@ -76,7 +80,7 @@ impl Shared {
     }
 }
 
-/// The store's handle; clones share the state.
+/// A handle to this broker's cached ACLs, users and quotas. Clones share the cache.
 #[derive(Clone)]
 pub struct SecurityStore {
     registry: Registry,
@@ -140,8 +144,9 @@ impl SecurityStore {
         self.shared.version.subscribe()
     }
 
-    /// Waits until the state has every change that was acknowledged before the call, if the registry
-    /// responds. Callers share at most ten syncs a second.
+    /// Waits until the cached ACLs, users and quotas have every change that the registry acknowledged before
+    /// this call, or until `REFRESH_DEADLINE`. Unauthorized clients can trigger this call, so all callers
+    /// share at most ten ZooKeeper syncs a second.
     #[boxed]
     pub async fn refresh(&self) {
         self.request_sync(&self.shared.refresh_requested).await;
@@ -155,8 +160,8 @@ impl SecurityStore {
     }
 
     async fn request_sync(&self, requested: &Notify) -> bool {
-        // The watcher reads `tickets` before it syncs, so only a sync that begins after this increment can
-        // serve the ticket.
+        // Take a ticket, and wait until the watcher task has served it. That task reads `tickets` before each
+        // sync with the registry, so only a sync that begins after this increment counts for this caller.
         let ticket = self.shared.tickets.fetch_add(1, Ordering::SeqCst) + 1;
         requested.notify_one();
         let mut served = self.shared.served.subscribe();
@@ -179,7 +184,8 @@ impl SecurityStore {
         let _writing = self.shared.writing.lock().await;
         let mut attempt = 0;
         loop {
-            // The parent of a user's client quotas has a version but no data.
+            // The node may exist without data: a user's node is created empty as the parent of that user's
+            // per-client-id quotas. Treat it as having no configs, but keep its version for the write.
             let node = self.registry.session().get_latest(&path).await?;
             let before = match node.as_ref().filter(|node| !node.data.is_empty()) {
                 Some(node) => ConfigRecord::from_bytes(&node.data).map_err(RegistryError::from)?.config,

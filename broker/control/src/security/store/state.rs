@@ -18,13 +18,15 @@ pub(super) type SecurityNodes = Vec<(String, Option<Znode>)>;
 
 pub struct SecurityState {
     pub authorizer: Authorizer,
-    /// The quotas of the entities that have any.
+    /// The quotas of each user, client id, pair of both, or IP address that has any.
     pub quotas: BTreeMap<ClientEntity, BTreeMap<QuotaType, f64>>,
-    /// The configs of the users that have any.
+    /// The SCRAM credentials and quotas of each user that has any, by user name.
     pub(super) users: BTreeMap<String, Configs>,
-    /// The encrypted records of the registry users, by name.
+    /// The encrypted accounts for the server's ZooKeeper-protocol port, by user name.
     pub(crate) registry_users: BTreeMap<String, Vec<u8>>,
-    /// The nodes of deleted or replaced registry users that had an unmarked certificate, by name.
+    /// The deleted or replaced accounts for the ZooKeeper-protocol port whose certificate didn't state its
+    /// kind of user, by name. Each has the certificate's time, so that the certificate can't pass as that of
+    /// a Kafka user with the same name.
     pub(crate) former_registry_users: BTreeMap<String, Vec<u8>>,
 }
 
@@ -89,8 +91,9 @@ impl SecurityState {
     pub(super) fn connection_creation_rate(&self, address: IpAddr) -> Option<f64> {
         let is_address =
             |name: &str| name.parse().is_ok_and(|ip: IpAddr| ip.to_canonical() == address.to_canonical());
-        // Search backwards, so that the default quota comes last. `Ip` sorts after all other entities, and
-        // its default before all addresses.
+        // Find the quota for this address, or else the default IP quota. In the map's order, the `Ip`
+        // entities come last, and begin with the default. So a backward search tries all specific addresses
+        // before the default.
         let mut addresses = self.quotas.range(ClientEntity::Ip(EntityName::Default)..).rev();
         let (_, quotas) = addresses
             .find(|(entity, _)| matches!(entity, ClientEntity::Ip(ip) if ip.name().is_none_or(is_address)))?;

@@ -16,21 +16,24 @@ use super::Shared;
 use super::state::{SecurityNodes, SecurityState};
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The least time between two registry syncs that are caused by denied clients.
+/// The least time between two ZooKeeper syncs that recheck a denied client's ACLs or credentials. It limits
+/// the load that such clients can put on the registry.
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The subtrees that store the registry users, who may use the coordinator's port.
+/// The subtrees that store the present and the former accounts for the server's ZooKeeper-protocol port.
 const REGISTRY_USER_ROOTS: [&str; 2] = [REGISTRY_USERS, FORMER_REGISTRY_USERS];
 
 /// The ZooKeeper watches on the ACLs, users and quotas.
 pub(super) struct SecurityWatches {
-    /// Changed paths, and `None` when a watch has ended.
+    /// One stream for each watched subtree. It yields the paths that change, and `None` once the watch has
+    /// ended.
     events: Vec<BoxStream<'static, Option<String>>>,
     /// Whether the ZooKeeper ensemble is too old for persistent watches, so that changes must be polled.
     is_polling: bool,
 }
 
-/// Sets the watches, and then reads everything.
+/// Sets the watches on the ACLs, users and quotas, and then reads all their nodes. In this order, no change
+/// is missed.
 pub(super) async fn load(registry: &Registry) -> Result<(SecurityWatches, SecurityNodes), RegistryError> {
     let session = registry.session();
     session.sync().await?;
@@ -50,7 +53,8 @@ pub(super) async fn load(registry: &Registry) -> Result<(SecurityWatches, Securi
     Ok((watches, registry.nodes(paths).await?))
 }
 
-/// Applies the registry's changes and serves refreshes until the task is aborted.
+/// Keeps the cached ACLs, users and quotas current, and syncs with the registry when callers request that.
+/// Runs until the task is aborted.
 pub(super) async fn run(shared: Arc<Shared>, registry: Registry, mut watches: SecurityWatches) {
     loop {
         follow(&shared, &registry, watches).await;
@@ -58,7 +62,8 @@ pub(super) async fn run(shared: Arc<Shared>, registry: Registry, mut watches: Se
     }
 }
 
-/// Applies the registry's changes. Returns `None` when some changes may have been missed.
+/// Applies watch events to the cached ACLs, users and quotas. Returns (always `None`) only when changes may
+/// have been missed, as after a lost connection. The caller then reads everything again.
 async fn follow(shared: &Shared, registry: &Registry, mut watches: SecurityWatches) -> Option<()> {
     let mut next_refresh = Instant::now();
     loop {
@@ -72,12 +77,14 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: SecurityWatch
             () = shared.catch_up_requested.notified() => None,
         };
 
-        // No changed path means that a sync was requested. The sync serves all tickets that were taken before
-        // it began.
+        // If no path has changed, a caller has requested a sync with the registry. Note the latest request
+        // number (`tickets`) now: the sync satisfies all requests that were made before it begins.
         let ticket = changed.is_none().then(|| shared.tickets.load(Ordering::SeqCst));
         if ticket.is_some() {
             if watches.is_polling {
-                // No events come, so only `reload` can serve the tickets.
+                // This ZooKeeper has no persistent watches, so a sync would deliver no events. Return after a
+                // pause, so that the caller reads everything again, which also satisfies the waiting
+                // requests.
                 tokio::time::sleep(REFRESH_INTERVAL).await;
                 return None;
             }
@@ -88,7 +95,8 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: SecurityWatch
 
         let mut paths = BTreeSet::from_iter(changed);
         for events in &mut watches.events {
-            // Unconstrained, or Tokio's budget could hide an event that has arrived.
+            // Take all events that have already arrived. Poll outside Tokio's cooperative budget, which could
+            // otherwise make a ready stream look empty.
             while let Some(event) = tokio::task::unconstrained(events.next()).now_or_never() {
                 paths.insert(event??);
             }
@@ -104,11 +112,13 @@ async fn follow(shared: &Shared, registry: &Registry, mut watches: SecurityWatch
     }
 }
 
-/// Reads everything again. The old state stays in force until that succeeds.
+/// Reads all ACLs, users and quotas again with new watches, retrying until that succeeds. The old cache stays
+/// in force until then.
 async fn reload(shared: &Shared, registry: &Registry) -> SecurityWatches {
     let mut is_logged = false;
     loop {
-        // Read the ticket before `load` syncs, so that this reload doesn't count for a later request.
+        // Note the latest sync request's number before `load` syncs. A request that arrives later may need
+        // changes that this read misses, so it must not be marked as served.
         let ticket = shared.tickets.load(Ordering::SeqCst);
         match load(registry).await {
             Ok((watches, nodes)) => {
