@@ -2,7 +2,7 @@
 
 use loggos_protocol::printable::is_control;
 
-/// The characters of a name that are logged.
+/// The most characters of a client-chosen name that are logged.
 const NAME_MAX: usize = 400;
 
 pub fn truncate(text: &str, length: usize) -> String {

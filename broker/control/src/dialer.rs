@@ -1,8 +1,8 @@
 //! How a broker connects to another, and proves that it is a broker (decision 0022).
 //!
-//! Where security is required, a broker presents a server certificate of the cluster's authority. Otherwise
-//! the broker logs in with a random token whose digest is in its registration. A token needs no cluster
-//! secret, and no TLS, so replication can use `sendfile`.
+//! Where security is required, a broker presents a server certificate from the cluster's built-in CA.
+//! Otherwise the broker logs in by SASL/PLAIN with a random token, whose digest it has published in its
+//! broker registration. A token needs no cluster secret, and no TLS, so replication can use `sendfile`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,20 +28,24 @@ use crate::metadata::{BrokerView, ClusterView, Metadata};
 use loggos_config::scope::Scope;
 use loggos_config::{Configs, LISTENER_KEYS, keys};
 
-/// The user name that goes with a broker's token.
+/// The SASL/PLAIN user name with which a broker logs in to another broker. The password is the broker's
+/// random token.
 pub const TOKEN_USER: &str = "loggos:broker";
-/// The prefix of a broker's client id. The prefix proves nothing, but allows the client to log in with a
-/// broker token.
+/// The prefix of the client id on connections between brokers. The prefix proves nothing, but only a client
+/// with this prefix may try to log in with a broker's random token.
 pub const CLIENT_ID_PREFIX: &str = "broker-";
-/// How long a token's registration may take to reach this broker's view.
+/// When a peer logs in with an unknown broker token, this broker waits this long for a broker registration
+/// with the token's digest to appear in its metadata.
 const REGISTRATION_DEADLINE: Duration = Duration::from_secs(1);
 
-/// A broker's own credentials for connecting to other brokers, besides the cluster's secret.
+/// What a broker uses to authenticate to other brokers when it has no certificate from the cluster's built-in
+/// CA: a random login token, and perhaps the inter-broker listener's keystore.
 pub struct BrokerCredentials {
     token: Password,
     /// The TLS settings from the inter-broker listener's own keystore and truststore.
     own_tls: Option<Security>,
-    /// Whether the token grants more access than an anonymous client has, and so must be kept secret.
+    /// Whether this broker's login token must be kept from strangers. That is so if the cluster restricts
+    /// access, so that the token grants more than an anonymous client has.
     is_token_secret: bool,
 }
 
@@ -57,7 +61,8 @@ impl BrokerCredentials {
         Ok(Self { token, own_tls, is_token_secret: restricts_access(&configs.start, listeners) })
     }
 
-    /// The token's digest, which goes into the registration.
+    /// The SHA-256 digest of this broker's login token. The broker publishes the digest in its registration,
+    /// so that other brokers can verify the token.
     pub fn token_digest(&self) -> String {
         digest(&self.token)
     }
@@ -71,7 +76,8 @@ fn restricts_access(configs: &Configs, listeners: &[ListenerSpec]) -> bool {
         || protocols.any(|protocol| protocol != SecurityProtocol::Plaintext)
 }
 
-/// TLS from a listener's stores, reloaded when they or their passwords change.
+/// The client-side TLS settings for connections to other brokers, from the keystore and truststore of
+/// `listener`. They are reloaded when the stores or their passwords change.
 fn own_tls(configs: Arc<ReloadableConfigs>, listener: String) -> Result<Security, ConfigError> {
     let load = move |configs: &Configs| {
         let scope = Scope::new(configs, &listener);
@@ -83,7 +89,8 @@ fn own_tls(configs: Arc<ReloadableConfigs>, listener: String) -> Result<Security
     let loaded = Mutex::new((configs.start.clone(), load(&configs.start)?));
     Ok(Security::tls_with(move || {
         let mut loaded = loaded.lock();
-        // Ignore a failed reload here: the listener logs why its stores can't be reloaded.
+        // Use the current configs if they have changed and are usable. Otherwise keep the last TLS settings,
+        // without logging: the listener reloads the same stores, and logs the failure.
         if let Ok(current) = configs.current()
             && current != loaded.0
             && let Ok(security) = load(&current)
@@ -112,7 +119,8 @@ pub enum LinkSymptom {
     NoConnection,
 }
 
-/// The brokers whose links have shown a symptom, and wait to be probed.
+/// The brokers to which a connection has failed or a response is late, until the link prober picks them up
+/// and tests the network links.
 #[derive(Default)]
 struct Suspects {
     symptoms: Mutex<BTreeMap<BrokerId, LinkSymptom>>,
@@ -139,8 +147,8 @@ impl Dialer {
         self.me
     }
 
-    /// Requests a probe of the link to `broker`. Only the probe marks a link as bad, so a false alarm does no
-    /// harm.
+    /// Asks the link prober to test the network link to `broker`, because of `symptom`. Only a failed test
+    /// marks a link as bad, so a false alarm does no harm.
     pub fn suspect(&self, broker: BrokerId, symptom: LinkSymptom) {
         let mut symptoms = self.suspects.symptoms.lock();
         let worst = symptoms.entry(broker).or_insert(symptom);
@@ -148,7 +156,8 @@ impl Dialer {
         self.suspects.added.notify_one();
     }
 
-    /// Waits until links are suspected, and takes the suspicions. Cancel-safe.
+    /// Waits until `suspect` has been called, and takes the suspected brokers, each with its worst symptom.
+    /// Cancel-safe.
     pub(crate) async fn suspects(&self) -> BTreeMap<BrokerId, LinkSymptom> {
         self.suspects.added.notified().await;
         std::mem::take(&mut *self.suspects.symptoms.lock())
@@ -165,8 +174,9 @@ impl Dialer {
 
         if let Some(security) = self.by_certificate(&[&peer]) {
             let opened = Connection::open_expecting(address, &client_id, &security, expected, deadline).await;
-            // In a cluster that doesn't require security, the peer may have a keystore instead of the
-            // cluster's secret, so fall back to the token.
+            // If connecting with the built-in CA's certificate fails, fall through to the token login below,
+            // unless the cluster requires security. The peer may use a keystore of its own, and not know the
+            // built-in CA.
             if opened.is_ok() || self.trust.mode() == Mode::Required {
                 return opened;
             }
@@ -179,12 +189,15 @@ impl Dialer {
         Connection::open_expecting(address, &client_id, &security, expected, deadline).await
     }
 
-    /// The client id that [`security`](Self::security) needs.
+    /// The client id for connections to other brokers. A client that uses the settings of
+    /// [`security`](Self::security) must send this id, or its token login is refused.
     pub fn client_id(&self) -> String {
         format!("{CLIENT_ID_PREFIX}{}", self.me)
     }
 
-    /// The security settings that work with all live brokers in the cluster's current security mode.
+    /// The TLS and SASL settings for a client inside this broker that may connect to any live broker. They
+    /// use this server's certificate if the cluster requires security or its brokers expect TLS, and
+    /// otherwise the broker's login token.
     pub fn security(&self) -> Security {
         let view = self.metadata.view();
         let peers: Vec<_> = view.brokers.values().collect();
@@ -213,7 +226,8 @@ impl Dialer {
         transport.with_sasl(Sasl::plain(TOKEN_USER, self.credentials.token.expose()))
     }
 
-    /// Whether a token is that of a live broker.
+    /// Whether `token`, which a peer has sent as its password, matches the token digest in a live broker's
+    /// registration. Waits briefly, in case the peer has only just registered.
     #[boxed]
     pub async fn is_registered(&self, token: &Password) -> bool {
         // The comparison need not take constant time: it can reveal only a digest of a random token.

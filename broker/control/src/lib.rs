@@ -1,4 +1,5 @@
-//! The broker's control plane: all that acts through the registry, and touches no log.
+//! The broker's control plane: everything that acts through the *registry*, and touches no log. The registry
+//! is the cluster's metadata in a ZooKeeper-protocol tree, and a *view* is a broker's cached snapshot of it.
 //!
 //! | module | responsibility |
 //! |---|---|

@@ -1,12 +1,13 @@
-//! Confines a panic to the group, transactional id or share partition whose state it may have damaged.
+//! Confines a panic to the *subject* (a group, transactional id or share partition) whose state it may have
+//! damaged.
 //!
 //! Clients shape that state, so a panic that ended the process could be repeated on one server after another.
-//! Instead the state's owner drops it from memory, fails the waiting requests with a retriable error, and
-//! loads the state again. Reloading is as safe as a failover: the registry has all that was acknowledged, and
-//! gets nothing from the step that panicked.
+//! Instead, the subject's coordinator drops the state from memory, fails the waiting requests with a
+//! retriable error, and loads the state again. Reloading is as safe as a failover: the registry has all that
+//! was acknowledged, and gets nothing from the step that panicked.
 //!
-//! A subject that panics again is *quarantined*: its owner doesn't load it for a while. So a bug that its
-//! stored state triggers can't keep the broker and the registry busy.
+//! A subject that panics again is *quarantined*: its coordinator doesn't load it for a while. So a bug that
+//! its stored state triggers can't keep the broker and the registry busy.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::time::{Duration, Instant};
@@ -27,11 +28,14 @@ loggos_metrics::declare! {
         "Groups, transactional ids and share partitions that are not served because they panicked repeatedly";
 }
 
-/// A second panic of the same subject within this time begins a quarantine.
+/// If the same group, transactional id or share partition panics twice within this time, it is quarantined:
+/// not served for `QUARANTINE_TIME`.
 const RECURRENCE_WINDOW: Duration = Duration::from_secs(3600);
-/// How long a quarantine lasts. It ends by itself, because the client that triggered the bug may be gone.
+/// How long a group, transactional id or share partition is not served after repeated panics. The time is
+/// limited, because the client that triggered the bug may be gone by then.
 const QUARANTINE_TIME: Duration = Duration::from_secs(300);
-/// The most subjects whose panics are remembered. Beyond that, the oldest panic is forgotten.
+/// The most groups, transactional ids and share partitions whose last panic is remembered. Beyond that, the
+/// oldest panic is forgotten.
 const SUBJECTS_MAX: usize = 1000;
 
 /// What a panic is confined to: a unit of state that is stored, loaded and dropped as a whole.
@@ -43,7 +47,8 @@ pub enum QuarantineSubject {
 }
 
 impl QuarantineSubject {
-    /// Whether a client is authorized to learn the subject's name.
+    /// Whether a client may be told that this group, transactional id or share partition is quarantined.
+    /// `may_describe` checks the client's Describe permission on a resource.
     pub fn is_visible(&self, may_describe: &dyn Fn(Resource<'_>) -> bool) -> bool {
         match self {
             Self::Group(group) => may_describe(Resource::group(group.as_str())),
@@ -78,11 +83,12 @@ impl From<CaughtPanic> for ErrorCode {
     }
 }
 
-/// Decides for a test whether the [`Quarantine::fail_point`] of this name panics.
+/// A test hook: given the name of a [`Quarantine::fail_point`], returns whether the code should panic there.
 pub type FailPoints = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// One broker's record of contained panics. The `Default` value catches no panics, so that a failed assertion
-/// fails a simulation.
+/// Catches panics in the handling of a group, transactional id or share partition, and remembers which of
+/// these have panicked. The `Default` value lets panics propagate, so that a failed assertion fails a
+/// simulation test.
 #[derive(Default)]
 pub struct Quarantine {
     catches_panics: bool,
@@ -94,7 +100,8 @@ pub struct Quarantine {
 struct History {
     panic_count: u64,
     last_panics: Deadlines<QuarantineSubject>,
-    /// When the quarantines of some of those subjects end, or have ended.
+    /// For each entry of `last_panics` that has panicked repeatedly, the time until which it is not served.
+    /// The time may have passed.
     quarantine_ends: Deadlines<QuarantineSubject>,
 }
 
@@ -106,7 +113,8 @@ impl History {
 }
 
 impl Quarantine {
-    /// A quarantine that catches panics, as a server needs.
+    /// Creates a `Quarantine` that catches panics, as a real server needs. The `Default` value, for
+    /// simulations, lets them propagate.
     pub fn catching(fail_points: Option<FailPoints>) -> Self {
         Self { catches_panics: true, fail_points, history: Mutex::default() }
     }
@@ -130,8 +138,9 @@ impl Quarantine {
         }
     }
 
-    /// Reports that a subject's state was dropped after a panic, and quarantines the subject if the panic is
-    /// a repeat.
+    /// Logs and counts a caught panic, after the caller has dropped the in-memory state of `subject`. If the
+    /// subject has already panicked within `RECURRENCE_WINDOW`, it is quarantined: not loaded again for
+    /// `QUARANTINE_TIME`.
     pub fn record_panic(&self, subject: &QuarantineSubject, now: Instant) {
         let mut history = self.history.lock();
         history.panic_count += 1;
@@ -158,7 +167,8 @@ impl Quarantine {
         }
     }
 
-    /// When a subject may be loaded again; `None` unless it is quarantined.
+    /// When the quarantine of a group, transactional id or share partition ends, so that it may be loaded
+    /// again; `None` if it isn't quarantined now.
     pub fn until(&self, subject: &QuarantineSubject, now: Instant) -> Option<Instant> {
         self.history.lock().quarantine_ends.get(subject).filter(|end| now < *end)
     }
@@ -167,12 +177,14 @@ impl Quarantine {
         self.until(subject, now).is_some()
     }
 
-    /// Forgets the panics of a subject whose stored state was deleted.
+    /// Forgets the panics of a group, transactional id or share partition, and ends its quarantine. Called
+    /// when its stored state has been deleted.
     pub fn release(&self, subject: &QuarantineSubject) {
         self.history.lock().forget(subject);
     }
 
-    /// The subjects that are quarantined.
+    /// The groups, transactional ids and share partitions that are not served now, because they have panicked
+    /// repeatedly.
     pub fn subjects(&self, now: Instant) -> Vec<QuarantineSubject> {
         let history = self.history.lock();
         let current = history.quarantine_ends.iter().filter(|(end, _)| now < *end);

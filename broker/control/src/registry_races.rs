@@ -1,4 +1,5 @@
-//! Helpers for tests that interleave the requests of two sessions with a real coordinator.
+//! Helpers for tests of races, which interleave the requests of two ZooKeeper sessions on a real coordination
+//! server.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::pin::Pin;
@@ -13,7 +14,8 @@ use crate::metadata::BrokerView;
 
 const SESSION: Duration = Duration::from_secs(30);
 
-/// Polls `work` until it has been pending `waits` times; returns its result if it ends first.
+/// Runs `work` past `waits` await points, and leaves it suspended at the next, so that a test can do
+/// something in between. Returns `None` then, or the result if `work` finishes first.
 pub async fn part_of<T>(work: &mut (impl Future<Output = T> + Unpin), mut waits: usize) -> Option<T> {
     std::future::poll_fn(|context| match Pin::new(&mut *work).poll(context) {
         Poll::Ready(end) => Poll::Ready(Some(end)),
@@ -26,7 +28,7 @@ pub async fn part_of<T>(work: &mut (impl Future<Output = T> + Unpin), mut waits:
     .await
 }
 
-/// Starts a coordinator with a new cluster, and connects to it twice.
+/// Starts a ZooKeeper-protocol coordination server with an empty cluster, and opens two sessions with it.
 pub async fn two_sessions(dir: &tempfile::TempDir) -> (CoordinatorHandle, Registry, Registry) {
     let any_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
     let options = CoordinatorOptions {

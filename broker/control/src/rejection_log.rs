@@ -1,5 +1,5 @@
-//! Logs rejected clients at the default level: one line with the client, the reason and the remedy. Repeats
-//! are logged once a minute, with the number of suppressed lines.
+//! Logs why clients are rejected, at a level that is visible by default: one line with the client, the reason
+//! and the remedy. Repeats are logged once a minute, with the number of suppressed lines.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;

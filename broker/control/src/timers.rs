@@ -25,7 +25,8 @@ impl<K: Ord + Clone> Timers<K> {
         let at = Instant::now() + delay;
         let mut deadlines = self.deadlines.lock();
         if deadlines.first().is_none_or(|first| at < first) {
-            // The waiter reads the deadlines under this lock, so it will see the deadline that is set below.
+            // This deadline is the new earliest, so wake the task that waits in `due`. Waking it before the
+            // deadline is set below is safe: that task needs the `deadlines` lock, which is held until then.
             self.has_earlier.notify_one();
         }
         if deadlines.get(key).is_none_or(|before| at < before) {
