@@ -49,8 +49,8 @@ impl BatchRejection {
         )
     }
 
-    /// Truncates the list of invalid records to the response's remaining budget, `nameable`, and deducts the
-    /// listed records from that budget.
+    /// Truncates this batch's list of invalid records to `nameable`, the number of invalid records that the
+    /// Produce response may still list. Reduces `nameable` by the number kept.
     pub fn limit_records(&mut self, nameable: &mut usize) {
         self.records.truncate(*nameable);
         self.records.shrink_to_fit();
@@ -127,9 +127,9 @@ impl InvalidRecords<'_> {
     }
 }
 
-/// How much of a request may still be validated on the network thread, in decompressed bytes. Such
-/// validations are too short to delay other connections, and a switch of threads would add much to their
-/// cost.
+/// How much of a request may still be validated on the network thread, in decompressed bytes. Within this
+/// budget, validation is too short to delay other connections, and handing the work to another thread would
+/// add much to its cost.
 pub(crate) struct InlineValidationBudget {
     left: usize,
     decompressed: usize,
@@ -142,7 +142,8 @@ impl Default for InlineValidationBudget {
 }
 
 impl InlineValidationBudget {
-    /// Whether a pipeline of requests like this one would occupy the network thread for too long.
+    /// Whether this request has used over a quarter of its budget on decompression. Many such requests in a
+    /// row would occupy the network thread for too long.
     pub const fn has_decompressed_much(&self) -> bool {
         self.decompressed > QUICK_BYTES / 4
     }
@@ -192,7 +193,9 @@ impl AppendPolicy {
         checked
     }
 
-    /// As [`check`](Self::check), but returns `None` if the validation would exceed the `allowance`.
+    /// Validates a batch like [`check`](Self::check), if that is cheap enough for the network thread, and
+    /// deducts the work from `allowance`. Returns `None` if the batch needs recompression, or more work than
+    /// `allowance` has left.
     pub fn check_quickly(
         &self,
         bytes: &Bytes,
@@ -232,14 +235,16 @@ impl AppendPolicy {
         checked
     }
 
-    /// Whether recompression may yield a batch that is many times as large as `bytes`.
+    /// Whether the compressed batch in `bytes` must be converted to the topic's codec. The converted batch
+    /// may be many times as large.
     pub fn may_expand(&self, bytes: &[u8]) -> bool {
         BatchHeader::decode(bytes)
             .is_ok_and(|header| header.compression() != Ok(Compression::None) && self.recompresses(&header))
     }
 
-    /// Treats a positive base offset in a mirror's destination topic as chosen by the mirror, since ordinary
-    /// producers send the base offset 0.
+    /// If the topic is a mirror's destination, marks a batch with a positive base offset as one that must be
+    /// appended at that offset. Such a batch comes from the mirror, since ordinary producers send the base
+    /// offset 0.
     pub fn imply_offset(&self, header: &mut BatchHeader) {
         if self.is_copy && !header.has_given_offset() && header.base_offset > Offset::ZERO {
             header.give_offset(header.base_offset);
@@ -261,12 +266,14 @@ impl AppendPolicy {
         }
 
         let limits = Limits::produced(self.max_bytes).with_offsets_given(self.is_copy);
-        // Validation rejects several batches in one partition of a request, so `pop` drops none.
+        // `validate` rejects a partition's data that holds more than one batch, so `pop` takes the only
+        // batch.
         batch::validate(bytes.clone(), &limits)?.pop().ok_or_else(|| ErrorCode::INVALID_RECORD.into())
     }
 
-    /// Validates the records, and also returns their decompressed size. Fails if the records are malformed,
-    /// or decompress to more than `limit`.
+    /// Checks each record against the topic's rules. Returns the accepted batch or its rejection, and the
+    /// records' decompressed size. The outer error means that the records are malformed, or decompress to
+    /// more than `limit` bytes.
     fn check_records(
         &self,
         batch: Batch,
@@ -292,7 +299,8 @@ impl AppendPolicy {
 /// Fills in a mirrored batch's max timestamp if the producer omitted it. Retention and timestamp lookups need
 /// that field.
 fn with_greatest_time(mut batch: Batch) -> Batch {
-    // A mirror's destination accepts every batch of the source, even with unreadable records.
+    // Ignore the error, because a mirror's destination accepts every batch of the source topic, even a batch
+    // whose records can't be decoded.
     let _ = batch.complete_times();
     batch
 }
@@ -363,7 +371,8 @@ mod tests {
     #[test]
     fn a_wrong_greatest_time_is_corrected_and_never_refused() {
         for codec in Compression::ALL {
-            // librdkafka computes the max timestamp starting from 0, even if no record has a timestamp.
+            // Each pair is the record's timestamp and a wrong max timestamp for the header. librdkafka sends
+            // the last pair: its max timestamp starts from 0, even if no record has a timestamp.
             for (time, claimed) in [(15, -1), (15, 3), (15, i64::MAX), (-1, 0)] {
                 let sent = batch(codec, 1, time);
                 let wrong =

@@ -65,7 +65,8 @@ impl PartitionSubscription {
 pub(super) struct PartitionSubscribers(Mutex<Vec<Weak<Mutex<ReplicaMap>>>>);
 
 impl PartitionSubscribers {
-    /// A subscription that starts with `all`, without missing a concurrent change.
+    /// Creates a subscription whose first changes are the partitions that `all` returns. `all` runs under the
+    /// lock that publishing takes, so no concurrent change is missed.
     pub fn subscribe(&self, all: impl FnOnce() -> ReplicaMap) -> PartitionSubscription {
         let mut subscribers = self.0.lock();
         let set = Arc::new(Mutex::new(all()));
@@ -78,8 +79,8 @@ impl PartitionSubscribers {
         let changed: ReplicaMap = changed.iter().map(|one| (one.key(), Arc::clone(one))).collect();
         for set in self.0.lock().iter().filter_map(Weak::upgrade) {
             let mut set = set.lock();
-            // Merge only into a small set: a merge visits both sets, while an insertion costs one search per
-            // partition.
+            // Use `append` only if the subscriber's set is small: `append` visits every entry of both maps,
+            // while inserting costs one search per changed partition.
             if set.len() <= changed.len() {
                 set.append(&mut changed.clone());
             } else {

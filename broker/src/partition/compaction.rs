@@ -33,8 +33,8 @@ const CLEANING: &str = "cleaning";
 struct CleanerState {
     activity: Option<&'static str>,
     failure: Option<CleaningFailure>,
-    /// The followers that have copied their whole log from this leader, with the leader epoch of their last
-    /// fetch.
+    /// The followers that began with an empty log under this leader, and so have missed no tombstone that
+    /// they need. Each has the broker epoch and the leader epoch of its last fetch.
     first_copies: BTreeMap<BrokerId, (BrokerEpoch, LeaderEpoch)>,
 }
 
@@ -59,8 +59,8 @@ impl ReplicaCleaner {
     }
 
     fn cleaning_bounds(&self) -> CleaningBounds {
-        // Read the offset before the ISR: replicas that are in sync afterwards have all records below the
-        // offset.
+        // Read the last stable offset before the ISR, so that every replica in the ISR that is read has all
+        // records below that offset.
         let stable = self.replica.last_stable_offset();
         let role = self.replica.role();
         let fully_replicated = role.replicas.iter().all(|replica| role.isr.contains(replica));
@@ -69,16 +69,17 @@ impl ReplicaCleaner {
 
         CleaningBounds {
             stable: stable.min(tiered_end),
-            // Tombstones and markers stay while a replica or the tier may still need them.
+            // Tombstones and transaction markers may be removed only if all replicas are in sync, remote
+            // storage doesn't need them, and the wall clock can be trusted to judge their age.
             fully_replicated: fully_replicated && may_remove && confirmed.is_some(),
             now: confirmed.unwrap_or_else(clock::now),
         }
     }
 
-    /// Whether a follower whose log starts at `start` would miss a tombstone or marker that compaction has
-    /// removed. The follower would keep a deleted key or an open transaction forever, and so must empty its
-    /// log and fetch the leader's log again. Nothing is lost, because this leader has every committed record
-    /// that still counts.
+    /// Whether the follower `by`, whose log is `start..by.end`, would miss a tombstone or marker that
+    /// compaction has removed. The follower would keep a deleted key or an open transaction forever, and so
+    /// must empty its log and fetch the leader's log again. Nothing is lost, because this leader has every
+    /// committed record that still counts.
     pub(super) fn must_copy_anew(&self, by: FollowerPosition, start: Offset) -> bool {
         if !self.log.compaction().has_removed_from(by.end) || Bug::ContinuesAcrossRemovals.is_planted() {
             return false;
@@ -86,14 +87,15 @@ impl ReplicaCleaner {
 
         let role = self.replica.role();
         let mut cleaner = self.state.lock();
-        // With consecutive epochs, no other broker has led in between.
+        // Whether the follower's recorded copy is still going on: the follower has not restarted, and the
+        // leader epoch has grown by one at most, so that no other broker has led in between.
         let continues = |(broker_epoch, epoch): &(BrokerEpoch, LeaderEpoch)| {
             *broker_epoch == by.broker_epoch && role.leader_epoch <= epoch.next()
         };
 
-        // A follower that began empty under this leader has none of the records that the removed tombstones
-        // and markers applied to. The follower is remembered, or else its second fetch would make it start
-        // over.
+        // A follower that began with an empty log under this leader has none of the records that the removed
+        // tombstones and markers applied to, and so may continue. Remember the follower in `first_copies`: at
+        // its second fetch its log is no longer empty, and it would be told to start over.
         let is_empty = by.end <= start;
         if is_empty || cleaner.first_copies.get(&by.broker).is_some_and(continues) {
             cleaner.first_copies.insert(by.broker, (by.broker_epoch, role.leader_epoch));
@@ -104,10 +106,10 @@ impl ReplicaCleaner {
             return true;
         }
 
-        // An electable follower should have every committed record. Such a follower must not be emptied
-        // merely for lagging behind a mirror's new batch with offset gaps, which count as removals too. But
-        // only committed records are cleaned, so a follower that lacks cleaned offsets has lost data, as
-        // after a restore from an old copy.
+        // This follower could be elected, and so should have every committed record. Empty its log only if it
+        // lacks offsets that the cleaner has processed: those are committed, so the follower has lost data,
+        // as after a restore from an old copy. `has_removed_from` above is not proof enough, because it also
+        // counts the offset gaps in a mirror's new batch, which a healthy follower may not have fetched yet.
         self.log.compaction().has_cleaned_from(by.end)
     }
 
@@ -133,8 +135,8 @@ impl ReplicaCleaner {
         Some(CompactionStatus { state: state.to_owned(), failure, ..status })
     }
 
-    /// Prepares a compaction pass if one is due, and returns its urgency. `paused` is a reason why no pass
-    /// may run. Waits for the disk.
+    /// Prepares a compaction pass if one is due, and returns its urgency. If `paused` is set, nothing is
+    /// prepared, and the status shows that text as the reason. Waits for the disk.
     pub fn prepare(&self, paused: Option<&'static str>) -> Option<f64> {
         // A pass needs a trusted clock: it judges the age of records, and writes the tombstones' expiry time.
         let paused =

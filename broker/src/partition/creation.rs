@@ -1,4 +1,5 @@
-//! Opens, adopts or creates the logs of the replicas that are new to this broker's table.
+//! Gives a log to each replica that is newly assigned to this broker. The log is an existing log, a *stray*
+//! (a log of the partition that was earlier taken out of service but kept on disk), or else a new empty log.
 
 use std::sync::Arc;
 
@@ -8,14 +9,15 @@ use crate::config::TopicConfig;
 use crate::log::{Log, LogDir, LogError, Stray};
 use crate::log_dirs::ReplicaKey;
 
-/// The most logs that one journal write creates.
+/// The most logs that are created with one write to the log directory's write-ahead journal.
 const CREATED_AT_ONCE: usize = 1000;
 
 pub(super) struct MissingLog {
     pub topic_id: TopicId,
     pub topic: TopicName,
     pub partition: PartitionId,
-    /// Whether the replica could be elected, in which case the partition may need a stray's records.
+    /// Whether the replica could be elected leader. The partition may then depend on the records in a stray
+    /// log, which is an earlier log of this replica that was kept on disk.
     pub may_lead: bool,
 }
 
@@ -38,7 +40,8 @@ pub(super) fn open_or_create(
     }
 
     let (mut logs, absent) = find_logs(dir, missing);
-    // An empty log must not lead in place of a stray whose adoption has failed.
+    // If an electable replica has a stray log (an earlier log that was kept on disk) that could not be put
+    // back into service, report a failure. A new empty log could be elected, and lose those records.
     let (unadopted, absent): (Vec<_>, Vec<_>) = absent.into_iter().partition(|one| {
         one.may_lead && !adoptable_strays(dir, (one.topic_id, one.partition), true).is_empty()
     });
@@ -47,10 +50,12 @@ pub(super) fn open_or_create(
     for chunk in absent.chunks(CREATED_AT_ONCE) {
         let requested: Vec<_> =
             chunk.iter().map(|one| (one.topic_id, one.topic.clone(), one.partition)).collect();
-        // `Partition::new` gives each log its topic's config before the first append.
+        // Create the logs with the default config. `Partition::new` gives each log its topic's config before
+        // the first append.
         match dir.create(&requested, &TopicConfig::default()) {
             Ok(made) => logs.extend(made),
-            // The failure is logged already, and the other partitions need their roles.
+            // Carry on after a disk error, which is logged already, so that the other partitions still become
+            // leaders or followers. Some logs of this chunk may have been created.
             Err(LogError::Io { .. } | LogError::Full { .. } | LogError::Journal(_)) => {
                 for one in chunk {
                     match dir.log(one.topic_id, one.partition) {
@@ -65,14 +70,18 @@ pub(super) fn open_or_create(
     Ok((logs, failed))
 }
 
-/// The stray logs that may be adopted as the missing replica. Never waits for the disk.
+/// The stray logs of a partition (earlier logs that were kept on disk, but are not served) that may be put
+/// back into service as its missing replica. `may_lead` is whether that replica could be elected. Never waits
+/// for the disk.
 pub(super) fn adoptable_strays(
     dir: &LogDir,
     (topic_id, partition): ReplicaKey,
     may_lead: bool,
 ) -> Vec<Stray> {
     let mut strays = dir.strays_of(topic_id, partition);
-    // A stray from another registry may differ from the leader's log within the same leader epochs.
+    // A log that was taken out of service because the registry was older than the log, as after a restore,
+    // may have other records than the leader under the same leader epochs. Epoch checks would miss that, so
+    // such a log is used only if the replica may lead.
     strays.retain(|stray| stray.is_adoptable() && (may_lead || !stray.origin.is_registry_behind));
     strays
 }

@@ -33,12 +33,14 @@ pub enum EpochValidation {
         /// That epoch's end offset in the leader's log.
         end: Offset,
     },
-    /// The position can't be compared with the leader's log.
+    /// The fetch offset is outside the leader's log, or the last fetched epoch is older than every epoch in
+    /// that log.
     OutOfRange,
 }
 
 /// A special diverging end offset that tells a follower to empty its log, because the follower would miss
-/// removed tombstones or markers. A follower of an earlier version truncates to its log start instead.
+/// removed tombstones or markers. A follower that runs an earlier Loggos release truncates to its log start
+/// instead.
 pub const COPY_ANEW: Offset = Offset::new(-1);
 
 pub fn validate(requested: FetchOffset, log: &impl LogBounds) -> EpochValidation {
@@ -72,8 +74,9 @@ pub enum FollowerAction {
     RestartAt(Offset),
 }
 
-/// Decides a follower's reaction to the leader's `verdict` on `requested`. `latest` is the epoch of the
-/// follower's last record.
+/// Decides a follower's reaction to a fetch response. `requested` is the position that was fetched, and
+/// `verdict` the result of the leader's divergence check. `latest` is the epoch of the follower's last
+/// record.
 ///
 /// A single leader writes each offset of an epoch once, so two logs agree up to the lower of their end
 /// offsets for a common epoch. `TruncateTo` removes only later records, which the leader lacks. A cleanly
@@ -91,11 +94,13 @@ pub fn follower_action(
 
     match verdict {
         EpochValidation::Serve => FollowerAction::Append,
-        // Offsets before the follower's log start are never filled again.
+        // Restart at the leader's log start, but never below the follower's own log start: offsets that the
+        // follower has deleted are never fetched again.
         EpochValidation::OutOfRange => FollowerAction::RestartAt(leader_start.max(log.start())),
         EpochValidation::Diverging { end: COPY_ANEW, .. } => FollowerAction::CopyAnew,
         EpochValidation::Diverging { epoch, end } => {
-            // In the follower's log, that epoch or the preceding epoch may end earlier than in the leader's.
+            // Truncate to the lower of the two logs' end offsets for `epoch`. The follower's end may be the
+            // lower, and is that of an earlier epoch if the follower lacks `epoch`.
             let ours = log.epoch_end(epoch).map_or(log.start(), |(_, ours)| ours);
             FollowerAction::TruncateTo(ours.min(end).max(log.start()))
         }

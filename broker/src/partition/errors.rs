@@ -11,7 +11,8 @@ const FENCED: &str = "the topic is a mirror's copy; to allow producers, set logg
 pub enum AppendError {
     /// The topic is a mirror's destination, and the batch comes from another producer.
     Fenced(ErrorCode),
-    /// The topic is about to be deleted, and its last snapshot must have every record.
+    /// The topic is about to be deleted. Appends are refused so that the final backup snapshot in the object
+    /// store has every record.
     TopicDeletion,
     Other(ErrorCode),
 }
@@ -20,7 +21,7 @@ impl AppendError {
     pub const fn code(self) -> ErrorCode {
         match self {
             Self::Fenced(code) | Self::Other(code) => code,
-            // Every client retries this code, so no record fails if the deletion doesn't follow.
+            // Every client retries this code, so no record fails if the topic isn't deleted after all.
             Self::TopicDeletion => ErrorCode::NOT_ENOUGH_REPLICAS,
         }
     }
@@ -58,7 +59,8 @@ pub fn code_of(error: &LogError) -> ErrorCode {
             ErrorCode::TRANSACTION_COORDINATOR_FENCED
         }
         LogError::Gap { .. } => ErrorCode::UNKNOWN_SERVER_ERROR,
-        // Every client retries this code, so producers can wait for a mirrored topic's cut-over.
+        // An ordinary producer has written to a mirror's destination topic. Every client retries this code,
+        // so the producer can wait until the topic is cut over to accept producers.
         LogError::OffsetNotGiven => ErrorCode::NOT_ENOUGH_REPLICAS,
         LogError::NotNext { .. } => ErrorCode::INVALID_RECORD,
         LogError::Closed => ErrorCode::NOT_LEADER_OR_FOLLOWER,

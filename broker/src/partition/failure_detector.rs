@@ -1,8 +1,9 @@
 //! Detects failing followers by their progress across all partitions that they fetch from this broker
 //! (decision 0029). Pure.
 //!
-//! A follower makes *progress* when it confirms a response, and has flushed more or lacks nothing. So a
-//! reconnect or a repeated request is no progress. A follower without progress for a few seconds is *silent*.
+//! A follower makes *progress* when its next fetch shows that a response has arrived, and the follower has
+//! flushed more records or lacks none. So a reconnect or a repeated request is no progress. A follower
+//! without progress for a few seconds is *silent*.
 //!
 //! A saturated link or a large record makes healthy followers silent too. So silence may shrink an ISR and
 //! delay `acks=1`, which loses nothing, but never causes a leader change.
@@ -13,13 +14,16 @@ use std::time::Duration;
 use loggos_protocol::ids::{BrokerEpoch, BrokerId};
 use loggos_registry::lease::Moment;
 
-/// The silence timeout is `replica.lag.time.max.ms` divided by this number, but at least `SILENCE_MIN`.
+/// The silence timeout, after which a follower without progress counts as failing, is
+/// `replica.lag.time.max.ms` divided by this number, but at least `SILENCE_MIN`.
 const SILENCES_PER_LAG: u32 = 10;
 const SILENCE_MIN: Duration = Duration::from_secs(3);
-/// A single partition may stall for this many silence timeouts, because partitions take turns in the
-/// responses.
+/// A follower that progresses in other partitions may make no progress in one partition for this multiple of
+/// `FollowerTimeouts::silence_ms`. The allowance is longer because a fetch response has room for only some
+/// partitions.
 const SILENCES_PER_STALL: i64 = 2;
-/// A follower counts as silent only after at least this many checks, however late the checks run.
+/// A follower counts as silent (without progress for too long) only after at least this many periodic checks,
+/// however late the checks run.
 const SURVEYS_PER_SILENCE_MIN: i64 = 3;
 
 /// How long a leader waits for its followers.
@@ -32,8 +36,9 @@ pub struct FollowerTimeouts {
 }
 
 impl FollowerTimeouts {
-    /// The silence timeout is at least the session timeout, so that a dead follower loses its registration
-    /// before being judged silent.
+    /// Derives the timeouts from `lag`, which is `replica.lag.time.max.ms`. The timeout for a follower
+    /// without progress is at least `session_timeout`, so that a dead broker loses its registration before
+    /// this detector reports that broker.
     pub fn new(lag: Duration, session_timeout: Duration) -> Self {
         let millis = |duration: Duration| i64::try_from(duration.as_millis()).unwrap_or(i64::MAX);
         let silence = (lag / SILENCES_PER_LAG).max(SILENCE_MIN).max(session_timeout);
@@ -58,7 +63,8 @@ pub struct FollowerProgress {
     /// For how long the follower has lacked records without flushing any, in partitions where it is in the
     /// ISR.
     pub stalled_ms: Option<i64>,
-    /// Whether the follower left an ISR while stalled, and has not advanced in that partition since.
+    /// Whether the follower was removed from a partition's ISR while it lacked records and flushed none, and
+    /// has flushed none in that partition since.
     pub owes_records: bool,
 }
 
@@ -76,25 +82,28 @@ impl FollowerProgress {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FollowerObservation {
     pub broker_epoch: BrokerEpoch,
-    /// The send time of the last response that the follower has confirmed.
+    /// The send time of the last fetch response that the follower is known to have received.
     pub confirmed: Option<Moment>,
     pub copying: FollowerProgress,
 }
 
-/// The followers that failure detection has found silent or stalled, as input to ISR changes.
+/// The followers that make no progress, at all or in single partitions. The input to ISR changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct FailingFollowers {
-    /// The followers without progress. They leave every ISR that is large enough without them. If all
-    /// followers in an ISR are silent, `acks=1` produces wait.
+    /// The followers that have made no progress for too long. They leave every ISR that is large enough
+    /// without them. If all followers in an ISR are in this set, `acks=1` produces wait.
     pub silent: BTreeSet<BrokerId>,
-    /// The followers that may join only an ISR that is too small without them: silent followers, until they
-    /// have copied some of the records that they lacked. Catching up is no proof, since a link that passes
-    /// only small packets can catch up on an idle partition.
+    /// The followers that may join an ISR only if the ISR is too small without them. A follower is barred
+    /// when it makes no progress for too long, and stays barred until it has copied some of the records that
+    /// it lacked. Being caught up is not enough: over a link that passes only small packets, a follower still
+    /// catches up on an idle partition.
     pub barred: BTreeSet<BrokerId>,
-    /// Whether this broker has several followers, and all are silent. The followers then stay in the ISRs.
+    /// Whether this broker has several followers, and none of them makes progress. The fault may then be this
+    /// broker's, so the followers stay in the ISRs.
     pub are_all_silent: bool,
-    /// A follower that has stalled for longer than this in a partition leaves that partition's ISR. `None` if
-    /// no follower has stalled so long, or if all followers are slow, as under overload.
+    /// A follower that has lacked a partition's records, without flushing any, for longer than this leaves
+    /// that partition's ISR. `None` if no follower has stalled so long, or if all followers are slow, as
+    /// under overload.
     pub stall_max_ms: Option<i64>,
 }
 
@@ -114,7 +123,8 @@ pub(super) struct FollowerFailureDetector {
 }
 
 impl FollowerFailureDetector {
-    /// Updates the followers' state from one check, which counts as `step_ms` of time. Followers that are
+    /// Updates the followers' state with the observations of one periodic check, `found`, and returns the
+    /// failing followers. `step_ms` is added to each follower's time without progress. Followers that are
     /// missing from `found` are forgotten.
     pub fn judge(
         &mut self,
@@ -142,8 +152,8 @@ impl FollowerFailureDetector {
                 known.quiet_ms += step_ms;
             }
 
-            // A follower that has yet to fetch, and lacks no records, may be opening its logs, and gets the
-            // longer timeout.
+            // A follower that has not fetched since its start, and lacks no records, may still be opening its
+            // logs. Give that follower `replica.lag.time.max.ms` instead of the short timeout.
             let is_expected = copying.fetched_in == Some(broker_epoch) || lacks_records;
             let timeout_ms =
                 if is_expected { timeouts.silence_ms } else { timeouts.lag_ms.max(timeouts.silence_ms) };
@@ -198,8 +208,8 @@ mod tests {
     }
 
     impl Leader {
-        /// Runs one check per second for `seconds`. Each follower's flag says whether the follower confirms
-        /// responses.
+        /// Runs one check per second for `seconds`, and returns the last result. Each of `followers` is the
+        /// progress to report, and whether that follower acknowledges fetch responses.
         fn after(&mut self, seconds: i64, followers: [(FollowerProgress, bool); 2]) -> FailingFollowers {
             let mut verdicts = FailingFollowers::default();
             for _ in 0..seconds {

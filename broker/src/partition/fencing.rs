@@ -1,5 +1,7 @@
 //! Decides whether a broker may still act as a leader: because its lease holds, or because its followers
-//! still fetch from the broker (decision 0013). One instance serves all partitions of a broker. Pure.
+//! still fetch from the broker (decision 0013). The *lease* is the time for which the broker's session in the
+//! coordinator can't expire, so that no other leader can be elected. One instance serves all partitions of a
+//! broker. Pure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,23 +16,28 @@ use crate::planted::Bug;
 
 /// A follower that has not completed a fetch within this time may be following another leader.
 const FOLLOWED_MS: i64 = 500;
-/// How often an idle follower fetches to confirm its leader. The interval is shorter than `FOLLOWED_MS`, so
-/// an idle follower always counts as fetching, even if the lease is revoked without notice.
+/// How often a follower with nothing to copy fetches anyway, to show that it still follows its leader. The
+/// interval is shorter than `FOLLOWED_MS`, so the leader always has a recent fetch as evidence, even if its
+/// session in the coordinator ends without notice.
 pub const IDLE_FETCH_INTERVAL: Duration = Duration::from_millis(400);
 const _: () = assert!(IDLE_FETCH_INTERVAL.as_millis() < FOLLOWED_MS as u128);
-/// This long before the lease ends, the leader begins to answer idle followers promptly. At the default
-/// session timeout, a lease that is renewed on time always has over 300 ms left.
+/// This long before the broker's lease (its guaranteed session time) ends, the leader stops delaying empty
+/// responses to idle followers, whose fetches must soon prove its leadership. At the default session timeout,
+/// a lease that is renewed on time always has over 300 ms left.
 const LEASE_ENDING_MS: i64 = 100;
-/// The polling interval of a request that waits for a follower's next fetch to confirm the leader.
+/// While the broker's lease has expired, a client's request waits for a follower's next fetch to prove that
+/// this broker still leads. The request checks for that fetch at this interval.
 pub(crate) const CONFIRMATION_INTERVAL: Duration = Duration::from_millis(10);
-/// After this time without a lease and without a follower's fetch, a broker counts as cut off. A new leader
-/// exists by then.
+/// A broker counts as cut off from the cluster once its lease has been expired, and no follower has fetched,
+/// for this long. A new leader exists by then.
 const CUT_OFF_MS: i64 = 1_000;
-/// The length of an [`UnleasedPhase`].
+/// A broker whose lease has expired alternates between redirecting clients and serving them. Each such
+/// [`UnleasedPhase`] lasts this long.
 const TURN_MS: i64 = 3_000;
 
-/// How a broker without a lease currently treats its clients. The broker can't tell whether it is the last
-/// survivor or has been replaced, and so alternates between both behaviours.
+/// How a broker treats its clients while its lease has expired, that is, while its session in the coordinator
+/// may have ended. The broker can't tell whether it is the last survivor or has been replaced, and so
+/// alternates between both behaviours.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UnleasedPhase {
     /// The broker sends clients to look for another leader.
@@ -39,11 +46,12 @@ pub enum UnleasedPhase {
     Serving,
 }
 
-/// Whether a broker holds its lease, and otherwise whether the broker still has contact with the cluster.
+/// Whether a broker holds its lease (its session in the coordinator is certain to be alive), and otherwise
+/// whether the broker still has contact with the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum BrokerLeaseState {
     Leased,
-    /// The lease has only just ended, or a follower fetches.
+    /// The lease has expired, but only just, or a follower still fetches from this broker.
     Unleased(UnleasedPhase),
     /// Neither the coordinator nor any follower has been heard from recently.
     CutOff(UnleasedPhase),
@@ -53,7 +61,8 @@ pub enum BrokerLeaseState {
 #[derive(Debug, Default)]
 pub struct LeaderFencing {
     lease: Arc<Lease>,
-    /// The lease covers no role from before this broker epoch.
+    /// The broker epoch of the latest registration. The lease vouches only for leaderships that were applied
+    /// in this epoch or later, since other leaders may have been elected between two sessions.
     required_epoch: AtomicI64,
     /// For each follower, the send time of the latest response that the follower confirmed by fetching again.
     confirmed: Mutex<BTreeMap<BrokerId, Moment>>,
@@ -67,7 +76,8 @@ impl LeaderFencing {
         &self.lease
     }
 
-    /// Renews the lease after a successful probe, which was sent at `sent` in a session with this `timeout`.
+    /// Extends the lease after the coordinator has answered a request that was sent at `sent`. The answer
+    /// proves that the session can't expire until `timeout`, the session timeout, after `sent`.
     pub fn renew_lease(&self, sent: Moment, timeout: Duration) {
         self.lease.confirm(sent, if Bug::LeaseNeverEnds.is_planted() { Duration::MAX } else { timeout });
         self.lapsed.lock().take_if(|noticed| self.lease.holds(*noticed));
@@ -77,14 +87,17 @@ impl LeaderFencing {
         self.required_epoch.store(epoch.raw(), Ordering::Release);
     }
 
-    /// Whether the lease holds for a role that was applied in the broker epoch `applied_in`.
+    /// Whether the lease holds, and vouches for a leadership that this broker took up in the broker epoch
+    /// `applied_in`. A leadership from before the broker's latest registration is not covered.
     pub(super) fn covers(&self, applied_in: BrokerEpoch, now: Moment) -> bool {
-        // Read the lease first: `required_epoch` is raised before the new epoch's lease begins.
+        // Read the lease before `required_epoch`. A new registration raises `required_epoch` before it renews
+        // the lease, so in this order a renewed lease is never paired with the old epoch.
         self.lease.holds(now) && applied_in.raw() >= self.required_epoch.load(Ordering::Acquire)
     }
 
-    /// For how many milliseconds this broker needs no prompt confirmations from its followers. The result is
-    /// zero or negative near and after the lease's end, when only the followers confirm the leadership.
+    /// The milliseconds until the lease is about to expire. From then on only the followers' fetches prove
+    /// that this broker still leads, so their responses must not be delayed. Zero or negative once that time
+    /// has come.
     pub(super) fn ms_until_followers_are_needed(&self, now: Moment) -> i64 {
         self.lease.expiry().since(now).saturating_sub(LEASE_ENDING_MS)
     }
@@ -100,7 +113,8 @@ impl LeaderFencing {
 
     /// Records that a follower has fetched again after the response that was sent at `at`.
     pub fn follower_confirmed(&self, follower: BrokerId, at: Moment) {
-        // Another of the follower's connections may have confirmed a later response.
+        // Keep the later time, since another of the follower's connections may have acknowledged a later
+        // response.
         let mut confirmed = self.confirmed.lock();
         let latest = confirmed.entry(follower).or_insert(at);
         *latest = at.max(*latest);
@@ -111,8 +125,9 @@ impl LeaderFencing {
         self.confirmed.lock().get(&follower).copied()
     }
 
-    /// Whether all these followers have recently confirmed a response. A request's arrival alone proves
-    /// nothing, since the request may have been queued during a process pause.
+    /// Whether each of `followers` has fetched again after receiving a response that was sent within the last
+    /// `FOLLOWED_MS`. A fetch's arrival time alone proves nothing, since the fetch may have been queued
+    /// during a process pause.
     pub(crate) fn is_followed_by(&self, mut followers: impl Iterator<Item = BrokerId>, now: Moment) -> bool {
         let confirmed = self.confirmed.lock();
         let is_recent =
@@ -120,9 +135,10 @@ impl LeaderFencing {
         followers.all(|follower| confirmed.get(&follower).is_some_and(|at| is_recent(*at)))
     }
 
-    /// Whether a request that `arrived` without a lease would rely on a follower's confirmation from before
-    /// the arrival. That follower may have switched to a new leader in between. The condition ends after
-    /// `FOLLOWED_MS` at the latest.
+    /// Whether a client's request that came at `arrived` must wait for newer fetches from the followers. That
+    /// is so if the lease has expired, and a follower's last proof of following this broker still counts but
+    /// is older than the request: the follower may have switched to a new leader in between. The wait ends
+    /// after `FOLLOWED_MS` at the latest.
     pub(crate) fn has_outdated_confirmation(&self, arrived: Moment, now: Moment) -> bool {
         if self.lease.holds(now) {
             return false;
@@ -130,13 +146,15 @@ impl LeaderFencing {
         self.confirmed.lock().values().any(|at| *at <= arrived && now.since(*at) <= FOLLOWED_MS)
     }
 
-    /// The milliseconds since the lease was first found expired. The caller has found no lease.
+    /// The milliseconds since the lease was first found expired; the first call starts the count. Call this
+    /// only while the lease is expired.
     fn lapsed_ms(&self, now: Moment) -> i64 {
         now.since(*self.lapsed.lock().get_or_insert(now))
     }
 
-    /// The current [`UnleasedPhase`], for a caller that has found no lease. The first turn redirects clients,
-    /// and is longer by `CUT_OFF_MS`, so that a broker that is cut off redirects for a whole turn.
+    /// Whether this broker, whose lease has expired, now redirects or serves clients. The two phases
+    /// alternate every `TURN_MS`, and redirecting comes first. The first phase is longer by `CUT_OFF_MS`, so
+    /// that a whole `TURN_MS` of it remains once the broker counts as cut off.
     pub(super) fn turn(&self, now: Moment) -> UnleasedPhase {
         let number = (self.lapsed_ms(now) - CUT_OFF_MS).max(0) / TURN_MS;
         if number % 2 == 0 { UnleasedPhase::Redirecting } else { UnleasedPhase::Serving }

@@ -70,14 +70,15 @@ impl FollowerLog {
         FetchOffset { offset, last_epoch: self.log.latest_epoch().unwrap_or(LeaderEpoch::NONE) }
     }
 
-    /// The offset up to which the leader may count on this replica.
+    /// The offset below which this replica may tell the leader that it has the records: the flushed end, or
+    /// the log end with `loggos.expose=appended`.
     pub(super) fn reportable_end(&self) -> Offset {
         let exposes_appended = self.log.exposes_appended(&self.replica.config.read());
         if exposes_appended { self.log.log_end() } else { self.log.flushed_end() }
     }
 
-    /// Where fetching starts: the log end, once all of it is flushed, because the leader takes the fetch
-    /// offset as the flushed end.
+    /// The position for the first fetch: the log end, or `None` until the whole log is flushed. The leader
+    /// takes a fetch offset to mean that all earlier records are flushed.
     pub(super) fn start_position(&self) -> Option<FetchOffset> {
         let end = self.end_position();
         (self.reportable_end() >= end.offset).then_some(end)
@@ -86,9 +87,9 @@ impl FollowerLog {
     /// Truncates or restarts the log as a response from the leader of `epoch` requires. Returns whether the
     /// response's records can be appended. Waits for the disk.
     ///
-    /// The `turn` lock is held throughout, so this replica can't become the leader or append meanwhile. A
-    /// response about an outdated log end changes nothing. [`divergence::follower_action`] explains why the
-    /// truncation is safe.
+    /// The replica's `turn` lock is held exclusively throughout, so this replica can't become the leader or
+    /// append meanwhile. A response about an outdated log end changes nothing.
+    /// [`divergence::follower_action`] explains why the truncation is safe.
     ///
     /// # Errors
     ///
@@ -106,7 +107,8 @@ impl FollowerLog {
         let action =
             match divergence::follower_action(requested, verdict, leader_start, self.log.as_ref(), latest) {
                 FollowerAction::Ignore => return Ok(false),
-                // The last truncation required emptying the compacted log, but the journal had no room then.
+                // An earlier truncation cut into the compacted range, so the log must be emptied and fetched
+                // again. That step failed then, because the write-ahead journal was full, so repeat it now.
                 FollowerAction::Append if self.log.compaction().is_truncated_into_cleaned() => {
                     FollowerAction::CopyAnew
                 }
@@ -150,7 +152,8 @@ impl FollowerLog {
                 self.log.restart_at(offset)?;
             }
             FollowerAction::RestartAt(offset) => {
-                // Every new replica of a tiered partition begins with such a restart, which needs no warning.
+                // Don't warn for an empty log of a tiered partition: every new replica of such a partition
+                // begins by restarting at the leader's local log start.
                 if !self.remote.has_head() || end > self.log.log_start() {
                     tracing::warn!(%topic, %partition, %offset, %end, "replica is out of the leader's range; restarting its log at the leader's log start");
                 }
@@ -182,9 +185,11 @@ impl FollowerLog {
         is_listed && !self.replica.replication().role().isr.contains(&me)
     }
 
-    /// Whether this replica may fetch from the leader of `epoch`. If not, the log must be repaired first.
+    /// Whether this replica may fetch from the leader of `epoch`; if so, records that the replica fetches in
+    /// `epoch`. A corrupt replica outside the ISR may not fetch until its log is repaired.
     pub(super) fn may_fetch_in(&self, epoch: LeaderEpoch) -> bool {
-        // A repair that is under way must not truncate once the leader counts on this replica.
+        // Take the lock that truncations need. A running repair then either truncates before this call, or
+        // sees `fetched_in` and doesn't truncate records that the leader may count as replicated.
         let _turn = self.replica.shared_turn();
         let may_fetch = !self.log.integrity().is_corrupt() || self.replica.is_in_sync();
         if may_fetch {
@@ -200,8 +205,9 @@ impl FollowerLog {
         is_electable || self.fetched_in.load(Ordering::Acquire) == self.replica.leader().1.raw()
     }
 
-    /// Deletes the records before the leader's log start, and drops any range of a suspect log that leader
-    /// epochs can't verify against the leader's log. Returns whether such a range existed.
+    /// Deletes the records before the leader's log start. If recovery marked this log as suspect (it may have
+    /// lost records), also removes the records that leader epochs can't verify against the leader's log, so
+    /// that they are fetched again. Returns whether there were such records.
     pub(super) fn compare(&self, leader_start: Offset, epoch: LeaderEpoch) -> Result<bool, LogError> {
         let uncertain = self.log.repairer().uncertain(leader_start);
         match uncertain {
@@ -221,7 +227,8 @@ impl FollowerLog {
         Ok(uncertain != UncertainRecords::Nothing)
     }
 
-    /// Moves the records from `offset` on aside, so that they are fetched from the leader of `epoch`.
+    /// Truncates the log at `offset`, so that the later records are fetched again from the leader of `epoch`.
+    /// A copy of the removed records is kept on disk.
     ///
     /// These records may be committed, so this fails while the replica could be elected without them.
     pub(super) fn copy_again_from(&self, offset: Offset, epoch: LeaderEpoch) -> Result<(), LogError> {
@@ -230,7 +237,8 @@ impl FollowerLog {
             return Err(LogError::Closed);
         }
 
-        // The leader may have removed tombstones and markers that apply to the earlier records.
+        // A compacted log is fetched again from its start. Otherwise the records before `offset` would stay,
+        // while the leader may already have removed the tombstones and markers that apply to them.
         let first = if self.log.compaction().is_compacted() { self.log.log_start() } else { offset };
         let LogId { topic, partition, .. } = self.log.id();
         let next = self.log.log_end();

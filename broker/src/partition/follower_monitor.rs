@@ -1,5 +1,6 @@
-//! Checks this broker's partitions twice a second for conditions that cause no event: followers that make no
-//! progress, and requests that still wait after the lease has ended.
+//! Checks this broker's partitions twice a second for two conditions that only polling can detect: followers
+//! that make no progress, and requests that still wait although the broker's lease has expired, so that it
+//! may no longer lead.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -27,7 +28,8 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const REST_FACTOR: u32 = 100;
 const INTERVAL_MAX: Duration = Duration::from_secs(2);
 
-/// Runs the checks until the task is aborted. Signals `verdicts` whenever an ISR may have to change.
+/// Checks the followers periodically until the task is aborted. Sends the failing followers to `verdicts`
+/// whenever an ISR may have to change.
 pub(super) async fn run(
     metadata: &Metadata,
     table: &ReplicaManager,
@@ -48,8 +50,8 @@ pub(super) async fn run(
         for follower in before.silent.difference(&found.silent) {
             tracing::info!(%follower, "a follower no longer counts as silent");
         }
-        // Also signal an unchanged result with stalls: it doesn't name the stalled partitions, which may have
-        // changed.
+        // If a follower is stalled in some partition, send the result even if it is unchanged. The result
+        // doesn't name the stalled partitions, and those may have changed.
         if found != before || found.stall_max_ms.is_some() {
             verdicts.send_replace(found);
         }
@@ -64,9 +66,10 @@ pub struct FollowerMonitor {
     /// The partitions that this broker leads, and that have followers.
     followed: ReplicaMap,
     judge: FollowerFailureDetector,
-    /// Whether the last check found a silent follower.
+    /// Whether the last check found a follower that makes no progress.
     was_any_silent: bool,
-    /// The broker epoch for which the state in `judge` is valid.
+    /// This broker's own epoch when `judge`, the failure detector, was last reset. A new registration resets
+    /// the detector.
     broker_epoch: BrokerEpoch,
     surveyed_at: Moment,
     standing: BrokerLeaseState,
@@ -113,8 +116,9 @@ impl FollowerMonitor {
             self.end_waits(table).await;
         }
 
-        // Count no time against followers without a lease, since the view may list dead followers, or with an
-        // unhealthy disk, since the followers may share the cause.
+        // Count no time against the followers while this broker's lease has expired, because its metadata may
+        // then list dead brokers as live. Count none while this broker's disk is unhealthy either, because
+        // the same cause may slow the followers.
         let has_healthy_disk = table.disk_health().borrow().state == DiskState::Healthy;
         let may_judge = standing == BrokerLeaseState::Leased && has_healthy_disk;
         let step_ms = if may_judge { timeouts.counted_ms(now.since(self.surveyed_at)) } else { 0 };
@@ -143,7 +147,8 @@ impl FollowerMonitor {
         verdicts
     }
 
-    /// Passes the `silent` followers to the partitions, which delay or resume `acks=1` produces accordingly.
+    /// Tells each led partition which followers are `silent` (make no progress). A partition delays `acks=1`
+    /// produces while all its in-sync followers are silent.
     async fn announce_silent(&mut self, silent: &BTreeSet<BrokerId>) {
         if silent.is_empty() && !self.was_any_silent {
             return;
@@ -156,8 +161,9 @@ impl FollowerMonitor {
         }
     }
 
-    /// Without a lease, makes waiting requests repeat the leadership checks of a new request. Otherwise a
-    /// fetch session would not read an idle partition again, and a produce would wait for its request
+    /// If the broker's lease has expired, wakes the waiting fetches, so that they check the leadership again:
+    /// a fetch session would otherwise not read an idle partition. If the broker is also cut off from a
+    /// partition's followers, fails the waiting produces, which would otherwise wait for their request
     /// timeout.
     async fn end_waits(&self, table: &ReplicaManager) {
         if self.standing == BrokerLeaseState::Leased {

@@ -30,19 +30,19 @@ loggos_metrics::declare! {
 /// ISR change.
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// With many waiting partitions, the interval between checks is this multiple of a check's duration, so that
-/// tens of thousands of partitions leave CPU time for their followers.
+/// checking tens of thousands of partitions leaves CPU time for serving their followers.
 const REST_FACTOR: u32 = 8;
 const REST_MAX: Duration = Duration::from_secs(1);
-/// The sweeps of all partitions with followers per `replica.lag.time.max.ms`. A sweep also runs when
-/// followers are judged silent or stalled, and when a broker joins or leaves.
+/// How many times per `replica.lag.time.max.ms` the ISRs of all led partitions are checked. Such a sweep also
+/// runs when a follower is found to make no progress, and when a broker joins or leaves.
 const SWEEPS_PER_LAG: u32 = 10;
-/// From [`MANY_PARTITIONS`] on, the interval between sweeps is this multiple of a sweep's duration, but no
-/// longer than Kafka's interval.
+/// With [`MANY_PARTITIONS`] or more, the interval between sweeps (checks of all ISRs) is this multiple of a
+/// sweep's duration. The interval never exceeds Kafka's, which is half of `replica.lag.time.max.ms`.
 const SWEEP_REST_FACTOR: u32 = 100;
 const SWEEPS_PER_LAG_MIN: u32 = 2;
 /// The most partition states in one registry write.
 const STATES_MAX: usize = 250;
-/// The most concurrent writes.
+/// The most registry writes of ISR changes that are in flight at once.
 const CHANGES_MAX: usize = 4;
 
 /// Maintains the ISRs until the task is aborted.
@@ -103,19 +103,22 @@ async fn maintain(
         let began = Instant::now();
         let is_check_due = began >= next_check;
         if is_check_due {
-            // If both sets have a partition, the entry in `candidates` wins, since that replica is newer.
+            // Also check the `pending` partitions, which earlier checks left waiting. For a partition in both
+            // maps, keep the entry from `candidates`, which is the newer replica object.
             pending.append(&mut candidates);
             candidates = std::mem::take(&mut pending);
         }
 
-        // A sweep checks unchanged partitions too, because a lagging follower causes no event.
+        // A sweep checks the ISR of every led partition that has followers, changed or not, because no event
+        // announces that a follower lags.
         let sweep_interval = sweep_rest.clamp(lag / SWEEPS_PER_LAG, lag / SWEEPS_PER_LAG_MIN);
         let is_sweep = has_new_verdicts
             || view.brokers != brokers
             || view.links.verdict != links
             || swept.elapsed() >= sweep_interval;
         let mut candidates: Vec<_> = if is_sweep {
-            // Deferred idle partitions have followers, so the sweep includes them anyway.
+            // Forget the partitions whose ISR change was put off: they all have followers, so this sweep of
+            // all partitions with followers includes them.
             idle.partitions.clear();
             brokers = view.brokers.clone();
             links = view.links.verdict.clone();
@@ -133,7 +136,8 @@ async fn maintain(
 
         let due = check(&view, candidates, lag, &verdicts, &mut pending).await;
 
-        // The longer the check took, the longer the rest before the next.
+        // Scale the pause before the next check by how long this check took, to bound the CPU time with many
+        // partitions.
         if is_sweep {
             sweep_rest = if are_many { began.elapsed() * SWEEP_REST_FACTOR } else { Duration::ZERO };
         }
@@ -154,17 +158,18 @@ async fn maintain(
     }
 }
 
-/// Partitions whose ISR change is deferred during a large failover, because no record waits for the change.
-/// Elections share the registry with ISR changes and are more urgent, since a leaderless partition serves
-/// nobody.
+/// Partitions whose ISR change is deferred during a large failover, because they have no uncommitted record
+/// that waits for the change. Elections share the registry with ISR changes and are more urgent, since a
+/// leaderless partition serves nobody.
 #[derive(Default)]
 struct DeferredIsrChanges {
     partitions: Vec<Arc<Partition>>,
 }
 
 impl DeferredIsrChanges {
-    /// While `must_wait`, moves idle partitions out of `candidates`. Puts partitions back once they need not
-    /// wait.
+    /// If `must_wait` (a large failover is under way), moves the partitions without uncommitted records from
+    /// `candidates` to the deferred list. A deferred partition returns to `candidates` when the failover is
+    /// over, or when `is_check_due` and the partition has uncommitted records.
     fn sort_out(&mut self, candidates: &mut Vec<Arc<Partition>>, must_wait: bool, is_check_due: bool) {
         let is_idle = |partition: &Partition| partition.high_watermark() >= partition.log().log_end();
         if !must_wait && self.partitions.is_empty() {
@@ -221,7 +226,8 @@ async fn check(
 /// An ISR change that is ready to be written to the registry.
 pub struct IsrWrite {
     pub state: NewState,
-    /// The partition's current state, which is written instead if one of `checks` fails.
+    /// The partition's current state. If one of `checks` fails, this state is written again, which raises its
+    /// version and so cancels the change for good.
     pub unchanged: NewState,
     /// Checks that joining replicas still have the broker epoch in which they caught up (KIP-903).
     pub checks: Vec<Op>,
@@ -238,7 +244,8 @@ pub fn due(
     verdicts: &FailingFollowers,
 ) -> Option<IsrWrite> {
     let broker_epoch_of = |broker: BrokerId| {
-        // An offline replica doesn't fetch, and so counts like a replica on a dead broker.
+        // The broker's epoch, or `None` if its replica can't be in the ISR: the broker is dead, the replica
+        // is offline, or the broker is kept out because of a bad network link.
         let live = view.brokers.get(&broker)?;
         let topic_of = || view.topic_by_id(partition.topic_id());
         if view.is_demoted(broker)
@@ -248,7 +255,8 @@ pub fn due(
         }
         view.is_online(broker, partition.topic_id(), partition.id()).then_some(live.epoch)
     };
-    // If this leader is demoted for a bad link, producers may be waiting for the leadership handover.
+    // A leader that must give up its partitions because of a bad network link hands them over without delay,
+    // since producers may be waiting for the new leader.
     let is_urgent = view.is_demoted(partition.replica.replication().role().leader);
     let mut change = partition.leader.isr_change(lag_ms, verdicts, is_urgent, broker_epoch_of)?;
     if Bug::ForgetsEligibleReplicas.is_planted() {
@@ -266,7 +274,8 @@ pub fn due(
             .filter(|known| known.epoch == *broker_epoch)
             .map(|known| (*broker, known.incarnation_count))
     };
-    // A joining replica whose broker epoch has ended may return with less data: cancel the change.
+    // Cancel the change if a replica that is to join the ISR has a new broker epoch since it caught up. That
+    // broker has restarted, and may have lost records.
     let joining: Option<Vec<_>> = change.joining.iter().map(incarnations).collect();
     let is_cancelled = joining.is_none();
     let checks = joining.unwrap_or_default().into_iter();
@@ -275,7 +284,8 @@ pub fn due(
     let state = |change: &IsrChange| {
         let isr = role.replicas.iter().copied().filter(|replica| change.isr.contains(replica)).collect();
         let epoch = if change.leader == role.leader { role.leader_epoch } else { role.leader_epoch.next() };
-        // A handover ends with the election, or when its successor leaves the ISR.
+        // Keep the announced `successor` (the replica that is to take over the leadership) in the new state
+        // only while the leader is unchanged, and the successor is still in the ISR.
         let is_awaited =
             |successor: &BrokerId| change.leader == role.leader && change.isr.contains(successor);
         let state = PartitionState::new(change.leader, epoch, known.controller_epoch, isr)
@@ -309,12 +319,12 @@ async fn write(registry: &Registry, table: &ReplicaManager, due: &[IsrWrite]) {
         }
     };
 
-    // A conflict needs no handling: the next view shows any later state, including an earlier write whose
-    // response was lost.
+    // Version conflicts need no handling. The next metadata update brings the partition's newer state, even
+    // if that state is from this broker's own earlier write whose response was lost.
     let with = |fate| due.iter().zip(&fates).filter(move |(_, other)| **other == fate).map(|(one, _)| one);
     let written: Vec<NewState> = with(Fate::Written).map(|one| one.state.clone()).collect();
     if !written.is_empty() {
-        // Apply the new states now, so that producers need not wait for the next view.
+        // Apply the new states now, so that producers need not wait for the next metadata update.
         table.learn(&written);
         tracing::info!(partitions = written.len(), "ISR changed");
     }
@@ -340,8 +350,8 @@ async fn write(registry: &Registry, table: &ReplicaManager, due: &[IsrWrite]) {
     }
 
     for one in with(Fate::Unfit) {
-        // A joining replica has a new broker epoch, and rewriting the current state fences all earlier
-        // attempts.
+        // A replica that was to join the ISR has a new broker epoch, so the change is void. Write the current
+        // state again: its new version makes any earlier attempt that is still in flight fail.
         let ended = registry.set_states(std::slice::from_ref(&one.unchanged), &[]).await;
         tracing::debug!(topic = %one.state.topic, partition = %one.state.partition, ?ended, "not taken");
     }

@@ -21,13 +21,14 @@ use super::replication::{FollowerPosition, IsrChange, ReplicaRole};
 pub struct Leader {
     replica: Arc<LocalReplica>,
     remote: Arc<RemoteLog>,
-    /// The leader epoch since which no other replica can have led.
+    /// The first leader epoch of this replica's unbroken leadership: no other replica has led since.
     led_since: AtomicI32,
-    /// The number of [`HandoverHold`]s.
+    /// The number of live [`HandoverHold`] guards. While there is any, a leadership handover is delayed.
     handover_holds: AtomicUsize,
 }
 
-/// Delays a handover of the partition's leadership while this guard exists, for a limited time.
+/// While this guard exists, the leader delays handing the partition over to another replica, though only for
+/// a limited time. Share groups use the delay to wait for their consumers' acknowledgements.
 pub(crate) struct HandoverHold(Arc<Leader>);
 
 impl Drop for HandoverHold {
@@ -41,8 +42,8 @@ impl Leader {
         Self { replica, remote, led_since: AtomicI32::new(i32::MAX), handover_holds: AtomicUsize::new(0) }
     }
 
-    /// Delays leadership handovers. A handover whose [successor is ready](Self::has_ready_successor) may
-    /// proceed anyway.
+    /// Returns a guard that delays handing the leadership over to another replica. A handover whose
+    /// [successor is ready](Self::has_ready_successor) already may proceed anyway.
     pub(crate) fn hold_handover(self: &Arc<Self>) -> HandoverHold {
         self.handover_holds.fetch_add(1, Ordering::SeqCst);
         HandoverHold(Arc::clone(self))
@@ -53,7 +54,8 @@ impl Leader {
         self.replica.replication().ready_successor().is_some()
     }
 
-    /// Notes that another replica may have led before `epoch`.
+    /// Records that this replica's unbroken leadership begins at `epoch` at the earliest, since another
+    /// replica may have led before.
     pub(super) fn interrupted_before(&self, epoch: LeaderEpoch) {
         self.led_since.store(epoch.raw(), Ordering::Release);
     }
@@ -65,7 +67,8 @@ impl Leader {
         is_continuous.then(|| replication.role().leader_epoch)
     }
 
-    /// Checks a client's current leader epoch (KIP-320).
+    /// Checks that this replica leads, that the broker's lease rules out another leader, and that the
+    /// client's `current_epoch` matches (KIP-320). Returns the leader epoch.
     ///
     /// # Errors
     ///
@@ -75,8 +78,9 @@ impl Leader {
         self.check_role(current_epoch, self.replica.has_lease())
     }
 
-    /// As [`Leader::check_leased`], for a request about the latest offset. Without a lease, the request is
-    /// served only while every possible successor still follows this leader, and so has no newer records.
+    /// Checks the leadership and the client's epoch like [`Leader::check_leased`], for a request about the
+    /// latest offset. If the broker's lease has expired, the request is served only while every possible
+    /// successor still follows this leader, and so has no newer records.
     ///
     /// # Errors
     /// As [`Leader::check_leased`].
@@ -84,9 +88,9 @@ impl Leader {
         self.check_role(current_epoch, self.is_confirmed())
     }
 
-    /// As [`Leader::check_latest`], for a request that a consumer needs in order to read. An unconfirmed
-    /// leader alternates between periods of refusing and serving, so that consumers either find a new leader
-    /// or can read from the last surviving broker.
+    /// As [`Leader::check_latest`], for a request that a consumer needs in order to read. A leader that can't
+    /// prove its leadership, by its lease or its followers' fetches, alternates between periods of refusing
+    /// and serving, so that consumers either find a new leader or can read from the last surviving broker.
     ///
     /// # Errors
     /// As [`Leader::check_leased`].
@@ -96,8 +100,8 @@ impl Leader {
         self.check_role(current_epoch, may_act)
     }
 
-    /// As [`Leader::check_leased`], for a request about committed records. No lease is needed, because even a
-    /// deposed leader's committed records are correct.
+    /// Checks the leadership and the client's epoch like [`Leader::check_leased`], for a request about
+    /// committed records. No lease is needed, because even a deposed leader's committed records are correct.
     ///
     /// # Errors
     /// As [`Leader::check_leased`].
@@ -105,9 +109,12 @@ impl Leader {
         self.check_role(current_epoch, true)
     }
 
-    /// As [`Leader::check_leased`], for an append that is acknowledged only when it is committed.
+    /// Checks the leadership like [`Leader::check_leased`], for an append that is acknowledged only when it
+    /// is committed. With clean elections, recent fetches from every electable replica can substitute for the
+    /// broker's lease.
     pub(crate) fn check_writable(&self, current_epoch: LeaderEpoch) -> Result<LeaderEpoch, ErrorCode> {
-        // A topic that allows unclean elections needs the lease, since the winner may lack committed records.
+        // With unclean elections allowed, the next leader may lack committed records. Such a topic accepts
+        // appends only while the broker's lease rules out another leader.
         let needs_lease = self.replica.progress.needs_lease.load(Ordering::Relaxed);
         let is_confirmed = if needs_lease { self.replica.has_lease() } else { self.is_confirmed() };
         // Produce requests carry no leader epoch, so producers don't expect leader epoch errors.
@@ -149,7 +156,8 @@ impl Leader {
         let replication = self.replica.replication();
         let ReplicaRole { leader, replicas, .. } = replication.role();
         if progress.needs_lease.load(Ordering::Relaxed) {
-            // An unclean election can choose any replica.
+            // This topic allows unclean elections, which can choose any replica, so every other replica must
+            // still be fetching from this leader.
             let others = replicas.iter().copied().filter(|replica| replica != leader);
             progress.fencing.is_followed_by(others, clock::moment())
         } else {
@@ -163,7 +171,8 @@ impl Leader {
         replication.leads() && replication.role().replicas.len() > 1
     }
 
-    /// Advances the followers' stall timers by `step_ms`, and passes each follower's state to `note`.
+    /// Adds `step_ms` to the time for which each follower has lacked records without flushing any, and passes
+    /// each follower's progress to `note`. `lag_ms` is `replica.lag.time.max.ms`.
     pub(super) fn survey(&self, step_ms: i64, lag_ms: i64, note: impl FnMut(BrokerId, FollowerProgress)) {
         // A follower doesn't count as stalled while this leader refuses fetches, for example while waiting
         // for remote storage.
@@ -180,14 +189,16 @@ impl Leader {
         self.replica.progress.change(|replication| replication.set_silent(silent));
     }
 
-    /// Whether this leader's recovered log is not yet known to have every committed record. The log may come
-    /// from a restored snapshot, so an append could reuse the offsets of records that a follower still has.
+    /// Whether this leader must still compare its log, which it recovered at startup, with its followers'
+    /// logs. The log may come from a restored disk snapshot and lack committed records, so an append could
+    /// reuse the offsets of records that a follower still has.
     pub(crate) fn awaits_comparison(&self) -> bool {
         self.replica.replication().awaits_comparison()
     }
 
-    /// Whether a follower's log extends beyond the log that this leader began with, and must not be
-    /// truncated. If so, the call may also propose that follower as the leader.
+    /// Whether the follower `by`, whose last record has `last_epoch`, has records beyond the log that this
+    /// leader was elected with, and must keep them because they may be committed. If so, the call may also
+    /// propose that follower as the new leader.
     pub(super) fn yields_to(&self, by: FollowerPosition, last_epoch: LeaderEpoch) -> bool {
         let end = self.replica.replication().inherited_end();
         let inherited = (self.remote.epoch_before(end).unwrap_or(LeaderEpoch::NONE), end);
@@ -199,7 +210,7 @@ impl Leader {
     }
 
     /// The ISR change that is due, or an earlier change whose outcome in the registry is unknown. If
-    /// `is_urgent`, a leadership handover ignores its [`HandoverHold`]s.
+    /// `is_urgent`, a leadership handover is not delayed by [`HandoverHold`] guards.
     pub fn isr_change(
         &self,
         lag_ms: i64,
@@ -207,7 +218,8 @@ impl Leader {
         is_urgent: bool,
         broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) -> Option<IsrChange> {
-        // A proposal never advances the high watermark, so no waiter needs waking.
+        // Lock the state directly, without `progress.change`, which wakes waiting requests: proposing an ISR
+        // change never advances the high watermark.
         let mut replication = self.replica.replication();
         if !replication.leads() {
             return None;
@@ -245,8 +257,9 @@ impl Leader {
             && !replication.in_sync_followers().any(|follower| replication.is_caught_up(follower))
     }
 
-    /// Whether only this leader holds some acknowledged record, and all in-sync followers are silent. A
-    /// controlled shutdown would wait for the followers in vain, and the next leader would lack the record.
+    /// Whether only this leader holds some acknowledged record, and all in-sync followers have stopped making
+    /// progress. A controlled shutdown would wait for the followers in vain, and the next leader would lack
+    /// the record.
     pub(crate) fn would_lose_records_at_stop(&self) -> bool {
         let are_followers_silent = self.replica.replication().has_only_silent_followers();
         are_followers_silent && self.is_ahead_of_all_successors()
@@ -269,15 +282,16 @@ impl Leader {
         self.replica.replication().replica_lag()
     }
 
-    /// The followers that can serve a consumer at `offset`, furthest first.
+    /// The followers that can serve a consumer at `offset`, those with the longest logs first.
     pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
-        // If the coordinator has lost its quorum, no follower has a lease either, and each would redirect the
-        // consumer back to the leader.
+        // Without a lease, name no follower. The coordinator may have lost its quorum, and then no follower
+        // has a lease either, and each would redirect the consumer back to the leader.
         if !self.replica.has_lease() {
             return Vec::new();
         }
 
-        // A follower that is cut off stays in the ISR until its session ends.
+        // Keep only the followers that have fetched recently, because a follower that is cut off stays in the
+        // ISR until its session ends.
         let mut replicas = self.replica.replication().replicas_with(offset);
         let now = clock::moment();
         replicas

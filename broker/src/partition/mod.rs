@@ -6,14 +6,15 @@
 //! | File | Part | Its state |
 //! |---|---|---|
 //! | `replica` | [`LocalReplica`] | The role, the config, the high watermark and the waiting requests |
-//! | `remote_log` | [`RemoteLog`] | A tiered partition's head, backlog and lost parts |
+//! | `remote_log` | [`RemoteLog`] | What remote storage has, has yet to get, and has lost |
 //! | `leader` | [`Leader`] | The epoch since which the replica has led; decides what may be served |
 //! | `follower_log` | [`FollowerLog`] | The epoch of the last fetch; appends and truncates for the fetcher |
-//! | `appender` | [`Appender`] | Producers' parked batches |
-//! | `retention` | [`PartitionRetention`] | The holds of share groups; moves the log start |
+//! | `appender` | [`Appender`] | Transactional batches that wait for verification |
+//! | `retention` | [`PartitionRetention`] | The offsets that share groups still need; moves the log start |
 //! | `compaction` | [`ReplicaCleaner`] | The running pass and the last failure |
 //!
-//! The lock order of an append is: the parked batches, the replica's `turn`, the replication state.
+//! The lock order of an append is: the batches that wait for verification, the replica's `turn` lock (which
+//! excludes role changes and truncations), the replication state.
 //!
 //! | File | Job |
 //! |---|---|
@@ -110,9 +111,11 @@ pub struct Partition {
     pub retention: PartitionRetention,
     pub cleaner: ReplicaCleaner,
     pub(crate) traffic: traffic::TrafficCounters,
-    /// The log start offset against which this leader last checked the share groups' states, or -1.
+    /// The log start offset at which this leader last looked for share groups whose state still refers to
+    /// deleted records. -1 makes the leader look again.
     pub(crate) swept_start: AtomicI64,
-    /// The leader epoch in which the replica came from another log directory.
+    /// If this replica was moved here from another of the broker's log directories, the leader epoch at the
+    /// time of the move.
     moved_in: OnceLock<LeaderEpoch>,
     is_closed: AtomicBool,
 }
@@ -227,8 +230,8 @@ impl Partition {
         drop(turn);
 
         if epoch > before {
-            // Flush now, because a follower fetches from its flushed end, and a leader answers no ListOffsets
-            // until the records of earlier epochs are committed.
+            // Flush at each new leader epoch, because a follower fetches only once its whole log is flushed,
+            // and a leader answers no ListOffsets until the records of earlier epochs are committed.
             self.log.flush_for_waiter();
         }
 
@@ -239,13 +242,14 @@ impl Partition {
             self.replica.progress.waiters.fail_committed(ErrorCode::NOT_ENOUGH_REPLICAS_AFTER_APPEND);
         }
         if was_in_sync && !self.replica.is_in_sync() {
-            // Consumers that wait on this follower must return to the leader.
+            // This follower has left the ISR. Wake its waiting consumers, so that they return to the leader.
             self.replica.progress.waiters.moved();
         }
     }
 
-    /// Notifies `watch` with `token` when the high watermark advances. A follower's fetch (`follows`) is also
-    /// notified when the log end advances.
+    /// Registers a waiting fetch. When the high watermark advances, `watch` is notified with `token`, the
+    /// fetch's own number for this partition. If `follows`, the fetch is a follower's, and is also notified
+    /// of appends.
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
         self.replica.progress.waiters.watch(watch, token, follows);
     }
@@ -258,12 +262,14 @@ impl Partition {
     /// Closes a replica that has left this broker, and wakes its waiting producers and fetches.
     pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Release);
-        // With the highest version, no late view can give the replica a role again.
+        // Give the replica no leader, and the highest possible state version, so that no late metadata update
+        // can make the replica a leader or follower again.
         self.set_role(ReplicaRole { leader: BrokerId::NONE, version: i32::MAX, ..self.replica.role() });
         self.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
     }
 
-    /// Whether the replica has left this broker. The table may have a new replica of the same partition.
+    /// Whether the replica has left this broker. The `ReplicaManager` may have a new replica of the same
+    /// partition.
     pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Acquire)
     }

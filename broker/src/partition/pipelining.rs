@@ -19,10 +19,11 @@ use loggos_registry::lease::Moment;
 
 use super::fencing::LeaderFencing;
 
-/// The tagged field that holds a request's [`PipelineHeader`]. On a partition, the same tag starts a
-/// [`FetchCursor`] at the fetch offset.
+/// The tag of the Fetch request's field that holds the [`PipelineHeader`]. On a partition's entry, the same
+/// tag tells the leader to start reading at the fetch offset, with a new [`FetchCursor`].
 const PIPELINING_TAG: i32 = PrivateTag::Pipelining as i32;
-/// The most requests that a follower has in flight. The number is below both brokers' limits per connection.
+/// The most fetch requests that a follower has in flight on one connection. The number is below the limits on
+/// requests per connection of both the sending and the receiving broker.
 pub(super) const IN_FLIGHT_MAX: usize = 48;
 
 /// The tagged field that marks a Fetch request as pipelined, with the follower's flow control state.
@@ -32,7 +33,7 @@ pub struct PipelineHeader {
     pub received: u64,
     /// Whether the connection's earlier requests must stop waiting for records.
     pub is_urgent: bool,
-    /// Whether the follower measures a long round trip.
+    /// Whether the follower has measured a long round-trip time to the leader.
     pub is_far: bool,
     /// How long after its last response the leader may delay an empty response. The value applies to all
     /// requests in flight, until the next request arrives, and is zero unless the follower is idle.
@@ -43,7 +44,7 @@ impl PipelineHeader {
     pub fn of(request: &FetchRequest) -> Option<Self> {
         let (received, rest) = request.unknown_tagged_fields.get(&PIPELINING_TAG)?.split_first_chunk()?;
         let (flags, rest) = rest.split_first()?;
-        // Only an idle follower sends this field.
+        // The last two bytes, the idle wait, are optional: only a follower with nothing to copy sends them.
         let idle_wait_ms = rest.first_chunk().copied().map_or(0, u16::from_be_bytes);
 
         Some(Self {
@@ -66,14 +67,16 @@ impl PipelineHeader {
     }
 }
 
-/// Makes the leader start a cursor at this fetch offset. Without `reads_ahead`, the leader sends records only
-/// once.
+/// Tags a partition of a pipelined fetch, so that the leader starts reading at its fetch offset. With
+/// `reads_ahead`, each later response continues where the previous response ended. Without, the leader sends
+/// records once, and then drops the partition from the fetch session.
 pub(super) fn mark_start(partition: &mut FetchPartition, reads_ahead: bool) {
     let value = Bytes::from_static(if reads_ahead { &[1] } else { &[0] });
     partition.unknown_tagged_fields.insert(PIPELINING_TAG, value);
 }
 
-/// Whether a partition of a pipelined request only reports a flush.
+/// Whether this entry of a pipelined fetch only reports how far the follower has flushed. Such an entry lacks
+/// the tag that makes the leader start reading at the fetch offset.
 pub fn is_report(partition: &FetchPartition) -> bool {
     !partition.unknown_tagged_fields.contains_key(&PIPELINING_TAG)
 }
@@ -82,7 +85,8 @@ pub fn is_report(partition: &FetchPartition) -> bool {
 #[derive(Clone, Copy, Debug, Default)]
 pub struct FetchCursor {
     reads_ahead: bool,
-    /// The end of the records that were sent, as long as the fetch offset is below that end.
+    /// The end offset of the records sent so far, where the next response continues. `None` if the follower's
+    /// fetch offset has reached that end, or nothing was sent.
     next: Option<Offset>,
 }
 
@@ -96,13 +100,15 @@ impl FetchCursor {
         }
     }
 
-    /// Where to read instead of at the fetch offset.
+    /// The offset after the records already sent, where the leader reads next; `None` to read at the fetch
+    /// offset.
     pub(super) const fn position(self) -> Option<Offset> {
         self.next
     }
 
     /// Records that the leader has sent records up to `end`. If `end` is unknown, the records are sent again.
-    /// Returns whether the partition stays in the session.
+    /// Returns whether the partition stays in the fetch session, which is so unless the follower asked for
+    /// records only once.
     pub fn advance(&mut self, end: Option<Offset>) -> bool {
         self.next = end.or(self.next);
         self.reads_ahead
@@ -113,11 +119,13 @@ impl FetchCursor {
 #[derive(Debug, Default)]
 pub struct LeaderPipeline {
     arrived: u64,
-    /// The number of the last urgent request.
+    /// The sequence number, from 1, of the last request that told the earlier requests to stop waiting for
+    /// records.
     urgent: u64,
-    /// The `idle_wait` of the last request's header.
+    /// How long an empty response may be delayed, according to the follower's last request.
     idle_wait: Duration,
-    /// The latest round-trip time, from sending a response until a request confirmed that response.
+    /// The latest round-trip time: from sending a response until the arrival of a request that acknowledged
+    /// that response.
     confirmation_ms: i64,
     responded: u64,
     /// When the last responses were sent.
@@ -138,18 +146,21 @@ impl LeaderPipeline {
     }
 
     /// The send time of the last response that the follower had received before sending this request. The
-    /// request's arrival time proves nothing, since the request may have been queued during a process pause.
+    /// follower still followed this leader at that time. The request's arrival time would prove nothing,
+    /// since the request may have been queued during a process pause.
     pub fn followed_at(&self, header: PipelineHeader) -> Option<Moment> {
         let later = usize::try_from(self.responded.checked_sub(header.received)?).ok()?;
         self.response_times.iter().rev().nth(later).copied()
     }
 
-    /// Records that a request has confirmed the response that was sent at `sent`.
+    /// Measures the round-trip time: a request that acknowledges the response sent at `sent` has arrived at
+    /// `now`.
     pub const fn note_confirmation(&mut self, sent: Moment, now: Moment) {
         self.confirmation_ms = now.since(sent);
     }
 
-    /// Whether a later request is urgent.
+    /// Whether the request with the sequence number `request` must stop waiting for records, because a later
+    /// request on the connection is marked urgent.
     pub const fn is_overtaken(&self, request: u64) -> bool {
         request + 1 < self.urgent
     }
@@ -159,11 +170,11 @@ impl LeaderPipeline {
         !self.idle_wait.is_zero()
     }
 
-    /// How much longer an empty response may be delayed, if at all. A renewal of the lease can extend the
-    /// time.
+    /// How much longer an empty response to an idle follower may be delayed, if at all. The delay ends
+    /// shortly before the broker's lease does, so a renewal of the lease can extend the delay.
     pub fn idle_wait_left(&self, fencing: &LeaderFencing, now: Moment) -> Option<Duration> {
-        // Respond early enough for the follower's confirmation to arrive when due, even over a high-latency
-        // link.
+        // The follower's next fetch should arrive within `idle_wait` of the last response, as proof that it
+        // still follows. Respond one round trip earlier, so that this holds over a slow link too.
         let confirmation_due = self.response_times.back()?.plus(self.idle_wait);
         let until_due_ms = confirmation_due.since(now).saturating_sub(self.confirmation_ms);
         let left_ms = until_due_ms.min(fencing.ms_until_followers_are_needed(now));
@@ -171,8 +182,9 @@ impl LeaderPipeline {
         (left_ms > 0).then(|| Duration::from_millis(left_ms.unsigned_abs()))
     }
 
-    /// The byte limit of the response to a request with `max_bytes`. Responses hold whole batches, so each
-    /// limit makes up for the previous response's shortfall or excess.
+    /// The byte limit of the response to a request with `max_bytes`. Responses hold whole batches, and so
+    /// miss their limits. Bytes that earlier responses left unused are added, and bytes that they sent in
+    /// excess are deducted.
     pub fn allowance(&mut self, max_bytes: usize) -> usize {
         let max_bytes = i64::from(i32::try_from(max_bytes).unwrap_or(i32::MAX));
         if max_bytes == 0 {

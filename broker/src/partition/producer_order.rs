@@ -36,7 +36,8 @@ use super::replication::FIRST_EPOCH;
 use crate::log::{ProducerStateManager, precedes};
 use crate::planted::Bug;
 
-/// A connection is closed if it tracks more entries than this limit plus one per replica on the broker.
+/// A connection is closed if its `ProducerOrder` has more entries than this limit plus one per replica on the
+/// broker. An entry is one producer's refused batches in one partition.
 const ENTRIES_MAX: usize = 10_000;
 
 /// The refused batches of one connection, by topic partition, producer id and producer epoch.
@@ -48,24 +49,27 @@ pub struct ProducerOrder {
 /// A producer's refused batches in one topic partition, identified by their base sequences.
 #[derive(Clone, Copy, Debug)]
 struct RefusedBatches {
-    /// In any later leader epoch, another leader may have appended these batches.
+    /// The leader epoch of the refusals. The entry is void in a later epoch, since another leader may have
+    /// appended these batches.
     leader_epoch: LeaderEpoch,
     oldest: Sequence,
     newest: Sequence,
-    /// The error for the batches behind `oldest`.
+    /// The error code for the producer's batches that follow `oldest`, until `oldest` is retried.
     code: ErrorCode,
-    /// The newest batch that has been held back since `oldest` last arrived.
+    /// The base sequence of the newest batch that was refused only because it follows `oldest`. Reset when
+    /// the producer sends `oldest` again.
     held_back: Option<Sequence>,
 }
 
 impl ProducerOrder {
-    /// The order of this connection's batches for one topic partition, which need not exist yet.
+    /// Selects this connection's refused batches for the topic partition `target`, which need not exist yet.
     pub const fn of<'a>(&'a self, target: &'a Target) -> PartitionOrder<'a> {
         PartitionOrder { refused: &self.refused, target }
     }
 
-    /// Whether the connection tracks too many refusals, and must close before its next request. Dropping an
-    /// entry instead could lose a batch, while a close makes the producers start again in order.
+    /// Whether the connection tracks too many refusals, and must close before its next request. Forgetting a
+    /// refusal instead could let a later batch overtake the refused batch, which would be lost, while a close
+    /// makes the producers start again in order.
     ///
     /// The limit grows with the broker's `replicas`, because one producer may need an entry for each replica,
     /// and would need them again on its next connection.
@@ -83,7 +87,8 @@ pub struct PartitionOrder<'a> {
 }
 
 impl PartitionOrder<'_> {
-    /// Decides whether a batch that [skips sequences](skips_sequences) may go to the log.
+    /// Decides whether a batch that [skips sequences](skips_sequences) may be passed to the log. Fails if the
+    /// batch may be overtaking an earlier batch that was refused, and that the producer will retry.
     pub(super) fn check_gap(
         self,
         batch: &BatchHeader,
@@ -103,8 +108,8 @@ impl PartitionOrder<'_> {
             return Ok(());
         }
         if refused.held_back.is_some_and(|held_back| !precedes(held_back, sequence)) {
-            // The producer has started again without its oldest batch. This error makes the producer bump its
-            // epoch.
+            // This batch was refused before, and is resent without the oldest refused batch ahead of it. So
+            // the producer has given that oldest batch up. This error makes the producer bump its epoch.
             return Err(ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER);
         }
         refused.held_back = Some(sequence);
@@ -138,8 +143,8 @@ impl PartitionOrder<'_> {
         }
     }
 
-    /// Records that the log has a batch, so that no retry of this batch or of an earlier batch is awaited any
-    /// more.
+    /// Records that `batch` was appended, so that later batches no longer wait for a retry of this batch or
+    /// of an earlier batch.
     pub(super) fn appended(self, batch: &BatchHeader) {
         if !batch.has_producer() {
             return;
@@ -161,7 +166,8 @@ impl PartitionOrder<'_> {
         }
     }
 
-    /// The key is a hash, because a request can name a nonexistent topic with up to 32 KiB.
+    /// The map key for this partition and the batch's producer id and epoch. The key is a hash to bound the
+    /// memory, because a request can name a nonexistent topic with a name of up to 32 KiB.
     fn key(self, batch: &BatchHeader) -> u64 {
         let mut hasher = DefaultHasher::new();
         (self.target, batch.producer_id.raw(), batch.producer_epoch.raw()).hash(&mut hasher);
@@ -172,7 +178,7 @@ impl PartitionOrder<'_> {
 /// Whether the batch leaves a gap after the last sequence that the log knows of its producer.
 pub(super) fn skips_sequences(producers: &ProducerStateManager, batch: &BatchHeader) -> bool {
     match producers.state(batch.producer_id) {
-        // The log rejects a batch of an old producer epoch anyway.
+        // A batch of an old producer epoch doesn't count as a gap, since the log rejects that batch anyway.
         Some(state) if batch.producer_epoch < state.epoch => false,
         Some(state) if batch.producer_epoch == state.epoch && state.has_sequence() => {
             precedes(state.next_sequence, batch.base_sequence)
@@ -181,8 +187,8 @@ pub(super) fn skips_sequences(producers: &ProducerStateManager, batch: &BatchHea
     }
 }
 
-/// The error for batches behind a refused batch. The refusal's own code would tell the application the cause,
-/// but only some codes are retried by every client.
+/// The error code for the batches that follow a batch that was refused with `code`. They get `code` itself,
+/// which tells the application the cause, only if every client retries that code.
 const fn code_for_successors(code: ErrorCode) -> ErrorCode {
     match code {
         ErrorCode::NOT_ENOUGH_REPLICAS | ErrorCode::KAFKA_STORAGE_ERROR => code,

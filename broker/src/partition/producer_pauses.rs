@@ -1,5 +1,6 @@
-//! Pauses produces while a leader switches to its copy in another log directory. As in Kafka, a move then
-//! only delays producers, and causes no error, which would be fatal for a producer without retries.
+//! Pauses produces while a leader replica that is moving between log directories switches to the new copy of
+//! its log. As in Kafka, a move then only delays producers, and causes no error, which would be fatal for a
+//! producer without retries.
 //!
 //! Safety doesn't depend on the pause: a request that gets past a pause finds the log frozen, and is
 //! rejected.
@@ -13,8 +14,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::log::LogId;
 use crate::log_dirs::ReplicaKey;
 
-/// The longest pause. A paused request delays its connection's other partitions, so requests are rejected if
-/// a switch takes longer.
+/// The longest that produces are paused while a replica switches to another log directory. A paused request
+/// delays its connection's other partitions, so requests are rejected if the switch takes longer.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 
 /// The logs whose produces are paused, each with the deadline of its pause.
@@ -57,7 +58,8 @@ impl ProducerPauses {
 impl Drop for ProducerPause<'_> {
     fn drop(&mut self) {
         self.pauses.0.send_modify(|paused| {
-            // The partition's next move may have begun a pause of its own.
+            // Remove the entry only if its deadline is this guard's. A later move of the same partition may
+            // have replaced the entry with a new pause.
             paused.retain(|key, (_, deadline)| *key != self.key || *deadline != self.deadline);
         });
     }

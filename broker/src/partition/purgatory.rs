@@ -19,8 +19,8 @@ pub enum AckCondition {
     Flushed,
     /// The flush of every in-sync replica (`acks=all`).
     Committed,
-    /// The leader's own flush, and then the commit or the end of the followers' silence: an `acks=1` produce
-    /// that is delayed while followers make no progress.
+    /// An `acks=1` produce while no in-sync follower makes progress. The produce waits for the leader's own
+    /// flush, and then until its records are committed or a follower makes progress again.
     Released,
 }
 
@@ -42,7 +42,8 @@ pub struct FetchWatch {
     notify: Notify,
 }
 
-/// The tokens of the partitions that advanced, without duplicates and oldest first.
+/// The partitions that advanced, without duplicates and oldest first. Each is identified by its token, the
+/// number under which the fetch registered for that partition.
 #[derive(Debug, Default)]
 struct AdvancedPartitions {
     order: Vec<u32>,
@@ -50,7 +51,8 @@ struct AdvancedPartitions {
 }
 
 impl FetchWatch {
-    /// The tokens of the partitions that advanced since the last call.
+    /// Takes the partitions that advanced since the last call, as the tokens (numbers) under which the fetch
+    /// registered for them.
     pub fn take_moved(&self) -> Vec<u32> {
         std::mem::take(&mut *self.moved.lock()).order
     }
@@ -105,11 +107,13 @@ impl Purgatory {
         response
     }
 
-    /// Registers a fetch under `token`. `follows` is true for a follower's fetch.
+    /// Registers a waiting fetch. `token` is the number by which `watch` is told that this partition has
+    /// advanced. `follows` is true for a follower's fetch.
     pub fn watch(&self, watch: &Arc<FetchWatch>, token: u32, follows: bool) {
         let mut fetches = self.fetches.lock();
         if fetches.len() == fetches.capacity() {
-            // Pruning on every call would be quadratic in the number of consumers.
+            // Remove the fetches that have ended only when the vector is full. Doing so on every call would
+            // be quadratic in the number of consumers.
             fetches.retain(|known| known.watch.strong_count() > 0);
             let live = fetches.len();
             fetches.reserve(live);
@@ -122,8 +126,8 @@ impl Purgatory {
         self.fetches.lock().retain(|known| !(known.watch.ptr_eq(&watch) && known.token == token));
     }
 
-    /// Completes each produce that ends at or before the offset that `end_of` gives for its goal, with the
-    /// result of `verdict`.
+    /// Completes the waiting produces whose condition is met. For each `AckCondition`, `end_of` gives the
+    /// offset up to which the condition holds, and `verdict` the result that those produces get.
     pub fn reached(
         &self,
         end_of: impl Fn(AckCondition) -> Offset,

@@ -45,7 +45,7 @@ pub enum FetchOrigin {
     RackConsumer,
     /// A tool that compares the replicas, and so may read out-of-sync replicas too.
     Verifier,
-    /// A broker that repairs its log, from a replica in any role.
+    /// A broker that fetches records to repair its corrupt log, from a leader or a follower.
     Repairer,
     /// A follower, with its broker epoch.
     Follower(BrokerId, loggos_protocol::ids::BrokerEpoch),
@@ -62,8 +62,8 @@ pub struct ReadRequest {
     pub offset: Offset,
     /// The epoch of the last fetched record; `NONE` if the request has none.
     pub last_epoch: LeaderEpoch,
-    /// Whether `offset` is the end of the last response to a follower, rather than the follower's flushed
-    /// end.
+    /// Whether this is a pipelined read that continues where the last response to a follower ended. `offset`
+    /// then doesn't say how far the follower has flushed.
     pub is_ahead: bool,
     /// A follower's log start offset.
     pub log_start: Offset,
@@ -76,8 +76,8 @@ pub struct ReadRequest {
 }
 
 impl ReadRequest {
-    /// A read of zero bytes that only reports a follower's fetch offset. The offset is validated and counted
-    /// as in any other read.
+    /// A read of zero bytes that only reports a follower's fetch offset. As in any other read, the offset is
+    /// checked for divergence, and may advance the high watermark.
     pub fn report(origin: FetchOrigin, entry: &FetchPartition) -> Self {
         Self {
             offset: Offset::new(entry.fetch_offset),
@@ -91,8 +91,8 @@ impl ReadRequest {
         }
     }
 
-    /// Moves this read to the position of `cursor`. That position needs no epoch check, because this leader
-    /// sent the preceding records.
+    /// Moves this read to where the last pipelined response ended, if `cursor` has such a position. That
+    /// position needs no leader epoch check, because this leader sent the preceding records.
     pub fn at(self, cursor: FetchCursor) -> Self {
         let ahead = |offset| Self { offset, last_epoch: LeaderEpoch::NONE, is_ahead: true, ..self };
         let last_epoch =
@@ -119,7 +119,8 @@ impl Partition {
     /// Reads for a consumer or a follower.
     pub fn read(&self, request: ReadRequest, current_epoch: LeaderEpoch) -> Result<LogReadResult, ErrorCode> {
         self.replica.check_responsive()?;
-        // Followers have few connections, and must not fall out of sync because of consumers.
+        // Reject consumers while too many threads already wait for this disk. Followers are exempt: they have
+        // few connections, and must not fall out of sync because of consumers.
         if request.origin.is_consumer() && self.log.isolation().is_saturated() {
             return Err(ErrorCode::KAFKA_STORAGE_ERROR);
         }
@@ -144,8 +145,9 @@ impl Partition {
         local
     }
 
-    /// Corrects a consumer's local read for the offsets that only remote storage has. The correction follows
-    /// the local read, because eviction can overtake that read.
+    /// Adjusts `local`, the result of a consumer's read of the local log, for a tiered partition: an offset
+    /// that only remote storage has becomes a pending remote read. The local read comes first, because local
+    /// retention could delete the offset between an earlier check and that read.
     fn with_history(
         &self,
         local: Result<LogReadResult, ErrorCode>,
@@ -165,8 +167,8 @@ impl Partition {
 
         let log_start = self.log_start();
         match (leads, is_cold) {
-            // A follower's view of the remote log may be stale, so only the leader can tell what is out of
-            // range.
+            // The offset isn't local, so send the consumer to the leader. A follower's knowledge of remote
+            // storage may be stale, so only the leader can tell what is out of range.
             (false, true) => Err(ErrorCode::NOT_LEADER_OR_FOLLOWER),
             (true, _) if request.offset < log_start => Err(ErrorCode::OFFSET_OUT_OF_RANGE),
             (true, true) => Ok(LogReadResult { log_start, is_pending: true, ..self.empty_read() }),
@@ -183,20 +185,22 @@ impl Partition {
         if let FetchOrigin::Follower(broker, _) = request.origin
             && !self.replica.replication().role().replicas.contains(&broker)
         {
-            // The follower's metadata may be newer than the leader's, and only an error makes the follower
-            // resend the position of an idle partition.
+            // The fetching broker is no replica according to this leader, whose metadata may be behind.
+            // Return an error, because only that makes the follower send its fetch offset again for an idle
+            // partition.
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
         let mut requested = FetchOffset { offset: request.offset, last_epoch: request.last_epoch };
         let is_follower = matches!(request.origin, FetchOrigin::Follower(..));
-        // The leader can look up the epoch of a consumer's last record in remote storage.
+        // Whether the epoch of the fetcher's last record can be checked although that record precedes the
+        // local log. For a consumer, that needs a leader whose remote storage still has the record.
         let can_compare = || is_follower || (leads && self.log_start() < requested.offset);
         if requested.offset == self.log.log_start()
             && (!can_compare() || self.remote.epoch_before(requested.offset) == Some(requested.last_epoch))
         {
-            // The fetcher's last record is deleted, perhaps with its epoch, but the fetcher has missed
-            // nothing.
+            // Skip the epoch check. The fetch is exactly at the local log start, so the fetcher has missed
+            // nothing, but its last record is deleted here, and perhaps that record's epoch too.
             requested.last_epoch = LeaderEpoch::NONE;
         }
 
@@ -209,7 +213,8 @@ impl Partition {
             EpochValidation::Diverging { epoch, end } if leads => {
                 return Ok(LogReadResult { diverging: Some((epoch, end)), ..self.empty_read() });
             }
-            // The leader may have records that this follower lacks so far.
+            // A follower doesn't report a divergence to a consumer: the consumer may have read records from
+            // the leader that this follower has yet to copy.
             EpochValidation::Diverging { .. } => return Err(ErrorCode::OFFSET_NOT_AVAILABLE),
             EpochValidation::OutOfRange if !leads && request.offset > self.log.log_end() => {
                 return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
@@ -255,12 +260,14 @@ impl Partition {
         Ok(LogReadResult { slice, aborted, ..read })
     }
 
-    /// Serves flushed and exposed records to a replica under repair. That is safe in any role, because the
+    /// Serves a replica that is repairing its corrupt log, with the records that are flushed here (or
+    /// appended, with `loggos.expose=appended`). Leaders and followers may both serve this, because the
     /// repairing replica accepts only batches that its own log had.
     fn read_for_repair(&self, request: ReadRequest) -> Result<LogReadResult, ErrorCode> {
         let end = self.follower.reportable_end();
 
-        // Return an error, because a repairing leader may give offsets up as lost after an empty response.
+        // The offset is in this log, but not flushed yet. Return an error rather than no records, because a
+        // leader that repairs its log may take an empty response to mean that the records are lost.
         if (end..self.log.log_end()).contains(&request.offset) {
             return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
         }
@@ -269,7 +276,9 @@ impl Partition {
         Ok(LogReadResult { slice: slice.map_err(|error| code_of(&error))?, ..self.empty_read() })
     }
 
-    /// Rejects a fetch whose response would reveal the log end, if another replica may have a longer log.
+    /// Rejects a fetch at or beyond this leader's log end, if another replica may have a longer log. The
+    /// fetcher would otherwise truncate, reset its position or wait in vain. `verdict` is the result of the
+    /// fetch's divergence check.
     fn check_verdict(
         &self,
         verdict: EpochValidation,
@@ -282,12 +291,14 @@ impl Partition {
                 let by = FollowerPosition { broker, broker_epoch, end: request.offset };
                 is_beyond && self.leader.yields_to(by, request.last_epoch)
             }
-            // The consumer would reset its position, although a newer leader may be able to serve that
-            // position.
+            // A consumer is beyond this log's end. Reject the fetch unless this leader is sure to have the
+            // latest records: the consumer would reset its position, which a newer leader may be able to
+            // serve.
             _ if is_beyond => !self.leader.is_confirmed() || self.leader.awaits_comparison(),
             _ => {
-                // An open transaction gets its marker on the new leader, so no consumer may wait for the
-                // marker on a deposed leader.
+                // Reject a consumer that has nothing more to read here, if this leader may be deposed. That
+                // includes a consumer at the last stable offset, because an open transaction would get its
+                // marker only on the new leader.
                 let is_at_end = request.offset >= self.high_watermark()
                     || (request.read_committed && request.offset >= self.empty_read().last_stable_offset);
                 is_at_end && self.leader.check_in_turns(current_epoch).is_err()
@@ -296,7 +307,7 @@ impl Partition {
         if is_rejected { Err(ErrorCode::NOT_LEADER_OR_FOLLOWER) } else { Ok(()) }
     }
 
-    /// The partition's offsets, without records.
+    /// A read result with the partition's current high watermark and other offsets, but no records.
     fn empty_read(&self) -> LogReadResult {
         let log_start = self.log.log_start();
         let high_watermark = self.high_watermark();
@@ -321,7 +332,8 @@ impl Partition {
         }
 
         let (leader, epoch) = self.replica.leader();
-        // A follower that is cut off or lags would keep its consumers waiting without an error.
+        // A follower serves consumers only while it holds its lease and is in the ISR. A follower that is cut
+        // off or lags would keep its consumers waiting without an error.
         let is_current = self.replica.has_lease() && self.replica.is_in_sync();
         if leader == BrokerId::NONE || !(is_current || origin == FetchOrigin::Verifier) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);

@@ -1,5 +1,6 @@
-//! Repairs a corrupt replica (decision 0028): fills the log's holes from the other replicas, and truncates
-//! only what the leader can't confirm. Until repaired, the replica doesn't fetch, and so joins no ISR.
+//! Repairs a corrupt replica (decision 0028): fills the log's *holes*, the offset ranges whose batches are
+//! corrupt or missing, from the other replicas. The log is truncated only where the leader has no matching
+//! batches. Until repaired, the replica doesn't fetch, and so joins no ISR.
 //!
 //! A hole may come from a transient read error, so the range is read again before its records are dropped.
 
@@ -18,7 +19,8 @@ use crate::planted::Bug;
 
 #[derive(Clone, Debug)]
 pub struct RepairResponse {
-    /// The replica's error; `BROKER_NOT_AVAILABLE` for a broker that isn't registered.
+    /// The error from the replica that was asked for records; `BROKER_NOT_AVAILABLE` if its broker isn't
+    /// registered.
     pub error: ErrorCode,
     /// The replica's log start offset, which is valid without an error or with `OFFSET_OUT_OF_RANGE`.
     pub log_start: Offset,
@@ -38,7 +40,8 @@ impl RepairResponse {
         Self { error, log_start: Offset::new(-1), records: Bytes::new() }
     }
 
-    /// Whether the response shows all that the replica has at that offset.
+    /// Whether the response is conclusive: if it has no records, the replica really has none at the requested
+    /// offset.
     fn is_complete(&self) -> bool {
         matches!(self.error, ErrorCode::NONE | ErrorCode::OFFSET_OUT_OF_RANGE)
     }
@@ -81,14 +84,16 @@ impl Partition {
             tracing::warn!(%topic, %partition, %end, "no other replica can confirm the end of a log that was recovered from corruption; leading with it");
             self.log.repairer().trust();
         } else if follows && self.log.integrity().is_corrupt() {
-            // Learn the leader's log start offset, which the response to an out-of-range fetch carries.
+            // Learn the leader's log start offset, by a fetch beyond its log end: the out-of-range response
+            // carries that offset.
             let leader = fetch(role.leader, Offset::new(i64::MAX));
             if leader.is_complete() {
                 has_changed = self.follower.compare(leader.log_start, role.leader_epoch)?;
             }
         }
 
-        // Fill each hole from the first replica that has its batches, beginning with the leader.
+        // Fill each corrupt or missing offset range from the first replica that has its batches, beginning
+        // with the leader.
         let mut sources: Vec<_> = role.replicas.iter().copied().filter(|replica| *replica != me).collect();
         sources.sort_by_key(|replica| *replica != role.leader);
         let accepts_loss =
@@ -121,8 +126,9 @@ impl Partition {
                 return Vec::new();
             }
 
-            // Confirm the holes only once per call, since a hole can take many placeholders. The log checks
-            // again before swapping the segment.
+            // Before giving offsets up as lost, read the corrupt ranges again, in case the error was
+            // transient. Do that only once per repair, since this closure may run many times for one range.
+            // The log checks again before it replaces the segment.
             match is_loss_confirmed.get_or_insert_with(|| self.log.repairer().confirm_holes()) {
                 Ok(true) => self.give_up(missing),
                 _ => Vec::new(),
@@ -130,7 +136,8 @@ impl Partition {
         })?;
         is_loss_confirmed.transpose()?;
 
-        // The leader has no batch that fits this hole, so the log is fetched again from there.
+        // If the leader has no batch that fits a corrupt range, truncate the log at the start of that range,
+        // and fetch the rest from the leader again.
         let holes = self.log.integrity().holes();
         if follows
             && let Some(unconfirmed) = unconfirmed
@@ -221,7 +228,8 @@ mod tests {
         };
         assert_eq!(supplied_bytes(), Ok(log.size()));
 
-        // A truncation ends the exposure of the kept record until the next checkpoint.
+        // After a truncation, unflushed records don't count as flushed until the next checkpoint, so the
+        // remaining record is not supplied.
         log.truncate_to(Offset::new(1)).unwrap();
         assert_eq!(supplied_bytes(), Err(ErrorCode::OFFSET_NOT_AVAILABLE));
         assert!(!RepairResponse::failed(ErrorCode::OFFSET_NOT_AVAILABLE).is_complete());

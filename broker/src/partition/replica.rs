@@ -22,7 +22,8 @@ const LOG_EVERY_MS: i64 = 10_000;
 /// A replica's log, config and replication state, which leader and follower both use.
 pub struct LocalReplica {
     pub(super) log: Arc<Log>,
-    /// Appends and truncations check the role under this lock, so a role change waits for them.
+    /// Keeps role changes apart from work on the log. A leader's appends and reads hold this lock shared.
+    /// Role changes, truncations and a follower's appends hold it exclusively.
     pub(super) turn: RwLock<()>,
     pub(super) progress: Arc<SharedReplicaState>,
     pub(super) config: RwLock<Arc<TopicConfig>>,
@@ -32,10 +33,11 @@ pub struct LocalReplica {
 pub(super) struct SharedReplicaState {
     replication: Mutex<ReplicationState>,
     pub fencing: Arc<LeaderFencing>,
-    /// The broker epoch in which the role was last compared with a view.
+    /// This broker's epoch when the replica's role was last set from the cluster metadata. The lease vouches
+    /// for the role only if this is the current broker epoch.
     role_epoch: AtomicI64,
-    /// Whether the topic allows unclean elections. After such an election, only the lease's expiry stops the
-    /// old leader.
+    /// Whether the topic allows unclean elections. A new leader may then lack committed records, so this
+    /// leader acknowledges even those only while its lease rules out another leader.
     pub needs_lease: AtomicBool,
     /// A copy of the replication state's high watermark, for lock-free reads.
     high_watermark: AtomicI64,
@@ -57,8 +59,9 @@ impl SharedReplicaState {
         let (result, reached, moved) = {
             let mut replication = self.replication.lock();
             let result = change(&mut replication);
-            // A stopping broker waits for the replication of the records that it acknowledged with `acks=1`,
-            // and so must not acknowledge more unreplicated records.
+            // Acknowledge the delayed `acks=1` produces that no longer have to wait, unless the broker is
+            // stopping. A stopping broker waits until its acknowledged records are replicated, and so must
+            // not add unreplicated ones.
             if !self.fencing.is_stopping() {
                 replication.release_delayed();
             }
@@ -87,7 +90,8 @@ impl SharedReplicaState {
 
     /// The response to a produce whose records have reached `goal`.
     fn verdict(&self, goal: AckCondition, reached: replication::CommitProgress) -> ProduceAck {
-        // Every possible successor has the committed records, so acknowledging them needs no lease.
+        // An acknowledgement needs the lease, which rules out another leader, unless the records are
+        // committed and elections are clean: every possible successor then has the records.
         let needs_lease = goal != AckCondition::Committed || self.needs_lease.load(Ordering::Relaxed);
         if needs_lease && (reached.is_resigning || !self.has_lease(clock::moment())) {
             // Another broker may lead already, so the producer has to refresh its metadata.
@@ -99,9 +103,10 @@ impl SharedReplicaState {
         }
     }
 
-    /// Registers a waiter for the records before `end`, unless they have reached `goal` and may be
-    /// acknowledged. `replication` comes from [`SharedReplicaState::change`], which afterwards completes the
-    /// waiter if its goal was reached meanwhile. The caller then calls [`LocalReplica::flush_for_waiter`].
+    /// Puts a produce into the purgatory until the records before `end` reach `goal`. Returns `None` if they
+    /// can be acknowledged already. Call this inside [`SharedReplicaState::change`], which supplies
+    /// `replication`, and afterwards completes the produce if its goal was reached meanwhile. Then call
+    /// [`LocalReplica::flush_for_waiter`].
     pub fn add_waiter(
         &self,
         replication: &ReplicationState,
@@ -158,7 +163,9 @@ impl LocalReplica {
         self.progress.change(|replication| replication.set_policy(policy));
     }
 
-    /// Takes the `turn` lock in shared mode, for a caller that may be a network thread.
+    /// Takes the `turn` lock in shared mode, which blocks role changes and truncations. A wait for the lock
+    /// is treated like a wait for the disk, so that a hung disk doesn't block the calling network thread's
+    /// other work.
     pub(super) fn shared_turn(&self) -> RwLockReadGuard<'_, ()> {
         self.log.lock_isolated(|| self.turn.try_read(), || self.turn.read())
     }
@@ -196,7 +203,8 @@ impl LocalReplica {
         self.replication().is_in_sync()
     }
 
-    /// Whether a client may remember this replica as the leader.
+    /// Whether this replica has led since the process started, so that a client may still take it for the
+    /// leader.
     pub(crate) fn has_led(&self) -> bool {
         self.replication().has_led()
     }
@@ -248,7 +256,8 @@ impl LocalReplica {
         Some(response)
     }
 
-    /// Starts a flush that the topic's config would postpone, or fails the waiters if no flush can come.
+    /// Starts a flush for the waiting produces, even if the topic's config would postpone it. If the log has
+    /// failed, so that no flush will come, fails those produces.
     pub(super) fn flush_for_waiter(&self) {
         self.log.flush_for_waiter();
         if self.log.failure().is_some() {
@@ -272,14 +281,14 @@ impl LocalReplica {
             return true;
         }
 
-        // An unclean election can lose any earlier record. A follower's high watermark lags, and a restart
-        // forgets it.
+        // Also count records from before the last unclean election, which can lose committed records. The
+        // high watermark above may not cover them, since a follower's lags, and a restart forgets it.
         self.log.epoch_of(first) < unclean_epoch
     }
 
     /// Stores in the log's final checkpoint how far records were acknowledged without replication (`acks=1`),
-    /// so that the next process reports no other records as acknowledged. The offset is final, because a
-    /// stopping broker acknowledges only committed records.
+    /// so that after the restart a truncation of later records isn't reported as a loss of acknowledged
+    /// records. The offset is final, because a stopping broker acknowledges only committed records.
     pub(crate) fn note_clean_stop(&self) {
         assert!(self.progress.fencing.is_stopping(), "the leader may yet acknowledge records alone");
 
@@ -287,8 +296,8 @@ impl LocalReplica {
         self.log.note_acks_one_end(acknowledged_alone);
     }
 
-    /// Copies the records from `offset` on to `aside/` before a truncation. `doctor` reports the copy if the
-    /// records may have been acknowledged.
+    /// Copies the records from `offset` on to the `aside/` directory before a truncation, so that an operator
+    /// can recover them. `loggos doctor` reports the copy if the records may have been acknowledged.
     ///
     /// Unacknowledged records need no copy if this replica has learned a high watermark since the process
     /// started: a clean election truncates only uncommitted records, which lie at or above that high
@@ -331,13 +340,14 @@ impl LocalReplica {
 
         let end = self.log.log_end();
         self.progress.flushed.store(self.log.flushed_end().raw(), Ordering::Release);
-        // A replica fetcher may be waiting for the flush of the truncated records.
+        // Fail all waiters: a replica fetcher may be waiting for the flush of the truncated records, which
+        // will never come.
         self.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
 
         let mut replication = self.replication();
         replication.truncated(end);
-        // A log that restarts at a later offset counts as flushed up to that offset, and no later flush may
-        // come to report that.
+        // Report the flushed end now. A log that restarts at a later offset counts as flushed up to that
+        // offset, and no flush may follow that would report it.
         replication.flushed(self.log.flushed_end());
         self.progress.high_watermark.store(replication.high_watermark().raw(), Ordering::Release);
     }

@@ -66,7 +66,8 @@ impl BrokerProcess {
         };
         self.partition.set_role(role.clone());
 
-        // A leader that is elected beside an in-sync follower would wait for that follower's first fetch.
+        // Add the follower to the ISR in a second step. A leader that is elected with an in-sync follower
+        // would accept no writes until that follower's first fetch.
         self.partition.set_role(ReplicaRole { isr: [ME, SUCCESSOR].into(), version: 2 * epoch + 1, ..role });
     }
 

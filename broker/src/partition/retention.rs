@@ -1,5 +1,5 @@
-//! Advances a partition's log start offset, by retention or DeleteRecords. In a tiered partition the head's
-//! start advances first, so that no later leader brings deleted records back.
+//! Advances a partition's log start offset, by retention or DeleteRecords. In a tiered partition the remote
+//! log's start advances first, so that no later leader brings deleted records back.
 //!
 //! The *head* is the partition's node in the registry that says which offsets the object store has, in
 //! objects called *parts*. The head has a `root` exactly if there are any parts. The functions here only
@@ -22,8 +22,8 @@ use super::retention_holds::{RetentionHold, RetentionHolds};
 use crate::log::{Log, LogError, TopicConfig};
 use crate::planted::Bug;
 
-/// The current time for retention. While the clock is unconfirmed, the time is 1970, so that only size limits
-/// apply.
+/// The current time for retention. While this broker's wall clock isn't confirmed to be right, the time is
+/// 1970, so that only size limits apply.
 pub fn expiry_time() -> Timestamp {
     let now = clock::confirmed().unwrap_or(Timestamp::new(0));
     if Bug::ExpiresEarly.is_planted() { Timestamp::new(now.raw() + 500) } else { now }
@@ -60,14 +60,14 @@ impl PartitionRetention {
         Ok(offset)
     }
 
-    /// Whether DeleteRecords has to move the head first. A later leader would otherwise serve the deleted
-    /// records from the tier.
+    /// Whether DeleteRecords must first advance the remote log's start offset in the registry. A later leader
+    /// would otherwise serve the deleted records from remote storage.
     pub fn deletes_in_head(&self) -> bool {
         self.remote.has_head() && !Bug::DeletesOnlyLocally.is_planted()
     }
 
-    /// Deletes the local records before a DeleteRecords request's offset, and returns the local start. Only a
-    /// leader with a lease does so, and never beyond the high watermark. Waits for the disk.
+    /// Deletes the local records before a DeleteRecords request's offset, and returns the new local log start
+    /// offset. Only a leader with a lease does so, and never beyond the high watermark. Waits for the disk.
     pub fn delete_records(&self, offset: Offset) -> Result<Offset, ErrorCode> {
         let offset = self.deletion_point(offset)?;
         let start = self.log.retention().delete_records_before(offset).map_err(|error| code_of(&error))?;
@@ -75,12 +75,13 @@ impl PartitionRetention {
         Ok(start)
     }
 
-    /// Sets the share groups' holds for the next retention check.
+    /// Sets, for the next retention check, the offsets from which share groups still need the records.
     pub fn set_holds(&self, holds: Vec<RetentionHold>) {
         self.holds.lock().groups = holds;
     }
 
-    /// Extends the holds to records that are about to be reopened.
+    /// Makes retention keep the records from `start` on for the share groups, for a while. Called before
+    /// finished records are reopened for another delivery.
     pub(crate) fn extend_holds(&self, start: Offset) {
         self.holds.lock().extend(start);
     }
@@ -90,8 +91,8 @@ impl PartitionRetention {
         self.log.segments().learn_times();
 
         let now = expiry_time();
-        // Only an untiered leader expires segments here. A follower adopts the leader's log start, and a
-        // tiered leader advances the head's start first.
+        // Delete expired segments only on the leader of an untiered partition. A follower adopts the leader's
+        // log start, and a tiered partition's leader first advances the remote log's start in the registry.
         let may_be_tiered =
             || self.remote.is_tiered() || (self.remote.has_head() && self.remote.head().is_none());
         let expired = if !self.replica.leads() || may_be_tiered() {
@@ -148,15 +149,16 @@ impl PartitionRetention {
         );
     }
 
-    /// The next head after disabling tiered storage, or after retention judged by the local segments alone;
-    /// `None` if unchanged. The store isn't needed, so records expire during its outage too. Waits for the
-    /// disk.
+    /// Computes the next `head` (the registry's record of the remote log); `None` if unchanged. Its start
+    /// advances past the local segments that have expired. If tiered storage is disabled, the head is emptied
+    /// instead. The store isn't needed, so records expire during its outage too. Waits for the disk.
     ///
     /// # Errors
     /// The log's errors.
     pub fn expire_locally(&self, head: Head, now: Timestamp) -> Result<Option<Head>, LogError> {
         let has_history = head.root.is_some() && head.start < self.log.log_start();
-        // Old timestamps in local records must not expire newer timestamps in the remote log before them.
+        // Ignore `retention.ms` while remote-only records may still be unexpired. Expiring a local segment
+        // with old timestamps would also delete those records, which precede it.
         let adapt = |config: &mut TopicConfig| {
             if has_history
                 && let Some(ms) = config.retention_ms
@@ -169,7 +171,8 @@ impl PartitionRetention {
         let expired = if self.replica.config().remote_storage_enable {
             self.expired_segments(now, &adapt)?.map_or(head, |start| head.starting_at(start))
         } else if head.root.is_some() {
-            // Tiering can be disabled only with `remote.log.delete.on.disable`, which asks for this deletion.
+            // Tiering is disabled, so drop the remote log. Tiering can be disabled only with
+            // `remote.log.delete.on.disable`, which asks for this deletion.
             self.remote.empty(head)
         } else {
             head
@@ -177,8 +180,8 @@ impl PartitionRetention {
         Ok(Some(expired).filter(|expired| *expired != head))
     }
 
-    /// The next head after applying retention to the remote parts; `None` if unchanged. Waits for the disk
-    /// and the store.
+    /// Computes the next `head` (the registry's record of the remote log) by applying retention to the remote
+    /// objects; `None` if unchanged. Waits for the disk and the store.
     ///
     /// # Errors
     /// The log's and the store's errors.
@@ -194,8 +197,9 @@ impl PartitionRetention {
 
         let untiered_bytes = self.log.bytes_from(head.end.max(self.log.log_start()))?;
         let expire = |mut config: TopicConfig| {
-            // A compacted log that is complete locally is measured by its local size, since its parts have
-            // superseded records too.
+            // Don't apply `retention.bytes` to the remote copy of a compacted log that is complete locally.
+            // Its local size counts instead, since the remote objects still have records that were compacted
+            // away.
             if config.retention_bytes.is_some()
                 && config.cleanup_policy.compact
                 && self.log.log_start() <= head.start
@@ -214,8 +218,8 @@ impl PartitionRetention {
         Ok(Some(expired).filter(|expired| *expired != head))
     }
 
-    /// The end of the local segments that have expired and that no share group holds. `adapt` adjusts each
-    /// retention config before use. Nothing beyond the high watermark expires.
+    /// The end of the local segments that have expired and that no share group still needs. `adapt` adjusts
+    /// each retention config before use. Nothing beyond the high watermark expires.
     fn expired_segments(
         &self,
         now: Timestamp,
@@ -249,7 +253,8 @@ impl PartitionRetention {
     ) -> Result<Offset, E> {
         let holds = self.holds.lock().before(due);
         let mut start = due;
-        // A filling disk lifts a hold, unless the partition is tiered and frees its disk by eviction.
+        // When the disk is filling, stop keeping records for a share group. A tiered partition keeps them
+        // anyway, since it frees its disk by deleting only local copies.
         let is_lifted = |hold: &RetentionHold| hold.is_disk_filling && !self.remote.is_tiered();
         for hold in holds.iter().filter(|hold| !is_lifted(hold)) {
             let mut bound = TopicConfig::clone(&self.replica.config());

@@ -1,5 +1,5 @@
 //! Limits how long retention keeps records for share groups (decision 0064). The same rule applies to local
-//! segments and to parts in remote storage.
+//! segments and to objects in remote storage.
 //!
 //! A *hold* keeps the records from a group's first unfinished offset on. These start offsets are read from
 //! the registry before each retention check. A *redrive* reopens finished records, and so can lower a start
@@ -11,44 +11,50 @@ use loggos_registry::{clock, lease::Moment};
 
 use crate::planted::Bug;
 
-/// A share group's hold, which keeps one partition's unfinished records from retention.
+/// Makes retention keep the records of one partition that a share group hasn't finished, within the limits
+/// below.
 #[derive(Clone, Debug)]
 pub struct RetentionHold {
     pub group: GroupId,
     /// The group's first unfinished offset.
     pub start: Offset,
-    /// How much more than the topic's retention the hold may keep.
+    /// How much longer (`max_ms`) and how many more bytes (`max_bytes`) than the topic's retention the
+    /// group's records may be kept.
     pub max_ms: i64,
     pub max_bytes: u64,
     pub is_disk_filling: bool,
 }
 
-/// How long the holds cover a reopened offset: longer than a retention check takes from reading the groups'
-/// start offsets to applying them.
+/// How long retention keeps records that were reopened for another delivery to a share group, whatever the
+/// group's stored start offset says. Longer than a retention check takes from reading the groups' start
+/// offsets to applying them.
 const REOPENED_MS: i64 = 60_000;
 
-/// The retention holds of all share groups on one partition.
+/// The offsets from which retention must keep one partition's records, because share groups haven't finished
+/// them.
 #[derive(Default)]
 pub(super) struct RetentionHolds {
     pub groups: Vec<RetentionHold>,
-    /// The lowest offset that recent redrives reopened, which the groups' start offsets may not reflect yet,
-    /// and the time of the last redrive.
+    /// The lowest offset of the finished records that were recently reopened for another delivery, and the
+    /// time of the last reopening. The groups' start offsets may not reflect that yet.
     reopened: Option<(Offset, Moment)>,
 }
 
 impl RetentionHolds {
-    /// `start`, or a lower offset that was just reopened.
+    /// A group's start offset `start`, lowered to cover any records that were reopened for delivery within
+    /// `REOPENED_MS`.
     fn lowered(&self, start: Offset) -> Offset {
         let recent = self.reopened.filter(|(_, at)| clock::moment().since(*at) < REOPENED_MS);
         recent.map_or(start, |(offset, _)| offset.min(start))
     }
 
-    /// Extends the holds to records that are about to be reopened.
+    /// Keeps the records from `start` on for `REOPENED_MS`. Called before those finished records are reopened
+    /// for another delivery.
     pub fn extend(&mut self, start: Offset) {
         self.reopened = Some((self.lowered(start), clock::moment()));
     }
 
-    /// The holds on records before `due`.
+    /// The share groups that still need records before `due`, the offset up to which retention would delete.
     pub fn before(&self, due: Offset) -> Vec<RetentionHold> {
         let all =
             self.groups.iter().map(|hold| RetentionHold { start: self.lowered(hold.start), ..hold.clone() });

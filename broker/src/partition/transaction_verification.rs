@@ -12,9 +12,11 @@ use loggos_registry::lease::Moment;
 
 use crate::log::ProducerState;
 
-/// How long a verification is valid after its request. The log remembers a producer's last marker far longer.
+/// How long the transaction coordinator's verification of a batch is valid, counted from the request. The log
+/// remembers a producer's last marker far longer, so a marker within this time is always noticed.
 pub const GUARD_VALIDITY_MS: i64 = 2_000;
-/// The most parked batches of one producer. Their bytes count against their connection's limit.
+/// The most batches of one producer that may wait for a transaction verification. Their bytes count against
+/// their connection's memory limit.
 const PARKED_MAX: usize = 64;
 
 /// The state of a partition just before a verification request, to detect that the response is outdated.
@@ -51,7 +53,8 @@ impl<T> ParkedBatches<T> {
         Self(BTreeMap::new())
     }
 
-    /// Makes the producer's later batches wait, until [`ParkedBatches::next`] finds none.
+    /// Makes the producer's later batches queue up behind the batch that is being verified, until
+    /// [`ParkedBatches::next`] finds the queue empty.
     pub fn block(&mut self, producer: ProducerId) {
         self.0.entry(producer).or_default();
     }
@@ -60,7 +63,8 @@ impl<T> ParkedBatches<T> {
         self.0.contains_key(&producer)
     }
 
-    /// Parks a batch of a blocked producer. Returns the batch if the queue is full.
+    /// Queues a batch behind the producer's batch that is being verified. Gives the batch back if the queue
+    /// is full.
     pub fn push(&mut self, producer: ProducerId, batch: T) -> Option<T> {
         let queue = self.0.entry(producer).or_default();
         if queue.len() == PARKED_MAX {
@@ -70,7 +74,8 @@ impl<T> ParkedBatches<T> {
         None
     }
 
-    /// Removes the producer's oldest parked batch. Unblocks the producer if no batch is left.
+    /// Removes the producer's oldest queued batch. If there is none, the producer's new batches no longer
+    /// have to queue.
     pub fn next(&mut self, producer: ProducerId) -> Option<T> {
         let next = self.0.get_mut(&producer)?.pop_front();
         if next.is_none() {

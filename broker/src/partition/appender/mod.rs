@@ -93,7 +93,8 @@ pub struct Appender {
     leader: Arc<Leader>,
     policy: RwLock<AppendPolicy>,
     parked: Mutex<ParkedBatches<transactions::UnverifiedBatch>>,
-    /// While this lease holds, the topic is about to be deleted, and only transaction markers are appended.
+    /// A deadline that is set when the topic is about to be deleted. Until the deadline, producers' batches
+    /// are refused, and only transaction markers are appended.
     deletion_fence: Lease,
 }
 
@@ -124,8 +125,9 @@ impl Appender {
     }
 
     /// Appends a batch from a client's connection, unless the batch would overtake an earlier batch that the
-    /// client will retry. The caller passes each error to [`PartitionOrder::refused`], like the caller's own
-    /// refusals.
+    /// client will retry. `order` tracks the batches that were refused on that connection. The caller must
+    /// record each error from here with [`PartitionOrder::refused`], and also each batch that the caller
+    /// refuses itself.
     pub fn append_in_order(
         &self,
         order: PartitionOrder<'_>,
@@ -172,23 +174,24 @@ impl Appender {
 
         self.replica.check_responsive().map_err(AppendError::Other)?;
 
-        // Truncations and role changes wait for the `turn` lock. The lock is held until the produce is
-        // registered as waiting, so a later loss of the leadership fails that produce.
+        // Hold the replica's `turn` lock, which blocks truncations and leader changes, until this produce is
+        // in the purgatory. A later loss of the leadership then finds the produce there, and fails it.
         let turn = self.replica.shared_turn();
         let epoch = self.leader.check_writable(epoch).map_err(AppendError::Other)?;
         if self.deletion_fence.holds(moment) {
             return Err(AppendError::TopicDeletion);
         }
 
-        // Until the producer state of evicted batches is loaded from remote storage, a retry of such a batch
-        // would be appended as a duplicate. The producer retries after this error.
+        // Refuse a batch that may be the retry of a batch that only remote storage still has. Until the
+        // producer state is loaded from there, the duplicate would go undetected. The producer retries after
+        // this error.
         if self.remote.may_repeat_evicted(&header) {
             return Err(AppendError::Other(ErrorCode::NOT_LEADER_OR_FOLLOWER));
         }
 
-        // `acks=1` is treated as `acks=all` in two cases. Without a lease, only replication proves that a
-        // record will outlast this leader. And a stopping broker must not hold the only copy of an
-        // acknowledged record.
+        // Treat `acks=1` as `acks=all` in two cases. If the broker's lease has expired, another broker may
+        // lead already, so only replication proves that the record will survive. If the broker is shutting
+        // down, the broker must not hold the only copy of an acknowledged record.
         let is_stopping = || self.replica.progress.fencing.is_stopping();
         let is_leased = self.replica.progress.has_lease(moment);
         let acks = if acks == Acks::Leader && (!is_leased || is_stopping()) { Acks::All } else { acks };
@@ -196,7 +199,8 @@ impl Appender {
             return Err(AppendError::Other(ErrorCode::NOT_ENOUGH_REPLICAS));
         }
 
-        // A mirror's destination topic refuses other producers' batches with an error that says why.
+        // A mirror's destination topic accepts only batches that come with their offsets, as the mirror's do.
+        // Any other batch is refused as `Fenced`, whose message tells the producer why.
         let is_fenced = config.offsets_given() && !header.has_given_offset();
         if let Some(order) = order {
             // The `turn` lock excludes truncations, so no sequence gap can open between this check and the
@@ -225,15 +229,16 @@ impl Appender {
             replication.appended(appended.end, moment);
             has_followers = replication.role().replicas.len() > 1;
 
-            // A leadership handover waits for the replication of records that only the leader has
-            // acknowledged, so later records wait for their commit. The choice is made under the same lock
-            // under which the handover looks for such records.
+            // Choose what the acknowledgement waits for. A leadership handover waits until the `acks=1`
+            // records that were acknowledged are replicated, so during a handover new records wait for their
+            // commit, as with `acks=all`. The handover looks for unreplicated records under the lock that is
+            // held here, and so misses none.
             let goal = match acks {
                 Acks::None => None,
                 Acks::All => Some(AckCondition::Committed),
                 Acks::Leader if is_stopping() => Some(AckCondition::Committed),
                 Acks::Leader => match replication.leader_ack(appended.end) {
-                    // The topic's config has chosen to count appended records as flushed.
+                    // With `loggos.expose=appended`, `acks=1` is acknowledged at once, without a flush.
                     LeaderAck::Alone if exposes_appended => None,
                     LeaderAck::Alone => Some(AckCondition::Flushed),
                     LeaderAck::Delayed => Some(AckCondition::Released),

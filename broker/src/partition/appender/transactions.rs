@@ -1,6 +1,7 @@
-//! Appends transactional batches, which `transaction_verification` verifies first, and transaction markers on
-//! the leader. Both are appended under the lock of the parked batches, so that no marker comes between a
-//! batch's check and its append.
+//! Appends transactional batches and transaction markers on the leader. A transaction's first batch is
+//! verified with the transaction coordinator first (see `transaction_verification`). Batches and markers are
+//! both appended under the `parked` lock, which guards the batches that wait for verification. So no marker
+//! can end a transaction between a batch's check and its append.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,8 +22,8 @@ use crate::partition::transaction_verification::VerificationGuard;
 
 /// How long a batch waits for verification by the transaction coordinator.
 const VERIFICATION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The error after which every client sends its batch again; Kafka uses it for an unavailable coordinator
-/// too.
+/// The error code for a batch that can't be verified now. Every client retries this code, and Kafka also
+/// returns it when the transaction coordinator is unavailable.
 pub const RETRY_BATCH: ErrorCode = ErrorCode::NOT_ENOUGH_REPLICAS;
 
 /// Verifies with the transaction coordinator that the partition is part of the producer's open transaction.
@@ -31,7 +32,8 @@ pub type TransactionVerifier = Box<dyn Fn() -> BoxFuture<'static, Result<(), Err
 pub struct TransactionalBatch {
     pub batch: Batch,
     pub acks: Acks,
-    /// Whether the producer numbers each transaction's records from 0, as in transaction version 2.
+    /// Whether the producer's sequence numbers restart at 0 in each transaction, as in transaction version 2
+    /// (KIP-890).
     pub restarts_sequence: bool,
     /// Called if the batch is the first of its transaction in this partition.
     pub verify: TransactionVerifier,
@@ -80,8 +82,8 @@ impl Appender {
         result
     }
 
-    /// Verifies and appends `first`, and then the producer's parked batches. After a rejection, the following
-    /// batches of the same producer epoch get the same error.
+    /// Verifies and appends `first`, and then, in order, the same producer's batches that queued up behind
+    /// `first`. After a rejection, the following batches of the same producer epoch get the same error.
     async fn admit_in_order(self: Arc<Self>, first: UnverifiedBatch) {
         let mut next = Some(first);
         let mut rejected = None;
@@ -99,8 +101,9 @@ impl Appender {
                 }
             };
 
-            // The queue advances before the response is sent, so that a retry is not parked behind the
-            // rejected batch.
+            // Take the producer's next queued batch before responding. If there is none, that unblocks the
+            // producer's queue, so a retry of a rejected batch is not queued behind that batch and rejected
+            // with it.
             next = self.parked().next(header.producer_id);
             let _ = reply.send(result);
         }
@@ -123,8 +126,9 @@ impl Appender {
         }
     }
 
-    /// Appends the batch unless it needs a verification that `verified` does not provide.
-    /// The caller holds the lock of the parked batches.
+    /// Appends the batch, or returns `Verify` if the transaction coordinator must verify the batch first.
+    /// `verified` is the proof of an earlier verification, which counts only while still valid. The caller
+    /// holds the `parked` lock, so that no marker is appended meanwhile.
     fn attempt(&self, request: &TransactionalBatch, verified: Option<VerificationGuard>) -> AppendAttempt {
         let header = &request.batch.header;
         let now = clock::moment();

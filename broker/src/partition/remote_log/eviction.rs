@@ -7,7 +7,7 @@ use loggos_tier::Head;
 use super::RemoteLog;
 use crate::log::{LocalRetention, LogError};
 
-/// The size of a log's disk, and whether the disk is short of space, as inputs to eviction.
+/// The size of a log's disk, and whether the disk is short of space, as inputs to local retention.
 #[derive(Clone, Copy, Debug)]
 pub struct DiskSpace {
     pub total_bytes: u64,
@@ -15,8 +15,8 @@ pub struct DiskSpace {
 }
 
 impl RemoteLog {
-    /// Deletes the local records before the head's start, and applies local retention if `may_evict`. Waits
-    /// for the disk.
+    /// Deletes the local records that are before the remote log's start offset, and applies local retention
+    /// if `may_evict`. Waits for the disk.
     ///
     /// # Errors
     /// The log's errors.
@@ -34,9 +34,9 @@ impl RemoteLog {
     /// Applies local retention. If the disk `is_short` of space, evicts every segment that remote storage
     /// has. Otherwise a follower only rolls its log. Waits for the disk.
     ///
-    /// Eviction stops at the end of a committed head, so remote storage has every evicted record. Eviction
-    /// also stops at the first local offset that the store is known to have lost, since an upload restores
-    /// that offset from this log.
+    /// Eviction (deleting a local segment) stops at the remote log's end offset as recorded in the registry,
+    /// so remote storage has every evicted record. Eviction also stops at the first local offset that the
+    /// store is known to have lost, since an upload restores that offset from this log.
     ///
     /// # Errors
     /// The log's errors.
@@ -57,15 +57,16 @@ impl RemoteLog {
         self.move_local_start(|| self.log.retention().evict(upto, retention, now))
     }
 
-    /// Rolls the active segment before it grows large relative to `disk_bytes`, since only closed segments
-    /// are evicted.
+    /// Rolls the active segment before it grows large relative to `disk_bytes`, since local retention deletes
+    /// only closed segments.
     fn roll_for_eviction(&self, disk_bytes: u64, now: Timestamp) -> Result<(), LogError> {
         let config = self.replica.config();
         if !config.remote_storage_enable || config.cleanup_policy.compact {
             return Ok(());
         }
 
-        // Nothing lies before offset 0, so this call only rolls the segment.
+        // `evict` rolls the active segment if it is too large for the given size limit, and deletes segments
+        // before the given offset. With offset 0, the call only rolls.
         self.log.retention().evict(
             Offset::ZERO,
             LocalRetention { ms: None, bytes: Some(disk_bytes / 2) },
@@ -73,7 +74,8 @@ impl RemoteLog {
         )
     }
 
-    /// The offset below which remote storage has this follower's records. Evicting later records would hide a
+    /// The offset below which this follower may delete local segments, because remote storage has the same
+    /// records. 0 if the follower's log diverges from the remote log, since deleting records would hide the
     /// divergence.
     fn followed_tiered_end(&self) -> Offset {
         let agrees = |head: &Head| self.log.log_end() < head.end || self.continues(head);
@@ -93,8 +95,9 @@ impl RemoteLog {
         outcome
     }
 
-    /// Evicts corrupt offsets that remote storage has, since the other replicas may have evicted them and so
-    /// can't repair them. Returns whether there were any.
+    /// Deletes the local log up to the end of the last corrupt range that remote storage has intact. The
+    /// other replicas may have deleted those offsets locally, and so can't supply them for a repair. Returns
+    /// whether anything was deleted.
     pub(in crate::partition) fn evict_holes(&self) -> Result<bool, LogError> {
         let upto = self.before_losses(self.evictable_end());
         let hole = self.log.integrity().holes().into_iter().rfind(|hole| hole.start < upto);
@@ -120,7 +123,8 @@ impl RemoteLog {
         if is_emptied { Offset::ZERO } else { head.end.min(self.replica.high_watermark()) }
     }
 
-    /// Deletes the local records before the head's start. Waits for the disk.
+    /// On the leader, deletes the local records that are before the remote log's start offset, which
+    /// retention or DeleteRecords has advanced. Waits for the disk.
     fn follow_head_start(&self) -> Result<(), LogError> {
         let start =
             self.led_head().map_or(Offset::ZERO, |(_, head)| head.start.min(self.replica.high_watermark()));
@@ -130,8 +134,9 @@ impl RemoteLog {
         Ok(())
     }
 
-    /// The base offset of the first segment, if that segment holds deleted records. Records that are merely
-    /// evicted need no erasure.
+    /// The base offset of the first local segment, if that segment still holds records from before the
+    /// partition's log start, which must be erased from the disk. Records that only left the local log, and
+    /// are still in remote storage, need no erasure.
     pub fn partly_deleted_segment(&self) -> Option<Offset> {
         let is_deleted = |base: &Offset| {
             !self.is_tiered() || self.head().is_some_and(|head| head.root.is_none() || head.start > *base)
@@ -139,8 +144,9 @@ impl RemoteLog {
         self.log.segments().partly_deleted_segment().filter(is_deleted)
     }
 
-    /// Returns `head` without its parts, for disabling tiered storage. From now on nothing is evicted based
-    /// on `head`, since the commit may succeed.
+    /// Returns a copy of `head` (the registry's record of the remote log) that lists no objects, for
+    /// disabling tiered storage. From now on no local segment is deleted in reliance on `head`, since writing
+    /// the copy to the registry may succeed even if no response comes.
     pub(in crate::partition) fn empty(&self, head: Head) -> Head {
         self.state.lock().emptied = Some(head);
         head.emptied(self.log.log_start().max(head.start))

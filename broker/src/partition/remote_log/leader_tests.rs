@@ -51,7 +51,8 @@ pub(super) fn lone_leader(
     partition
 }
 
-/// A leader that is elected with an empty disk, after its predecessor committed `head`.
+/// A leader that is elected with an empty disk, after its predecessor uploaded the remote log that `head`
+/// describes. `policy` is the `cleanup.policy`.
 fn successor(history: &History, head: Head, policy: &str) -> (Arc<Partition>, LogDir) {
     successor_on(&SimDisk::new(0, Faults::default()), history, head, policy)
 }
@@ -150,7 +151,8 @@ fn a_transaction_whose_marker_was_lost_keeps_its_outcome_in_a_compacted_log() {
             let mut upload =
                 PartUpload::begin(&leader, UploadKind::Everything, 1, &history).unwrap().unwrap();
             if number == 0 {
-                // The first leader is lost between uploading a transaction's record and uploading its marker.
+                // Upload only one batch: the first leader is lost after uploading the transaction's record,
+                // and before uploading its marker.
                 upload.part_bytes = 1;
             }
             let built = upload.next(0, now).unwrap().unwrap();

@@ -14,21 +14,24 @@ use loggos_tier::{History, TierError};
 
 use super::RemoteLog;
 
-/// The parts of a partition that the object store is known to have lost.
+/// The objects (parts) of a partition's remote log that the object store is known to have lost.
 #[derive(Default)]
 pub(super) struct LostParts {
     found: Vec<Loss>,
-    /// The time of the store listing that triggered the last check for lost parts.
+    /// The time of the object store listing that lacked expected objects, and so triggered the last check for
+    /// lost objects.
     listing: Option<Timestamp>,
-    /// Whether a new check is needed, as after an upload has found the manifest's root lost.
+    /// Whether the partition must be checked for lost objects again, as after an upload has found the root of
+    /// the remote log's index missing.
     pub is_suspected: bool,
-    /// The number of rewrites. Each rewrite invalidates a running check.
+    /// Counts the uploads that replaced lost objects, and the new leader epochs. A check for lost objects
+    /// discards its result if this number has changed meanwhile.
     rewrites: u64,
 }
 
 impl LostParts {
-    /// Requests a new check in a new leader epoch. Until then the known losses still block eviction, although
-    /// another leader may have repaired them.
+    /// In a new leader epoch, requests a new check if any objects are known to be lost. Until that check, the
+    /// known losses still block local retention, although another leader may have repaired them.
     pub(super) fn begin_epoch(&mut self) {
         self.listing = None;
         self.is_suspected = !self.found.is_empty();
@@ -45,8 +48,8 @@ impl LostParts {
 }
 
 impl RemoteLog {
-    /// Whether this leader must check for lost parts. `listing` is the time of the store's last listing, if
-    /// that listing lacked expected objects.
+    /// Whether this leader must check whether the object store has lost any of the partition's objects.
+    /// `listing` is the time of the store's last listing, if that listing lacked expected objects.
     pub fn suspects_losses(&self, listing: Option<Timestamp>) -> bool {
         let has_parts = self.led_head().is_some_and(|(_, head)| head.root.is_some());
         let known = &self.state.lock().losses;
@@ -54,7 +57,8 @@ impl RemoteLog {
         has_parts && (is_news || known.is_suspected)
     }
 
-    /// Looks for parts of this leader's head that the store lacks. Waits for the store.
+    /// On the leader, finds and remembers the objects of the remote log that the store lacks. `listing` is
+    /// the time of the store listing that triggered this check. Waits for the store.
     ///
     /// # Errors
     /// The store's errors.
@@ -79,8 +83,9 @@ impl RemoteLog {
         found
     }
 
-    /// Whether remote storage has all corrupt offsets, but evicting them would also delete the only copy of
-    /// records that the store has lost.
+    /// Whether the leader must upload before it repairs its corrupt log. The repair would delete the local
+    /// log up to the last corrupt range, which remote storage has intact. But that would also delete earlier
+    /// records that the store has lost, and of which this log may have the only copy.
     pub(in crate::partition) fn must_upload_before_repair(&self) -> bool {
         let Some(start) = self.repair_start() else { return false };
 
@@ -99,13 +104,15 @@ impl RemoteLog {
             && !self.log.compaction().is_compacted()
     }
 
-    /// The offset from which an upload must start to replace the lost parts.
+    /// The offset from which the log must be uploaded again to replace the objects that the store has lost;
+    /// `None` if the local log can't replace any.
     pub(super) fn repair_start(&self) -> Option<Offset> {
         let local_start = self.log.log_start();
         let loss = self.losses().into_iter().find(|loss| loss.offsets.end > local_start)?;
         let start = loss.offsets.start.max(local_start);
         if self.replica.config().cleanup_policy.compact || self.log.compaction().has_cleaned_from(start) {
-            // Earlier parts may have records whose tombstones the cleaner has removed.
+            // A compacted log must be uploaded again from its start, which must still be local. Earlier
+            // remote objects may have records whose tombstones the local cleaner has removed.
             self.head().map(|head| head.start).filter(|start| *start >= local_start)
         } else {
             Some(start)

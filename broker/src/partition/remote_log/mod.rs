@@ -1,6 +1,7 @@
 //! Tiered storage for one replica (decision 0049). The local log holds the offsets from the *local start* on,
-//! and remote storage holds the offsets before the *tiered end*. The leader evicts only below a committed
-//! head. Followers adopt the leader's local start, unless their disks fill.
+//! and remote storage holds the offsets before the *tiered end*. The leader deletes (*evicts*) local segments
+//! only below a tiered end that is stored in the registry. Followers adopt the leader's local start, unless
+//! their disks fill.
 //!
 //! The *head* is the partition's node in the registry. The head says that the object store has the offsets
 //! `start..end`, in objects called *parts*, and has a `root` exactly if there are any parts. A new leader
@@ -55,7 +56,7 @@ pub enum TieringObstacle {
     /// An object that a consumer needs is missing or corrupt.
     #[error("{UNREADABLE}: {0}")]
     LostObject(TierError),
-    /// An upload, an eviction or a new leader's reconciliation fails, with this message.
+    /// An upload, local retention, or a new leader's comparison with the remote log fails with this message.
     #[error("{0}")]
     Task(String),
 }
@@ -71,11 +72,13 @@ pub enum TieringError {
     Unreadable(Offset),
 }
 
-/// A leader's conditional write of a head.
+/// A leader's compare-and-set of the partition's head, the registry node that says which offsets remote
+/// storage has.
 #[derive(Debug)]
 pub struct HeadCommit {
     pub leader: Leadership,
-    /// The version of the head that the commit replaces.
+    /// The expected version of the registry node that this write replaces; `None` if the node doesn't exist
+    /// yet.
     pub version: Option<i32>,
     pub head: Head,
 }
@@ -84,27 +87,32 @@ pub struct HeadCommit {
 pub struct RemoteLog {
     log: Arc<Log>,
     replica: Arc<LocalReplica>,
-    /// Whether the partition may have a head: the topic is tiered, or its history is being deleted.
+    /// Whether the registry may have a head (the node that describes the remote log) for this partition: the
+    /// topic is tiered, or its remote log is being deleted.
     has_head: AtomicBool,
-    /// The last leader epoch in which this replica compared its log with the head, plus 1, so that 0 means
-    /// never.
+    /// The last leader epoch in which this replica, as the leader, verified that its log continues the remote
+    /// log. Stored plus 1, so that 0 means never.
     settled: AtomicI32,
     state: Mutex<TierState>,
 }
 
 #[derive(Default)]
 struct TierState {
-    /// The latest known head; `None` until read from the registry.
+    /// The latest known content of the registry node that describes the remote log; `None` until first read.
     head: Option<StoredHead>,
-    /// The leader epoch in which the log is being filled from the tier.
+    /// The leader epoch in which this new leader is downloading records from remote storage into its local
+    /// log.
     downloading_in: Option<LeaderEpoch>,
     waiting: upload::UntieredRecords,
     losses: losses::LostParts,
-    /// Whether the log is being uploaded anew.
+    /// Whether the log is being uploaded again, to replace objects that are already in remote storage.
     is_rewriting: bool,
-    /// The head that a commit to disable tiered storage has replaced. The commit's outcome may be unknown.
+    /// The description of the remote log that this leader has tried to replace with an empty description, to
+    /// disable tiered storage. That registry write may have succeeded, so local retention must not rely on
+    /// these remote objects.
     emptied: Option<Head>,
-    /// Why uploads, eviction or settling make no progress.
+    /// Why uploads, local retention, remote reads or a new leader's comparison with the remote log make no
+    /// progress.
     obstacle: Option<TieringObstacle>,
 }
 
@@ -115,8 +123,8 @@ impl RemoteLog {
     }
 
     pub(super) fn configure(&self, config: &TopicConfig) {
-        // Keep the head while it has parts, so that history under deletion doesn't return when tiering is
-        // enabled again.
+        // Keep tracking the remote log while it has objects, even if the config no longer asks for that. Its
+        // deletion then finishes, and the old records don't return when tiering is enabled again.
         let has_history = self.state.lock().head.is_some_and(|stored| stored.head.root.is_some());
         let has_head = config.remote_storage_enable || config.remote_log_delete_on_disable || has_history;
         let had_head = self.has_head.swap(has_head, Ordering::AcqRel);
@@ -126,14 +134,15 @@ impl RemoteLog {
         }
     }
 
-    /// Whether the leader of `epoch` may serve: the partition has no head, or the log is known to continue
-    /// it.
+    /// Whether the leader of `epoch` may serve: the partition has no remote log, or the local log was
+    /// verified in `epoch` to continue the remote log.
     pub(super) fn is_settled(&self, epoch: LeaderEpoch) -> bool {
         !self.has_head.load(Ordering::Acquire) || self.settled.load(Ordering::Acquire) == epoch.next().raw()
     }
 
-    /// Lets a new partition serve at once, since it has no head yet. A fork has a head, but begins in a later
-    /// epoch.
+    /// Lets the first leader of a new partition (epoch 0, empty log) serve at once, since there is no remote
+    /// log to compare with. A topic that is forked from another topic does begin with a remote log, but in a
+    /// later leader epoch.
     pub(super) fn begin_epoch(&self, epoch: LeaderEpoch) {
         if epoch.raw() == 0 && self.log.log_end() == Offset::ZERO && self.has_head.load(Ordering::Acquire) {
             self.state.lock().head.get_or_insert_default();
@@ -141,20 +150,22 @@ impl RemoteLog {
         }
     }
 
-    /// Whether the registry may have a head for this partition.
+    /// Whether the registry may have a head for this partition. The head is the node that says which offsets
+    /// remote storage has.
     pub fn has_head(&self) -> bool {
         self.has_head.load(Ordering::Acquire)
     }
 
-    /// Whether the head determines the log start. After tiering is disabled, that remains true until the head
-    /// is empty.
+    /// Whether the partition's log start offset is that of the remote log. After tiering is disabled, that
+    /// remains true until the remote log is empty.
     pub fn is_tiered(&self) -> bool {
         self.has_head()
             && (self.replica.config.read().remote_storage_enable
                 || self.head().is_some_and(|head| head.root.is_some()))
     }
 
-    /// The last head that this replica has seen. Always present on a tiered partition's serving leader.
+    /// The partition's head (the registry's record of which offsets remote storage has), as this replica last
+    /// saw it. Always present on a tiered partition's serving leader.
     pub fn head(&self) -> Option<Head> {
         if !self.has_head() {
             return None;
@@ -162,7 +173,8 @@ impl RemoteLog {
         self.state.lock().head.map(|stored| stored.head)
     }
 
-    /// Stores a head that was read or committed, unless a later head is known.
+    /// Remembers `stored`, the registry's record of the remote log as just read or written, unless a later
+    /// version is known.
     pub fn learn_head(&self, stored: StoredHead) {
         let mut state = self.state.lock();
         if self.has_head() && state.head.is_none_or(|known| known.version < stored.version) {
@@ -171,7 +183,8 @@ impl RemoteLog {
             drop(state);
 
             if has_moved {
-                // The lost records may be deleted now. If not, the next read reports them again.
+                // The remote log's start has moved, perhaps past an object that was reported lost, so clear
+                // that report. If the object is still needed, the next read reports it again.
                 if self.lost_object().is_some() {
                     self.set_obstacle(None);
                 }
@@ -182,20 +195,23 @@ impl RemoteLog {
 
     /// The first offset that a consumer can read, in either tier.
     pub fn log_start(&self) -> Offset {
-        // Read the local start before the head: the local start passes a tiered end only after a later head
-        // is known.
+        // Read the local log start before `head`, which describes the remote log. Local segments are deleted
+        // only after a head that covers them is known, so in this order the head is never too old for the
+        // local start.
         let local_start = self.log.log_start();
         self.head().filter(|head| head.end >= local_start).map_or(local_start, |head| head.start)
     }
 
-    /// The leader epoch of the record before `offset`. Falls back to the head if that record is evicted.
+    /// The leader epoch of the record before `offset`, if the local log has that record, or if it is the last
+    /// record in remote storage.
     pub(super) fn epoch_before(&self, offset: Offset) -> Option<LeaderEpoch> {
         let tiered = || self.head().filter(|head| head.root.is_some() && head.end == offset);
         self.log.epoch_of(offset.plus(-1)).or_else(|| tiered().map(|head| head.last_epoch))
     }
 
-    /// The leadership and the head on which a commit is conditional, if this replica leads and serves in
-    /// `epoch`.
+    /// What an update of the partition's head (the registry node that describes the remote log) is
+    /// conditional on: the version of the partition's state, and the last known head. `None` unless this
+    /// replica leads and serves in `epoch`.
     pub fn leadership(&self, epoch: LeaderEpoch) -> Option<(Leadership, StoredHead)> {
         let state_version = {
             let replication = self.replica.replication();
@@ -217,8 +233,9 @@ impl RemoteLog {
         Some((Leadership { topic, topic_id, partition, state_version }, stored))
     }
 
-    /// The commit that applies `change` to the last known head; `None` if `change` refuses that head, or this
-    /// replica doesn't serve as the leader of `epoch`.
+    /// Prepares a conditional write of the partition's head (the registry node that describes the remote
+    /// log), by applying `change` to the last known head. `None` if `change` returns `None`, or this replica
+    /// doesn't serve as the leader of `epoch`.
     pub fn propose(
         &self,
         epoch: LeaderEpoch,
@@ -227,7 +244,8 @@ impl RemoteLog {
         let (leader, stored) = self.leadership(epoch)?;
         let head = change(stored.head)?;
         if head.stamp < stored.head.stamp {
-            // This leader is deposed, and has read its successor's head before its own new role.
+            // The stored description of the remote log was written by a later leader. So this leader is
+            // deposed, and has not learnt that yet.
             return None;
         }
         assert!(head.start >= stored.head.start, "a head goes back");
@@ -238,14 +256,15 @@ impl RemoteLog {
         Some(HeadCommit { leader, version: stored.version, head })
     }
 
-    /// Stores the registry's `latest` head after an attempt to commit. Returns whether `latest` is the
-    /// proposed head.
+    /// Ends an attempt to write `commit` to the registry. `latest` is what the registry node holds
+    /// afterwards, and is remembered. Returns whether the write took effect.
     pub fn conclude(&self, commit: &HeadCommit, latest: StoredHead) -> bool {
         self.learn_head(latest);
         latest.head == commit.head
     }
 
-    /// The epoch and the head, if this replica leads and serves.
+    /// The leader epoch and the registry's record of the remote log (the head), if this replica leads and
+    /// serves.
     pub fn led_head(&self) -> Option<(LeaderEpoch, Head)> {
         let epoch = self.replica.leader().1;
         self.leadership(epoch).map(|(_, stored)| (epoch, stored.head))
@@ -271,21 +290,24 @@ impl RemoteLog {
         }
     }
 
-    /// The head and the local start, if some offsets are only in remote storage.
+    /// The registry's record of the remote log (the head) and the local log start offset, if some offsets are
+    /// only in remote storage.
     pub(super) fn evicted(&self) -> Option<(Head, Offset)> {
-        // Read the local start before the head, for the reason given in `log_start`.
+        // Read the local log start before `head`, which describes the remote log. Local segments are deleted
+        // only after a head that covers them is known, so in this order the head is never too old.
         let upto = self.log.log_start();
         self.head().filter(|head| head.start < upto && upto <= head.end).map(|head| (head, upto))
     }
 
-    /// The leader epoch, if this replica leads but has yet to reconcile its log with the head.
+    /// The leader epoch, if this replica leads but has yet to verify that its log continues the remote log.
     pub fn unsettled_epoch(&self) -> Option<LeaderEpoch> {
         let epoch = self.replica.leader().1;
         (self.replica.leads() && !self.is_settled(epoch)).then_some(epoch)
     }
 
-    /// Whether the local log reaches the tiered end, with the same leader epoch there as the remote log. That
-    /// suffices, because a single leader writes each offset of an epoch once.
+    /// Whether the local log reaches the remote log's end, `head.end`, and has the same leader epoch just
+    /// before that offset. That proves that the logs match, because a single leader writes each offset of an
+    /// epoch once.
     fn continues(&self, head: &Head) -> bool {
         self.log.log_end() >= head.end
             && (head.root.is_none()

@@ -1,6 +1,6 @@
-//! Loads the producer state of evicted batches, which a replica lacks if its log began at the leader's local
-//! start. The state comes from the newest part, in the background, so that no election waits for the object
-//! store.
+//! Loads the idempotent producers' state for batches that only remote storage has. A replica lacks that state
+//! if it began copying at the leader's local log start. The state is read from the newest remote object, in
+//! the background, so that no election waits for the object store.
 
 use loggos_protocol::batch::BatchHeader;
 use loggos_tier::{Head, History, TierError};
@@ -9,12 +9,14 @@ use super::RemoteLog;
 use crate::planted::Bug;
 
 impl RemoteLog {
-    /// Whether [`RemoteLog::inherit_producers`] has work.
+    /// Whether the producer state of earlier batches is still missing, and [`RemoteLog::inherit_producers`]
+    /// can load it from remote storage.
     pub fn may_inherit_producers(&self) -> bool {
         self.head_with_lacking_producers().is_some()
     }
 
-    /// Completes the producer state from the tier. Waits for the store.
+    /// Loads the producer state of the batches that this replica never had, from the copy in remote storage.
+    /// Waits for the store.
     ///
     /// # Errors
     /// The store's errors.
@@ -25,7 +27,8 @@ impl RemoteLog {
         let copy = match location {
             Some(location) => match history.bytes(&location) {
                 Ok(copy) => Some(copy),
-                // Waiting for a lost copy would block all uploads, since each begins with this call.
+                // If the stored producer state is lost, continue without it. An error would block all
+                // uploads, since each upload begins with this call.
                 Err(error) if history.is_lost(&location, &error)? => None,
                 Err(error) => return Err(error),
             },
@@ -39,8 +42,9 @@ impl RemoteLog {
         Ok(())
     }
 
-    /// Whether a batch is old enough to be the retry of an evicted batch whose producer state this leader has
-    /// yet to load.
+    /// Whether `batch` may be a producer's retry of a batch that only remote storage has, and whose producer
+    /// state this leader has yet to load. A batch with a later timestamp than every remote record is no such
+    /// retry.
     pub(in crate::partition) fn may_repeat_evicted(&self, batch: &BatchHeader) -> bool {
         batch.has_producer()
             && self
@@ -48,15 +52,16 @@ impl RemoteLog {
                 .is_some_and(|head| self.is_own(&head) && batch.max_timestamp <= head.newest)
     }
 
-    /// The head, if the local producer state lacks earlier batches, and the remote log reaches the offset
-    /// where that state begins.
+    /// The registry's record of the remote log (the head), if the local producer state covers only the
+    /// batches from some offset on, and the remote log reaches that offset and so can supply the rest.
     fn head_with_lacking_producers(&self) -> Option<Head> {
         let from = self.log.producer_store().producers_from()?;
         self.head().filter(|head| head.end >= from)
     }
 
-    /// Whether this topic, rather than a fork's source, wrote the newest part. The source's producer state
-    /// doesn't apply, since a producer numbers its batches to a fork from 0 again.
+    /// Whether this topic wrote the newest remote object. A topic that was forked from another topic begins
+    /// with that topic's objects, whose producer state doesn't apply: a producer's sequence numbers start at
+    /// 0 in the new topic.
     fn is_own(&self, head: &Head) -> bool {
         head.root.is_some_and(|root| root.part.topic_id == self.log.id().topic_id)
     }

@@ -1,6 +1,7 @@
 //! Reconciles a new leader's log with remote storage before the leader serves. If the log ends before the
-//! tiered end or differs there, remote storage wins: its records were committed, and consumers may have read
-//! them. Such a mismatch follows an unclean election, and is also how a fork and a restored partition begin.
+//! remote log's end (the *tiered end*) or differs there, remote storage wins: its records were committed, and
+//! consumers may have read them. Such a mismatch follows an unclean election, and is also how a forked topic
+//! and a restored partition begin.
 //!
 //! The *head* is the partition's node in the registry that says which offsets remote storage has. A read-only
 //! restore also has a *tail*: the backup's records after the tiered end, which the leader loads into its log.
@@ -23,10 +24,12 @@ use crate::planted::Bug;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReconciliationStep {
     Done,
-    /// A part was appended. The caller repeats the call, preferably after [`LocalReplica::flushed`].
+    /// One remote object was downloaded and appended to the log. The caller repeats the call, preferably
+    /// after [`LocalReplica::flushed`].
     Downloading,
-    /// The caller must pass the tail of a read-only restore to [`RemoteLogReconciler::append_tiered`], and
-    /// repeat the call.
+    /// The partition is a read-only restore, and its log lacks the backup's records after the remote log's
+    /// end. The caller must pass those records to [`RemoteLogReconciler::append_tiered`], and repeat the
+    /// call.
     LacksTail,
 }
 
@@ -38,20 +41,23 @@ pub struct RemoteLogReconciler {
     remote: Arc<RemoteLog>,
     epoch: LeaderEpoch,
     head: Head,
-    /// The version of the head's node.
+    /// The version of the registry node from which `head` was read.
     version: Option<i32>,
 }
 
 impl RemoteLogReconciler {
-    /// `stored` must have been read after the election of `epoch`.
+    /// Prepares to reconcile the log of the leader of `epoch`. `stored` is the registry's record of the
+    /// remote log, and must have been read after that leader's election.
     pub fn new(remote: &Arc<RemoteLog>, epoch: LeaderEpoch, stored: StoredHead) -> Self {
         let log = Arc::clone(&remote.log);
         let replica = Arc::clone(&remote.replica);
         Self { log, replica, remote: Arc::clone(remote), epoch, head: stored.head, version: stored.version }
     }
 
-    /// Applies a head that was read from the registry. Returns a [`RemoteLogReconciler`] if a new leader's
-    /// log must change to match the head. `unsettled` is [`RemoteLog::unsettled_epoch`] from before the read.
+    /// Takes in `stored`, the registry's record of the remote log, just after it was read. `unsettled` is
+    /// [`RemoteLog::unsettled_epoch`] from before that read, which is set for a new leader that doesn't serve
+    /// yet. Such a leader begins to serve now if its log matches the remote log. Otherwise returns the
+    /// [`RemoteLogReconciler`] that must change the log.
     pub fn after_read(
         remote: &Arc<RemoteLog>,
         unsettled: Option<LeaderEpoch>,
@@ -67,8 +73,8 @@ impl RemoteLogReconciler {
         if is_settled { None } else { Some(settler) }
     }
 
-    /// Lets the leader serve at once if its log continues the head. That is true after every clean election,
-    /// and the check needs neither the disk nor the store.
+    /// Lets the leader serve at once if its log already continues the remote log, and returns whether it
+    /// does. That is so after every clean election. The check needs neither the disk nor the store.
     pub fn try_settle(&self) -> bool {
         let is_settled = self.remote.continues(&self.head)
             && !self.lacks_tail()
@@ -81,8 +87,9 @@ impl RemoteLogReconciler {
         is_settled
     }
 
-    /// As [`RemoteLogReconciler::try_settle`], but changes the log as far as needed. Waits for the disk, and
-    /// for the store if the topic is compacted or the log lacks a marker.
+    /// Changes the new leader's log as far as needed to continue the remote log, and then lets the leader
+    /// serve. One call downloads at most one object. Waits for the disk, and for the store if the topic is
+    /// compacted or the log lacks a marker.
     ///
     /// # Errors
     /// The log's and the store's errors. The call can be repeated.
@@ -101,11 +108,13 @@ impl RemoteLogReconciler {
             return Ok(ReconciliationStep::LacksTail);
         }
 
-        // A transaction with an uploaded record has ended. If the transaction is open in this log, the log
-        // lacks its marker. The part's list of aborted transactions gives the outcome.
+        // Rebuild the markers that this log lacks. Only ended transactions are uploaded, so a transaction
+        // with an uploaded record that is open in this log has lost its marker. The remote object's list of
+        // aborted transactions gives the outcome.
         let mut markers = Vec::new();
         for (offset, marker) in self.undecided() {
-            // Only a part with a record of the transaction is certain to list the transaction's abort.
+            // Read the remote object that holds a record of the transaction, because only such an object is
+            // certain to list the transaction if it was aborted.
             let parts = history.parts_from(&self.head, offset, 1)?;
             let part = parts.first().ok_or(TieringError::Unreadable(offset))?;
             let committed = !is_aborted(&history.body(part)?.aborted, marker.producer_id, offset);
@@ -117,7 +126,8 @@ impl RemoteLogReconciler {
         for marker in markers {
             self.log.append_marker(&marker, MarkerSource::Administrator, self.epoch, now)?;
         }
-        // Retention and DeleteRecords move the head first, so these records are deleted already.
+        // Drop the local records before the remote log's start. Retention and DeleteRecords advance that
+        // start first, so these records already count as deleted.
         self.log.retention().delete_records_before(self.head.start)?;
         self.follow_log();
         self.serve();
@@ -143,8 +153,9 @@ impl RemoteLogReconciler {
         self.replica.progress.waiters.moved();
     }
 
-    /// As [`RemoteLog::continues`], but reads the stored batch, since the leader epoch cache is inexact after
-    /// a repair.
+    /// Whether the local log has the remote log's last offset, in the same leader epoch. Unlike
+    /// [`RemoteLog::continues`], this reads the stored batch, since the leader epoch cache is inexact after a
+    /// repair.
     fn has_last_batch(&self) -> Result<bool, TieringError> {
         let last = self.head.end.plus(-1);
         if self.log.log_end() < self.head.end {
@@ -161,8 +172,8 @@ impl RemoteLogReconciler {
     /// transactions. Each comes with the offset of such a record, and the marker to append.
     fn undecided(&self) -> Vec<(Offset, Marker)> {
         if self.replica.role().elr.high_watermark.is_some_and(|committed| committed > self.log.log_end()) {
-            // An eligible leader replica has more records, and new markers would make this log look equally
-            // long.
+            // The registry's high watermark is beyond this log, so an eligible leader replica (KIP-966) has
+            // more records. Append no markers, which could make this log look as long as that replica's.
             return Vec::new();
         }
 
@@ -180,8 +191,8 @@ impl RemoteLogReconciler {
         open.collect()
     }
 
-    /// Empties the log, and restarts it at the tiered end. A compacted log restarts at the log start instead,
-    /// because it must be complete locally.
+    /// Empties the local log, and restarts it at the remote log's end. A compacted log restarts at the remote
+    /// log's start instead, because it must be downloaded whole.
     fn restart(&self) -> Result<(), LogError> {
         let _turn = self.hold_role()?;
         let start = self.log.log_start();
@@ -191,12 +202,13 @@ impl RemoteLogReconciler {
             let tiered_end = self.head.end;
             tracing::warn!(%topic, %partition, %end, %tiered_end, "the new leader's log lacks records of the tier; restarting it from the tier");
 
-            // Records after the tiered end may diverge, and so may the log's last epoch if it differs from
-            // the remote log's.
+            // Find the first offset at which this log may differ from the remote log. That is the remote
+            // log's end, or else the start of this log's last leader epoch, if the remote log ends in another
+            // epoch.
             let last_epoch = self.log.epoch_of(end.plus(-1)).filter(|last| *last != self.head.last_epoch);
             let before = last_epoch.map(|last| self.log.epoch_end(LeaderEpoch::new(last.raw() - 1)));
-            // Save all that may diverge: only the manifest shows the exact offset, and an election never
-            // waits for the store.
+            // Keep a copy on disk of all records that may differ. Finding the exact offset would need the
+            // remote log's index, and an election never waits for the object store.
             let suspect_from = before.map_or(self.head.end, |before| before.map_or(start, |(_, end)| end));
             self.replica.put_aside(suspect_from.min(self.head.end).max(start))?;
         }
@@ -225,8 +237,9 @@ impl RemoteLogReconciler {
             .map_err(|_| TierError::Corrupt(part.location.part.to_string()))?;
         let is_forked = part.location.part.topic_id != self.log.id().topic_id;
         for batch in &mut batches {
-            // Without their own marker, transactional records would get the outcome of their producer's next
-            // transaction.
+            // This transactional batch may lack its marker, which was lost with an earlier leader. The batch
+            // would then get the outcome of its producer's next transaction, so `remove_producer` applies its
+            // real outcome now.
             let may_lack_marker = batch.header.is_transactional()
                 && !batch.header.is_control()
                 && batch.header.last_offset() < self.head.evicted_end;
@@ -251,14 +264,15 @@ impl RemoteLogReconciler {
         Ok(appended?)
     }
 
-    /// Makes replication compare the followers with the downloaded log, instead of the log at the time of the
-    /// election.
+    /// Makes the replication state treat the log as it is now, after the restart or download, as the log that
+    /// this leader was elected with. The followers' logs are compared with that log.
     fn inherit_log(&self) {
         self.replica.replication().inherits(self.log.log_end());
         self.follow_log();
     }
 
-    /// Tells replication where the log ends now.
+    /// Reports the log's current end and flushed end to the replication state, which computes the high
+    /// watermark.
     fn follow_log(&self) {
         let end = self.log.log_end();
         let flushed = self.log.flushed_end();
@@ -268,16 +282,17 @@ impl RemoteLogReconciler {
         });
     }
 
-    /// Checks that this replica leads `epoch` and doesn't serve yet, and blocks role changes while the guard
-    /// lives.
+    /// Checks that this replica is the leader of `epoch` and doesn't serve yet, and blocks role changes while
+    /// the guard lives.
     fn hold_role(&self) -> Result<RwLockWriteGuard<'_, ()>, LogError> {
         let turn = self.replica.turn.write();
         if self.remote.unsettled_epoch() == Some(self.epoch) { Ok(turn) } else { Err(LogError::Closed) }
     }
 }
 
-/// Reduces a batch to what `read_committed` would show, without its producer id. A fork may lack the markers
-/// of its source, and a producer's first batches to the fork must not be mistaken for retries.
+/// Rewrites a batch as `read_committed` would show it: a marker or an aborted batch becomes empty, and any
+/// other batch loses its producer id and transactional flag. A forked topic needs this, because it may lack
+/// its source topic's markers, and a producer's first batches to it must not be mistaken for retries.
 fn remove_producer(batch: &mut Batch, aborted: &[AbortedTransaction]) {
     let header = batch.header;
     if header.is_control()

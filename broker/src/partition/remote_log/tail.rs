@@ -1,5 +1,5 @@
-//! A leader's contribution to a backup snapshot: uploads the committed records that are in no part or earlier
-//! pack.
+//! A leader's contribution to a backup snapshot: uploads the committed records that the object store doesn't
+//! have yet.
 //!
 //! A snapshot is a backup in the object store. The tier's *parts* have a partition's records up to
 //! `head.end`. The records from there to the high watermark are the partition's *tail*, and are copied into
@@ -16,21 +16,24 @@ use loggos_tier::{Head, PartBuffer, TierError};
 use super::{PartUpload, RemoteLog, TieringError};
 use crate::log::LogError;
 
-/// The largest tail that is packed. A longer tail is about to be uploaded as parts, so packing would double
-/// the upload.
+/// The most bytes after the remote log's end that a backup snapshot copies for one partition. A larger amount
+/// is about to be uploaded by tiered storage anyway, so copying it would double the upload.
 const TAIL_BYTES_MAX: u64 = 64 << 20;
-/// The most attempts to pack a tail, since eviction or the cleaner can overtake an attempt.
+/// The most attempts to copy a partition's untiered records into a backup snapshot. An attempt can fail
+/// because local retention or compaction removes those records meanwhile.
 const ATTEMPTS: usize = 3;
 
 impl RemoteLog {
-    /// Whether this replica leads, and its high watermark is known to be at least that of every earlier
-    /// leader.
+    /// Whether this replica can contribute its records to a backup snapshot: it leads, and its high watermark
+    /// is known to be at least that of every earlier leader.
     pub fn can_pack(&self) -> bool {
         self.led_head().is_some() && self.replica.knows_high_watermark()
     }
 
-    /// Packs the tail up to the high watermark; `None` unless [`RemoteLog::can_pack`]. If `is_late`, only
-    /// confirms the `previous` tail. Waits for the disk and the store.
+    /// Uploads the records between the remote log's end and the high watermark (the *tail*) through `packer`,
+    /// for a backup snapshot. Records that the `previous` snapshot has are reused. If `is_late`, time is up
+    /// and nothing new is uploaded. Returns `None` unless [`RemoteLog::can_pack`]. Waits for the disk and the
+    /// store.
     ///
     /// # Errors
     /// The store's errors, after which the ranges that the packer has returned are invalid.
@@ -61,7 +64,8 @@ impl RemoteLog {
                 .is_some()
                 .then(|| Rest { end: upto, has_transactions: self.has_transactions() });
 
-            // A deposed leader may have truncated its log meanwhile.
+            // Discard the result if this replica no longer leads in `epoch`, since it may have truncated its
+            // log while the log was read.
             let Some((_, latest)) = self.leadership(epoch) else { return Ok(None) };
             if led.shortfall.is_none() || latest.head == known {
                 break;
@@ -78,7 +82,7 @@ impl RemoteLog {
     }
 }
 
-/// One attempt to pack the records between `head` and `upto`.
+/// One attempt to upload the records from the remote log's end, `head.end`, to `upto` for a backup snapshot.
 struct PackAttempt<'a> {
     remote: &'a RemoteLog,
     previous: Option<&'a PartitionSnapshot>,
@@ -87,8 +91,9 @@ struct PackAttempt<'a> {
 }
 
 impl PackAttempt<'_> {
-    /// Determines whether the previous snapshot's tail can be reused. An unclean election may have replaced
-    /// its records.
+    /// Begins this partition's report for a backup snapshot, by checking whether the records that the
+    /// previous snapshot copied (its *tail*) can be reused. They can't if an unclean election has replaced
+    /// them.
     fn confirm(&self, leader_epoch: LeaderEpoch) -> LedTail {
         let Self { remote: RemoteLog { log, .. }, previous, head, upto } = *self;
         let tail = previous.map(|previous| &previous.tail).filter(|tail| {
@@ -149,8 +154,9 @@ impl PackAttempt<'_> {
             led.added.push(packer.push(&batches, start..next)?);
         }
 
-        // Fail if the cleaner has reached the packed range by following the tiered end: for some key, it may
-        // have kept only a later record, which a restore truncates.
+        // Fail if a tiered upload has meanwhile passed `first`, and has let the cleaner compact the range
+        // that was just copied. For some key the cleaner may have kept only a record after `upto`, which a
+        // restore would not have.
         if self.remote.head().is_some_and(|latest| latest.end > first)
             && log.compaction().has_cleaned_from(first)
         {

@@ -1,5 +1,5 @@
-//! Decides when a leader uploads its log to remote storage, and builds the parts. Only flushed batches before
-//! the last stable offset are uploaded, so every transaction in a part has ended.
+//! Decides when a leader uploads its log to remote storage, and builds the objects to upload (*parts*). Only
+//! flushed batches before the last stable offset are uploaded, so every transaction in a part has ended.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,18 +17,21 @@ use crate::log::{LocalRetention, Log, LogError, LogId, LogSlice};
 use crate::partition::Partition;
 use crate::planted::Bug;
 
-/// The longest that a record waits for its upload in a part. Backup snapshots cover the record meanwhile.
+/// The longest that a record waits for its upload to the remote log. Until then, the periodic backup
+/// snapshots cover the record.
 const WAIT_MAX_MS: i64 = 6 * 3_600_000;
-/// The shortest wait for an upload, so that a small `local.retention.ms` doesn't make a part of each batch.
+/// The shortest wait for an upload, so that a small `local.retention.ms` doesn't cause one remote object per
+/// batch.
 const WAIT_MIN_MS: i64 = 1_000;
-/// A size in bytes and an interval in milliseconds: `max.compaction.lag.ms` makes a larger log be uploaded
-/// again at most once per interval.
+/// Limits how often `max.compaction.lag.ms` causes a compacted log to be uploaded again. A log that is larger
+/// than the first value (bytes) is uploaded at most once per the second value (milliseconds).
 const REWRITE_FLOOR: (u64, i64) = (256 << 10, 3_600_000);
 
 /// The size and age of the records that wait for their upload.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct UntieredRecords {
-    /// The last measured range: its start offset, end offset and bytes.
+    /// The offset range that last waited for its upload, and its size: start offset, end offset and bytes.
+    /// Saves measuring an unchanged range again.
     measured: (Offset, Offset, u64),
     /// When the oldest waiting record was first seen.
     since: Option<Moment>,
@@ -45,32 +48,38 @@ pub struct UploadBacklog {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadKind {
-    /// Upload only full parts, and leave the remainder for later.
+    /// Upload only as many records as fill whole objects of `PART_BYTES`, and leave the remainder for later.
     FullParts,
     Everything,
-    /// Upload a whole compacted log again as a new manifest, or any log from a lost part on.
+    /// Replace objects that were already uploaded: all objects of a compacted log, or, for any log, the
+    /// objects from a lost object on.
     Rewrite,
 }
 
-/// One upload of a series of parts. Any prefix of the series can be committed, except in a rewrite.
+/// One upload of a range of the log, as a series of objects (*parts*). Each uploaded part can be recorded in
+/// the registry at once, in order. An upload that replaces earlier parts (a *rewrite*) is recorded only when
+/// complete.
 pub struct PartUpload {
-    /// The most bytes of batches in a part.
+    /// The most bytes of batches in one uploaded object.
     pub part_bytes: usize,
     partition: Arc<Partition>,
     kind: UploadKind,
-    /// The head that the parts continue or replace.
+    /// The registry's record of the remote log that this upload extends or replaces.
     base: Head,
     builder: Builder,
-    /// The old parts, from which a rewrite reads the offsets that are corrupt on the local disk.
+    /// When a log is uploaded again: access to the existing remote objects, which supply the offsets that are
+    /// corrupt on the local disk.
     fallback: Option<History>,
     start: Offset,
     upto: Offset,
-    /// The time of the cleaner's last pass, as of the start of a rewrite.
+    /// The time of the cleaner's last pass when this upload began. If a log is uploaded again, a different
+    /// time later shows that a pass has run meanwhile.
     last_cleaned: Option<Timestamp>,
 }
 
 impl RemoteLog {
-    /// Requests an upload of all stable records. Returns the tiered end that the upload will reach.
+    /// Requests an upload of all flushed records below the last stable offset. Returns the offset at which
+    /// the remote log will then end.
     pub fn request_upload(&self) -> Offset {
         let upto = self.uploadable_end();
         self.state.lock().waiting.requested = upto;
@@ -109,8 +118,8 @@ impl RemoteLog {
         let local_ms = LocalRetention::of(&config).ms.unwrap_or(i64::MAX);
         let wait_ms = WAIT_MAX_MS.min(local_ms).min(config.segment_ms).max(WAIT_MIN_MS);
         let waited = clock::moment().since(since);
-        // Eviction and the cleaner wait for the upload of a closed segment. The minimum wait lets a busy log
-        // fill its parts first.
+        // Upload a closed segment soon, because local retention and the cleaner wait for that. `WAIT_MIN_MS`
+        // first lets a busy log collect enough records for full objects.
         let is_awaited = from < self.log.segments().active_base() && waited >= WAIT_MIN_MS;
 
         let due = if self.lacks_tombstones_for(&head, epoch) || self.repair_start().is_some() {
@@ -125,8 +134,9 @@ impl RemoteLog {
         Ok(UploadBacklog { bytes, due: if config.remote_log_copy_disable { None } else { due } })
     }
 
-    /// Whether another leader's parts may have records whose tombstones this replica has removed, before
-    /// tiering was enabled.
+    /// Whether the remote log, as another leader uploaded it, may have records whose tombstones will never be
+    /// uploaded. That happens if this replica compacted the tombstones away before tiering was enabled. The
+    /// log must then be uploaded anew.
     fn lacks_tombstones_for(&self, head: &Head, epoch: LeaderEpoch) -> bool {
         let is_whole = head.root.is_some() && self.log.log_start() == head.start;
         is_whole
@@ -135,8 +145,8 @@ impl RemoteLog {
             && self.log.compaction().has_cleaned_from(head.end)
     }
 
-    /// Whether the cleaner has made the log half as large as its parts, or has removed records that
-    /// `max.compaction.lag.ms` wants gone.
+    /// Whether a compacted log should be uploaded anew: compaction has shrunk the local log to half the size
+    /// of its remote copy, or the remote copy still has compacted records after `max.compaction.lag.ms`.
     fn is_rewrite_due(&self, head: &Head, now: Timestamp) -> Result<bool, LogError> {
         let config = self.replica.config();
         let is_whole =
@@ -149,8 +159,9 @@ impl RemoteLog {
         let floor_ms = if local > REWRITE_FLOOR.0 { REWRITE_FLOOR.1 } else { 0 };
         let is_overdue =
             now.raw().saturating_sub(head.written.raw()) >= config.max_compaction_lag_ms.max(floor_ms);
-        // A first batch that begins before the log start counts only in `local`, so a rewrite never triggers
-        // another.
+        // Compare the remote size, `head.bytes`, with the local size. Just after a new upload the remote size
+        // is never the larger, since a first batch that begins before the log start counts only in `local`.
+        // So one such upload never triggers another.
         Ok(head.bytes >= local.saturating_mul(2).max(1) || (is_overdue && head.bytes > local))
     }
 
@@ -160,8 +171,8 @@ impl RemoteLog {
     }
 
     /// The offset below which the cleaner may work, and whether the cleaner may remove tombstones and
-    /// markers. Every record is uploaded before being cleaned, so that each prefix of the remote log is
-    /// complete.
+    /// markers. Only uploaded records are cleaned, so the remote log never lacks a record because of a newer
+    /// record that has yet to be uploaded.
     pub(in crate::partition) fn cleaning_bounds(&self) -> (Offset, bool) {
         if !self.is_tiered() {
             return (Offset::new(i64::MAX), true);
@@ -172,15 +183,15 @@ impl RemoteLog {
             Some(stored) if !state.is_rewriting => stored.head,
             _ => Head::default(),
         };
-        // Keep tombstones while history that was evicted before the topic became compacted may have their
-        // keys.
+        // Allow removing tombstones only if the local log reaches back to the remote log's start. Otherwise
+        // remote-only records, from before the topic became compacted, may have the tombstones' keys.
         (head.end, head.start >= self.log.log_start() && !state.is_rewriting)
     }
 }
 
 impl PartUpload {
-    /// Begins an upload as the bucket's owner `generation`; `None` if no upload is possible now. May wait for
-    /// the store.
+    /// Begins an upload; `None` if no upload is possible now. `generation` is this cluster's number among the
+    /// successive owners of the object store, and is stamped on the objects. May wait for the store.
     ///
     /// # Errors
     /// The store's errors.
@@ -202,8 +213,8 @@ impl PartUpload {
             let head = base.starting_at(remote.log_start());
             (head, history.root_to_continue(&head)?)
         };
-        // A root that lists the previous root as its last page may be a substitute for a lost root, so check
-        // for losses.
+        // If the index's root page could not be read, `root_to_continue` returns a stand-in whose last entry
+        // points to that page. Request a check for lost objects if `root` looks like such a stand-in.
         remote.state.lock().losses.is_suspected |=
             root.entries.last().is_some_and(|last| Some(last.location) == head.root);
 
@@ -224,8 +235,8 @@ impl PartUpload {
             last_cleaned: cleaner.last_pass().1,
         };
 
-        // A rewrite must reach the end of the head that it replaces, and must not overlap with a compaction
-        // pass.
+        // An upload that replaces existing objects must wait until it can reach the remote log's current end,
+        // and until no compaction pass is running.
         let must_wait = is_rewrite && (upto < base.end || cleaner.last_pass().0);
         Ok((head.end >= local_start && !must_wait).then_some(upload))
     }
@@ -234,7 +245,8 @@ impl PartUpload {
         self.builder.writer.1
     }
 
-    /// Reads and checks the next part; `None` after the last. Waits for the disk.
+    /// Builds the next object to upload, from batches whose checksums are verified; `None` after the last
+    /// object. `random` makes the object's name unique. Waits for the disk.
     ///
     /// # Errors
     /// The log's errors, and `Unreadable` for a corrupt batch.
@@ -255,7 +267,8 @@ impl PartUpload {
         if upto <= first
             && let Some(history) = &self.fallback
         {
-            // The next offset is corrupt on this disk, so its batches come from the old part.
+            // The next offset is corrupt on this disk, so take its batches from the object that was uploaded
+            // earlier.
             let parts = history.parts_from(&self.base, first, 1)?;
             let part = parts.first().ok_or(TieringError::Unreadable(first))?;
             let body = history.body(part)?;
@@ -275,8 +288,8 @@ impl PartUpload {
             return Ok(None);
         }
 
-        // Count as a fetch, so that new appends stay cached: reading them back would take disk bandwidth from
-        // producers.
+        // Count the upload as a fetch, which makes the log keep new appends in memory. Reading them back from
+        // the disk for the next upload would take bandwidth from producers.
         log.note_fetch();
         let mut batches = PartBuffer::for_batches(bytes.min(self.part_bytes as u64) as usize);
         let mut next = first;
@@ -287,8 +300,9 @@ impl PartUpload {
             next = Self::read(log, slice, next, &mut batches)?;
         }
 
-        // A part without timestamps ages from `now`, so a clock that is behind would make the part expire at
-        // once.
+        // Postpone an object whose batches have no timestamps while the wall clock can't be trusted.
+        // Retention ages such an object from `now`, so if the clock is behind, the object would expire too
+        // early.
         if is_time_unknown
             && batch::scan(&batches).map_while(Result::ok).all(|view| view.header.max_timestamp.raw() < 0)
         {
@@ -296,8 +310,9 @@ impl PartUpload {
         }
 
         let aborted = log.producer_store().aborted_transactions(first..next)?;
-        // Meanwhile a deposed leader may have truncated its log, or retention may have dropped the aborted
-        // transactions.
+        // Give up if the leadership has ended or the log start has moved while the batches were read. A
+        // deposed leader may have truncated its log, and retention may have dropped aborted transactions from
+        // the list just read.
         if self.partition.remote.leadership(self.epoch()).is_none() || log.log_start() > first {
             return Err(LogError::Closed.into());
         }
@@ -315,8 +330,8 @@ impl PartUpload {
         batches: &mut PartBuffer,
     ) -> Result<Offset, TieringError> {
         let at = batches.len();
-        // After a failed read, the reused buffer may hold an earlier part's batches, so `!is_read` always
-        // ends in an error.
+        // Read the slice into `batches`. If the read fails, that reused buffer may still hold valid batches
+        // of an earlier object, so the code below always fails if `!is_read`.
         let is_read = slice.file().read_exact_at(batches.grow(slice.len()), slice.position()).is_ok();
 
         let mut next = first;
@@ -331,8 +346,8 @@ impl PartUpload {
         }
 
         if !is_read || len == 0 || !is_usual {
-            // The log's own check covers the fields outside the checksums, and schedules a repair if they are
-            // corrupt.
+            // The read has failed or looks wrong, so have the log verify the slice. That check also covers
+            // the header fields outside the batch checksum, and schedules a repair if the log is corrupt.
             slice.invalidate();
             slice.check()?;
             if !is_read || len == 0 || slice.len() < len {
@@ -344,7 +359,7 @@ impl PartUpload {
         Ok(next)
     }
 
-    /// How long the PUT of a part may take: `limit`, unless the store has timeouts of its own.
+    /// How long the PUT of one object may take: `limit`, unless the store has timeouts of its own.
     pub fn put_timeout(history: &History, limit: Duration) -> Duration {
         if history.store().has_timeouts() || Bug::UploadsWithoutTimeout.is_planted() {
             Duration::MAX
@@ -353,24 +368,25 @@ impl PartUpload {
         }
     }
 
-    /// Whether the head may advance to `built`, given the result `put` of uploading its part. Must be called
-    /// in the order of the parts.
+    /// Whether the registry may now record `built`, the state of the remote log after one more object. `put`
+    /// is the result of uploading that object. Must be called in the order of the objects.
     ///
     /// # Errors
-    /// The PUT's error, which ends the upload, so that no head refers to a missing part.
+    /// The PUT's error, which ends the upload, so that the registry never refers to a missing object.
     pub fn may_commit<E>(&self, built: &Head, put: Result<(), E>) -> Result<bool, E> {
         if !Bug::CommitsFailedUploads.is_planted() {
             put?;
         }
 
-        // A rewrite is committed only whole, and only if no compaction pass ran meanwhile. A pass could
-        // remove a tombstone whose record is in an earlier part.
+        // An upload that replaces existing objects is recorded only when complete, and only if no compaction
+        // pass ran meanwhile. A pass could remove a tombstone whose record this upload has already copied.
         Ok(self.kind != UploadKind::Rewrite
             || (built.end >= self.upto && self.partition.cleaner.last_pass() == (false, self.last_cleaned)))
     }
 
-    /// Returns the change of the head that commits `built`. The change yields `None` if the head has changed
-    /// meanwhile, other than by a later start.
+    /// Returns a function that turns the registry's current record of the remote log (the head) into `built`,
+    /// keeping any deletions since the upload began. The function yields `None` if the head has changed in
+    /// any other way.
     pub fn change_to(&self, built: Head) -> impl Fn(Head) -> Option<Head> + use<> {
         let base = self.base;
         move |current| {
@@ -383,7 +399,8 @@ impl PartUpload {
         }
     }
 
-    /// Notes that `built` is committed.
+    /// Notes that the registry now holds `built`, so that the next objects build on it. Forgets the lost
+    /// objects that this upload has replaced.
     pub fn committed(&mut self, built: Head) {
         if self.kind == UploadKind::Rewrite {
             self.partition.remote.state.lock().losses.rewritten_from(self.start);

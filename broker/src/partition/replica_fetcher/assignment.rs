@@ -2,14 +2,16 @@
 
 use crate::log_dirs::ReplicaKey;
 
-/// The default and the minimum size of a replica fetcher's window: the bytes that may wait for the disk.
+/// The default and the minimum size of a replica fetcher's window: the fetched bytes that may be waiting for
+/// their flush.
 const WINDOW_BYTES: usize = 4 << 20;
 const WINDOW_BYTES_MIN: usize = 256 << 10;
 /// By default a broker has one fetcher per this many cores, up to a maximum, and divides the fetchers among
 /// the other brokers.
 const CORES_PER_FETCHER: usize = 4;
 const DEFAULT_FETCHERS_MAX: usize = 8;
-/// Each fetcher is a connection, so a mistyped config must not ask for thousands.
+/// The most replica fetchers per leader. Each is a connection, so a mistyped `num.replica.fetchers` must not
+/// create thousands.
 const FETCHERS_MAX: usize = 64;
 
 /// The resources that a broker divides among all its replica fetchers.
@@ -17,7 +19,7 @@ const FETCHERS_MAX: usize = 64;
 pub(super) struct FetcherResources {
     pub dirs: usize,
     pub cores: usize,
-    /// The bytes that all windows may take together.
+    /// The memory for fetched records that wait for their flush, summed over all fetchers.
     pub memory_bytes: usize,
     /// The number of other brokers, at least 1.
     pub peers: usize,
@@ -30,7 +32,7 @@ pub(super) struct FetcherAssignment {
     dir: Option<usize>,
     number: usize,
     count: usize,
-    /// The bytes that may wait for the disk.
+    /// The most fetched bytes of this fetcher that may be waiting for their flush.
     pub window_bytes: usize,
 }
 

@@ -3,7 +3,8 @@
 
 use loggos_protocol::ids::Offset;
 
-/// The number of steps over which a catch-up's speed is judged, since a single slow step proves nothing.
+/// The number of appended fetch responses over which a lagging replica's speed is measured, since a single
+/// slow response proves nothing.
 const STEPS_PER_VERDICT: u32 = 16;
 
 /// How far a follower lags at one moment.
@@ -18,11 +19,12 @@ pub(super) struct CatchUpPosition {
 pub(super) enum CatchUp {
     #[default]
     Streaming,
-    /// The replica lags. Its speed is measured from `since`, including steps without a pause, because
-    /// intermittent load would otherwise postpone the decision forever.
+    /// The replica lags. If `is_yielding`, it pauses between fetches to leave room for other traffic. Its
+    /// speed is measured over the `steps` fetches after `since`. Fetches without a pause count too, because
+    /// intermittent load would otherwise postpone forever the decision to stop pausing.
     Behind { since: CatchUpPosition, steps: u32, is_yielding: bool },
-    /// The replica was not twice as fast as the partition's producers, and so fetches without pauses until
-    /// caught up.
+    /// While catching up, the replica was less than twice as fast as the partition's producers. So it now
+    /// fetches without pauses until caught up.
     Outpaced,
 }
 
@@ -31,7 +33,8 @@ impl CatchUp {
         matches!(self, Self::Behind { is_yielding: true, .. })
     }
 
-    /// The state after an append.
+    /// The state after appending a fetch response, which has left the replica at `now`. `should_yield` tells
+    /// whether the replica should pause to leave room for other traffic.
     pub fn after(self, now: CatchUpPosition, should_yield: impl FnOnce() -> bool) -> Self {
         let gains = |since: CatchUpPosition| {
             (now.log_end.raw() - since.log_end.raw()) / 2
@@ -54,7 +57,7 @@ mod tests {
     use super::*;
 
     /// Simulates a catch-up on a partition that grows by `produced` in each step. Returns whether the replica
-    /// was outpaced.
+    /// was too slow, and so stopped pausing between fetches.
     fn catch_up(produced: i64, is_busy: fn(u32) -> bool) -> bool {
         let mut now = CatchUpPosition { log_end: Offset::ZERO, high_watermark: Offset::new(10_000) };
         let mut state = CatchUp::default();

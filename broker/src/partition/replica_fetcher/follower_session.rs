@@ -50,12 +50,14 @@ const HELD_WAIT: Duration = Duration::from_millis(20);
 /// The backoff after a partition's failed fetch, for example from a broker that has yet to learn of its
 /// election.
 const BACKOFF: Backoff = Backoff::from_millis(5, 320);
-/// The fetch's `partition_max_bytes`: large enough for a response to make up for the bytes that the previous
-/// response left unused.
+/// The fetch's `partition_max_bytes`. The leader adds the bytes that one response leaves unused to the next
+/// response's limit, so this limit is large enough for such a response.
 const PARTITION_BYTES: i32 = 2 << 20;
-/// The maximum bytes of a throttled partition, small enough for an even rate.
+/// The `partition_max_bytes` of a throttled partition, or of a partition that catches up with pauses. Small,
+/// so that the rate is even.
 const THROTTLED_BYTES: i32 = 256 << 10;
-/// The most streams that one fetch starts, so that the request blocks neither broker's thread for long.
+/// The most partitions that one request adds to the fetch session, so that the request blocks neither
+/// broker's thread for long.
 const STARTS_MAX: usize = 1000;
 
 type Key = (TopicId, PartitionId);
@@ -63,13 +65,15 @@ type Key = (TopicId, PartitionId);
 /// A partition that follows this session's leader.
 struct SessionPartition {
     partition: Arc<Partition>,
-    /// The leader epoch in which the partition became a member. A new epoch replaces the member.
+    /// The leader epoch in which the partition joined this fetch session. A new epoch replaces this entry.
     epoch: LeaderEpoch,
-    /// `None` while the partition waits to start.
+    /// The state of the ongoing fetch; `None` while the partition waits to be added to the leader's session.
     stream: Option<FetchStream>,
-    /// Delays the next start after a failed fetch, or after a step of a catch-up.
+    /// Delays adding the partition to the leader's session again, after a failed fetch, or as the pause
+    /// between two fetches of a slow catch-up.
     backoff: Option<Retry>,
-    /// The time under which [`FollowerSession`] lists this member in `held`.
+    /// While the partition has to wait before fetching: the time of its next attempt, which is also its key
+    /// in the `held` set of [`FollowerSession`].
     held_until: Option<Instant>,
     catch_up: CatchUp,
 }
@@ -78,10 +82,11 @@ struct SessionPartition {
 /// leader's session until the request that removes it.
 #[derive(Clone, Copy)]
 struct FetchStream {
-    /// The number of the request that started this stream. Earlier responses are about an earlier stream.
+    /// The number of the request that added the partition to the leader's session. Responses to earlier
+    /// requests are outdated for this partition, and are ignored.
     first_request: u64,
     started_at: Instant,
-    /// The log end when the stream started.
+    /// The log end, with its leader epoch, when the partition was added to the leader's session.
     start: FetchOffset,
     /// Where the records of the next response belong.
     next: FetchOffset,
@@ -90,14 +95,14 @@ struct FetchStream {
     reported: (Offset, Offset),
 }
 
-/// How much the leader sends after a stream's start.
+/// How much the leader sends after a request has added a partition to the fetch session.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum FetchPace {
-    /// Responses continue until the stream ends.
+    /// Each response continues where the previous response ended, until the partition leaves the session.
     ReadAhead,
     /// One small response and then a pause, for a replica that catches up on a busy broker.
     Yielding,
-    /// One small response, whenever the replication throttle allows a start.
+    /// One small response each time that the replication throttle allows a fetch.
     Throttled,
 }
 
@@ -108,11 +113,13 @@ struct Retry {
     pause: Duration,
 }
 
-/// One partition's data in a fetch response, with the positions of the partition's stream.
+/// One partition's data in a fetch response, with the log positions that the follower needs to apply the
+/// data.
 pub struct ReplicaFetchData {
     pub partition: Arc<Partition>,
     pub(crate) epoch: LeaderEpoch,
-    /// The position that the leader has compared with its log.
+    /// The fetch offset with which the partition was added to the session. The leader has checked only this
+    /// position for divergence.
     pub(crate) start: FetchOffset,
     /// The position at which the response's records are appended.
     pub(crate) next: FetchOffset,
@@ -127,7 +134,8 @@ pub enum FollowerAppendResult {
         bytes: usize,
         high_watermark: Offset,
     },
-    /// The stream must start again: the log was truncated, or doesn't end where the leader assumes.
+    /// The partition must be fetched anew from its log end: the log was truncated, or doesn't end where the
+    /// leader assumes.
     Restart,
     Failed,
 }
@@ -144,15 +152,18 @@ pub struct FollowerSession {
     share: FetcherAssignment,
     window: FetchWindow,
     members: BTreeMap<Key, SessionPartition>,
-    /// Members whose flushed end may have changed.
+    /// The partitions whose flushed end may have changed, and so may have to be reported in the next request.
     to_report: BTreeSet<Key>,
-    /// Members that may be able to start. `start` skips keys that have a stream or are no members any more.
+    /// The partitions to add to the leader's session as soon as they may fetch. Entries can be outdated:
+    /// `start` skips partitions that are already being fetched, or no longer follow this leader.
     starting: VecDeque<Key>,
-    /// Members that can't start yet, ordered by the time of their next attempt.
+    /// The partitions that must wait for a backoff, the throttle or a flush before fetching, ordered by the
+    /// time of their next attempt.
     held: BTreeSet<(Instant, Key)>,
     /// Partitions to remove from the leader's session with the next request.
     to_forget: Vec<Key>,
-    /// The pending flushes. Each yields the partition, and the bytes to release from the window.
+    /// The pending flushes of appended records. Each yields the partition, and the bytes to subtract from the
+    /// unflushed bytes in `window`.
     flushes: FuturesUnordered<BoxFuture<'static, (Key, usize)>>,
 }
 
@@ -192,7 +203,8 @@ impl FollowerSession {
         if self.broker_epoch != broker_epoch {
             self.broker_epoch = broker_epoch;
 
-            // Positions sent in an earlier broker epoch don't count in this one, so all streams start again.
+            // This broker has registered again. The leader doesn't count fetch offsets from the earlier
+            // broker epoch, so remove every partition from the leader's session, and add it again.
             for (key, member) in &mut self.members {
                 if member.stream.is_some() {
                     member.stream = None;
@@ -210,7 +222,9 @@ impl FollowerSession {
                 leader == self.leader && self.share.contains(table.dirs().of(partition.log()).index, key);
             let follows = is_ours && table.follows(&partition) && !is_blocked();
 
-            // A stream continues only for the same replica, in the same leader epoch and at the same pace.
+            // Keep the partition in the leader's session only if its replica object, leader epoch and
+            // `FetchPace` (throttled or not) are unchanged. Otherwise remove the partition, and add it again
+            // below.
             let known = self.members.remove(&key);
             let catch_up = known.as_ref().map(|known| known.catch_up).unwrap_or_default();
             if let Some(known) = known
@@ -218,7 +232,8 @@ impl FollowerSession {
             {
                 let is_same = Arc::ptr_eq(&known.partition, &partition) && known.epoch == epoch;
                 if follows && is_same && stream.pace == self.pace_of(&known) {
-                    // A new config may ask for a flush that nobody waited for so far.
+                    // Wait for the flush of any unflushed records. A config change may have made the flush
+                    // necessary before they can be reported to the leader.
                     self.await_flush(&partition, 0);
                     self.members.insert(key, known);
                     self.to_report.insert(key);
@@ -228,7 +243,8 @@ impl FollowerSession {
             }
 
             if follows {
-                // The change may have removed the cause of a backoff.
+                // Begin without a backoff, since the partition's change may have removed the cause of earlier
+                // failures.
                 self.members.insert(
                     key,
                     SessionPartition {
@@ -255,8 +271,8 @@ impl FollowerSession {
         }
     }
 
-    /// The next request, if one is due. After `None`, one can become due by a response, a
-    /// [flush](Self::flushed), a change of the members, or [with time](Self::retry_at).
+    /// The next fetch request, if one is due. After `None`, a request can become due by a response, a
+    /// [flush](Self::flushed), a change of the partitions, or [with time](Self::retry_at).
     pub fn request(&mut self, now: Instant, may_fetch_throttled: impl Fn() -> bool) -> Option<FetchRequest> {
         // Collect the flushes that have completed, without waiting for others.
         self.flushed().now_or_never();
@@ -295,13 +311,14 @@ impl FollowerSession {
             }
         }
 
-        // The window declines only requests that report and start nothing, so no report or start is lost
-        // here.
+        // Flow control refuses a request only if the request has no news: no fetch offset to report, and no
+        // partition to add or remove. So returning here loses nothing that was collected above.
         let terms = self.window.send(news, now);
         debug_assert!(terms.is_some() || news == FetchUpdate::None, "a report or a start is never sent");
         let terms = terms?;
 
-        // The leader removes forgotten partitions first, so one request can end a stream and start the next.
+        // The leader removes the forgotten partitions before it adds any, so one request can remove a
+        // partition and add it again.
         let mut forgotten = Vec::new();
         for key in self.to_forget.drain(..) {
             add_forgotten(&mut forgotten, key);
@@ -325,7 +342,8 @@ impl FollowerSession {
         Some(request)
     }
 
-    /// Starts a member's stream, unless the member is backing off, throttled or not fully flushed.
+    /// Returns the request entry that adds a partition to the leader's session, at the partition's log end.
+    /// If the partition is backing off, throttled or not fully flushed, schedules another attempt instead.
     fn start(
         &mut self,
         key: Key,
@@ -390,17 +408,19 @@ impl FollowerSession {
         tokio::task::unconstrained(flushed).await;
     }
 
-    /// For how long the leader may hold an empty response back; zero unless this follower is idle.
+    /// For how long the leader may delay an empty response; zero unless this follower has had nothing to copy
+    /// for a while.
     pub fn idle_wait(&self) -> Duration {
         self.window.idle_wait()
     }
 
-    /// When a request may become due without any event.
+    /// The earliest time at which a waiting partition may try to fetch again, which may make a request due.
     pub fn retry_at(&self) -> Option<Instant> {
         self.held.first().map(|(until, _)| *until)
     }
 
-    /// The response's partitions that belong to current streams. The caller must pass their outcomes to
+    /// Splits a response by partition, dropping the data of partitions that have left the session or were
+    /// added again since the request. The caller applies the data to the logs, and must pass the outcomes to
     /// [`applied`](Self::applied) before any other call.
     pub fn parts_of(&mut self, response: FetchResponse, now: Instant) -> Vec<ReplicaFetchData> {
         let partitions = response.responses.iter().flat_map(|topic| &topic.partitions);
@@ -431,8 +451,8 @@ impl FollowerSession {
         parts
     }
 
-    /// Records the outcome of each partition of a response. `is_busy` tells whether background work on a
-    /// device has to yield.
+    /// Records the outcome of each partition of a response. `is_busy` tells whether a disk is so busy that a
+    /// lagging replica on it should pause between fetches.
     pub fn applied(
         &mut self,
         outcomes: Vec<(Arc<Partition>, FollowerAppendResult)>,
@@ -455,8 +475,8 @@ impl FollowerSession {
             if stream.pace == FetchPace::Throttled {
                 member.catch_up = CatchUp::default();
             } else if let FollowerAppendResult::Appended { high_watermark, .. } = outcome {
-                // Each step of a yielding catch-up takes a round trip, which is too slow on a high-latency
-                // link.
+                // A lagging replica on a busy disk fetches in small steps with pauses. But each step takes a
+                // round trip, which is too slow on a high-latency link.
                 let should_yield = || {
                     !self.window.is_far()
                         && !partition.replica.is_in_sync()
@@ -466,7 +486,9 @@ impl FollowerSession {
                 member.catch_up = member.catch_up.after(position, should_yield);
             }
 
-            // Only an empty response, or records at the pace `ReadAhead`, let the stream continue.
+            // The partition stays in the leader's session after an empty response, or after records with
+            // `FetchPace::ReadAhead`. Otherwise `stream` is cleared, so that the partition is removed and
+            // later added again.
             match outcome {
                 FollowerAppendResult::Empty => {}
                 FollowerAppendResult::Appended { bytes, .. } if member.catch_up.is_yielding() => {
@@ -495,8 +517,9 @@ impl FollowerSession {
         }
     }
 
-    /// Requests a flush up to the partition's log end, after which [`Self::flushed`] completes. Returns how
-    /// many of `bytes` count against the window meanwhile.
+    /// Requests a flush up to the partition's log end, after which [`Self::flushed`] completes. `bytes` were
+    /// just appended. Returns how many of them count as unflushed for flow control: all, or 0 if no flush is
+    /// needed.
     fn await_flush(&self, partition: &Partition, bytes: usize) -> usize {
         let is_flushed = partition.follower.reportable_end() >= partition.log().log_end();
         if is_flushed {
@@ -505,7 +528,8 @@ impl FollowerSession {
         let Some(flushed) = partition.replica.flushed() else { return 0 };
 
         let key = (partition.topic_id(), partition.id());
-        // The flush's result is ignored, because the reported offset is read from the log.
+        // The flush's result is ignored, because the offset that is reported to the leader is read from the
+        // log, and so stays behind if the flush fails.
         self.flushes.push(flushed.map(move |_| (key, bytes)).boxed());
         bytes
     }
@@ -517,7 +541,8 @@ impl SessionPartition {
         let mut stream = self.stream?;
         let flushed = self.partition.follower.reportable_end();
         let log_start = self.partition.log().log_start();
-        // Only the records that this stream has reached are known to match the leader's.
+        // Report no offset beyond the records that this session has fetched, because only those are known to
+        // match the leader's log.
         let fetch_offset = flushed.min(stream.next.offset);
         if stream.reported == (fetch_offset, log_start) {
             return None;
@@ -530,7 +555,8 @@ impl SessionPartition {
             self.partition.log().epoch_of(fetch_offset.plus(-1)).unwrap_or(LeaderEpoch::NONE)
         };
 
-        // Check the epoch last: only a later leader can have replaced the records that were read above.
+        // Check the leader epoch after reading the offsets above. Only under a later leader can those records
+        // have been truncated, so an unchanged epoch proves the report valid.
         if self.partition.replica.leader().1 != self.epoch {
             return None;
         }

@@ -8,38 +8,44 @@ use std::time::{Duration, Instant};
 use crate::partition::pipelining::{IN_FLIGHT_MAX, PipelineHeader};
 
 /// A fetch's `max_wait_ms`. The wait is short, because the follower learns a new high watermark only at the
-/// wait's end, and because a leader without a lease needs to hear from its followers.
+/// wait's end, and because a leader whose lease has expired needs frequent fetches as proof that it still
+/// leads.
 const FETCH_WAIT: Duration = Duration::from_millis(50);
 /// A follower is idle after this many consecutive *quiet* responses, which bring nothing new.
 const QUIET_RESPONSES: usize = 4;
-/// A follower on a high-latency link needs more quiet responses, because only a steady flow of requests
-/// corrects an overestimated round trip.
+/// On a high-latency link, a follower counts as idle only after this many responses without news. The number
+/// is higher than usual, because only a steady flow of requests corrects an overestimated round-trip time.
 const QUIET_RESPONSES_FAR: usize = 2 * DEPTH_MAX;
-/// A request's `max_bytes` is the window's size divided by this number.
+/// A request's `max_bytes` is the fetcher's limit on unflushed bytes (its window) divided by this number.
 const RESPONSES_PER_WINDOW: usize = 4;
-/// The bounds of the depth: the requests for records that are kept in flight.
+/// The fewest and the most requests for records that are kept in flight. The actual number, the *depth*,
+/// grows with the round-trip time.
 const DEPTH_MIN: usize = 2;
 const DEPTH_MAX: usize = 12;
-/// While responses are small, each request is replaced by this many smaller requests. Each append on the
-/// leader uses up a request, so with few requests the next records would wait for the follower to send
-/// another.
+/// While responses are small, this many times as many requests are kept in flight, each with a smaller
+/// `max_bytes`. Each append on the leader uses up a request, so with few requests the next records would wait
+/// for the follower to send another.
 const SMALL_REQUESTS_PER_REQUEST: usize = 4;
-/// The depth grows by one request for each such span of round-trip time, which sustains about 70 MB/s.
+/// One more fetch request is kept in flight for each such span of round-trip time, which sustains about 70
+/// MB/s.
 const ROUND_TRIP_PER_REQUEST: Duration = Duration::from_millis(15);
-/// This many requests beyond the depth may return records if they report flushes, so that a busy follower
-/// needs no other requests.
+/// Requests that report a flush are sent even when the usual number of requests is in flight. This many of
+/// those extra requests may also ask for records, so that a busy follower needs no separate requests for
+/// records.
 const SPARE_REQUESTS: usize = 2;
-/// From this round-trip time on, a follower is *far*, and small responses are spread over the round trip.
-/// Otherwise they would use up all requests at once, and later records would wait for a round trip.
+/// From this round-trip time on, a follower is *far*, and asks the leader to collect records for a moment
+/// before each response. Otherwise a burst of small responses would use up all requests in flight, and later
+/// records would wait for a whole round trip.
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(40);
 
 /// The new information that a fetch request would carry to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum FetchUpdate {
     None,
-    /// Flushed ends, which the leader applies on arrival, or partitions to forget.
+    /// New fetch offsets (flushed ends), which the leader applies as soon as the request arrives, or
+    /// partitions to remove from the session.
     Reports,
-    /// Streams to start, which the leader reads only after responding to the earlier requests.
+    /// Partitions to add to the session. The leader reads them only after responding to the earlier requests.
     Starts,
 }
 
@@ -70,10 +76,11 @@ pub(super) struct FetchWindow {
     received: u64,
     /// The shortest time that a response has taken.
     round_trip: Option<Duration>,
-    /// The number of responses since the last activity: a response with a partition or a shorter round trip,
-    /// or a request with [`FetchUpdate`].
+    /// The number of responses since the last activity. Activity is a response that has a partition or lowers
+    /// the round-trip estimate, or a request with any [`FetchUpdate`] other than `None`.
     quiet_responses: usize,
-    /// Whether the last response to a request for records would have filled half of a small request.
+    /// Whether the last response to a request for records had at least half of `small_response_bytes`. If
+    /// not, the follower sends more and smaller requests.
     are_responses_large: bool,
     unflushed_bytes: usize,
 }
@@ -121,14 +128,15 @@ impl FetchWindow {
         self.in_flight.len() < limit
     }
 
-    /// Whether the next request may start streams. Only one such request may be in flight, because it may
-    /// exceed the depth.
+    /// Whether the next request may add partitions to the session. Only one such request may be in flight,
+    /// because it is sent on top of the usual number of requests.
     pub fn may_start(&self) -> bool {
         !self.in_flight.iter().any(|request| request.has_starts)
     }
 
-    /// Adds a request to an [open](Self::is_open) window and returns its limits, or `None` if no request is
-    /// worth sending.
+    /// Counts a new request as in flight, and returns its size and wait limits. `news` is what the request
+    /// tells the leader. Returns `None` if there is no news, and no room to ask for records. Requires that
+    /// the window is [open](Self::is_open).
     pub fn send(&mut self, news: FetchUpdate, now: Instant) -> Option<PipelinedFetchParams> {
         if news != FetchUpdate::None {
             self.quiet_responses = 0;
@@ -150,15 +158,16 @@ impl FetchWindow {
             FetchUpdate::Starts => SPARE_REQUESTS + 1,
         };
 
-        // Use full-size requests for a far follower, which has many requests already, and for a starting
-        // partition, which may have a backlog.
+        // Ask for a smaller `max_bytes` while responses are small. The exceptions are a high-latency link,
+        // which has many requests in flight already, and a request that adds a partition, which may have a
+        // backlog.
         let is_far = self.is_far();
         let is_small = !self.are_responses_large && !is_far && news != FetchUpdate::Starts;
         let max_bytes = if is_small { self.small_response_bytes() } else { self.response_bytes() };
 
-        // Small requests are limited by count instead of bytes. Behind a few large requests the follower
-        // would otherwise send nothing for long, and a leader without a lease needs to hear from its
-        // followers.
+        // Decide whether this request may ask for records. Small requests are limited by their count instead
+        // of their bytes. Otherwise a few large requests in flight would stop the follower from sending for
+        // long, and a leader whose lease has expired needs frequent fetches as proof that it still leads.
         let allowed =
             self.in_flight.iter().map(|request| request.max_bytes as usize).filter(|bytes| *bytes > 0);
         let fits = if is_small {
@@ -171,13 +180,17 @@ impl FetchWindow {
             return None;
         }
 
-        // Reports queue up behind a waiting request, so ask for prompt responses before the window closes.
+        // An urgent request makes the leader answer the earlier requests without waiting for records. That is
+        // needed to add partitions promptly, and when requests that only report flushes pile up towards
+        // `IN_FLIGHT_MAX`.
         let is_urgent = news == FetchUpdate::Starts || self.in_flight.len() >= IN_FLIGHT_MAX / 2;
         let (min_bytes, max_wait) = if news == FetchUpdate::Starts {
-            // No wait: the response measures the round trip, and lets the next partitions start.
+            // A request that adds partitions doesn't wait for records. Its response measures the round trip,
+            // and allows the next such request.
             (1, Duration::ZERO)
         } else if is_far {
-            // All waits together are shorter than the round trip, so that an overestimate corrects itself.
+            // On a high-latency link, let the leader collect records briefly. The waits of all requests in
+            // flight add up to less than the estimated round trip, so that an overestimate corrects itself.
             (self.response_bytes(), FETCH_WAIT.min(round_trip / (depth + 2 * SPARE_REQUESTS) as u32))
         } else {
             (1, FETCH_WAIT)
@@ -246,8 +259,8 @@ mod tests {
         (window, now)
     }
 
-    /// Passes `count` empty responses from a leader that is `round_trip` away and waits as the requests say.
-    /// Returns the idle wait that each following request allows, in milliseconds.
+    /// Simulates `count` empty responses from a leader that is `round_trip` away, and that delays each
+    /// response as long as allowed. Returns `idle_wait` after each response, in milliseconds.
     fn idle_waits(
         window: &mut FetchWindow,
         mut now: Instant,

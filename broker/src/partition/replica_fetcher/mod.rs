@@ -46,8 +46,9 @@ use follower_session::{FollowerAppendResult, FollowerSession, ReplicaFetchData};
 /// A connection is closed if no byte arrives for this long. A response that keeps arriving has no time limit.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(6);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The link to the leader is probed at the second check without a response: up to a second after the last
-/// response, and a whole second if the follower is idle.
+/// How often the fetcher checks whether a response has arrived. At the second check without a response, the
+/// network link to the leader is probed. That is up to a second after the last response, and a whole second
+/// if the follower is idle.
 const SILENCE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
 const _: () = assert!(IDLE_FETCH_INTERVAL.as_millis() < SILENCE_CHECK_INTERVAL.as_millis());
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -55,11 +56,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(20);
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(5);
 /// The interval between repeated warnings about an unreachable leader.
 const UNREACHABLE_EVERY: Duration = Duration::from_secs(60);
-/// Responses up to this size are appended on the network thread, because a handoff costs more.
+/// Responses up to this size are appended on the network thread, because passing them to a blocking thread
+/// would cost more.
 const INLINE_BYTES: usize = 256 << 10;
 /// The most partitions that are appended on the network thread, as each may have to open or create a file.
 const INLINE_PARTITIONS: usize = 256;
-/// The fetchers' windows together take at most the memory limit divided by this number.
+/// The unflushed fetched records of all fetchers together take at most the broker's memory limit divided by
+/// this number.
 const MEMORY_DIVISOR: u64 = 32;
 /// The Fetch version with topic ids and the follower's broker epoch.
 const VERSION: i16 = 17;
@@ -88,8 +91,8 @@ pub async fn run(me: BrokerId, metadata: Metadata, table: Arc<ReplicaManager>, d
         let view = metadata.view();
         let configs = table.configs();
         let is_set = configs.sources().is_set(keys::broker::num_replica_fetchers);
-        // The peer count never falls, or a broker's failure would resize and restart the other brokers'
-        // fetchers.
+        // Never lower the number of other brokers, by which the fetchers and their memory are divided.
+        // Otherwise one broker's failure would resize and restart the fetchers for all other brokers.
         peers = view.brokers.len().saturating_sub(1).max(peers);
         let memory_bytes = loggos_budget::fitted(usize::MAX, MEMORY_DIVISOR);
         let resources = FetcherResources { dirs: table.dirs().open.len(), cores, memory_bytes, peers };
@@ -198,8 +201,8 @@ impl ReplicaFetcher {
                 in_flight.push_back(connection.begin_at(&request, VERSION, SILENCE_TIMEOUT).await?);
 
                 if !session.idle_wait().is_zero() {
-                    // Restart the timer, or the leader's idle wait would use up most of the time until the
-                    // second check.
+                    // The leader may delay its response to an idle follower. Restart the timer, or that
+                    // expected delay would use up most of the time after which the link is suspected.
                     silence_check.set(tokio::time::sleep(SILENCE_CHECK_INTERVAL));
                 }
             }
@@ -225,8 +228,8 @@ impl ReplicaFetcher {
                 () = &mut silence_check, if !oldest.is_terminated() => {
                     silence_check.set(tokio::time::sleep(SILENCE_CHECK_INTERVAL));
                     checks_since_response = checks_since_response.saturating_add(1);
-                    // Probe only once per response, because probes would slow a large response on a poor
-                    // link.
+                    // Probe the network link at the second check without a response, and not again for this
+                    // response: probes would slow a large response on a poor link.
                     if checks_since_response == 2 {
                         self.dialer.suspect(self.leader, LinkSymptom::Silence);
                     }
@@ -243,19 +246,21 @@ impl ReplicaFetcher {
         for part in parts.iter().filter(|part| part.partition.follower.is_throttled(self.me)) {
             self.table.copied(records_len(part));
         }
-        // Producers wait only for records beyond the high watermark, so a catch-up doesn't count as load.
+        // Tell the disk's scheduler about the appends that producers wait for, which are those beyond the
+        // high watermark. A lagging replica's catch-up doesn't count as such load.
         let awaited = parts.iter().filter(|part| part.data.high_watermark <= part.next.offset.raw());
         for part in awaited {
             part.partition.log().device().note_append(records_len(part));
         }
 
-        // With several log directories, a hung disk must not block a network thread that serves the others.
+        // Append on this network thread only if the response is small, and the broker has one log directory.
+        // With several, a hung disk must not block a thread that also serves the other disks.
         let dirs = self.table.dirs();
         let outcomes = if parts.is_empty() || (is_small(&parts) && !dirs.are_several()) {
             take(parts)
         } else {
-            // Wait for the disk here, because the session's window doesn't count records that are exposed
-            // before their flush.
+            // Wait until the disk has room for more writes. The fetch session's own limit on unflushed bytes
+            // isn't enough, since it doesn't count topics with `loggos.expose=appended`.
             dirs.of(parts[0].partition.log()).backpressure().wait().await;
             // Blocking or slow work stays off the network threads.
             tasks::spawn_blocking(move || take(parts)).await?
@@ -273,14 +278,16 @@ fn records_len(part: &ReplicaFetchData) -> usize {
     part.data.records.as_ref().map_or(0, Bytes::len)
 }
 
-/// Whether a response has only a few records, and neither truncates a log nor moves its start.
+/// Whether a response is cheap enough to apply on the network thread: it has few records and partitions,
+/// needs no decompression, and neither truncates a log nor moves a log start.
 pub fn is_small(parts: &[ReplicaFetchData]) -> bool {
     let is_plain = |ReplicaFetchData { partition, data, .. }: &ReplicaFetchData| {
         data.error_code == 0
             && data.diverging_epoch.epoch < 0
             && data.log_start_offset <= partition.log().log_start().raw()
     };
-    // The log must decompress a batch whose header lacks the max timestamp.
+    // To append a compressed batch whose header lacks the max timestamp, the log must decompress it, which is
+    // too slow for the network thread.
     let decompresses = |part: &ReplicaFetchData| {
         batch::scan(part.data.records.as_deref().unwrap_or_default()).flatten().any(|view| {
             !view.header.has_max_timestamp() && view.header.compression() != Ok(batch::Compression::None)
@@ -308,7 +315,7 @@ pub fn take(parts: Vec<ReplicaFetchData>) -> Vec<(Arc<Partition>, FollowerAppend
     for (index, part) in parts.iter().enumerate() {
         let outcome = take_one(part).unwrap_or_else(|error| failed(part, error));
 
-        // Follow the leader's log start, but only where the leader has found that the logs agree.
+        // Advance the log start offset to the leader's, but only if this response shows no divergence.
         let log: &Log = part.partition.log();
         let start = Offset::new(part.data.log_start_offset);
         let is_served =
@@ -328,9 +335,9 @@ pub fn take(parts: Vec<ReplicaFetchData>) -> Vec<(Arc<Partition>, FollowerAppend
     outcomes
 }
 
-/// Appends one partition's fetched records, or truncates the log where it diverges from the leader's. A late
-/// response can do neither: `reconcile` acts only in the fetch's leader epoch, and only if the log still ends
-/// at `position`.
+/// Appends one partition's fetched records, or truncates the log where it diverges from the leader's. An
+/// outdated response does neither: `reconcile` acts only in the fetch's leader epoch, and only if the log
+/// still ends where the response assumes.
 fn take_one(part: &ReplicaFetchData) -> Result<FollowerAppendResult, FetchError> {
     let ReplicaFetchData { partition, epoch, data, .. } = part;
     let start = Offset::new(data.log_start_offset);
@@ -344,8 +351,9 @@ fn take_one(part: &ReplicaFetchData) -> Result<FollowerAppendResult, FetchError>
         _ => EpochValidation::Serve,
     };
 
-    // The leader has validated only the stream's start position, so the log is truncated only if it still
-    // ends at that position. That end is flushed, unless the topic exposes appended records.
+    // Records are appended at `part.next`. But the leader has checked only `part.start`, the partition's
+    // first fetch offset, for divergence, so the log is truncated only if it still ends there. That end is
+    // flushed, unless the topic has `loggos.expose=appended`.
     let position = if verdict == EpochValidation::Serve { part.next } else { part.start };
     let may_append = partition.follower.reconcile(position, verdict, start, *epoch)?;
     if !may_append {

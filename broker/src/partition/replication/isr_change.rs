@@ -10,13 +10,14 @@ use loggos_registry::lease::Moment;
 use super::{ACKNOWLEDGEMENT_WAIT_MS, IsrChange, ReplicationState};
 use crate::partition::failure_detector::FailingFollowers;
 
-/// How long a new leader with too small an ISR waits for a replica in the ELR, before committing its log
-/// without the ELR.
+/// How long a new leader with too small an ISR waits for a replica in the ELR, before it drops the ELR and
+/// lets the high watermark reach its own log's end.
 const ELR_WAIT_MS: i64 = 5_000;
 
 impl ReplicationState {
-    /// The ISR change that is due, if any. The high watermark waits for a joining replica from now on, until
-    /// a later partition state is seen.
+    /// Computes the ISR change that is due, if any, and remembers it as pending. From now on the high
+    /// watermark also waits for the replicas that the change adds, until a newer partition state shows the
+    /// outcome.
     pub fn isr_change(
         &mut self,
         now: Moment,
@@ -38,7 +39,8 @@ impl ReplicationState {
             "a leader changes its own membership of the ISR"
         );
 
-        // An announced successor that does not catch up leaves the ISR, which ends the handover.
+        // In a leadership handover, propose the announced successor as the leader once it has caught up. A
+        // successor that never catches up leaves the ISR, which cancels the handover.
         let mut leader = self.me;
         if let Some(successor) = self.ready_successor() {
             let waited_ms = now.since(*self.successor_ready_since.get_or_insert(now));
@@ -81,7 +83,8 @@ impl ReplicationState {
         !self.is_replicated_to(follower) && now.since(caught_up) > lag_ms
     }
 
-    /// Whether a follower has stalled in this partition for longer than `verdicts.stall_max_ms`.
+    /// Whether a follower has lacked records of this partition, without flushing any, for longer than
+    /// `verdicts.stall_max_ms`.
     fn is_stalled(&self, follower: BrokerId, verdicts: &FailingFollowers) -> bool {
         verdicts.stall_max_ms.is_some() && self.stalls.get(&follower).copied() > verdicts.stall_max_ms
     }
@@ -94,7 +97,7 @@ impl ReplicationState {
     }
 
     /// Adds the followers that have caught up in their current broker epoch to `isr`. A follower that has
-    /// been silent or stalled joins only if the ISR would otherwise be too small.
+    /// recently failed to make progress joins only if the ISR would otherwise be too small.
     fn admit(
         &self,
         isr: &mut BTreeSet<BrokerId>,
@@ -103,8 +106,8 @@ impl ReplicationState {
         verdicts: &FailingFollowers,
         broker_epoch_of: impl Fn(BrokerId) -> Option<BrokerEpoch>,
     ) {
-        // Only an electable replica can show that this leader's log is short, and adding another replica to
-        // the ISR would end that chance.
+        // Add no follower for a while if this new leader's log may have lost its end. Only a replica of the
+        // ISR or ELR can reveal that, and a larger ISR would drop the ELR, and with it that chance.
         let is_waiting = self.awaits_comparison()
             && now.since(self.led_since) <= ELR_WAIT_MS
             && self.in_sync_followers().chain(self.role.elr.replicas.iter().copied()).next().is_some();
@@ -137,9 +140,10 @@ impl ReplicationState {
         isr.extend(last_resorts.into_iter().take(missing));
     }
 
-    /// Removes silent and stalled followers, as long as `min.insync.replicas` remain. If all followers are
-    /// silent, the cause is overload or the leader's own link. The followers then stay, so that the
-    /// controller can elect one of them if its probes find the links bad.
+    /// Removes the followers that make no progress, overall or in this partition, from `isr`, as long as
+    /// `min.insync.replicas` remain. If none of this broker's followers makes progress, the cause is overload
+    /// or the leader's own link. The followers then stay, so that the controller can elect one of them if its
+    /// probes find the links bad.
     fn drop_silent(&self, isr: &mut BTreeSet<BrokerId>, verdicts: &FailingFollowers) {
         if verdicts.are_all_silent {
             return;
@@ -190,8 +194,9 @@ impl ReplicationState {
         if self.knows_high_watermark() {
             elr.high_watermark = (!elr.is_empty()).then_some(self.high_watermark);
         } else if now.since(self.led_since) > ELR_WAIT_MS && !elr.replicas.iter().any(is_alive) {
-            // The inherited records may be acknowledged and must be served, but the eligible replicas may
-            // lack them.
+            // No eligible replica has come back in time, so drop the ELR. The records that this leader was
+            // elected with may be acknowledged and must be served, but the eligible replicas may lack them,
+            // and so can't stay eligible.
             return Elr::NONE;
         }
         elr

@@ -8,7 +8,8 @@ use loggos_protocol::ids::{BrokerId, Offset};
 
 use super::ReplicationState;
 
-/// The controller replaces a running leader with bad links only if two other replicas can take over.
+/// The fewest replicas with which the controller replaces a running leader that has bad network links: two
+/// other replicas must be able to take over.
 const REPLICAS_FOR_ELECTION: usize = 3;
 
 /// When a batch with `acks=1` is acknowledged.
@@ -17,10 +18,10 @@ pub enum LeaderAck {
     /// Once the leader has flushed the batch.
     Alone,
     /// Once the batch is committed or [released](ReplicationState::release_delayed). All followers in the ISR
-    /// are silent, so the controller may replace this leader because of bad links.
+    /// have stopped making progress, so the controller may replace this leader because of bad network links.
     Delayed,
-    /// Once the batch is committed. In a leadership handover, the successor needs a fixed offset to reach, or
-    /// would never catch up.
+    /// Once the batch is committed, as with `acks=all`. Used during a leadership handover: the successor must
+    /// copy all acknowledged records, and would never catch up if their end kept moving.
     Committed,
 }
 
@@ -50,7 +51,7 @@ impl ReplicationState {
         }
     }
 
-    /// Notes which of this broker's followers are silent.
+    /// Notes which of this broker's followers are silent, that is, have made no progress for a few seconds.
     pub fn set_silent(&mut self, silent: &BTreeSet<BrokerId>) {
         if self.silent != *silent {
             self.silent.clone_from(silent);
@@ -85,14 +86,15 @@ impl ReplicationState {
         self.role.successor.is_some() || self.progress().is_resigning
     }
 
-    /// Whether the controller could replace this leader because of bad links. Replicas that a reassignment is
-    /// adding count, as they do for the controller. With too few replicas, only the leader's death loses
-    /// acknowledged records.
+    /// Whether the controller could replace this leader because of bad network links: no in-sync follower
+    /// makes progress, and there are enough replicas for such an election. Replicas that a reassignment is
+    /// adding count, as they do for the controller. With fewer replicas, only the leader's death loses
+    /// `acks=1` records.
     fn may_be_replaced(&self) -> bool {
         self.role.replicas.len() >= REPLICAS_FOR_ELECTION && self.has_only_silent_followers()
     }
 
-    /// Whether the ISR has followers, and all of them are silent.
+    /// Whether the ISR has followers, and none of them makes progress.
     pub fn has_only_silent_followers(&self) -> bool {
         self.in_sync_followers().next().is_some()
             && self.in_sync_followers().all(|follower| self.silent.contains(&follower))

@@ -23,11 +23,12 @@ use loggos_registry::lease::Moment;
 
 pub use leader_acks::LeaderAck;
 
-/// The leader epoch of a new partition. No earlier leader exists, and a restart of the leader ends this
-/// epoch.
+/// The leader epoch of a new partition. In this epoch the leader's log can't lack committed records: there
+/// was no earlier leader, and a restart of the leader begins a new epoch.
 pub(super) const FIRST_EPOCH: LeaderEpoch = LeaderEpoch::new(0);
 
-/// How long a leadership handover or a shutdown waits for the acknowledgements of key-ordered share groups.
+/// How long a leadership handover or a shutdown waits for share consumers to acknowledge the records that
+/// they have acquired. Applies to share groups that deliver each key's records in order.
 pub const ACKNOWLEDGEMENT_WAIT_MS: i64 = 5_000;
 
 /// The partition state from the registry (leader, ISR and replicas), which determines a replica's role.
@@ -44,12 +45,14 @@ pub struct ReplicaRole {
     pub replicas: Vec<BrokerId>,
     /// The number of replicas, excluding the replicas that a reassignment is adding.
     pub replication_factor: usize,
-    /// The version of the partition state, which identifies stale views.
+    /// The version of the partition state's node in the registry. A state with a lower version is outdated,
+    /// and is ignored.
     pub version: i32,
 }
 
 impl ReplicaRole {
-    /// Whether the replica on `broker` is in sync or eligible, and so has every committed record.
+    /// Whether the replica on `broker` is in the ISR or the ELR (eligible leader replicas), and so has every
+    /// committed record.
     pub fn is_electable(&self, broker: BrokerId) -> bool {
         self.isr.contains(&broker) || self.elr.replicas.contains(&broker)
     }
@@ -75,7 +78,8 @@ impl Default for CommitPolicy {
 pub struct CommitProgress {
     /// The high watermark. Consumers see only the offsets below it.
     pub high_watermark: Offset,
-    /// The offset below which `acks=1` batches that were delayed for silent followers may be acknowledged.
+    /// The offset below which delayed `acks=1` batches may be acknowledged. Such batches are delayed while no
+    /// in-sync follower makes progress.
     pub released_end: Offset,
     /// Whether the ISR is large enough for `acks=all`.
     pub enough: bool,
@@ -88,7 +92,8 @@ pub struct CommitProgress {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FollowerPosition {
     pub broker: BrokerId,
-    /// The follower's broker epoch, because an earlier incarnation's records may be gone (KIP-903).
+    /// The follower's broker epoch. A position holds only for that epoch, because a restarted broker may have
+    /// lost records (KIP-903).
     pub broker_epoch: BrokerEpoch,
     /// The follower's flushed end offset.
     pub end: Offset,
@@ -112,7 +117,8 @@ struct Follower {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    /// The proposed leader: this broker, the announced successor, or a follower with a longer log.
+    /// The proposed leader: this broker, the successor in a leadership handover, or a follower that has
+    /// turned out to have a longer log.
     pub leader: BrokerId,
     pub isr: BTreeSet<BrokerId>,
     pub elr: Elr,
@@ -126,12 +132,14 @@ pub struct IsrChange {
 /// restored disk snapshot. The log's own offsets prove nothing: an empty log may have lost everything.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum LogConfirmation {
-    /// Nothing has confirmed the log since this process started. A leader accepts no writes.
+    /// Since this process started, no other replica has confirmed that this log has all committed records.
+    /// Until then, this replica accepts no writes as the leader.
     Awaited,
-    /// This leader has no replica left to wait for. The leader serves, but may still hand over to a follower
-    /// with a longer log.
+    /// The log is unconfirmed, but this leader has no other electable replica left to compare with. The
+    /// leader serves, but may still hand over to a follower with a longer log.
     Waived,
-    /// Another replica has confirmed the log, or this replica has committed records as the leader.
+    /// The log is known to have all committed records: it was compared with another replica, or this replica
+    /// has committed records as the leader.
     Done,
 }
 
@@ -145,29 +153,33 @@ pub struct ReplicationState {
     own_flushed: Offset,
     own_end: Offset,
     /// The high watermark that the leader announced, capped at this log's end at that time. The value is kept
-    /// because the leader announces it only once, possibly before this follower's flush.
+    /// because this follower's own high watermark can reach it only after a flush, and the leader may not
+    /// send it again.
     announced: Offset,
     /// The state of each follower, while this replica leads.
     followers: BTreeMap<BrokerId, Follower>,
-    /// For how many milliseconds each stalled follower has been stalled, while this replica leads.
+    /// For each follower that lacks records and flushes none: for how many milliseconds that has been so.
+    /// Kept only while this replica leads.
     stalls: BTreeMap<BrokerId, i64>,
     high_watermark: Offset,
     /// The log end when the current leader epoch began. A follower must reach this offset to join the ISR.
     epoch_start: Offset,
     /// When the current leader epoch began.
     led_since: Moment,
-    /// Since when the announced successor could have taken over.
+    /// In a leadership handover: when the announced successor was first found caught up.
     successor_ready_since: Option<Moment>,
-    /// Whether a key-ordered share group waits for its members' acknowledgements, which delays a handover.
+    /// Whether a leadership handover should wait, because a share group that delivers in key order has
+    /// records that its consumers have yet to acknowledge.
     awaits_acknowledgements: bool,
     /// The log end when this replica took over from another leader, which may have committed all those
     /// records.
     inherited_end: Offset,
     /// The end offset of the last `acks=1` batch that this leader may acknowledge without its followers.
     leader_acknowledged: Offset,
-    /// As `leader_acknowledged`, but across all leaderships, including those of an earlier process.
+    /// The end offset of the last `acks=1` batch that this replica may have acknowledged without its
+    /// followers, in any leader epoch, even before a restart.
     ever_acknowledged: Offset,
-    /// The end of the last `acks=1` batch that had to wait for silent followers.
+    /// The end offset of the last `acks=1` batch that was delayed because no in-sync follower made progress.
     delayed_end: Offset,
     /// The followers that the last check found silent, that is, without progress.
     silent: BTreeSet<BrokerId>,
@@ -178,7 +190,8 @@ pub struct ReplicationState {
 }
 
 impl ReplicationState {
-    /// A replica whose log is flushed up to `flushed`.
+    /// The state of a replica on broker `me`, without a role yet. Its log ends at `end`, and is flushed up to
+    /// `flushed`.
     pub fn new(me: BrokerId, flushed: Offset, end: Offset) -> Self {
         let role = ReplicaRole {
             leader: BrokerId::NONE,
@@ -249,9 +262,9 @@ impl ReplicationState {
         self.inherited_end
     }
 
-    /// Handles a follower whose log extends beyond this leader's inherited log. Returns whether the follower
-    /// must not truncate yet, because this leader is not known to have every committed record. If the
-    /// follower is electable, and so has those records, proposes the follower as the leader.
+    /// Handles a follower whose log extends beyond the log that this leader was elected with. Returns whether
+    /// the follower must not truncate yet, because this leader is not known to have every committed record.
+    /// If the follower is electable, and so has those records, proposes the follower as the leader.
     pub fn yields_to(&mut self, by: FollowerPosition) -> bool {
         let has_acknowledged = self.leader_acknowledged > self.high_watermark;
         if self.comparison == LogConfirmation::Done || has_acknowledged || !self.leads() {
@@ -275,7 +288,7 @@ impl ReplicationState {
         self.role.isr.contains(&self.me)
     }
 
-    /// Whether this replica is in sync or eligible.
+    /// Whether this replica is in the ISR or the ELR (eligible leader replicas).
     pub fn is_electable(&self) -> bool {
         self.role.is_electable(self.me)
     }
@@ -317,7 +330,8 @@ impl ReplicationState {
         self.role.isr.iter().copied().filter(|broker| *broker != self.me)
     }
 
-    /// The other replicas that a clean election can choose, also after a change whose outcome is unknown.
+    /// The other replicas that a clean election could choose: the ISR, the ELR, and the replicas that a
+    /// pending ISR change adds, since that change may already be in the registry.
     pub fn candidates(&self) -> impl Iterator<Item = BrokerId> {
         let proposed = self.pending.iter().flat_map(|pending| &pending.isr);
         let all = self.role.isr.iter().chain(&self.role.elr.replicas).chain(proposed);
@@ -353,8 +367,8 @@ impl ReplicationState {
             self.successor_ready_since = None;
         }
 
-        // Only a newer partition state resolves the pending change. A late view says nothing about the
-        // outcome.
+        // Forget the pending ISR change only on a newer partition state. A state of the same version may have
+        // been read before the change was written, and says nothing about the outcome.
         self.pending.take_if(|pending| role.version > pending.version);
         self.role = role;
         self.has_led |= self.leads();
@@ -362,7 +376,8 @@ impl ReplicationState {
         true
     }
 
-    /// Whether a client may remember this replica as the leader.
+    /// Whether this replica has led since the process started, so that a client may still take it for the
+    /// leader.
     pub const fn has_led(&self) -> bool {
         self.has_led
     }
@@ -372,8 +387,8 @@ impl ReplicationState {
         self.advance_high_watermark();
     }
 
-    /// Sets whether the next appends count before their flush. The value changes over time, since even a
-    /// lazily flushed log flushes each append for a while after its creation or a truncation.
+    /// Sets whether appended records count as flushed (`loggos.expose=appended`). The value changes over
+    /// time, because the config doesn't take effect for a while after a log's creation or truncation.
     pub const fn expose_appended(&mut self, exposes_appended: bool) {
         self.policy.exposes_appended = exposes_appended;
     }
@@ -387,7 +402,8 @@ impl ReplicationState {
     /// Records that the local log now ends at `end`.
     pub fn appended(&mut self, end: Offset, now: Moment) {
         if self.leads() {
-            // A caught-up follower begins to lag now, however long the partition was idle.
+            // A follower that had the whole log was caught up until this append. Start its lag time now,
+            // however long the partition was idle.
             for known in self.followers.values_mut().filter(|known| known.flushed >= self.own_end) {
                 known.caught_up = now;
             }
@@ -422,7 +438,8 @@ impl ReplicationState {
         }
 
         if self.role.is_electable(by.broker) {
-            // The follower has every committed record, and its log is a prefix of the leader's.
+            // This follower is in the ISR or ELR, and so has every committed record, and its log is a prefix
+            // of this leader's. That proves that this leader's log has every committed record too.
             self.comparison = LogConfirmation::Done;
         }
 
@@ -468,7 +485,9 @@ impl ReplicationState {
     /// Updates a follower's high watermark from its leader's.
     pub fn follow_high_watermark(&mut self, high_watermark: Offset) {
         if !self.leads() {
-            // After the first epoch, 0 may only mean that the leader doesn't know the high watermark yet.
+            // If this log reaches the leader's high watermark, it has every committed record. A high
+            // watermark of 0 proves that only in the first leader epoch: later, the leader may just not know
+            // its high watermark yet.
             let is_known = high_watermark > Offset::ZERO || self.role.leader_epoch == FIRST_EPOCH;
             if is_known && self.own_end >= high_watermark {
                 self.comparison = LogConfirmation::Done;
@@ -493,8 +512,8 @@ impl ReplicationState {
         flushed.min().map_or(0, |flushed| (self.own_end.raw() - flushed.raw()).max(0))
     }
 
-    /// The in-sync replicas that have flushed everything before `offset` and have not evicted it, furthest
-    /// first, for follower fetching (KIP-392).
+    /// The in-sync replicas that have flushed everything before `offset` and still have `offset` locally,
+    /// furthest first, for follower fetching (KIP-392).
     pub fn replicas_with(&self, offset: Offset) -> Vec<BrokerId> {
         let mut holders: Vec<(Offset, BrokerId)> = self
             .followers
@@ -514,17 +533,18 @@ impl ReplicationState {
         if self.policy.exposes_appended { self.own_end } else { self.own_flushed.min(self.own_end) }
     }
 
-    /// Whether the registry has recorded `end` as committed, or the whole ISR has flushed up to it. Too small
-    /// an ISR commits only what an earlier leader may have committed.
+    /// Whether the high watermark may be `end`: the registry has recorded `end` as committed, or the whole
+    /// ISR has flushed up to it. An ISR below `min.insync.replicas` may commit only the records that this
+    /// leader was elected with.
     fn may_commit(&self, end: Offset) -> bool {
         let has_flushed = |broker| self.followers.get(&broker).is_some_and(|known| known.flushed >= end);
         let are_enough = self.progress().enough || end <= self.inherited_end;
         self.role.elr.high_watermark >= Some(end) || (are_enough && self.in_sync_followers().all(has_flushed))
     }
 
-    /// Whether this leader must hear from an electable replica to learn if its log lacks committed records.
-    /// That is unnecessary in the first epoch, before which nothing was committed, and if the registry
-    /// records a high watermark.
+    /// Whether this leader must hear from another replica of the ISR or ELR to learn if its log lacks
+    /// committed records. That is unnecessary in the first epoch, before which nothing was committed, and if
+    /// the registry records a high watermark.
     fn needs_comparison(&self) -> bool {
         if self.role.leader_epoch == FIRST_EPOCH || self.role.elr.high_watermark.is_some() {
             return false;
@@ -545,15 +565,17 @@ impl ReplicationState {
                 .fold(self.exposable(), Offset::min);
 
             let committed = if !self.role.elr.is_empty() {
-                // The ELR's replicas may have only the records below the high watermark that the registry has
-                // recorded.
+                // While there are eligible leader replicas (KIP-966), stop at the high watermark that the
+                // registry has recorded with them, since they may lack later records.
                 self.role.elr.high_watermark.unwrap_or(Offset::ZERO).min(self.exposable())
             } else if self.pending.as_ref().is_some_and(|next| next.leader != self.me && !next.elr.is_empty())
             {
-                // The proposed leader will serve only up to the high watermark in the proposal.
+                // A proposal for another leader, with an ELR, is pending. Keep the high watermark, because
+                // that leader will serve only up to the high watermark in the proposal.
                 self.high_watermark
             } else if self.role.isr.len() < self.min_in_sync() {
-                // Too few replicas commit nothing new, only what an earlier leader may have committed.
+                // Below `min.insync.replicas`, commit no new records, only those that this leader was elected
+                // with, which an earlier leader may have committed.
                 least.min(self.inherited_end)
             } else {
                 least
@@ -561,7 +583,8 @@ impl ReplicationState {
             self.high_watermark = self.high_watermark.max(committed);
 
             if self.high_watermark > self.inherited_end {
-                // This leader has committed records itself, so no other log can replace its log.
+                // This leader has committed new records itself, so it no longer hands over to a follower with
+                // a longer log.
                 self.comparison = LogConfirmation::Done;
             } else if self.comparison == LogConfirmation::Awaited && !self.needs_comparison() {
                 self.comparison = LogConfirmation::Waived;

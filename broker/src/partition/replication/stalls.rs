@@ -7,7 +7,8 @@ use super::{FIRST_EPOCH, ReplicationState};
 use crate::partition::failure_detector::FollowerProgress;
 
 impl ReplicationState {
-    /// Adds `step_ms` to each stall, and passes each follower's state to `note`.
+    /// Adds `step_ms` to the time of each *stall*, in which a follower lacks records and flushes none. Passes
+    /// each follower's progress to `note`.
     ///
     /// A stall begins only in the ISR, since other replicas may be throttled or under repair. Outside the ISR
     /// a stall is forgotten after `lag_ms`, so that one stuck replica doesn't keep its broker out of all
@@ -17,9 +18,10 @@ impl ReplicationState {
             return;
         }
 
-        // No follower is expected to flush sooner than the leader.
+        // A follower counts as lacking only the records that this leader has flushed itself.
         let expected_end = self.exposable();
-        // In the first epoch, a follower may still be creating its log.
+        // Whether a follower that has not fetched in this epoch counts as lacking records. Never in the first
+        // epoch, when the follower may still be creating its log.
         let awaits_first_fetch = self.role.leader_epoch != FIRST_EPOCH
             && (self.own_end > self.epoch_start || !self.knows_high_watermark());
 

@@ -109,7 +109,7 @@ fn the_high_watermark_waits_for_eligible_replicas_whatever_the_minimum_becomes()
 /// The default `replica.lag.time.max.ms`.
 const LAG_MS: i64 = 30_000;
 
-/// The result of failure detection for a broker with two followers, of which `followers` are silent.
+/// The result of failure detection for a broker with two followers, of which `followers` make no progress.
 fn silent(followers: &[BrokerId]) -> FailingFollowers {
     let silent: BTreeSet<BrokerId> = followers.iter().copied().collect();
     let are_all_silent = silent.len() == 2;
@@ -137,7 +137,7 @@ fn proposed(
     Some((change.leader, change.isr.into_iter().collect()))
 }
 
-/// Advances the stall timers by `step_ms`, and returns the state of the third broker.
+/// Lets `step_ms` pass for the followers that lack records, and returns the progress of broker 3.
 fn survey(replica: &mut ReplicationState, step_ms: i64) -> FollowerProgress {
     let mut found = BTreeMap::new();
     replica.survey(step_ms, LAG_MS, |follower, copying| {
@@ -224,7 +224,7 @@ fn acks_one_waits_only_with_three_replicas_of_which_a_move_may_add_one() {
     assert!(replica.set_role(of_two(&[ME, TWO, THREE]), AT));
     assert_eq!(replica.leader_ack(Offset::new(12)), LeaderAck::Delayed);
 
-    // The move is cancelled.
+    // The reassignment that added the third replica is cancelled.
     assert!(replica.set_role(of_two(&[ME, TWO]), AT));
     replica.release_delayed();
     assert_eq!(replica.progress().released_end, Offset::new(12));
@@ -261,8 +261,8 @@ fn a_delayed_batch_is_released_by_a_follower_that_is_heard_or_has_left_but_not_t
     assert_eq!(released_after(&hear_after(role(2, 4, &[2], 1))), (10, 0));
 }
 
-/// A leader that has acknowledged offset 12 without its followers when its successor is announced. All
-/// replicas have offset 10.
+/// A leader that has acknowledged offset 12 with `acks=1` when a handover to broker 2 is announced. Its
+/// followers have only offset 10.
 fn handing_over(isr: &[i32], min_in_sync: usize) -> ReplicationState {
     let mut replica = replica(10, 10);
     replica.set_policy(CommitPolicy { exposes_appended: false, min_in_sync });

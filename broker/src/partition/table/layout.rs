@@ -20,15 +20,17 @@ use crate::partition::creation::adoptable_strays;
 /// Which log directory holds each replica, and the moves between directories.
 #[derive(Default)]
 pub(super) struct ReplicaLayout {
-    /// The home directory of each replica. Empty on a broker with one directory.
+    /// The log directory of each replica. Empty on a broker with one directory.
     pub placement: LogDirAssignments,
     /// Unassigned replicas, which keep their directories until their logs are gone.
     leaving: BTreeSet<ReplicaKey>,
-    /// The replicas that an offline directory may have; `None` before the first view.
+    /// The assigned replicas that no online directory had at startup, while another directory is offline.
+    /// They are not created anew, since the offline directory may have them. `None` until the first metadata
+    /// arrives.
     withheld: Option<BTreeSet<ReplicaKey>>,
     pub moves: BTreeMap<ReplicaKey, LogDirMove>,
-    /// The replicas at the end of a move, which may be in two directories, each with the target directory's
-    /// index.
+    /// The replicas that are in the last step of a move between log directories, and so may exist in both.
+    /// The value is the target directory's index.
     pub switching: BTreeMap<ReplicaKey, usize>,
 }
 
@@ -41,7 +43,8 @@ impl ReplicaLayout {
                     assert!(layout.placement.home(key).is_none(), "a start leaves one copy of a replica");
                     layout.placement.insert(key, dir.index);
 
-                    // No view is known yet. The first view removes the assigned replicas from `leaving`.
+                    // Treat every log on disk as unassigned until metadata arrives. The first metadata view
+                    // removes the assigned replicas from `leaving`.
                     layout.leaving.insert(key);
                 }
             }
@@ -55,7 +58,8 @@ impl ReplicaLayout {
 }
 
 impl ReplicaManager {
-    /// Adopts `view`, unless a newer view is known. Returns the newest view, with its configs.
+    /// Makes `view` the current cluster metadata, unless a newer view is known, and chooses a log directory
+    /// for each new replica. Returns the newest view, with the broker configs that follow from it.
     pub(super) fn admit(&self, view: &Arc<ClusterView>) -> (Arc<ClusterView>, Arc<BrokerConfig>) {
         let mut layout = self.layout.lock();
         let last = self.view();
@@ -97,9 +101,9 @@ impl ReplicaManager {
         (Arc::clone(view), self.configs())
     }
 
-    /// The directory with the longest stray log of a replica, which that directory will adopt. A sick or
-    /// cordoned directory qualifies only if the replica may be needed as the leader; otherwise the replica is
-    /// copied again.
+    /// The directory with the longest *stray* of a replica: an earlier log that was taken out of service but
+    /// kept on disk. That directory will serve the log again. A failing or cordoned directory qualifies only
+    /// if the replica may be needed as the leader; otherwise the replica is fetched anew.
     fn directory_with_stray(
         &self,
         key: ReplicaKey,
@@ -172,15 +176,17 @@ impl ReplicaManager {
         }
     }
 
-    /// Whether a fault of `dir` stops this replica.
+    /// Whether a failure of `dir` stops this replica: `dir` holds the replica, or the replica is just being
+    /// moved there.
     pub(crate) fn depends_on(&self, dir: &OnlineDirectory, key: ReplicaKey) -> bool {
         self.is_home(dir, key) || self.layout.lock().switching.get(&key) == Some(&dir.index)
     }
 
-    /// Forgets the homes of the unassigned replicas whose logs `dir` has deleted. The caller holds the
-    /// directory's `applying` lock.
+    /// Forgets the directory of each unassigned replica whose log `dir` has deleted. The caller holds the
+    /// directory's `applying` lock, so that no log is created there meanwhile.
     pub(super) fn release_deleted(&self, dir: &OnlineDirectory) {
-        // A failed directory's journal may record the creation of a log that this process doesn't know.
+        // Forget nothing for a failed directory. Its write-ahead journal may record the creation of a log
+        // that this process doesn't know of, and that a restart would bring back.
         if dir.failure().is_some() {
             return;
         }

@@ -41,7 +41,8 @@ const CLOCK_SKEW_MS: i64 = 60 * 60 * 1000;
 
 type OfTopic = BTreeMap<PartitionId, Arc<Partition>>;
 
-/// The table's state for one log directory, so that a hung disk delays only its own replicas' changes.
+/// The replica manager's state for one log directory. Each directory has its own, so that a hung disk delays
+/// only its own replicas' changes.
 #[derive(Default)]
 struct DirectoryReplicas {
     /// Held while the directory's replicas are added or removed.
@@ -49,15 +50,18 @@ struct DirectoryReplicas {
     applied_version: AtomicU64,
     /// Topics with a log that could not be created yet.
     uncreated: Mutex<BTreeSet<TopicId>>,
-    /// The logs of deleted replicas, until the journal has had room for their deletion.
+    /// The logs that are still to be deleted, each with the reason. A deletion must be written to the
+    /// directory's journal first, which fails while the journal is full.
     undeleted: Mutex<Vec<(Arc<Log>, DeletionReason)>>,
 }
 
-/// The last view that a directory has applied completely, with the configs and the broker epoch at that time.
+/// The last metadata view that a directory has applied completely, with the configs and the broker epoch at
+/// that time.
 #[derive(Default)]
 struct AppliedView {
     view: Arc<ClusterView>,
-    /// `None` if the next view can't be applied as a difference, as after an error.
+    /// The broker configs with which `view` was applied. `None`, as after an error, makes the next view be
+    /// applied in full instead of as a difference.
     configs: Option<Arc<BrokerConfig>>,
     epoch: Option<BrokerEpoch>,
 }
@@ -68,7 +72,8 @@ pub struct ReplicaManager {
     dirs: LogDirs,
     /// The state of each log directory, by the directory's index.
     shelves: Vec<DirectoryReplicas>,
-    /// Locked after a directory's `applying` lock, and never during I/O.
+    /// Which log directory holds each replica. Locked after a directory's `applying` lock, and never during
+    /// I/O.
     layout: Mutex<ReplicaLayout>,
     pub(crate) producer_pauses: ProducerPauses,
     pub(crate) move_requests: watch::Sender<()>,
@@ -170,13 +175,13 @@ impl ReplicaManager {
         &self.dirs
     }
 
-    /// The first open log directory, which also has the tier's cache.
+    /// The first open log directory, which also holds the cache for reads from remote storage.
     pub fn dir(&self) -> &OnlineDirectory {
         &self.dirs.open[0]
     }
 
-    /// Publishes the view version that all directories have applied. Sick directories are ignored, unless all
-    /// are sick.
+    /// Publishes the newest metadata version that all log directories have applied. Directories with a
+    /// failing disk are ignored, unless all disks are failing.
     fn publish_applied(&self) {
         self.applied.send_modify(|applied| {
             let version =
@@ -204,12 +209,14 @@ impl ReplicaManager {
         })
     }
 
-    /// Notifies the subscribers of a change that no view shows.
+    /// Marks all partitions as changed for the subscribers, after a change that isn't in the cluster
+    /// metadata.
     pub fn notify_all(&self) {
         self.notify(&self.all());
     }
 
-    /// Notifies the subscribers of a change to these partitions that no view shows.
+    /// Marks these partitions as changed for the subscribers, after a change that isn't in the cluster
+    /// metadata.
     pub(crate) fn notify(&self, partitions: &[Arc<Partition>]) {
         self.subscribers.publish(partitions);
         self.applied.send_modify(|_| ());
@@ -221,8 +228,9 @@ impl ReplicaManager {
         self.fencing.begin_stop();
     }
 
-    /// Whether this broker should fetch a partition from its leader. A broker that is stopping or has a sick
-    /// disk doesn't catch up, and so joins no ISR. The exception is a hung disk if the ISR is too small.
+    /// Whether this broker should fetch a partition from its leader. An in-sync replica always fetches. Any
+    /// other replica doesn't while the broker is stopping or its disk is failing, and so stays out of the
+    /// ISR. The exception is a disk that merely hangs, if the ISR is below `min.insync.replicas`.
     pub fn follows(&self, partition: &Partition) -> bool {
         let disk = self.dirs.of(partition.log()).state();
         let is_fit = !disk.is_sick() || (disk == DiskState::Hung && !partition.replica.has_enough_in_sync());
@@ -257,8 +265,9 @@ impl ReplicaManager {
         before
     }
 
-    /// Begins a new broker epoch, which voids the leaderships of the previous epoch. The next view
-    /// re-evaluates every role, and until then the lease covers no role. Never waits for the disk.
+    /// Begins a new broker epoch, which voids the leaderships of the previous epoch. The next metadata view
+    /// sets every replica's role again, and until then each replica acts as if the broker had no lease. Never
+    /// waits for the disk.
     pub fn set_epoch(&self, epoch: BrokerEpoch) {
         self.fencing.require(epoch);
         self.epoch.send_replace(epoch);
@@ -272,7 +281,8 @@ impl ReplicaManager {
         self.epoch.subscribe()
     }
 
-    /// The lease under which this broker acts as a leader.
+    /// The broker's lease: the time for which its session in the coordinator can't expire, so that no other
+    /// leader can be elected for its partitions.
     pub fn lease(&self) -> &Arc<Lease> {
         self.fencing.lease()
     }
@@ -315,8 +325,8 @@ impl ReplicaManager {
         self.leaders.lock().keys().copied().filter(|leader| *leader != BrokerId::NONE).collect()
     }
 
-    /// Whether this broker has many replicas, and the controller is still replacing their leaders on brokers
-    /// that have left `view`.
+    /// Whether a large failover is under way: this broker has many replicas, and some still have a leader
+    /// that is no longer registered in `view`, which the controller is replacing.
     pub(crate) fn is_failing_over(&self, view: &ClusterView) -> bool {
         let leaders = self.leaders.lock();
         let is_lost = |leader: BrokerId| leader != BrokerId::NONE && !view.brokers.contains_key(&leader);
@@ -324,26 +334,28 @@ impl ReplicaManager {
         self.failover.lock().observe(unelected, leaders.values().sum(), Instant::now())
     }
 
-    /// Waits for the end of a large failover. Tasks call this before visiting every partition.
+    /// Waits for the end of a large failover. A background task calls this before a pass over all partitions,
+    /// so as not to compete with the elections.
     pub(crate) async fn yield_to_failover(&self) {
         while self.is_failing_over(&self.view()) {
             tokio::time::sleep(FailoverProgress::POLL_INTERVAL).await;
         }
     }
 
-    /// Applies partition states that this broker has written to the registry, before a view shows them.
+    /// Applies partition states that this broker has written to the registry, without waiting for the
+    /// metadata update that shows them.
     pub fn learn(&self, states: &[NewState]) {
         for new in states {
             let Some(partition) = self.get_by_id(new.topic_id, new.partition) else { continue };
             if partition.log().isolation().is_hung() {
-                // A hung append would block this role change, and with it the role changes in other
-                // directories.
+                // On a hung disk, only fail the waiting produces. The role change would wait for the hung
+                // append, and hold up the role changes in other directories.
                 partition.replica.progress.waiters.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
                 continue;
             }
 
-            // The written state no longer applies once the leadership has ended, as it does with a new broker
-            // epoch.
+            // Apply the written state only if this replica still leads. The leadership may have ended
+            // meanwhile, as it does with a new broker epoch.
             partition.change_role(|replication| {
                 replication.leads().then(|| ReplicaRole {
                     leader: new.state.leader,
@@ -361,7 +373,8 @@ impl ReplicaManager {
         }
     }
 
-    /// Applies retention to partitions whose holds are known. Waits for the disk.
+    /// Applies retention to `partitions`. The caller has already told each partition which records its share
+    /// groups still need. Waits for the disk.
     pub fn expire(&self, partitions: Vec<Arc<Partition>>) {
         let horizon = Timestamp::new(clock::now().raw().saturating_add(CLOCK_SKEW_MS));
 

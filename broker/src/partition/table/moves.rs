@@ -56,8 +56,10 @@ impl ReplicaManager {
         let view = self.view();
         let state =
             view.topic_by_id(partition.topic_id()).and_then(|topic| topic.partitions.get(&partition.id()));
-        // Don't move a replica that its partition awaits: the target directory may know the awaited
-        // incarnation, and a stale copy would then count as complete.
+        // Don't move a replica that is in the partition's `awaited` list: this broker came back without the
+        // directory that had the replica's records, and an election waits for a directory from that earlier
+        // run. The target directory may be from that run too, and a stale copy there would be mistaken for
+        // the complete replica.
         let is_awaited = state.is_none_or(|state| state.awaited.contains_key(&self.me()));
         let log = partition.log();
 
@@ -97,8 +99,9 @@ impl ReplicaManager {
         }
     }
 
-    /// Reserves a replica for its switch to `target`. Until the switch ends, no other log of the replica is
-    /// created.
+    /// Begins the last step of a move to `target`, in which the copy replaces the replica's log. Until that
+    /// step ends, no other log of the replica is created. Returns false if the move is no longer wanted or
+    /// possible.
     pub(crate) fn begin_switch(&self, partition: &Partition, target: &OnlineDirectory) -> bool {
         let key = partition.key();
         let mut layout = self.layout.lock();
@@ -110,13 +113,14 @@ impl ReplicaManager {
         true
     }
 
-    /// Cancels a switch whose future log has been deleted.
+    /// Cancels the last step of a move between log directories, after its future log (the copy) has been
+    /// deleted.
     pub(crate) fn cancel_switch(&self, key: ReplicaKey) {
         self.layout.lock().switching.remove(&key);
     }
 
-    /// Closes a switching replica. Returns false if a view has closed the replica first. Waits for the
-    /// replica's disk.
+    /// Closes a replica so that its copy in another log directory can replace it. Returns false if a metadata
+    /// change has closed the replica first. Waits for the replica's disk.
     pub(crate) fn close_for_switch(&self, partition: &Arc<Partition>) -> bool {
         let _applying = self.shelves[self.dirs.of(partition.log()).index].applying.lock();
         if partition.is_closed() {
@@ -129,9 +133,9 @@ impl ReplicaManager {
         true
     }
 
-    /// Deletes the log of a replica that is closed for its switch, and serves `copy` in its place. Returns
-    /// the last leader epoch in which the new replica may not lead. Waits for both disks, one after the
-    /// other.
+    /// Ends a move between log directories: deletes the log of the `closed` replica, and serves `copy` in its
+    /// place. Returns the current leader epoch; the new replica may lead only in a later epoch. Waits for
+    /// both disks, one after the other.
     ///
     /// The deletion is safe because the copy is durable and has all records. The source is deleted before the
     /// copy serves, so that no restart can find a source that lacks later records.

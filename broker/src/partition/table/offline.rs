@@ -9,13 +9,13 @@ use loggos_registry::Registry;
 use super::ReplicaManager;
 use crate::metadata::{Metadata, OfflineReplicas};
 
-/// The pause after a write, for the write to reach the view. The pause also limits the load, since every
-/// broker reads each new list.
+/// The pause after writing the list of offline replicas, so that the write can reach this broker's metadata
+/// view. The pause also limits the load, since every broker reads each new list.
 const WRITE_PAUSE: Duration = Duration::from_millis(200);
 
 impl ReplicaManager {
-    /// Records an attempt to open these replicas. Each counts as offline until it is in the table or
-    /// unassigned.
+    /// Records an attempt to open these replicas. Each counts as offline until this broker serves it, or it
+    /// is no longer assigned here.
     pub(super) fn update_offline(&self, attempted: &[(TopicId, PartitionId)]) {
         self.offline.send_if_modified(|offline| {
             let view = self.view();
@@ -29,7 +29,7 @@ impl ReplicaManager {
         });
     }
 
-    /// Keeps this broker's list in the registry current, until the broker stops.
+    /// Keeps this broker's list of offline replicas in the registry current, until the broker stops.
     pub(crate) async fn report_offline(self: Arc<Self>, registry: Registry, metadata: Metadata) {
         // `applied` signals each new view, and each new broker epoch.
         let mut applied = self.applied();
@@ -38,7 +38,8 @@ impl ReplicaManager {
             let view = metadata.view();
             let epoch = self.epoch();
             let list = OfflineReplicas::new(epoch, &offline.borrow_and_update());
-            // In another broker epoch, the broker id and its list may belong to another process.
+            // Write the list only while this broker is registered with its own epoch. Otherwise the broker
+            // id, and so the list, may belong to another process.
             let is_registered = view.brokers.get(&self.me).is_some_and(|me| me.epoch == epoch);
 
             if is_registered && view.offline.get(&self.me).map(Arc::as_ref) != list.as_ref() {

@@ -1,5 +1,5 @@
-//! Applies metadata views to the table: adds the replicas that are assigned to this broker, applies roles and
-//! configs, and deletes unassigned replicas. Only the difference between two views is processed.
+//! Applies metadata views to the replica manager: adds the replicas that are assigned to this broker, applies
+//! roles and configs, and deletes unassigned replicas. Only the difference between two views is processed.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::partition::replication::ReplicaRole;
 /// The closed log of a replica that is no longer this broker's.
 struct UnassignedLog {
     log: Arc<Log>,
-    /// `None` if the replica was not being served.
+    /// The replica's high watermark when it was closed; `None` if the replica was not being served.
     high_watermark: Option<Offset>,
 }
 
@@ -54,7 +54,8 @@ impl ReplicaManager {
         };
 
         let unassigned = self.close_unassigned(dir, (!is_whole).then_some(&replaced[..]), view);
-        // Roles go first, so that a failover doesn't wait for the disk.
+        // Apply the existing replicas' leader changes first, so that a failover doesn't wait for the
+        // deletions and creations below.
         self.update(dir, &changed);
 
         // Deletions precede creations, because a new topic of the same name uses the same directories.
@@ -83,7 +84,8 @@ impl ReplicaManager {
             return;
         }
 
-        // Retry pending moves to `stray/` first, since such a log may occupy a new log's path.
+        // First retry moving unassigned logs to `stray/`, where they are kept but not served. Until moved,
+        // such a log may occupy the path that a new log needs.
         dir.move_to_stray(&[]);
         if let Err(error) = self.create_missing(dir, topics) {
             tracing::warn!(%error, "can't create partition logs; retrying");
@@ -91,8 +93,9 @@ impl ReplicaManager {
         }
     }
 
-    /// Adds replicas whose deferred recovery has ended, or moves their logs to `stray/` if unassigned.
-    /// Replicas that are still deferred become offline. Waits for the disk.
+    /// Serves the logs in `recovered`, whose recovery was postponed at startup and has now been attempted. A
+    /// log that is no longer assigned here is deleted, or kept unserved in `stray/`. A replica whose recovery
+    /// is still outstanding is reported offline. Waits for the disk.
     pub fn add_recovered(
         &self,
         dir: &OnlineDirectory,
@@ -130,15 +133,16 @@ impl ReplicaManager {
         let view = self.view();
         let LogId { topic_id, partition: id, .. } = log.id();
         if !Arc::ptr_eq(&applied.view, &view) {
-            // Force a full pass: the directory's last view may lack this replica, so no difference would show
-            // its deletion.
+            // Make the directory apply its next metadata view in full. Its last view may lack this replica,
+            // so a difference from that view would not show the replica's deletion.
             applied.configs = None;
         }
 
         let topic = view.topic_by_id(*topic_id);
         let state = topic.and_then(|topic| topic.partitions.get(id)).filter(|state| self.is_mine(state));
         let Some((topic, state)) = topic.zip(state) else {
-            // The replica was unassigned during its switch.
+            // The replica was unassigned from this broker during its move. Keep the log in `stray/`, where it
+            // isn't served.
             dir.move_to_stray(std::slice::from_ref(log));
             return;
         };
@@ -171,7 +175,8 @@ impl ReplicaManager {
         key @ (topic, id): (TopicId, PartitionId),
         state: &PartitionView,
     ) -> bool {
-        // Check the switch before the home, because a switch ends by changing the replica's home.
+        // While the replica is in the last step of a move between directories, retry later. Check that before
+        // `is_home`, because the step ends by changing the replica's directory.
         if self.is_switching(key) {
             self.shelves[dir.index].uncreated.lock().insert(topic);
             return false;
@@ -180,8 +185,10 @@ impl ReplicaManager {
             return false;
         }
 
-        // Create no log for a replica that its partition awaits: the directory may know the awaited
-        // incarnation, and the empty log would then count as the awaited replica.
+        // Create no log for a replica in the partition's `awaited` list: this broker came back without the
+        // directory that had the replica's records, and an election waits for a directory from that earlier
+        // run. This directory may be from that run too, and a new empty log here would be mistaken for the
+        // complete replica.
         !state.awaited.contains_key(&self.me) || dir.holds(topic, id)
     }
 
@@ -267,9 +274,10 @@ impl ReplicaManager {
                 partition.set_config(Arc::clone(&config));
             }
 
-            // A leader that may have lost offsets since its election waits for a new leader epoch (decision
-            // 0005). So does a leader that has moved to another directory, since it has forgotten its pending
-            // ISR changes.
+            // Don't lead under a partition state that is older than the broker epoch `leads_since`: this
+            // broker may have lost records since that election (decision 0005). Wait for a new leader epoch
+            // instead. A leader that has just moved to another directory waits too, since it has forgotten
+            // its pending ISR changes.
             let has_moved = partition.moved_in.get().is_some_and(|ended| view.leader_epoch <= *ended);
             let stale = view.leader == self.me && (view.is_older_than(leads_since) || has_moved);
             let led = partition.leads();
@@ -295,8 +303,8 @@ impl ReplicaManager {
         (taken, given)
     }
 
-    /// Closes the replicas that are no longer assigned to this broker, and returns their logs. Checks only
-    /// the `replaced` partitions if given, and otherwise all.
+    /// Closes the replicas that are no longer assigned to this broker, and returns their logs. If given,
+    /// `replaced` has the previous view's partitions that have changed or gone, and only those are checked.
     fn close_unassigned(
         &self,
         dir: &OnlineDirectory,
@@ -311,8 +319,9 @@ impl ReplicaManager {
         }
         lost.retain(|(topic, id)| !self.is_assigned(view, *topic, *id));
         if lost.iter().any(|(topic, id)| dir.is_deferred(*topic, *id)) {
-            // Ignore an error: the background recovery reports it, and moves these logs to `stray/` after
-            // succeeding.
+            // Recover the unassigned logs that startup has skipped, so that they can be removed. Ignore an
+            // error: the background recovery reports it, and once it succeeds, moves these logs to `stray/`,
+            // where they are kept unserved.
             let _ = dir.recover(&lost);
         }
 
@@ -321,7 +330,8 @@ impl ReplicaManager {
             None => dir.logs(),
         };
         logs.retain(|log| !log.is_closed() && !self.is_assigned(view, log.id().topic_id, log.id().partition));
-        // A future log that is switching to this directory is left to the task that moves it.
+        // Skip a log that is still being moved into this directory from another. The task that moves the log
+        // deals with it.
         logs.retain(|log| self.is_home(dir, (log.id().topic_id, log.id().partition)));
 
         let mut closed = Vec::new();
@@ -338,7 +348,7 @@ impl ReplicaManager {
     }
 
     /// Deletes the logs of unassigned replicas if the metadata proves the deletion safe, and moves the other
-    /// logs to `stray/`.
+    /// logs to `stray/`, where they are kept but not served.
     fn give_up(
         &self,
         dir: &OnlineDirectory,
@@ -366,7 +376,8 @@ impl ReplicaManager {
             }
         }
 
-        // Deletions go first, because the strays' checkpoint may need the space.
+        // Delete before moving the other logs to `stray/`, because that move writes a checkpoint, which may
+        // need the freed space.
         undeleted.sort_by_key(|(_, evidence)| *evidence);
         let deleted = undeleted.chunk_by(|a, b| a.1 == b.1).try_for_each(|alike| {
             let logs: Vec<_> = alike.iter().map(|(log, _)| Arc::clone(log)).collect();
@@ -404,7 +415,8 @@ impl ReplicaManager {
 
     fn insert(&self, partition: Arc<Partition>) {
         let mut topics = self.topics.write();
-        // A lagging directory may still create a deleted topic whose name a newer topic has taken.
+        // Map the name to this topic id only if no newer topic has taken the name. A directory that lags
+        // behind the metadata may still create a replica of a deleted topic.
         if self.view().topics.get(partition.topic()).is_none_or(|named| named.id == partition.topic_id()) {
             self.names.write().insert(partition.topic().clone(), partition.topic_id());
         }
@@ -435,7 +447,7 @@ fn topic_config(topic: &TopicView, configs: &BrokerConfig) -> Arc<TopicConfig> {
     Arc::new(config)
 }
 
-/// Whether two views come from the same registry session.
+/// Whether two metadata views were read in the same session with the registry.
 fn is_continuous(last: &ClusterView, view: &ClusterView) -> bool {
     view.session.is_some() && view.session == last.session
 }

@@ -1,4 +1,5 @@
-//! The policy of the cache of remote log parts: which part is downloaded next, and which is evicted. Pure.
+//! The policy of the cache for reads from remote storage. A *part* is an object in the store with a range of
+//! a partition's batches. The policy decides which part is downloaded next, and which is evicted. Pure.
 //!
 //! Readers poll for the parts that they want, and are served in the order of their first poll. A part stays
 //! cached until read. So if there are more readers than the cache can serve, readers take turns, and no part
@@ -15,32 +16,35 @@ use loggos_tier::part::PART_BYTES;
 /// The most concurrent requests to the object store. Each failure halves the limit, down to the minimum.
 pub const REQUESTS_MAX: usize = 32;
 const REQUESTS_MIN: usize = 2;
-/// A part that no reader has polled for this long loses its place in the queue, or its protection from
-/// eviction.
+/// A part (a remote log object) that no reader has asked for during this time loses its place in the download
+/// queue or, if already cached, may be evicted.
 const IDLE_MS: i64 = 10_000;
-/// How long a slow reader can keep its part cached while other readers wait for room.
+/// How long a slow reader can keep a downloaded part (a remote log object) in the cache while other readers
+/// wait for room.
 const HOLD_MS: i64 = 30_000;
-/// How long unused entries stay cached: a part, and the result of a manifest lookup.
+/// How long unused entries stay cached. The first value is for a downloaded log object (a part), the second
+/// for the result of a lookup in the index of those objects (the manifest).
 const KEEP_MS: (i64, i64) = (300_000, 60_000);
 /// A reader gets an error after waiting this long for a failing object store.
 const OUTAGE_MS: i64 = 30_000;
 const REQUEST_TIMEOUT_MS: i64 = 60_000;
-/// The pause after a failure doubles between these bounds.
+/// The first and the longest pause before a failed download is retried. The pause doubles with each failure.
 const BACKOFF_MS: (i64, i64) = (100, 5_000);
-/// After a failed disk write, parts are cached in memory instead: the bytes allowed, and for how many
-/// milliseconds.
+/// After a write to the cache's disk has failed, downloads are cached in memory for a while. The values are
+/// the size of that memory cache in bytes, and for how many milliseconds it is used.
 const MEMORY: (u64, i64) = (2 * (PART_BYTES as u64 + (64 << 10)), 10_000);
 /// The most bytes of read-ahead, which is also limited to half of the cache.
 const AHEAD_BYTES_MAX: u64 = 512 << 20;
-/// The most bytes cached of parts that only one reader has read. With this limit the kernel rarely writes a
-/// replay's parts to the disk, which would slow down producers.
+/// The most bytes kept of downloaded objects that a single reader has finished reading, as when one consumer
+/// replays a topic. With this limit, such files are usually deleted before the kernel writes them to the
+/// disk, which would slow down producers.
 const READ_ONCE_BYTES_MAX: u64 = 128 << 20;
-/// The most cached parts. Each part is charged at least the cache's size divided by this number, which bounds
-/// the memory for small parts.
+/// The most parts (remote log objects) in the cache. Each counts as at least the cache's size divided by this
+/// number, which bounds the memory for tracking small parts.
 const PARTS_MAX: u64 = 2048;
 const SLOTS_MAX: usize = 1 << 16;
-/// The interval between plans while a download is queued. Unused download quota accumulates for two intervals
-/// at most.
+/// How often `plan`, which starts downloads, runs while a download is queued. Unused download quota
+/// accumulates for two such intervals at most.
 const PLAN_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Why a read or lookup in remote storage has no result.
@@ -59,12 +63,12 @@ impl From<ErrorCode> for RemoteReadError {
 
 #[derive(Clone, Copy, Debug)]
 pub struct CacheLimits {
-    /// The size of the cache. One part always fits, whatever its size.
+    /// The size of the cache. A single downloaded object is always admitted, even if it is larger.
     pub bytes: u64,
     pub bytes_per_second: f64,
 }
 
-/// Why the download of a part or a manifest page has failed.
+/// Why a download from the object store has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum DownloadFailure {
     /// The store is unavailable or throttles.
@@ -72,27 +76,31 @@ pub(super) enum DownloadFailure {
     /// The object is missing or corrupt.
     Lost,
     Disk,
-    /// The manifest has changed.
+    /// The download is no longer needed: the partition's remote log was rewritten or trimmed, or the replica
+    /// is gone.
     Outdated,
 }
 
-/// A reader's interest in a part, or in a lookup in a manifest.
+/// A reader's request for a part (a remote log object), or for a lookup in the manifest (the index of a
+/// partition's parts).
 #[derive(Clone, Copy, Debug)]
 pub(super) struct CacheDemand {
-    /// The part's size, or 0 for a lookup.
+    /// The size of the object to download, or 0 for a lookup in the index of the objects.
     pub bytes: u64,
-    /// How many other parts the reader will read first. Above 0, the demand is read-ahead.
+    /// How many other objects the reader will read before this object. 0 means that the reader waits now, and
+    /// more means read-ahead.
     pub distance: usize,
 }
 
 impl CacheDemand {
-    /// The bytes that this demand takes of a cache of `capacity` bytes.
+    /// The bytes that this download counts for in a cache of `capacity` bytes. A small object counts as at
+    /// least `capacity / PARTS_MAX`, and an index lookup as 0.
     fn size(self, capacity: u64) -> u64 {
         if self.bytes == 0 { 0 } else { self.bytes.max(capacity / PARTS_MAX) }
     }
 }
 
-/// A download that the cache's plan has started, and that the caller must run.
+/// A download that `DownloadCache::plan` has marked as running, and that its caller must carry out.
 #[derive(Debug)]
 pub(super) struct DownloadStart<K, R> {
     pub key: K,
@@ -115,11 +123,11 @@ struct CacheSlot<R, T> {
     /// The slot's position in the download queue; lower tickets are served first.
     ticket: u64,
     wanted: Moment,
-    /// When the current wait or the current use began.
+    /// When a reader began to wait for this value or, once the value is cached, began to read it.
     since: Moment,
-    /// Whether the last reader is done with the part.
+    /// Whether the latest reader has finished reading the cached object.
     is_read: bool,
-    /// How many readers have finished reading the part.
+    /// How many readers have finished reading the cached object.
     readers: u32,
     failures: u32,
     retry_at: Moment,
@@ -127,17 +135,17 @@ struct CacheSlot<R, T> {
     in_memory: bool,
 }
 
-/// Why a part may be evicted. Earlier variants are evicted first.
+/// Why a downloaded object may be evicted from the cache. Earlier variants are evicted first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Evictable {
     ReadOnce,
     Unused,
-    /// A slow reader has held the part too long. The part is evicted only for a waiting reader, not for
-    /// read-ahead.
+    /// A slow reader has been reading the object for over `HOLD_MS`. The object is evicted only for a waiting
+    /// reader, not for read-ahead.
     HeldTooLong,
 }
 
-/// A part that may be evicted. The sort order is the order of eviction.
+/// A cached object that may be evicted. The sort order is the order of eviction.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct Victim<K> {
     evictable: Evictable,
@@ -177,9 +185,10 @@ impl<R, T> CacheSlot<R, T> {
 /// The download queue and cache: values `T` by key `K`, each with a reader `R` to wake after the download.
 pub(super) struct DownloadCache<K, R, T> {
     slots: BTreeMap<K, CacheSlot<R, T>>,
-    /// The evicted values, which the next plan returns for removal.
+    /// The values that were evicted from the cache. The next call of `plan` returns them, so that their files
+    /// are deleted.
     evicted: Vec<T>,
-    /// The source of ticket and attempt numbers.
+    /// A counter that numbers both the places in the download queue (tickets) and the download attempts.
     counter: u64,
     requests_max: usize,
     /// Whether the store has failed the last request.
@@ -187,7 +196,8 @@ pub(super) struct DownloadCache<K, R, T> {
     disk_failed: Option<Moment>,
     /// The bytes that the download quota still allows, and the time of its last refill.
     quota: (f64, Moment),
-    /// Whether a new plan may start a download that the last plan did not.
+    /// Whether something has changed since the last call of `plan`, so that another call may start a
+    /// download.
     pub has_changed: bool,
 }
 
@@ -258,7 +268,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> DownloadCache<K, R, T> {
 
         let hangs = match &slot.state {
             Download::Ready(value) => {
-                // The reader has reached a read-ahead part, which makes room for more read-ahead.
+                // If the reader has just reached an object that was read ahead, the read-ahead budget has
+                // room again, so ask for a new `plan`.
                 self.has_changed |= is_reached;
                 return Ok(value.clone());
             }
@@ -274,7 +285,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> DownloadCache<K, R, T> {
         })
     }
 
-    /// Notes that a reader is done with a part.
+    /// Notes that a reader has finished reading a cached object, which may now be evicted.
     pub(super) fn release(&mut self, key: &K) {
         if let Some(slot) = self.slots.get_mut(key).filter(|slot| matches!(slot.state, Download::Ready(_))) {
             slot.is_read = true;
@@ -344,14 +355,14 @@ impl<K: Copy + Ord, R: Clone, T: Clone> DownloadCache<K, R, T> {
         }
     }
 
-    /// The time until the next plan is due even without any event.
+    /// The time until `plan` must be called again even if nothing happens; `None` if the cache is empty.
     pub(super) fn next_plan(&self) -> Option<Duration> {
         let waits = self.slots.values().any(|slot| matches!(slot.state, Download::Queued));
         let pause = if waits { PLAN_INTERVAL } else { Duration::from_millis(IDLE_MS as u64) };
         (!self.slots.is_empty() || !self.evicted.is_empty()).then_some(pause)
     }
 
-    /// The bytes of the parts that are cached or being downloaded.
+    /// The bytes of the objects that are cached or being downloaded.
     pub(super) fn bytes(&self) -> u64 {
         self.slots
             .values()
@@ -360,7 +371,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> DownloadCache<K, R, T> {
             .sum()
     }
 
-    /// The values to remove, and the downloads to begin.
+    /// Decides what to evict and what to download next. Returns the evicted values, whose files the caller
+    /// must delete, and the downloads that the caller must run.
     pub(super) fn plan(&mut self, limits: CacheLimits, now: Moment) -> (Vec<T>, Vec<DownloadStart<K, R>>) {
         let in_memory = self.disk_failed.is_some_and(|failed| now.since(failed) < MEMORY.1);
         let capacity = if in_memory { MEMORY.0 } else { limits.bytes };
@@ -405,7 +417,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> DownloadCache<K, R, T> {
         let mut starts = Vec::new();
         let mut is_blocked = false;
         for (distance, _, key) in queue {
-            // Read-ahead leaves some request slots free for waiting readers.
+            // Read-ahead (`distance > 0`) may not use the last eighth of the concurrent requests, which is
+            // reserved for waiting readers.
             let reserved = if distance > 0 { self.requests_max / 8 } else { 0 };
             if running >= self.requests_max - reserved {
                 break;
@@ -414,7 +427,8 @@ impl<K: Copy + Ord, R: Clone, T: Clone> DownloadCache<K, R, T> {
             let demand = self.slots[&key].demand;
             let size = demand.size(capacity);
             if size > 0 {
-                // No part overtakes a part that waits for room, which could otherwise starve.
+                // Once a download must wait for cache space or quota, all objects behind it in the queue wait
+                // too. Otherwise smaller objects could starve a large object.
                 is_blocked = is_blocked || self.quota.0 < 0.0 || {
                     let upto = if distance > 0 { Evictable::Unused } else { Evictable::HeldTooLong };
                     let held = used - evictable_bytes(&victims, upto);
@@ -461,7 +475,7 @@ impl<K: Copy + Ord, R: Clone, T: Clone> DownloadCache<K, R, T> {
     }
 
     /// Times out downloads, and evicts the entries that are no longer wanted. After a disk failure, evicts
-    /// all parts that are not in use.
+    /// all objects that are not in use.
     fn expire(&mut self, in_memory: bool, now: Moment) {
         let mut expired = Vec::new();
         let mut timed_out = Vec::new();
@@ -508,7 +522,8 @@ mod tests {
     const PART: u64 = 8 << 20;
     const FAILED: Result<(), RemoteReadError> = Err(RemoteReadError::Failed(ErrorCode::KAFKA_STORAGE_ERROR));
 
-    /// Keys are a reader and the number of its part.
+    /// Drives a cache with a fake clock. Each cache key is a reader's number, and the number of an object
+    /// that this reader reads.
     struct Driver {
         cache: DownloadCache<(usize, usize), (), ()>,
         limits: CacheLimits,

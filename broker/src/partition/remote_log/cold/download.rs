@@ -1,5 +1,5 @@
-//! The blocking jobs of reads from remote storage: downloading parts and manifest pages, and removing cached
-//! files.
+//! The blocking jobs of reads from remote storage: downloading parts (objects with a range of the log) and
+//! pages of the manifest (the index of the parts), and removing cached files.
 
 use std::ops::ControlFlow;
 use std::sync::{Arc, Weak};
@@ -20,7 +20,8 @@ loggos_metrics::declare! {
         "Reads for consumers that found an object of the tier missing or corrupt";
 }
 
-/// A download or removal for the cache of remote log parts. The job may run on any thread, at any later time.
+/// A download into the cache for reads from remote storage, or a removal of files from that cache. The job
+/// may run on any thread, at any later time.
 pub struct CacheJob(pub(super) CacheJobKind);
 
 /// What a [`CacheJob`] does: remove evicted values, or download a value.
@@ -37,7 +38,7 @@ enum DownloadError {
 
 impl CacheJob {
     /// Runs the job, which waits for the store and the disk, and wakes the partition's fetches. Returns the
-    /// downloaded part, if any.
+    /// cached file of a downloaded log object, if any.
     pub fn run(self) -> Option<Weak<CachedPart>> {
         match self.0 {
             CacheJobKind::Remove(values) => {
@@ -73,7 +74,8 @@ impl ColdReads {
             Item::Part(part) if part.end <= head.start => Err(DownloadError::Outdated),
             Item::Part(part) => match self.download_part(&key, part, in_memory) {
                 Err(DownloadError::Tier(error))
-                    // A loss that the leader still lists has not been accepted, and so stays an error.
+                    // The object is lost. Let readers skip its offsets only if that loss was accepted. A loss
+                    // that `losses` still lists has not been accepted, and stays an error.
                     if self.history.is_skipped(&head, &part.location, part.end, &error)
                         && partition.remote.losses().iter().all(|loss| loss.offsets.end != part.end) =>
                 {
@@ -104,8 +106,9 @@ impl ColdReads {
                 }
                 Err(DownloadFailure::Store)
             }
-            // Report a loss only if the head's start is unchanged. Otherwise the object may have expired or
-            // been replaced, and then been garbage-collected.
+            // The object is missing or corrupt. Report that as data loss only if the remote log's start
+            // offset is unchanged. Otherwise the object may have expired or been replaced, and then been
+            // garbage-collected.
             Err(DownloadError::Tier(error)) if current().is_some_and(|now| now.start == head.start) => {
                 TIER_CORRUPT_READS_TOTAL.increment(1);
                 let is_news = partition.remote.set_obstacle(Some(TieringObstacle::LostObject(error.clone())));
@@ -125,7 +128,8 @@ impl ColdReads {
         }
     }
 
-    /// Builds a part of placeholder batches, so that readers skip a lost part's offsets.
+    /// Builds a stand-in for the lost remote object `part`. The stand-in has batches without records for the
+    /// same offsets, so that consumers skip those offsets.
     fn empty_part(&self, part: Part, head: &Head) -> Result<Arc<CachedPart>, DownloadError> {
         let batches = loss::placeholders(part.start..part.end, head.last_epoch);
         let bytes = Vec::from_iter(batches.iter().flat_map(|batch| batch.to_bytes()));
@@ -134,7 +138,8 @@ impl ColdReads {
         writer.finish(crc32fast::hash(&bytes), part.end, Vec::new()).ok_or(DownloadError::Outdated)
     }
 
-    /// Streams a part's batches into the cache, and verifies the part's checksum on the way.
+    /// Streams the batches of the remote log object `part` into the cache, and verifies the object's checksum
+    /// on the way.
     fn download_part(
         &self,
         key: &Key,

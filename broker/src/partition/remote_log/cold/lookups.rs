@@ -18,9 +18,9 @@ use crate::log::{LeaderEpochCache, LogError, TimedOffset};
 use crate::partition::{Partition, code_of};
 
 impl ColdReads {
-    /// Estimates the next record at an evicted offset; `None` if the local log has that offset. Nothing is
-    /// downloaded: unless the record's part is cached, the record gets the part's max timestamp. Waits for
-    /// the disk.
+    /// Estimates the offset and timestamp of the first record at or after `from`, if only remote storage has
+    /// `from`; otherwise `None`. No records are downloaded: unless the object with that record is cached, the
+    /// timestamp is the object's max timestamp. Waits for the disk.
     pub fn estimate_next_record(&self, partition: &Arc<Partition>, from: Offset) -> Option<NextRecord> {
         let evicted = EvictedRange::of(partition).filter(|evicted| from < evicted.upto)?;
         let offset = from.max(evicted.head.start);
@@ -37,8 +37,9 @@ impl ColdReads {
 
     /// The largest leader epoch not above `epoch`, and that epoch's end offset.
     ///
-    /// An epoch whose records have all been deleted ends at the log start. A consumer would mistake "unknown"
-    /// for a truncation, reset its position, and skip unread records.
+    /// For an epoch whose records have all been deleted, returns the log start as the end offset. A consumer
+    /// would mistake the answer "unknown epoch" for a truncation, reset its position, and skip unread
+    /// records.
     pub fn epoch_end(
         &self,
         partition: &Arc<Partition>,
@@ -89,7 +90,8 @@ impl ColdReads {
         at_one_start(partition, || {
             if let Some(evicted) = EvictedRange::of(partition).filter(|evicted| evicted.head.newest >= time) {
                 let mut from = evicted.head.start;
-                // Try further parts, since a part's matching records may be deleted or still local.
+                // Search one remote object after another. An object whose max timestamp matches may still
+                // yield nothing, if its matching records are before the log start or in the local log.
                 while let Some(entry) = self
                     .query(&evicted, ManifestQuery::Time { time, from, upto: evicted.upto }, 0)?
                     .entries
@@ -125,8 +127,9 @@ impl ColdReads {
             for entry in
                 &self.query(&evicted, ManifestQuery::GreatestTime { from, upto: local_start }, 0)?.entries
             {
-                // An entry that reaches beyond the evicted offsets may have its greatest time in a deleted or
-                // a local record, so its part has to be searched.
+                // Use an entry's max timestamp directly if all its offsets are in `from..local_start`.
+                // Otherwise that timestamp may belong to a deleted or a local record, so search the object
+                // itself.
                 if entry.start >= from && entry.end <= local_start {
                     greatest = greatest.max(entry.max_timestamp);
                 } else if entry.max_timestamp > greatest {
@@ -155,7 +158,8 @@ fn at_one_start(
         let local_start = partition.log.log_start();
         let log_start = partition.log_start();
         if log_start > local_start {
-            // Retention has advanced the remote log's start, and the local log has yet to follow.
+            // Retention has advanced the remote log's start, and the local log has yet to delete its records
+            // before that offset. The search could find such a record, so the caller must retry.
             return Err(RemoteReadError::Pending);
         }
 

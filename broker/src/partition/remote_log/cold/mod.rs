@@ -1,5 +1,6 @@
 //! Reads from remote storage (*cold reads*): a leader serves the offsets between the log start and its local
-//! log start from a cache of downloaded parts.
+//! log start from a cache of downloaded parts. A *part* is an object in the store with a range of the log,
+//! and the *manifest* is the index of a partition's parts.
 //!
 //! | file | job |
 //! |---|---|
@@ -49,11 +50,11 @@ loggos_metrics::declare! {
         "Bytes of the parts that are cached or being downloaded";
 }
 
-/// The most parts without any record that one read skips.
+/// The most remote objects that one read skips because they hold only empty batches.
 const SKIPPED_PARTS_MAX: usize = 4;
 const WARNING_INTERVAL_MS: i64 = 30_000;
 
-/// A manifest's entry for a part, ordered by its offsets.
+/// An object in remote storage with the batches of the offsets `start..end`. Sorts by offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Part {
     start: Offset,
@@ -77,9 +78,11 @@ enum Item {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
     partition: (TopicId, PartitionId),
-    /// The manifest's creation time, so that no part is served after a rewrite has replaced the manifest.
+    /// When the partition's manifest (the index of its remote objects) was created. Uploading the log anew
+    /// creates a new manifest, so the objects that were cached before no longer match any key.
     manifest: Timestamp,
-    /// A part's first offset, by which the cache finds the part without the manifest.
+    /// The first offset of the cached object, or -1 for a lookup. Keys sort by this offset, so the object for
+    /// an offset can be found in the cache without reading the remote index.
     position: Offset,
     item: Item,
 }
@@ -124,9 +127,11 @@ impl<'a> EvictedRange<'a> {
         }
     }
 
-    /// The cached or requested parts that begin at or before `offset`, in descending order.
+    /// The partition's remote objects (parts) that are cached or requested, and begin at or before `offset`,
+    /// in descending order.
     fn known_parts<'c>(&self, cache: &'c PartCache, offset: Offset) -> impl Iterator<Item = Part> + use<'c> {
-        // A query sorts after every part.
+        // Both bounds of the key range use `Item::Query`, which sorts after every `Item::Part` of the same
+        // position. So the range includes a part that begins exactly at `offset`.
         let first = self.key(Item::Query(ManifestQuery::Parts(offset)));
         cache.keys(first..Key { position: offset.max(Offset::ZERO), ..first }).rev().map_while(
             |key| match key.item {
@@ -165,7 +170,7 @@ impl ColdReads {
     /// queue.
     ///
     /// # Errors
-    /// Also `KAFKA_STORAGE_ERROR`, if the part is missing or corrupt, or after 30 s of an outage.
+    /// Also `KAFKA_STORAGE_ERROR`, if the remote object is missing or corrupt, or after 30 s of an outage.
     pub fn read(
         &self,
         partition: &Arc<Partition>,
@@ -191,7 +196,8 @@ impl ColdReads {
         Ok(read)
     }
 
-    /// Completes a pending `read` with a diverging epoch, or with the first records from its offset on.
+    /// Completes `read`, which the local log could not serve, from remote storage. Fills in the diverging
+    /// epoch if the consumer's position diverges, and otherwise the first records from the fetch offset on.
     fn complete(
         &self,
         partition: &Arc<Partition>,
@@ -201,8 +207,9 @@ impl ColdReads {
     ) -> Result<(), RemoteReadError> {
         if request.last_epoch != LeaderEpoch::NONE && request.offset > read.log_start {
             let (epoch, end) = self.epoch_end(partition, request.last_epoch)?;
-            // Unlike `divergence::validate`, this serves a lower epoch that ends exactly at the fetch offset.
-            // Only consumers get here, and they would continue at that offset anyway.
+            // Report a divergence. Unlike in `divergence::validate`, there is none if the log lacks the
+            // requested epoch, but the preceding epoch ends exactly at the fetch offset. Only consumers get
+            // here, and they would continue at that offset anyway.
             if end < request.offset || (epoch < request.last_epoch && end > request.offset) {
                 read.diverging = Some((epoch, end));
                 read.is_pending = false;
@@ -210,13 +217,13 @@ impl ColdReads {
             }
         }
 
-        // If a log start offset has moved since the local read, the repeated read finds the records or the
-        // error.
+        // A log start offset may have moved since the local read, so that the offset is no longer in the
+        // remote-only range. Return `Pending` then: the caller's next read finds the records or the error.
         let evicted = EvictedRange::of(partition).filter(|evicted| request.offset >= evicted.head.start);
         let evicted = evicted.ok_or(RemoteReadError::Pending)?;
         let mut from = request.offset;
-        // Skip parts without records, as `Log::read_records` does: some clients stall on a response without a
-        // record.
+        // Skip remote objects that hold only empty batches, as `Log::read_records` does locally: some clients
+        // stall on a response without a record.
         for _ in 0..SKIPPED_PARTS_MAX {
             if from >= evicted.upto {
                 let local = ReadRequest { offset: from, last_epoch: LeaderEpoch::NONE, ..request };
@@ -237,7 +244,8 @@ impl ColdReads {
             from = part.end.min(evicted.upto);
         }
 
-        // No record is near. The empty batches at the requested offset still let the consumer advance.
+        // No record was found within `SKIPPED_PARTS_MAX` objects. Return the empty batches at the requested
+        // offset, which still let the consumer advance.
         self.slice(&evicted, self.part_with(&evicted, request.offset)?, request, read)
     }
 
@@ -257,8 +265,8 @@ impl ColdReads {
             Ok(Some((slice, aborted, is_last)))
         })?;
 
-        // `None` means that the first batch doesn't fit into this response, so the fetch has to repeat the
-        // read.
+        // `found` is `None` if the first batch doesn't fit into this response. The read then stays pending,
+        // and the fetch repeats it.
         if let Some((slice, aborted, is_last)) = found {
             let is_half_read = slice.position() + slice.len() as u64 >= part.bytes / 2;
             read.slice = Some(slice);
@@ -272,9 +280,9 @@ impl ColdReads {
         Ok(())
     }
 
-    /// Requests the parts after `part`: the more of the preceding parts are still cached, the more are
-    /// requested. So a seek downloads only what it needs, and read-ahead shrinks when the cache is short of
-    /// space.
+    /// Requests the download of the remote objects after `part`. The more of the objects just before `part`
+    /// are still cached, the more are requested. So a sequential reader gets read-ahead, a seek downloads
+    /// only what it needs, and read-ahead shrinks when the cache is short of space.
     fn read_ahead(&self, evicted: &EvictedRange<'_>, part: Part, is_half_read: bool) {
         let behind = self.with_cache(|cache| {
             let mut start = part.end;
@@ -286,7 +294,7 @@ impl ColdReads {
                 start = known.start;
                 adjoining += 1;
             }
-            // Don't count `part` itself.
+            // The count is of the objects before `part`, so subtract `part` itself.
             adjoining.saturating_sub(1)
         });
         let count = match behind {
@@ -323,7 +331,8 @@ impl ColdReads {
         }
 
         let found = self.query(evicted, ManifestQuery::Parts(offset), 0)?;
-        // No part has the offset if retention has deleted it meanwhile.
+        // The lookup finds no object with `offset` if retention has deleted that offset meanwhile. `Pending`
+        // makes the caller repeat the read.
         found
             .entries
             .first()
@@ -332,7 +341,7 @@ impl ColdReads {
             .ok_or(RemoteReadError::Pending)
     }
 
-    /// The part that contains `offset`, if that part is cached.
+    /// The cached copy of the remote log object that contains `offset`, if there is one.
     fn cached(&self, evicted: &EvictedRange<'_>, offset: Offset) -> Option<Arc<CachedPart>> {
         let cache = self.cache.lock();
         cache.peek(&evicted.key(Item::Part(evicted.known_part(&cache, offset)?)))?.part().cloned()
@@ -353,7 +362,8 @@ impl ColdReads {
         }
     }
 
-    /// Runs `read` on a cached part. A part whose cached file turns out corrupt is downloaded again.
+    /// Runs `read` on the cached copy of the remote object `part`, or else requests its download and returns
+    /// `Pending`. A cached file that turns out corrupt is downloaded again.
     fn with_part<T>(
         &self,
         evicted: &EvictedRange<'_>,
@@ -366,7 +376,7 @@ impl ColdReads {
             match read(cached) {
                 Ok(found) => return Ok(found),
                 Err(error) if !cached.is_bad() => return Err(code_of(&error).into()),
-                // This read has found the file to be bad.
+                // This read has found the cached file corrupt. Continue below, to download the file again.
                 Err(_) => {}
             }
         }
@@ -377,7 +387,8 @@ impl ColdReads {
         Err(RemoteReadError::Pending)
     }
 
-    /// Reads from a part and releases it, for a reader that needs the part only once.
+    /// Runs `read` on the cached copy of the remote object `part`, and then marks the copy as evictable. For
+    /// lookups, which need the object only once.
     fn search<T>(
         &self,
         evicted: &EvictedRange<'_>,
@@ -393,8 +404,8 @@ impl ColdReads {
         self.with_cache(|cache| cache.release(&evicted.key(Item::Part(part))));
     }
 
-    /// Returns the cached value of `item`, or else requests its download. `distance` is the number of parts
-    /// that the reader will read first.
+    /// Returns the cached value of `item`, or else requests its download. `distance` is the number of remote
+    /// objects that the reader will read before `item`, so above 0 the request is read-ahead.
     fn want(
         &self,
         evicted: &EvictedRange<'_>,
@@ -438,12 +449,12 @@ impl ColdReads {
         removal.into_iter().chain(downloads).map(CacheJob).collect()
     }
 
-    /// Waits until a read or a job has made a new plan worthwhile.
+    /// Waits until a read or a finished job has changed the cache, so that `plan` should be called again.
     pub async fn changed(&self) {
         self.changed.notified().await;
     }
 
-    /// The time until a plan is due even without a change; `None` while the cache is empty.
+    /// The time until `plan` must be called again even without a change; `None` while the cache is empty.
     pub fn next_plan(&self) -> Option<Duration> {
         self.cache.lock().next_plan()
     }

@@ -1,5 +1,5 @@
-//! Lookups in a manifest, the tree of pages that lists a partition's parts. Each lookup reads one or two
-//! paths of pages. Pure.
+//! Lookups in a manifest, the tree of index pages that lists a partition's objects in remote storage (its
+//! *parts*). Each lookup reads one or two paths from the root to a leaf. Pure.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -7,27 +7,31 @@ use std::sync::Arc;
 use loggos_protocol::ids::{Offset, Timestamp};
 use loggos_tier::{Entry, Head, History, Page};
 
-/// The most parts that are read ahead of a reader.
+/// The most remote log objects (parts) that are downloaded ahead of a reader.
 pub(super) const AHEAD_PARTS_MAX: usize = 24;
 
-/// A lookup in a manifest. The result stays valid for later heads of the same manifest, because remote
-/// storage already has all offsets before `upto`.
+/// A lookup in a manifest, the index of a partition's remote objects (parts). A cached result stays valid as
+/// later uploads extend the manifest, because remote storage already has all offsets before `upto`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum ManifestQuery {
-    /// The part that contains this offset, and the following parts that need no other page.
+    /// Finds the remote object that contains this offset, and the following objects that the same index page
+    /// lists.
     Parts(Offset),
-    /// The first part with offsets in `from..upto` and a record at or after `time`.
+    /// Finds the first remote object that has offsets in `from..upto`, and a max timestamp at or after
+    /// `time`.
     Time { time: Timestamp, from: Offset, upto: Offset },
-    /// The entry with the max timestamp among those within `from..upto`, then the parts that cross either
-    /// bound.
+    /// Finds the candidates for the max timestamp in `from..upto`: first the index entry with the greatest
+    /// timestamp among those wholly inside the range, then the objects that are partly inside.
     GreatestTime { from: Offset, upto: Offset },
-    /// The leader epochs.
+    /// Finds the remote log's leader epochs with their start offsets. `upto` only distinguishes cached
+    /// results.
     Epochs { upto: Offset },
 }
 
 impl ManifestQuery {
-    /// Runs the lookup by visiting the manifest's entries in offset order. An entry of level 0 is a part. Any
-    /// other entry is a page, which `Continue(true)` descends into.
+    /// Runs the lookup by visiting the entries of the remote log's index tree in offset order. `page` loads
+    /// an index page. An entry of level 0 is an object with records. Any other entry is a page, which the
+    /// walk descends into if the visitor returns `Continue(true)`.
     pub(super) fn run<E>(
         self,
         head: &Head,

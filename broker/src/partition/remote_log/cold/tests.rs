@@ -1,4 +1,5 @@
-//! Cold reads on a simulated disk, compared with the same log before it was evicted.
+//! Tests reads from remote storage on a simulated disk, by comparing them with reads of a log that has the
+//! same records locally.
 
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -23,7 +24,8 @@ use crate::partition::remote_log::leader_tests::{lone_leader, open};
 
 const EPOCH: LeaderEpoch = LeaderEpoch::new(1000);
 
-/// Two leaders with the same batches, of which `tiered` has evicted some to remote storage.
+/// Two leaders with the same batches. `whole` has them all locally, while `tiered` has some only in remote
+/// storage.
 struct Twins {
     tiered: Arc<Partition>,
     whole: Arc<Partition>,
@@ -33,7 +35,8 @@ struct Twins {
     _dir: LogDir,
 }
 
-/// Batches with times that rise and fall, several epochs, and runs of placeholders; the last has records.
+/// Random batches with timestamps that rise and fall, several leader epochs, and runs of empty batches as
+/// compaction leaves them. The last batch has records.
 fn batches(random: &mut StdRng, count: usize) -> Vec<Batch> {
     let mut next = Offset::ZERO;
     let mut epoch = LeaderEpoch::new(1);
@@ -57,8 +60,8 @@ fn batches(random: &mut StdRng, count: usize) -> Vec<Batch> {
 }
 
 impl Twins {
-    /// Parts have only two batches, so that the manifest needs pages. `bounds` maps the log end to the log
-    /// start and the local log start.
+    /// Builds both leaders from `batches`. Each remote object gets only two batches, so that the index of the
+    /// objects needs several pages. `bounds` maps the log end to the log start and the local log start.
     fn new(batches: &[Batch], bounds: impl FnOnce(i64) -> (i64, i64)) -> Self {
         let disk = Arc::new(SimDisk::new(0, Faults::default()));
         let store = Arc::new(MemoryStore::default());

@@ -1,4 +1,4 @@
-//! What the table does with each difference between two views.
+//! Tests what the replica manager does with each kind of difference between two metadata views.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -41,7 +41,7 @@ fn view(version: u64, topics: &[(&str, u8)]) -> Arc<ClusterView> {
     Arc::new(view)
 }
 
-/// The view with the proof that the topics of these ids are deleted.
+/// `view`, with records of the deletion of these topics. Each of `ids` is the byte that a topic id repeats.
 fn after_deleting(ids: &[u8], view: &ClusterView) -> Arc<ClusterView> {
     let mut view = view.clone();
     for id in ids {
@@ -204,7 +204,7 @@ fn roles_do_not_wait_for_a_deletion() {
     state.leader_epoch = state.leader_epoch.next();
     state.state_version = Some(1);
     std::thread::scope(|scope| {
-        // The deletion needs this lock.
+        // Hold the lock that deleting a log needs, so that the deletion blocks.
         let (_blocked, applied) = (table.shelves[0].undeleted.lock(), table.applied());
         scope.spawn(|| table.apply(&Arc::new(elected)).expect("applied"));
         let deadline = Instant::now() + std::time::Duration::from_secs(60);
