@@ -1,8 +1,8 @@
-//! Writes long-lived parts in the cache of remote log parts to the disk, within the device's I/O budget
-//! (decision 0069).
+//! Flushes the files that stay long in the cache for reads from remote storage, within the device's I/O
+//! budget (decision 0069).
 //!
-//! The kernel would write all such parts at once, and producers would wait for that writeback. Most parts of
-//! a replay are removed within seconds, and so never reach the disk.
+//! The kernel would write all such files back at once, and producers would wait for that writeback. When a
+//! consumer replays a topic, most files are removed within seconds, and so never reach the disk.
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -12,13 +12,14 @@ use tokio::time::Instant;
 
 use crate::log::CachedPart;
 
-/// How long a cached part waits before its writeback: half of the time after which Linux writes dirty pages
-/// back by default.
+/// How long a downloaded file stays in the cache before it is flushed: half of the time after which Linux
+/// writes dirty pages back by default.
 const DELAY: Duration = Duration::from_secs(15);
-/// The queue's capacity. The writeback of further parts is left to the kernel.
+/// The most downloaded files that wait for their flush. The writeback of further files is left to the kernel.
 const QUEUED_PARTS_MAX: usize = 2048;
 
-/// The cached parts that wait to be written to the disk.
+/// The downloaded files in the remote read cache that wait to be flushed, each with the time at which that is
+/// due.
 pub(super) struct WritebackQueue(mpsc::Sender<(Instant, Weak<CachedPart>)>);
 
 impl WritebackQueue {

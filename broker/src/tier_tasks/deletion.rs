@@ -1,12 +1,12 @@
-//! Takes the last snapshot of tiered topics that are about to be deleted.
+//! Takes the last backup snapshot of tiered topics that are about to be deleted.
 //!
 //! The replicas are *fenced* before and after the snapshot: they refuse appends, and each leader confirms its
-//! committed log end. An exact snapshot has all records that were committed at its request. So if the log
-//! ends are the same both times, the snapshot has every acknowledged record, whatever has happened to leaders
-//! in between, and the second fence keeps that true until the deletion.
+//! committed log end. A snapshot for which all leaders have reported has all records that were committed at
+//! its request. So if the log ends are the same both times, the snapshot has every acknowledged record,
+//! whatever has happened to leaders in between, and the second fence keeps that true until the deletion.
 //!
-//! A deletion never fails for lack of that proof. The registry then records the doubt, and the undelete
-//! fails.
+//! A deletion never fails for lack of that proof. The registry then records the doubt, so that a later
+//! undelete doesn't pass as complete.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,27 +22,30 @@ use super::pre_deletion_snapshot::{PreDeletionSnapshot, SNAPSHOT_TIMEOUT};
 use super::status::FENCE_LEASE;
 use crate::metadata::Metadata;
 
-/// How long a fence waits for all leaders to confirm.
+/// How long to wait for all leaders to confirm that they refuse appends to the topics that are to be deleted.
 const FENCE_TIMEOUT: Duration = Duration::from_secs(3);
 const FENCE_POLL: Duration = Duration::from_millis(25);
-/// The last part of a fence's lease, which is reserved for the leaders to learn of the deletion.
+/// Replicas refuse appends for `FENCE_LEASE`. A deletion must happen this long before that time ends, so that
+/// the leaders learn of the deletion before they accept appends again.
 const LEASE_MARGIN: Duration = Duration::from_secs(5);
 
-/// The log ends of the topics whose leaders have all confirmed the fence.
+/// Each partition's log end, for the topics whose leaders have all confirmed that they refuse appends.
 type FencedEnds = BTreeMap<TopicId, BTreeMap<PartitionId, Offset>>;
 
-/// What is known of the snapshot that precedes a request's deletions.
+/// The backup snapshot that is taken before a request deletes tiered topics, and for which of those topics it
+/// is known to have every record.
 pub struct DeletionSnapshot<'a> {
     tier: &'a RemoteLogManager,
     safeguard: PreDeletionSnapshot,
     /// The topics whose logs have not grown since the snapshot was requested.
     confirmed: BTreeSet<TopicId>,
-    /// Until when a deletion can rely on the last fence.
+    /// Until when a deletion can rely on the replicas still refusing appends.
     fenced_until: Instant,
 }
 
 impl<'a> DeletionSnapshot<'a> {
-    /// Fences the `topics`, and waits for their snapshot. The topics' deletion must have passed every check.
+    /// Makes the replicas of the `topics` refuse appends, and waits for a backup snapshot. Call this only
+    /// after the topics' deletion has passed every check.
     pub async fn take(
         tier: &'a RemoteLogManager,
         mut peers: TierPeers<'_>,
@@ -61,7 +64,8 @@ impl<'a> DeletionSnapshot<'a> {
             let after = fence(&mut peers, metadata, &ids).await;
             taken.confirmed = after.keys().copied().filter(|id| before.get(id) == after.get(id)).collect();
 
-            // Another snapshot helps if a log has got a marker, or its leader has confirmed only now.
+            // Take another snapshot if a topic's log ends differ before and after this snapshot, as when a
+            // transaction marker was appended, or a leader has confirmed only the second time.
             let time_left = deadline.saturating_duration_since(Instant::now());
             if taken.confirmed.len() == after.len() || time_left.is_zero() {
                 break;
@@ -74,19 +78,20 @@ impl<'a> DeletionSnapshot<'a> {
             before = after;
         }
 
-        // A topic that another request has deleted meanwhile has no leader left to confirm. That request has
-        // recorded what its own snapshot may lack.
+        // Leave out the topics that another request has deleted meanwhile. They have no leader left to
+        // confirm this snapshot, and that request has recorded what its own snapshot may lack.
         let mut remaining = topics.to_vec();
         remaining.retain(|(_, id)| metadata.view().topic_by_id(*id).is_some());
 
-        // Record the snapshot's completeness before the deletions, so that no crash leaves a deleted topic
-        // without that record.
+        // Record in the registry whether the snapshot has all records of each topic. Do that before the
+        // deletions, so that no crash leaves a deleted topic without that record.
         taken.note(&remaining).await;
         taken
     }
 
-    /// Called when a topic is deleted. Returns how to undo the deletion, which is inexact if the fence has
-    /// expired.
+    /// Called when a topic is deleted. Returns the snapshot from which the topic can be undeleted. The
+    /// snapshot is marked as possibly incomplete if so much time has passed that the replicas may have
+    /// accepted appends again.
     pub async fn conclude(&mut self, name: &TopicName, id: TopicId) -> Undo {
         if Instant::now() >= self.fenced_until && self.confirmed.remove(&id) {
             self.note(&[(name.clone(), id)]).await;
@@ -99,7 +104,8 @@ impl<'a> DeletionSnapshot<'a> {
         undo
     }
 
-    /// Records for a later undelete which of these `topics` may have more records than their last snapshot.
+    /// Stores in the registry, for each of `topics`, whether the last backup snapshot is known to have all
+    /// the topic's records, so that a later undelete knows.
     async fn note(&self, topics: &[(TopicName, TopicId)]) {
         let mut deletions = Vec::new();
         for (name, id) in topics {
@@ -120,8 +126,8 @@ impl<'a> DeletionSnapshot<'a> {
     }
 }
 
-/// Fences all live replicas of the `topics`, and repeats that until every leader has confirmed or the time is
-/// up.
+/// Tells all live replicas of the `topics` to refuse appends, and repeats that until every leader has
+/// confirmed with its log end, or the time is up.
 async fn fence(peers: &mut TierPeers<'_>, metadata: &Metadata, topics: &[TopicId]) -> FencedEnds {
     let deadline = Instant::now() + FENCE_TIMEOUT;
     let mut query = TierQuery::default();
@@ -135,7 +141,8 @@ async fn fence(peers: &mut TierPeers<'_>, metadata: &Metadata, topics: &[TopicId
         }
         let responses = peers.query(brokers, &query, deadline).await;
 
-        // Read the view again, so that a deposed leader's response doesn't count for its successor.
+        // Take the leaders from the current metadata, read after the responses, so that a deposed leader's
+        // response doesn't count for its successor.
         let mut is_worth_waiting = false;
         for topic in topics.iter().filter_map(|id| metadata.view().topic_by_id(*id).cloned()) {
             let key = topic.id.to_string();

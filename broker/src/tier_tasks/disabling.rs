@@ -1,6 +1,6 @@
-//! Keeps `remote.log.delete.on.disable` on a topic until its leaders have deleted the tiered records from
-//! their heads. A new leader looks for a head only with that config, and a forgotten head would bring deleted
-//! records back.
+//! Keeps `remote.log.delete.on.disable` set on a topic until its leaders have emptied their heads, the
+//! registry nodes that point to the tiered records. With tiering off, a new leader looks for a head only if
+//! that config is set. A forgotten head would bring the deleted records back when tiering is enabled again.
 
 use std::time::Duration;
 
@@ -14,7 +14,8 @@ use crate::config::keys::topic::{remote_log_delete_on_disable, remote_storage_en
 use crate::controller::AdminError;
 use crate::metadata::TopicView;
 
-/// How long to wait for the leaders to empty their heads, which takes about a second.
+/// How long to wait for the leaders to drop their remote logs after tiering is disabled, which takes about a
+/// second.
 const TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -22,7 +23,8 @@ pub(crate) fn is_under_way(configs: &Configs) -> bool {
     remote_log_delete_on_disable.is_enabled(configs) && !remote_storage_enable.is_enabled(configs)
 }
 
-/// Refuses new configs that lack `remote.log.delete.on.disable` while that config `must_stay`.
+/// Refuses a topic's new `configs` if they lack `remote.log.delete.on.disable=true` although that config
+/// `must_stay`, because the tiered records are still being deleted.
 pub(crate) fn check(configs: Configs, must_stay: bool) -> Result<Configs, AdminError> {
     if must_stay && !remote_log_delete_on_disable.is_enabled(&configs) {
         let message = "The tiered records are still being deleted; keep remote.log.delete.on.disable=true until \

@@ -11,7 +11,7 @@ use crate::partition::remote_log::cold::{CacheLimits, REQUESTS_MAX};
 use crate::tasks;
 
 /// The most download threads. The limit exceeds `REQUESTS_MAX`, since a timed-out download keeps its thread
-/// while a directory store hangs.
+/// while an object store on a local or mounted file system hangs.
 const THREADS_MAX: usize = 2 * REQUESTS_MAX;
 
 pub(super) async fn run(tier: Arc<RemoteLogManager>) {

@@ -1,4 +1,4 @@
-//! The memory budget for the parts that are being uploaded.
+//! The memory budget for the log objects (parts) that are being uploaded to remote storage.
 
 use std::sync::Arc;
 
@@ -8,10 +8,10 @@ use loggos_tier::part::PART_BYTES;
 use parking_lot::Mutex;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// The number of full parts that even the smallest machine may have in flight.
+/// The number of full-size uploads (`PART_BYTES` each) that even the smallest machine may have in flight.
 pub(super) const PARTS_MIN: usize = 4;
 
-/// How many full parts this machine's cores and memory afford in flight.
+/// How many full-size uploads (`PART_BYTES` each) this machine's cores and memory allow in flight.
 pub(super) fn affordable_parts() -> usize {
     (largest_window_bytes() / PART_BYTES).max(PARTS_MIN)
 }
@@ -19,16 +19,17 @@ pub(super) fn affordable_parts() -> usize {
 /// The memory budget for uploads, as a semaphore with one permit per byte.
 pub(super) struct UploadMemory(Arc<Semaphore>);
 
-/// The memory reserved for one part, released when dropped.
+/// The memory reserved for one object that is being uploaded, released when dropped.
 pub(super) struct PartReservation(Arc<Mutex<Option<OwnedSemaphorePermit>>>);
 
 impl UploadMemory {
-    /// A budget for the given number of full `parts`.
+    /// A budget with room for `parts` uploads of `PART_BYTES` each.
     pub fn new(parts: usize) -> Self {
         Self(Arc::new(Semaphore::new(parts * PART_BYTES)))
     }
 
-    /// Waits for the memory of the next part of a backlog of `bytes`.
+    /// Waits for and reserves the memory for a partition's next upload. `bytes` is how much the partition has
+    /// yet to upload; a large amount reserves `PART_BYTES`.
     pub async fn reserve(&self, bytes: u64) -> PartReservation {
         let permits = if bytes >= LARGE_PART_BYTES as u64 { PART_BYTES as u32 } else { bytes as u32 };
         let permit = Arc::clone(&self.0).acquire_many_owned(permits).await;
@@ -38,7 +39,8 @@ impl UploadMemory {
 }
 
 impl PartReservation {
-    /// A function that returns this memory to the budget while a hung read still has the buffer.
+    /// Returns a function that gives this memory back to the budget early. It is called if a read hangs on
+    /// the disk, and so never drops this reservation.
     pub fn revoker(&self) -> impl FnOnce() + use<> {
         let permit = Arc::clone(&self.0);
         move || *permit.lock() = None
@@ -47,7 +49,7 @@ impl PartReservation {
 
 impl Drop for PartReservation {
     fn drop(&mut self) {
-        // A revoker that is never called must not keep the permit.
+        // Release the permit explicitly, because a function from `revoker` may still share the `Arc`.
         *self.0.lock() = None;
     }
 }

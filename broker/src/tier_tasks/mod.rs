@@ -1,21 +1,22 @@
 //! The background tasks of tiered storage (decision 0049). Produces, elections and local reads never wait for
-//! these tasks.
+//! these tasks. A *part* is an object in the store with a range of a partition's log, and a partition's
+//! *head* is the registry node that points to its parts.
 //!
 //! | file | job |
 //! |---|---|
 //! | `mod` | [`RemoteLogManager`]: what the tasks share; commits of heads |
 //! | `reconciliation` | follows the tiered partitions, and reads their heads |
-//! | `uploader` | uploads parts, in turns |
+//! | `uploader` | uploads parts, taking the partitions in turn |
 //! | `memory`, `window` | how many parts the machine affords in flight, and how many the link carries |
-//! | `downloader`, `cache_writeback` | run the downloads of cold reads, and write out those that stay |
-//! | `retention` | evicts and expires |
-//! | `disabling` | keeps a topic's configs until its history is deleted |
+//! | `downloader`, `cache_writeback` | download for remote reads, and flush the files that stay cached |
+//! | `retention` | local and remote retention |
+//! | `disabling` | keeps a topic's configs until its tiered records are deleted |
 //! | `pre_deletion_snapshot` | the snapshots for which deletions and shutdowns wait |
 //! | `deletion` | stops a topic's appends, so that its last snapshot has every record |
 //! | `backup` | ownership of the bucket, snapshots and garbage collection |
-//! | `fork` | creates a topic with another's heads |
+//! | `fork` | creates a topic that shares another topic's parts |
 //! | `status` | what tools and the console show |
-//! | `peers` | asks other brokers for their facts |
+//! | `peers` | asks other brokers for their tiering status |
 
 mod backup;
 mod cache_writeback;
@@ -57,10 +58,13 @@ pub use peers::TierPeers;
 pub use pre_deletion_snapshot::{PreDeletionSnapshot, SharedPreDeletionSnapshot, log_undo};
 pub use status::{SnapshotRequestError, TierStatusReporter};
 
-/// The most attempts to commit a head, which give this broker time to learn of a new partition state.
+/// The most attempts to write a partition's head (the registry node that describes its remote log). The write
+/// is conditional on the partition state's version, and the retries give this broker time to learn of a new
+/// state.
 const COMMIT_ATTEMPTS: usize = 5;
 const COMMIT_PAUSE: Duration = Duration::from_millis(20);
-/// The longest wait for blocking work. A directory store can hang, and has no timeouts of its own.
+/// The longest wait for blocking work. An object store on a local or mounted file system can hang, and has no
+/// timeouts of its own.
 const WORK_DEADLINE: Duration = Duration::from_secs(120);
 
 /// Whether this cluster owns the object store, and so may write to it.
@@ -73,7 +77,8 @@ pub enum StoreOwnership {
     Owner {
         generation: u32,
     },
-    /// The cluster doesn't own the store, for this reason. Nothing is uploaded, evicted or collected.
+    /// The cluster doesn't own the store, for this reason. Nothing is uploaded, deleted by local retention,
+    /// or garbage-collected.
     Refused(String),
 }
 
@@ -108,10 +113,11 @@ pub struct RemoteLogManager {
     registry: Registry,
     table: Arc<ReplicaManager>,
     ownership: watch::Sender<StoreOwnership>,
-    /// The time of the store's last listing, if that listing lacked expected objects. Leaders then evict only
-    /// after checking their parts.
+    /// The time at which the object store was last listed, if that listing lacked expected objects. A leader
+    /// then deletes local segments only after checking that none of its objects are lost.
     incomplete_listing: Mutex<Option<Timestamp>>,
-    /// This broker's replicas that may have a head.
+    /// This broker's replicas that may have a remote log: their topic is tiered, or its tiered records are
+    /// still being deleted.
     partitions: Mutex<ReplicaMap>,
     /// Whether `partitions` has any replica. The tasks sleep otherwise.
     is_used: watch::Sender<bool>,
@@ -120,7 +126,8 @@ pub struct RemoteLogManager {
 impl RemoteLogManager {
     pub fn new(store: Arc<dyn Store>, registry: Registry, table: Arc<ReplicaManager>) -> Arc<Self> {
         let history = Arc::new(History::new(store));
-        // Until the first ownership check, a missing object must not count as lost.
+        // Until the ownership check has shown that this is the cluster's store, a missing object must not
+        // count as lost: the store may just be the wrong one.
         history.set_right_store(false);
         Arc::new(Self {
             cold: ColdReads::new(Arc::clone(&history), table.dir()),
@@ -146,19 +153,22 @@ impl RemoteLogManager {
         &self.cold
     }
 
-    /// This broker's replicas that may have a head.
+    /// This broker's replicas that may have a remote log: their topic is tiered, or its tiered records are
+    /// still being deleted.
     pub fn partitions(&self) -> Vec<Arc<Partition>> {
         self.partitions.lock().values().cloned().collect()
     }
 
-    /// Sleeps for `pause`, and then until there are replicas that may have a head.
+    /// Sleeps for `pause`, and then until this broker has replicas with a remote log. Returns those replicas,
+    /// except for replicas on hung disks.
     async fn next_round(&self, pause: Duration) -> Vec<Arc<Partition>> {
         tokio::time::sleep(pause).await;
         let _ = self.is_used.subscribe().wait_for(|is_used| *is_used).await;
         self.partitions().into_iter().filter(|partition| !partition.log().isolation().is_hung()).collect()
     }
 
-    /// The owner's generation, if this cluster may write to the store.
+    /// If this cluster owns the object store, and so may write to it: the cluster's number among the store's
+    /// successive owners.
     fn generation(&self) -> Option<u32> {
         match *self.ownership.borrow() {
             StoreOwnership::Owner { generation } => Some(generation),
@@ -166,8 +176,8 @@ impl RemoteLogManager {
         }
     }
 
-    /// Commits a change of a partition's head as the leader of `epoch`. `change` gets the latest head, and
-    /// may refuse.
+    /// Updates a partition's *head*, the registry node that describes its remote log, as the leader of
+    /// `epoch`. `change` maps the latest head to the new head, or returns `None` to give up.
     ///
     /// The commit checks the versions of the head and of the partition's state, so a deposed leader changes
     /// nothing. After an error, reading the head shows whether the commit has happened.
@@ -209,7 +219,8 @@ async fn blocking<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
     join(WORK_DEADLINE, tasks::spawn_blocking(work)).await
 }
 
-/// Runs bulk work that waits for the disk or the store, and yields to requests.
+/// Runs bulk work that waits for the disk or the store on a background thread, which has a lower priority
+/// than clients' requests. Fails after `timeout`.
 async fn in_background<T: Send + 'static, E: Into<TieringError> + Send + 'static>(
     timeout: Duration,
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
@@ -227,7 +238,8 @@ async fn join<T, E: Into<TieringError>>(
     }
 }
 
-/// Records and logs why a partition makes no progress.
+/// Records and logs why a partition's tiering makes no progress, unless the cause is an ordinary change of
+/// the leader or the log start. `what` names the step that has failed.
 fn report(partition: &Partition, what: &str, error: &TaskError) {
     let topic = partition.topic();
     let id = partition.id();

@@ -1,7 +1,7 @@
-//! Takes the snapshots that precede deletions and shutdowns. Each snapshot comes from a round that begins
-//! after its request, and so has every record that was committed by then. The deletion or shutdown proceeds
-//! even if the snapshot fails, since a deletion is the remedy for a disk that filled during an outage of the
-//! store.
+//! Requests the backup snapshots that precede deletions and shutdowns. The controller begins each snapshot
+//! after its request, so the snapshot has every record that was committed by then. The deletion or shutdown
+//! proceeds even if the snapshot fails, since a deletion is the remedy for a disk that filled during an
+//! outage of the store.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,8 @@ use crate::config::Configs;
 
 /// The longest that a deletion or a shutdown waits for its snapshot.
 pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(8);
-/// The most rounds that a deletion requests if a round fails or misses a leader, as during a failover.
+/// The most snapshots that one deletion requests. Another is requested if a snapshot fails, or lacks a
+/// leader's records, as during a failover.
 const ROUNDS_MAX: usize = 3;
 const CATALOG_TIMEOUT: Duration = Duration::from_secs(1);
 const LEASE_GRACE: Duration = Duration::from_secs(1);
@@ -35,7 +36,8 @@ enum PreDeletionError {
     Registry(#[from] RegistryError),
 }
 
-/// The snapshot that precedes a request's deletions, if there is one.
+/// The backup snapshot that was taken before a request deletes topics or records, so that the deletion can be
+/// undone. Empty if none could be taken.
 #[derive(Debug, Default)]
 pub struct PreDeletionSnapshot {
     snapshot: Option<Pinned>,
@@ -60,7 +62,8 @@ impl PreDeletionSnapshot {
     }
 }
 
-/// Logs the command that undoes the imminent `step`, since only Loggos' own tools print that command.
+/// Logs the command that restores the records which `step` (such as a change of retention) is about to
+/// delete. Loggos' own tools print that command, but users of Kafka's tools would not see it otherwise.
 pub fn log_undo(topic: &TopicName, undo: Undo, step: &str) {
     if let Some(snapshot) = undo.snapshot {
         let undo = tiering::undo_command(topic, snapshot);
@@ -69,19 +72,20 @@ pub fn log_undo(topic: &TopicName, undo: Undo, step: &str) {
     }
 }
 
-/// The snapshot that all topics of one request share, since a request may alter hundreds. The first topic
-/// that needs the snapshot takes it.
+/// The backup snapshot that all topics of one request share, since a request may alter hundreds of topics.
+/// The first topic that needs the snapshot requests it.
 pub type SharedPreDeletionSnapshot = OnceCell<PreDeletionSnapshot>;
 
 impl RemoteLogManager {
-    /// Waits for a snapshot before this broker stops.
+    /// Requests a backup snapshot and waits for it, before this broker stops.
     pub async fn snapshot_before_shutdown(&self) {
         if self.generation().is_none() {
             return;
         }
 
-        // Stop waiting once the lease has ended: the last running server of an ensemble has no registry to
-        // wait for.
+        // Stop waiting once this broker has been without its lease for `LEASE_GRACE`. The coordinator is then
+        // unavailable, as when the cluster's other servers have stopped already, and no snapshot can be
+        // taken.
         let lease_ends = async {
             let mut held = Instant::now();
             while held.elapsed() < LEASE_GRACE {
@@ -105,8 +109,8 @@ impl RemoteLogManager {
         }
     }
 
-    /// Waits for a snapshot before these `topics` are deleted. The later round that finds the topics gone
-    /// pins that snapshot.
+    /// Waits for a backup snapshot before these `topics` are deleted. When the controller's next snapshot
+    /// finds the topics gone, the controller marks this snapshot to be kept for an undelete.
     pub(super) async fn snapshot_before_deletion(
         &self,
         topics: &[TopicName],
@@ -125,14 +129,15 @@ impl RemoteLogManager {
         PreDeletionSnapshot { snapshot, is_older: false }
     }
 
-    /// Waits for a snapshot before records of these `topics` are deleted, and pins the snapshot. Later rounds
-    /// would pin the last snapshot before the deletion anyway, but the client must be told now which snapshot
-    /// that is.
+    /// Waits for a backup snapshot before records of these `topics` are deleted, and has it *pinned*: kept so
+    /// that the deletion can be undone. The controller would later pin the last snapshot before the deletion
+    /// anyway, but the client must be told now which snapshot that is.
     pub async fn pin_snapshot(&self, topics: &[TopicName], timeout: Duration) -> PreDeletionSnapshot {
         let round = || async {
             let request = catalog::overwrite(&self.registry, PIN_REQUEST, &[]).await?;
             let mut status = catalog::request_snapshot(&self.registry, Purpose::Deletion, timeout).await?;
-            // Ignore an earlier request's pin: a controller of release 0.7.0 serves no pin requests.
+            // Ignore a pinned (kept) snapshot that answers an earlier request. That is what the status still
+            // shows if the controller runs release 0.7.0, which ignores requests to pin.
             status.pinned.take_if(|pinned| pinned.request < request);
             if let Some(pinned) = &status.pinned {
                 status.obstacle = None;
@@ -146,8 +151,9 @@ impl RemoteLogManager {
             return PreDeletionSnapshot { snapshot: Some(pinned), is_older: false };
         }
 
-        // Fall back to the newest snapshot, which has all that is backed up. Name it, since a fork by time
-        // could use a still older snapshot.
+        // No fresh snapshot could be taken, so fall back to the newest existing snapshot, which has all that
+        // is backed up. Return its number and exact time, since a restore by approximate time could pick a
+        // still older snapshot.
         let read = tokio::time::timeout(CATALOG_TIMEOUT, catalog::read(&self.registry)).await;
         let newest = match read {
             Ok(Ok((catalog, _))) => catalog.newest_snapshot().copied(),
@@ -157,7 +163,8 @@ impl RemoteLogManager {
         PreDeletionSnapshot { snapshot, is_older: true }
     }
 
-    /// Pins a snapshot before a change of a tiered topic's configs, if the change can delete records.
+    /// If a change of a tiered topic's configs from `before` to `after` can delete records, first takes a
+    /// backup snapshot that is kept for undoing the change.
     pub(crate) async fn snapshot_before_change(
         &self,
         topic: &TopicName,
@@ -178,8 +185,8 @@ impl RemoteLogManager {
         Some(undo)
     }
 
-    /// Repeats `round` until all leaders of the `topics` have reported. Returns the status after the last
-    /// round that has succeeded.
+    /// Requests snapshots by calling `round`, until a snapshot has the records from all leaders of the
+    /// `topics`. Returns the backup status after the last snapshot that has succeeded.
     async fn await_round<F: Future<Output = Result<Status, PreDeletionError>>>(
         &self,
         topics: &[TopicName],
@@ -207,7 +214,8 @@ impl RemoteLogManager {
                 latest => outcome = latest,
             }
 
-            // Another round would only use up the full store's reserve.
+            // Stop if the store is full. Another snapshot would only use up the space that the store keeps in
+            // reserve.
             let mut reasons = outcome.iter().flat_map(|status| &status.inexact);
             if reasons.any(|reason| reason.contains(STORE_IS_FULL)) {
                 break;

@@ -1,6 +1,6 @@
 //! Tracks which of this broker's partitions are tiered, and reads their heads. A new leader's head is read at
-//! once, since the leader can't serve before. All heads are read periodically, since followers need them for
-//! compaction and erasure.
+//! once, since the leader can't serve before. All heads are read periodically, since followers need them to
+//! compact their logs and to erase deleted records.
 //!
 //! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. A new
 //! leader serves only once *settled*: its log continues the head, so that no tiered offset is assigned to
@@ -30,9 +30,10 @@ use crate::tasks;
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// The most logs that are restarted concurrently. The restarts share the journal's writes.
+/// The most logs of new leaders that are emptied and restarted at the remote log's end concurrently.
+/// Concurrent restarts share the writes to the log directory's journal.
 const RESTARTS_MAX: usize = 32;
-/// The most compacted logs that are downloaded concurrently, each with a part in memory.
+/// The most compacted logs that are downloaded concurrently, each with one remote object in memory.
 const DOWNLOADS_MAX: usize = 4;
 
 pub(super) async fn run(tier: Arc<RemoteLogManager>) {
@@ -41,7 +42,8 @@ pub(super) async fn run(tier: Arc<RemoteLogManager>) {
     let restarts = Semaphore::new(RESTARTS_MAX);
     let downloads = Semaphore::new(DOWNLOADS_MAX);
     let (finished, mut settled) = tokio::sync::mpsc::unbounded_channel();
-    // The channel is bounded in effect: a partition stays in `busy` from its read until its only message.
+    // The unbounded channel holds at most one message per partition: a partition stays in `busy`, and isn't
+    // sent again, until its reconciliation has finished.
     let (jobs, mut queued) = tokio::sync::mpsc::unbounded_channel();
 
     let settle_all = async {
@@ -110,7 +112,8 @@ fn track(tier: &RemoteLogManager, changed: ReplicaMap) {
     tier.is_used.send_if_modified(|was_used| std::mem::replace(was_used, is_used) != is_used);
 }
 
-/// Reads the partitions' heads, and returns the new leaders whose logs must change to match their heads.
+/// Reads the partitions' heads (the registry nodes that describe their remote logs). Returns the new leaders
+/// whose local logs must change to match their remote logs.
 pub(super) async fn read(
     tier: &RemoteLogManager,
     partitions: Vec<Arc<Partition>>,
@@ -119,8 +122,9 @@ pub(super) async fn read(
         return Ok(Vec::new());
     }
 
-    // Note the epochs before the read: only a head that is read after an election can no longer be changed by
-    // an earlier leader.
+    // Note the new leaders' epochs before reading the remote logs' state from the registry. A leader may rely
+    // only on a state that was read after its election, since the previous leader could change the state
+    // until then.
     let epochs: Vec<_> = partitions.iter().map(|partition| partition.remote.unsettled_epoch()).collect();
     let keys: Vec<_> = partitions.iter().map(|partition| key(partition)).collect();
     let heads = heads::read(&tier.registry, &keys).await;

@@ -1,5 +1,6 @@
-//! Retention for tiered partitions. Evicts local segments and loads missing producer state every second, and
-//! applies retention and DeleteRecords to the heads.
+//! Retention for tiered partitions. Every second, deletes the local segments that local retention allows, and
+//! loads missing producer state from remote storage. Also applies retention and DeleteRecords to the remote
+//! logs, by advancing their start offsets in the registry.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,7 +34,8 @@ async fn run_in(tier: Arc<RemoteLogManager>, dir: Arc<OnlineDirectory>) {
     let evict_all = async {
         loop {
             let partitions = tier.next_round_in(&dir, EVICTION_INTERVAL).await;
-            // Deleting the history of a topic that is no longer tiered can't wait for a retention check.
+            // If tiering was disabled for a topic, drop its remote log now, instead of at the next
+            // `log.retention.check.interval.ms`.
             let disabled = partitions.iter().filter(|partition| !partition.config().remote_storage_enable);
             let disabled = disabled.filter(|partition| partition.remote.is_tiered());
             tier.expire(disabled.cloned().collect(), locally).await;
@@ -44,8 +46,8 @@ async fn run_in(tier: Arc<RemoteLogManager>, dir: Arc<OnlineDirectory>) {
                 tasks::spawn_blocking(move || usage(&measured)).await.unwrap_or(UNKNOWN_DISK);
             let is_short = used * 100.0 >= tier.table.configs().loggos_tier_eviction_disk_percent.into();
             if is_short {
-                // On a full disk followers evict too, but only up to the head that they know, so refresh
-                // their heads.
+                // On a nearly full disk, followers delete local segments too, but only up to the remote log's
+                // end as they know it. So read that end from the registry again.
                 let followed = partitions.iter().filter(|partition| !partition.leads()).cloned().collect();
                 let _ = tokio::time::timeout(EVICTION_INTERVAL, reconciliation::read(&tier, followed)).await;
             }
@@ -54,8 +56,8 @@ async fn run_in(tier: Arc<RemoteLogManager>, dir: Arc<OnlineDirectory>) {
             let evict = move || {
                 for partition in partitions {
                     let remote = &partition.remote;
-                    // The local copy may be the only copy if this cluster doesn't own the store, or the store
-                    // has lost objects.
+                    // Delete no local segment if this cluster doesn't own the store, or the store may have
+                    // lost objects. The local copy may then be the only copy.
                     let may_evict = is_owner && !remote.suspects_losses(listing);
                     if let Err(error) = remote.trim(DiskSpace { total_bytes, is_short }, may_evict) {
                         report(&partition, "evict segments", &TieringError::from(error).into());
@@ -86,13 +88,14 @@ async fn run_in(tier: Arc<RemoteLogManager>, dir: Arc<OnlineDirectory>) {
         }
     };
 
-    // Separate loops, so that eviction and local expiry never wait for the store.
+    // Run separate loops, so that the work that needs only the local log (`evict_all` and `locally`) never
+    // waits for the object store.
     tokio::join!(evict_all, expire_all(locally), expire_all(by_parts), inherit_all);
 }
 
-/// The result of applying retention to a leader's head.
+/// The result of applying retention to a tiered partition, before it is written to the registry.
 struct Expiry {
-    /// The head without the expired records.
+    /// The registry's description of the remote log, with its start advanced past the expired records.
     head: Head,
     /// The size and the latest timestamp of the expired records, for the log message.
     bytes: u64,
@@ -104,8 +107,9 @@ type Rule = fn(&Partition, Head, &History) -> Result<Option<Expiry>, TieringErro
 fn locally(partition: &Partition, head: Head, _: &History) -> Result<Option<Expiry>, TieringError> {
     let Some(expired) = partition.retention.expire_locally(head, expiry_time())? else { return Ok(None) };
 
-    // This rule reads nothing from the store, so the parts' latest timestamp is known, from the head, only if
-    // all parts expire.
+    // Find the latest timestamp of the expired records, for the log message. This function reads nothing from
+    // the store, so remote records count only if all of them expire, when `head.newest` is their latest
+    // timestamp.
     let log = partition.log();
     let takes_all_parts = head.root.is_some() && expired.root.is_none();
     let newest = log.retention().newest_before(expired.start).max(takes_all_parts.then_some(head.newest));
@@ -158,8 +162,8 @@ impl RemoteLogManager {
         let history = Arc::clone(&self.history);
         let Some(expiry) = blocking(move || rule(&leader, head, &history)).await? else { return Ok(()) };
 
-        // Only the head changes here. Local segments follow the head's start, and garbage collection deletes
-        // the parts.
+        // Only advance the remote log's start in the registry here. Local segments before that start are
+        // deleted later, and garbage collection deletes the remote objects.
         let first = Mutex::new(head.start);
         let change = |current: Head| {
             *first.lock() = current.start;
@@ -176,8 +180,8 @@ impl RemoteLogManager {
         Ok(())
     }
 
-    /// Advances a tiered partition's log start for DeleteRecords, and stores the `undo` snapshot in the same
-    /// head.
+    /// Advances a tiered partition's log start for DeleteRecords, in the registry. The same write records
+    /// `undo`, the backup snapshot from which the deleted records can be restored.
     ///
     /// # Errors
     /// A retriable code.

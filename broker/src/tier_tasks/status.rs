@@ -19,9 +19,9 @@ use crate::partition::remote_log::TieringObstacle;
 
 /// How long a query waits for the registry, before falling back to the last state that was read.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
-/// The most lost ranges that are reported per partition.
+/// The most offset ranges per partition that are reported as lost by the object store.
 const LOSSES_MAX: usize = 3;
-/// How long a replica refuses appends after each request for a fence.
+/// How long a replica refuses appends after it is told that its topic is about to be deleted.
 pub(super) const FENCE_LEASE: Duration = Duration::from_secs(20);
 
 #[derive(Debug, thiserror::Error)]
@@ -54,7 +54,7 @@ impl TierStatusReporter {
             || *self.tier.ownership.borrow() != StoreOwnership::Unknown
     }
 
-    /// Requests a snapshot, and waits for a round that begins after the call.
+    /// Requests a backup snapshot, and waits for a snapshot that the controller begins after this call.
     pub async fn take_snapshot(&self, timeout: Duration) -> Result<(), SnapshotRequestError> {
         if !self.is_used() {
             return Err(SnapshotRequestError::Unused);
@@ -109,8 +109,8 @@ impl TierStatusReporter {
         facts
     }
 
-    /// Fences this broker's replicas of these topics, and returns the committed log ends of the partitions
-    /// that this broker leads.
+    /// Makes this broker's replicas of these topics refuse appends, before the topics' deletion. Returns, by
+    /// topic id, the log ends of the partitions that this broker leads and has fully committed.
     async fn fence(&self, topic_ids: &[String]) -> BTreeMap<String, BTreeMap<PartitionId, Offset>> {
         let topic_ids = BTreeSet::from_iter(topic_ids.iter().filter_map(|id| TopicId::parse(id)));
         let mut replicas = self.tier.partitions();

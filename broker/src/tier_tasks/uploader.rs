@@ -1,10 +1,10 @@
-//! Uploads the parts of the partitions that this broker leads. Partitions take turns, and the parts in flight
-//! share a memory budget and a congestion window.
+//! Uploads the logs of the partitions that this broker leads to remote storage. Partitions take *turns* of a
+//! limited number of objects, and the objects in flight share a memory budget and a congestion window.
 //!
 //! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. A part
-//! counts only once *committed*, by advancing the head past the part, which a deposed leader can't do.
-//! Eviction stops at the head. So a turn may end at any point: uncommitted parts are only garbage, and the
-//! next turn continues from the head.
+//! counts only once *committed*, by advancing the head past the part, which a deposed leader can't do. Local
+//! retention deletes nothing beyond the head. So a turn may end at any point: uncommitted parts are only
+//! garbage, and the next turn continues from the head.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::pin::pin;
@@ -41,19 +41,24 @@ loggos_metrics::declare! {
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// The number of partitions that upload concurrently: fewer if the store throttles, and more if the memory
-/// has room for more parts.
+/// budget allows more uploads in flight than this.
 const PARTITIONS: usize = 16;
-/// The most parts that a partition uploads in one turn, unless the window is large.
+/// The most objects that a partition uploads before the next partition gets its turn. `TURN_WINDOWS` raises
+/// the limit when many uploads may be in flight.
 const TURN_PARTS: usize = 16;
-/// The length of a long turn, in windows. A turn ends by waiting for its last parts, and at this length the
-/// link is idle only briefly, even if one partition has the whole backlog.
+/// A partition may also upload this multiple of the congestion window (the allowed uploads in flight) in one
+/// turn, divided by the number of waiting partitions. A turn ends by waiting for its last uploads. At this
+/// length the network is idle only briefly, even if one partition has the whole backlog.
 const TURN_WINDOWS: usize = 4;
-/// How many windows of parts a turn may upload ahead of its commits. The number is small, since a failed PUT
-/// makes all later parts garbage.
+/// Limits a partition's uploads that aren't recorded in the registry yet, as a multiple of the congestion
+/// window (the allowed uploads in flight). The number is small, since a failed PUT makes all later objects
+/// garbage.
 const UNCOMMITTED_WINDOWS: usize = 2;
-/// The retries of a refused PUT, since a failed turn wastes all its later parts.
+/// How often a PUT that the store refuses is retried. Giving up would waste the partition's later objects
+/// that are already uploaded.
 const PUT_RETRIES: u32 = 2;
-/// The pause after a failed turn doubles between these bounds.
+/// The first and the longest pause after a partition's upload has failed. The pause doubles with each failure
+/// of the store.
 const BACKOFF: Backoff = Backoff::from_millis(100, 5_000);
 
 struct Uploader {
@@ -63,10 +68,11 @@ struct Uploader {
     quota: Mutex<TokenBucket>,
 }
 
-/// The memory and the window slot that a part needs before being read from the log.
+/// What an upload needs before its records are read from the log: memory, and a slot among the limited
+/// uploads in flight.
 struct Admission {
     memory: PartReservation,
-    /// `None` for a small part, which hardly loads the link.
+    /// `None` for a small object, which hardly loads the network and needs no slot.
     slot: Option<UploadSlot>,
 }
 
@@ -91,7 +97,9 @@ pub(super) async fn run(tier: Arc<RemoteLogManager>) {
         while turns.len() < limit
             && let Some(partition) = queue.pop_front()
         {
-            // The partitions with a backlog share the window, and so the length of a long turn.
+            // The most objects that this partition uploads before the next partition's turn. The waiting
+            // partitions share the allowed uploads in flight, so the more partitions wait, the shorter a
+            // turn.
             let parts_max = TURN_PARTS.max(TURN_WINDOWS * uploader.window.parts() / queued.len());
             turns.spawn(tasks::child(Arc::clone(&uploader).turn(partition, parts_max, backoff)));
         }
@@ -100,7 +108,8 @@ pub(super) async fn run(tier: Arc<RemoteLogManager>) {
             partitions = &mut check => {
                 let due = due(tier, partitions).await;
                 let is_owner = tier.generation().is_some();
-                // A cluster that may not write to the store tries no upload, and so always counts as behind.
+                // The gauge says whether the store is what holds up the uploads. That is always so for a
+                // cluster that may not write to the store, and so tries no upload.
                 let is_store_behind = !is_owner || uploader.window.is_store_behind();
                 TIER_STORE_BEHIND.set(f64::from(is_store_behind && !due.is_empty()));
 
@@ -117,7 +126,8 @@ pub(super) async fn run(tier: Arc<RemoteLogManager>) {
                         limit = (limit + 1).min(partitions_max);
                         backoff = BACKOFF.first;
                     }
-                    // The store has failed.
+                    // The object store has failed, so halve the number of partitions that upload at once, and
+                    // back off.
                     Err(true) => {
                         limit = limit.div_ceil(2);
                         backoff = BACKOFF.after(backoff);
@@ -158,7 +168,7 @@ async fn due(tier: &RemoteLogManager, mut partitions: Vec<Arc<Partition>>) -> Ve
 fn with_backlog(mut partitions: Vec<Arc<Partition>>) -> (Vec<Arc<Partition>>, u64) {
     let mut total = 0;
     partitions.retain(|partition| {
-        // A partition whose backlog can't be measured counts as due, so that its turn reports the error.
+        // Keep a partition whose backlog can't be measured, so that its upload attempt reports the error.
         let backlog = partition.remote.backlog(clock::now());
         total += backlog.as_ref().map_or(0, |backlog| backlog.due.map_or(0, |_| backlog.bytes));
         !backlog.is_ok_and(|backlog| backlog.due.is_none())
@@ -167,8 +177,8 @@ fn with_backlog(mut partitions: Vec<Arc<Partition>>) -> (Vec<Arc<Partition>>, u6
 }
 
 impl Uploader {
-    /// Runs one partition's turn. `Ok` says whether anything was uploaded, and `Err` whether the failure was
-    /// the store's.
+    /// Uploads up to `parts_max` objects of one partition, and sleeps for about `backoff` after a failure.
+    /// `Ok` says whether anything was uploaded, and `Err` whether the failure was an outage of the store.
     async fn turn(
         self: Arc<Self>,
         partition: Arc<Partition>,
@@ -187,7 +197,8 @@ impl Uploader {
 
         report(&partition, "upload", &error);
         if matches!(&error, TaskError::Tiering(TieringError::Tier(_)) | TaskError::Timeout) {
-            // This covers a failed read of the manifest too, after which no PUT is tried.
+            // Count the store as the cause of the backlog. A failed PUT does that too, but this also covers a
+            // failed read of the remote log's index, after which no PUT is tried.
             self.window.blame_store();
         }
 
@@ -216,11 +227,13 @@ impl Uploader {
         let Some(begun) = dir.unless_hung(begun).await else { return Ok(false) };
         let Some((mut upload, kind, bytes)) = begun? else { return Ok(false) };
 
-        // Commits are in order and stop at the first error, so a head never reaches a missing part.
+        // The uploads are recorded in the registry in order, and only up to the first failure, so the
+        // registry never refers to a missing object.
         let mut in_flight = FuturesOrdered::new();
         let mut has_uploaded = false;
 
-        // A rewrite replaces tiered records, and can be committed only as a whole.
+        // An upload that replaces existing objects (a rewrite) can be recorded only as a whole, and so has no
+        // limit on its objects.
         let parts_max = if kind == UploadKind::Rewrite { usize::MAX } else { parts_max };
         for _ in 0..parts_max {
             while in_flight.len() >= UNCOMMITTED_WINDOWS * self.window.parts()
@@ -232,7 +245,8 @@ impl Uploader {
                 break;
             }
 
-            // On a slow link the next part waits long for its slot, so commit the finished uploads meanwhile.
+            // Wait for memory and an upload slot for the next object. On a slow network that takes long, so
+            // record the finished uploads in the registry meanwhile.
             let mut admitting = pin!(self.admit(bytes));
             let admission = loop {
                 tokio::select! {
@@ -246,7 +260,8 @@ impl Uploader {
             let Admission { memory, slot } = match admission {
                 Some(admission) => admission,
                 None if in_flight.is_empty() => return Err(TaskError::Timeout),
-                // No memory became free in time, but on a slow link the parts in flight may still arrive.
+                // No memory became free in time. Try again, since on a slow network the uploads in flight may
+                // still finish.
                 None => continue,
             };
 
@@ -259,8 +274,9 @@ impl Uploader {
                 built.map(|built| (upload, built, memory))
             });
             let Some(next) = dir.unless_hung(next).await else {
-                // Release the hung read's memory. No further read begins on this disk, so the disk keeps at
-                // most one budget of buffers.
+                // The disk hangs, so give the read's memory back to the budget, for the other disks' uploads.
+                // No further read begins on this disk, so its hung reads hold at most one budget's worth of
+                // buffers.
                 revoke_memory();
                 return Ok(false);
             };
@@ -269,7 +285,8 @@ impl Uploader {
             (upload, built, memory) = next?;
             let Some(built) = built else { break };
 
-            // The cluster no longer owns the store in the generation that these parts are named for.
+            // Stop if this cluster has lost, or lost and regained, the ownership of the store since the
+            // upload began. The objects' names carry the old owner's number.
             if self.tier.generation() != Some(generation) {
                 break;
             }
@@ -278,7 +295,7 @@ impl Uploader {
             let pause = self.pause_after(device, began.elapsed(), built.content.len());
             let put = tokio::spawn(tasks::child(self.put(built, Admission { memory, slot })));
             in_flight.push_back(put.map(move |put| (head, put)));
-            // Even an empty sleep lasts until the timer's next tick.
+            // Skip a pause of zero, because even that would sleep until the timer's next tick.
             if !pause.is_zero() {
                 tokio::time::sleep(pause).await;
             }
@@ -290,18 +307,19 @@ impl Uploader {
         Ok(has_uploaded)
     }
 
-    /// Waits until the next part of a backlog of `bytes` may be read. `None` if no memory has become free in
-    /// time, as when the store hangs.
+    /// Waits for the upload slot and the memory for a partition's next object. `bytes` is how much the
+    /// partition has yet to upload. `None` if no memory has become free in time, as when the store hangs.
     async fn admit(&self, bytes: u64) -> Option<Admission> {
-        // Take the slot first, so that no part waits in memory for a slow link. This wait needs no deadline,
-        // because each holder of a slot has a deadline.
+        // Take the upload slot before the memory, so that no object sits in memory while waiting for a slow
+        // network. The wait for a slot needs no deadline, because each holder of a slot has a deadline.
         let slot = if bytes >= LARGE_PART_BYTES as u64 { Some(self.window.enter().await) } else { None };
         let memory = tokio::time::timeout(WORK_DEADLINE, self.memory.reserve(bytes)).await.ok()?;
         Some(Admission { memory, slot })
     }
 
-    /// The pause after reading a part: for the disk's other work, and for
-    /// `remote.log.manager.copy.max.bytes.per.second`, which all partitions share.
+    /// How long to pause after reading `bytes` for an upload, which `took` so long. The pause leaves the disk
+    /// time for other work, and enforces `remote.log.manager.copy.max.bytes.per.second` across all
+    /// partitions.
     fn pause_after(&self, device: loggos_scheduler::Device, took: Duration, bytes: usize) -> Duration {
         let mut quota = self.quota.lock();
         let now = Instant::now();
@@ -309,8 +327,9 @@ impl Uploader {
         quota.take(bytes as f64, now).max(loggos_scheduler::pause_after(device, took, bytes, None))
     }
 
-    /// Writes a part to the store. Retries keep the part's slot and memory, and so add no request in flight.
-    /// After a timeout the slot is free at once, but the memory only when the hung thread returns.
+    /// Writes one object to the store. Retries keep the upload slot and the memory in `admission`, and so add
+    /// no request in flight. After a timeout the slot is free at once, but the memory only when the hung
+    /// thread returns.
     fn put(&self, built: Built, admission: Admission) -> impl Future<Output = Result<(), TaskError>> + use<> {
         let Admission { memory, slot } = admission;
         let history = Arc::clone(&self.tier.history);
@@ -324,7 +343,8 @@ impl Uploader {
             let Built { name, content, head, root } = built;
             let mut attempts = 0;
             let put = store::retry(PUT_RETRIES, || {
-                // The previous attempt was refused.
+                // A retry means that the store has refused the previous attempt. Report that failure, so that
+                // fewer uploads are allowed in flight.
                 if attempts > 0 {
                     refusals.note(PartPutResult::Failed);
                 }
@@ -334,8 +354,8 @@ impl Uploader {
                 history.store().put(&name.to_string(), content.clone())?;
                 Ok::<_, StoreError>(began.elapsed())
             });
-            // Return the buffer to its pool before releasing the memory, so that the next part can reuse the
-            // buffer.
+            // Return the buffer to its pool before releasing the memory, so that the next upload can reuse
+            // the buffer.
             drop(content);
             drop(memory);
             let took = put?;
@@ -359,7 +379,8 @@ impl Uploader {
         }
     }
 
-    /// Advances the head past an uploaded part, if that is allowed yet. Returns whether the head advanced.
+    /// Records an uploaded object in the registry, if that is allowed yet. `head` describes the remote log
+    /// with that object, and `put` is the upload's result. Returns whether the registry was updated.
     async fn commit(
         &self,
         partition: &Partition,

@@ -1,6 +1,6 @@
-//! Congestion control for uploads: the *window* is the number of large parts that may be in flight to the
-//! object store. The window starts at 1, and grows by 1 with each timely PUT. The window shrinks by 1 with
-//! each PUT that other PUTs have delayed, and halves with each PUT that is slow or fails.
+//! Congestion control for uploads: the *window* is the number of large log objects (*parts*) that may be in
+//! flight to the object store. The window starts at 1, and grows by 1 with each timely PUT. The window
+//! shrinks by 1 with each PUT that other PUTs have delayed, and halves with each PUT that is slow or fails.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,31 +11,36 @@ use tokio::sync::Notify;
 
 use super::memory::PARTS_MIN;
 
-/// A PUT that takes longer than this is too close to its timeout, and halves the window.
+/// A PUT that takes longer than this is too close to its timeout, and halves the number of uploads allowed in
+/// flight.
 const SLOW_PUT: Duration = Duration::from_secs(10);
-/// A PUT is *delayed* if it takes this many times as long as the fastest PUT. The link is then saturated, and
-/// more parts would only take bandwidth from the snapshots, for which a deletion or a shutdown waits just
-/// briefly.
+/// A PUT is *delayed* if it takes this many times as long as the fastest PUT. The network is then saturated,
+/// and more uploads in flight would only take bandwidth from the backup snapshots, for which a deletion or a
+/// shutdown waits just briefly.
 const DELAY_FACTOR: u32 = 3;
-/// A PUT that is quicker than this leaves enough bandwidth for snapshots, and so never shrinks the window.
+/// A PUT that is quicker than this leaves enough bandwidth for backup snapshots, and so never reduces the
+/// uploads allowed in flight.
 const QUICK_PUT: Duration = Duration::from_millis(500);
-/// After this many consecutive delayed PUTs, the link may have become slower, and is measured again.
+/// After this many consecutive PUTs that took far longer than the fastest PUT, the network itself may have
+/// become slower. The fastest time is then measured anew, with one upload in flight.
 const DELAYED_PUTS_MAX: u32 = 200;
 
-/// How the PUT of a part has ended.
+/// How the PUT of one log object has ended. `began_alone` is whether no other large upload was in flight at
+/// its start.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum PartPutResult {
     Done { bytes: usize, took: Duration, began_alone: bool },
     Failed,
 }
 
-/// The window's rules. Pure.
+/// The rules that adjust the *window*, the number of large uploads allowed in flight. Pure.
 #[derive(Debug)]
 struct UploadWindowPolicy {
     parts: usize,
     parts_max: usize,
     in_flight: usize,
-    /// The shortest time for a full part's PUT. `None` until a part has had the link to itself.
+    /// The shortest time that a PUT has taken, scaled to `PART_BYTES`. `None` until an upload has begun with
+    /// no other upload in flight.
     fastest: Option<Duration>,
     delayed_puts: u32,
     is_store_behind: bool,
@@ -46,7 +51,8 @@ impl UploadWindowPolicy {
         Self { parts: 1, parts_max, in_flight: 0, fastest: None, delayed_puts: 0, is_store_behind: false }
     }
 
-    /// Takes a slot, and returns whether no other part is in flight; `None` if the window is full.
+    /// Counts one more upload as in flight, and returns whether it is the only one; `None` if the limit is
+    /// reached.
     const fn try_enter(&mut self) -> Option<bool> {
         if self.in_flight >= self.parts {
             return None;
@@ -56,14 +62,16 @@ impl UploadWindowPolicy {
         Some(self.in_flight == 1)
     }
 
-    /// Adjusts the window for a finished PUT, which must still count as in flight.
+    /// Adjusts the number of uploads allowed in flight after a PUT has finished. That PUT must still be
+    /// counted in `in_flight`.
     fn note(&mut self, put: PartPutResult) {
         match put {
             PartPutResult::Done { bytes, took, began_alone } if took < SLOW_PUT => {
                 if bytes >= PART_BYTES / 2 {
                     self.note_large(took.mul_f64(PART_BYTES as f64 / bytes as f64), began_alone);
                 } else {
-                    // A small part says nothing about the link, and shows that no backlog is left.
+                    // A small object says nothing about the network's capacity. It does show that no backlog
+                    // is left, since a backlog would have filled the object.
                     self.is_store_behind = false;
                 }
             }
@@ -74,7 +82,8 @@ impl UploadWindowPolicy {
         }
     }
 
-    /// Adjusts the window for a large part's PUT. `took` is scaled to the size of a full part.
+    /// Adjusts the number of uploads allowed in flight after the PUT of a large object. `took` is scaled to
+    /// an object of `PART_BYTES`. `began_alone` is whether no other upload was in flight at its start.
     fn note_large(&mut self, took: Duration, began_alone: bool) {
         let Some(fastest) = self.fastest.or(began_alone.then_some(took)) else { return };
         self.fastest = Some(fastest.min(took));
@@ -87,7 +96,8 @@ impl UploadWindowPolicy {
         }
 
         self.delayed_puts = 0;
-        // Grow only a well-used window: a mostly unused window doesn't show that the link can carry more.
+        // Raise the limit only while more than half of it is in use. Otherwise a fast PUT doesn't show that
+        // the network can carry more.
         if self.parts < self.parts_max && self.parts < 2 * self.in_flight {
             self.parts += 1;
         } else {
@@ -107,18 +117,19 @@ impl UploadWindowPolicy {
     }
 }
 
-/// Limits the number of large parts that are in flight to the object store.
+/// Limits the number of large uploads that are in flight to the object store.
 pub(super) struct UploadWindow {
     policy: Mutex<UploadWindowPolicy>,
-    /// Orders the waiting parts, so that no partition starves. The lock's holder gets the next slot.
+    /// Serves the waiting uploads in order of arrival, so that no partition starves. The lock's holder gets
+    /// the next free slot.
     queue: tokio::sync::Mutex<()>,
     changed: Notify,
 }
 
-/// One part's slot in the upload window, released when dropped.
+/// The permission for one large upload to be in flight, released when dropped.
 pub(super) struct UploadSlot {
     window: Arc<UploadWindow>,
-    /// Whether no other part had a slot when this slot was taken.
+    /// Whether no other large upload was in flight when this slot was taken.
     pub began_alone: bool,
 }
 
@@ -128,7 +139,7 @@ impl UploadWindow {
         Arc::new(Self { policy, queue: tokio::sync::Mutex::new(()), changed: Notify::new() })
     }
 
-    /// Waits for a free slot in the window.
+    /// Waits until one more large upload may be in flight.
     pub async fn enter(self: &Arc<Self>) -> UploadSlot {
         let _first_in_queue = self.queue.lock().await;
         loop {
@@ -140,23 +151,25 @@ impl UploadWindow {
         }
     }
 
-    /// Notes the end of a PUT, before its slot is dropped.
+    /// Adjusts the limit on uploads in flight after a PUT has ended. Call this before dropping the PUT's
+    /// `UploadSlot`.
     pub fn note(&self, put: PartPutResult) {
         self.policy.lock().note(put);
         self.changed.notify_one();
     }
 
-    /// The window's present size.
+    /// The number of large uploads that are currently allowed in flight.
     pub fn parts(&self) -> usize {
         self.policy.lock().parts
     }
 
-    /// Whether an upload backlog is caused by the store or the link, rather than by this broker's limits.
+    /// Whether an upload backlog is caused by the store or the network, rather than by this broker's limits.
     pub fn is_store_behind(&self) -> bool {
         self.policy.lock().is_store_behind
     }
 
-    /// Counts the store as behind until PUTs show that it keeps up.
+    /// Makes `is_store_behind` report the object store as the cause of the upload backlog, until later PUTs
+    /// show that the store keeps up.
     pub fn blame_store(&self) {
         self.policy.lock().is_store_behind = true;
     }
@@ -181,8 +194,8 @@ mod tests {
     const FAST: PartPutResult =
         PartPutResult::Done { bytes: PART_BYTES, took: Duration::from_millis(100), began_alone: true };
 
-    /// Fills the window, and finishes each PUT with the result that `put` gives for the number of parts.
-    /// Returns that number.
+    /// Starts as many uploads as the policy allows, and finishes each with the result that `put` gives for
+    /// that number of concurrent uploads. Returns that number.
     fn round(policy: &mut UploadWindowPolicy, put: impl Fn(usize) -> PartPutResult) -> usize {
         while policy.try_enter().is_some() {}
 
@@ -194,7 +207,8 @@ mod tests {
         parts
     }
 
-    /// A link on which a full part takes `alone`, and that carries up to `connections` parts at that speed.
+    /// Models a network on which a single full-size upload takes `alone`, and that carries up to
+    /// `connections` uploads at that speed.
     fn link(alone: Duration, connections: usize) -> impl Fn(usize) -> PartPutResult {
         move |parts| {
             let took = alone.mul_f64((parts as f64 / connections as f64).max(1.0));

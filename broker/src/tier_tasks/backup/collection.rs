@@ -1,10 +1,10 @@
-//! Garbage collection of the object store. After each snapshot round the controller reads the collection's
-//! roots, and the collection then runs concurrently with later rounds.
+//! Garbage collection of the object store. After each backup snapshot the controller reads what is still in
+//! use, and the collection then runs concurrently with later snapshots.
 //!
-//! A *round* takes a snapshot of the cluster. A partition's *head* is the registry's pointer to its *parts*,
-//! the objects with its tiered records. The *roots* are the heads and the kept snapshots. The collector keeps
-//! only objects that a root reaches, so no root may be missed. The roots are therefore discarded if another
-//! round has begun, or if the session has reconnected, possibly to a lagging server.
+//! A *round* takes a backup snapshot of the cluster. A partition's *head* is the registry's pointer to its
+//! *parts*, the objects with its tiered records. The *roots* are the heads and the kept snapshots. The
+//! collector keeps only objects that a root reaches, so no root may be missed. The roots are therefore
+//! discarded if another round has begun, or if the session has reconnected, possibly to a lagging server.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map};
 
@@ -25,44 +25,54 @@ loggos_metrics::declare! {
         "Objects that garbage collection has deleted from the tier while this broker was the controller";
 }
 
-/// A fork counts as abandoned if its topic doesn't exist this long after its heads were written.
+/// Forking a topic first writes the new topic's heads (its registry nodes that point to remote objects), and
+/// then creates the topic. A fork counts as abandoned if its topic doesn't exist this long after the heads
+/// were written.
 const FORK_MAX_MS: i64 = 3_600_000;
-/// The most vanished topics that the status names.
+/// The most topics that the tier's status names as gone from the registry without a recorded deletion.
 const VANISHED_MAX: usize = 5;
 
 type Heads = BTreeMap<PartitionKey, Head>;
 
-/// Why heads have no topic in the registry, which decides whether they are removed.
+/// Why the registry has heads (the nodes that point to a partition's remote objects) for a topic that doesn't
+/// exist. The reason decides whether those heads are removed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OrphanHeadsKind {
-    /// The heads' topic is deleted, their fork is abandoned, or an operator has allowed their removal.
+    /// The nodes may be removed: their topic was deleted, the fork that was to create the topic was
+    /// abandoned, or an operator has allowed the removal.
     GivenUp,
-    /// The heads belong to a fork that may yet create its topic.
+    /// The nodes are kept, because they were written for a forked topic that is still being created.
     Forking,
-    /// The heads' topic is gone without a recorded deletion, and may return.
+    /// The nodes are kept, because their topic is gone without a recorded deletion, and may return.
     Vanished,
 }
 
-/// The result of a completed snapshot round, with no snapshot upload pending.
+/// The result of a *round*, in which the controller takes one backup snapshot. No snapshot upload is still
+/// pending.
 pub(super) struct CompletedRound {
     pub snapshot: Snapshot,
     pub catalog: Catalog,
-    /// The version of the round's node.
+    /// The version in which this snapshot round left the registry node `ROUND`. A different version later
+    /// shows that another round has begun.
     pub fence: i32,
     pub is_written: bool,
 }
 
-/// The controller's state of garbage collection between snapshot rounds.
+/// The controller's state of the object store's garbage collection, kept from one backup snapshot to the
+/// next.
 #[derive(Default)]
 pub(super) struct GarbageCollection {
     pub is_scan_requested: bool,
     collector: Collector,
     running: Option<JoinHandle<(Collector, Outcome)>>,
-    /// Whether the last collection is believed to have left no garbage.
+    /// Whether the last garbage collection is believed to have left no garbage, so that the next can be
+    /// skipped.
     is_clean: bool,
-    /// Some of the topics that have vanished without a deletion, and whose heads are kept.
+    /// Some of the topics that are gone from the registry without a recorded deletion. Their remote objects
+    /// are kept.
     pub vanished: Vec<TopicId>,
-    /// The heads that were removed from the registry, whose parts the next collection deletes.
+    /// The heads (pointers to a partition's remote objects) that were removed from the registry. The next
+    /// collection deletes those objects.
     removed: Vec<(PartitionKey, Head)>,
 }
 
@@ -82,7 +92,8 @@ impl GarbageCollection {
     }
 }
 
-/// Records a collection's outcome in the status, and logs a new error.
+/// Records a garbage collection's `outcome` in `collection`, a section of the backup's status, and logs a new
+/// error. `vanished` are topics that are gone without a recorded deletion.
 pub(super) fn record(collection: &mut Collection, outcome: Outcome, vanished: &[TopicId]) {
     if collection.obstacle.is_none()
         && let Some(error) = &outcome.obstacle
@@ -125,8 +136,9 @@ impl BackupTasks {
         let history = self.tier.history.retrying();
         let is_owner = self.is_owner();
         let mut collector = std::mem::take(&mut collecting.collector);
-        // Keep collecting while a topic has vanished: no snapshot is written when an operator gives up its
-        // heads.
+        // Skip later collections until a new snapshot is written, unless a topic is gone without a recorded
+        // deletion. An operator may allow the removal of that topic's objects at any time, and no new
+        // snapshot would signal that.
         collecting.is_clean = collecting.vanished.is_empty();
         collecting.is_scan_requested = false;
         collecting.running = Some(tasks::spawn_blocking(move || {
@@ -135,7 +147,9 @@ impl BackupTasks {
         }));
     }
 
-    /// Removes the heads of deleted topics and abandoned forks, and reads the remaining roots.
+    /// Reads the roots of the garbage collection: the kept snapshots, and the heads (the registry nodes that
+    /// point to each partition's remote objects). First removes the heads of deleted topics and of abandoned
+    /// forks.
     async fn roots(
         &self,
         collecting: &mut GarbageCollection,
@@ -143,8 +157,9 @@ impl BackupTasks {
     ) -> Result<Roots, RegistryError> {
         let session = self.tier.registry.session();
         let connection = session.connection();
-        // This includes nodes without heads: a fork creates one for the id of its new parts, to protect them
-        // until its own heads reach them.
+        // List the topic ids under `HEADS`, including ids without any partition node. Forking a topic creates
+        // such an empty node for the id in the names of its new objects, to protect them until the new
+        // topic's partitions point to them.
         let names = session.latest_children(heads::HEADS).await?;
         let (mut heads, mut topics) = heads_and_topics(session).await?;
 
@@ -177,14 +192,17 @@ impl BackupTasks {
         }
         collecting.vanished = vanished;
 
-        // Read again, since a fork may have copied a removed head between the first read and the removal.
+        // Read the partitions' pointers to their objects (heads) again. A fork may have copied a head between
+        // the first read and its removal, and the copy's objects must be kept.
         if has_removed {
             (heads, topics) = heads_and_topics(session).await?;
         }
 
         topics.extend(spared);
 
-        // Another controller's round could have read a head that has moved since.
+        // Give up if another controller has begun a snapshot, or the session has reconnected. That snapshot
+        // could refer to objects that the partitions no longer point to, and that this collection would
+        // delete.
         let fence = session.get_latest(ROUND).await?.map(|node| node.version);
         if fence != Some(round.fence) || session.connection() != connection {
             return Err(RegistryError::Conflict);
@@ -199,13 +217,14 @@ fn heads_of(heads: &Heads, id: TopicId) -> btree_map::Range<'_, PartitionKey, He
     heads.range((id, PartitionId::new(0))..=(id, PartitionId::new(i32::MAX)))
 }
 
-/// Whether the topic has uploaded a part. Only a leader uploads under the topic's own id, so such a part
-/// proves that the topic was created.
+/// Whether any partition of the topic `id` points to a remote object that is named with that id. Only a
+/// leader uploads under the topic's own id, so such an object proves that the topic was created.
 fn has_uploaded(heads: &Heads, id: TopicId) -> bool {
     heads_of(heads, id).any(|(_, head)| head.root.is_some_and(|root| root.part.topic_id == id))
 }
 
-/// Marks these topics as created, so that their heads are never mistaken for an abandoned fork's.
+/// Marks these topics' nodes under `HEADS` as belonging to a topic that was created. If such a topic later
+/// goes missing, it isn't mistaken for an unfinished fork, whose nodes are removed.
 async fn note_created(session: &Session, ids: Vec<TopicId>) -> Result<(), RegistryError> {
     for chunk in ids.chunks(heads::READ_BATCH) {
         let paths: Vec<String> = chunk.iter().copied().map(heads::topic_path).collect();
@@ -219,9 +238,10 @@ async fn note_created(session: &Session, ids: Vec<TopicId>) -> Result<(), Regist
     Ok(())
 }
 
-/// Classifies heads whose topic is missing without a recorded deletion. An abandoned fork's heads may be
-/// removed, because they are copies. A fork that takes longer than `FORK_MAX_MS` then fails, since its topic
-/// is created only if the node of its heads exists.
+/// Decides what happens to the heads (pointers to remote objects) of a topic that is missing without a
+/// recorded deletion. The heads of a fork that never created its topic may be removed, because they are only
+/// copies. A fork that is merely slower than `FORK_MAX_MS` then fails safely, since its topic is created only
+/// if the parent node of its heads still exists.
 async fn fate_without_deletion(
     session: &Session,
     id: TopicId,

@@ -1,9 +1,9 @@
-//! When a listing of the store lacks expected objects, each leader checks which of its own parts are lost.
-//! The uploader then restores the lost records that the local log still has.
+//! When a listing of the store lacks expected objects, each leader checks which of its partition's objects
+//! (*parts*) are lost. The uploader then restores the lost records that the local log still has.
 //!
-//! The *listing* is the controller's scan of the object store, and is identified by its time. A leader evicts
-//! no local segment until its check for that listing has succeeded. So a failed check is repeated, and the
-//! local copies stay meanwhile.
+//! The *listing* is the controller's scan of the object store, and is identified by its time. A leader
+//! deletes no local segment until its check for that listing has succeeded. So a failed check is repeated,
+//! and the local copies stay meanwhile.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::partition::Partition;
 use crate::tier_tasks::blocking;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// The most partitions that are checked concurrently.
+/// The most partitions that are checked for lost objects concurrently.
 const CHECKS_MAX: usize = 8;
 
 impl BackupTasks {

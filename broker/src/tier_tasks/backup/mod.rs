@@ -2,11 +2,11 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod` | [`BackupTasks`]: what the tasks share, and the nodes that they follow |
+//! | `mod` | [`BackupTasks`]: what the tasks share, and the registry nodes that they poll |
 //! | `ownership` | checks that the bucket is this cluster's, and claims an empty one |
 //! | `rounds` | the controller writes snapshots |
-//! | `packs` | each broker packs the tails that it leads |
-//! | `losses` | each broker checks its parts after a listing has missed objects |
+//! | `packs` | each leader uploads its records that are not tiered yet, for a snapshot |
+//! | `losses` | each leader looks for lost objects after a listing of the store has missed some |
 //! | `collection` | the controller collects garbage |
 
 mod collection;
@@ -77,16 +77,19 @@ impl BackupError {
     }
 }
 
-/// The backup's registry nodes (catalog, status, round and requests), as last read.
+/// The registry nodes that coordinate backups, as last read: the list of snapshots (`catalog`), the status,
+/// the snapshot in progress (`round`), and the requests for a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct BackupNodes {
     catalog: Catalog,
     status: Status,
     round: Round,
-    /// The version of the last request for a snapshot.
+    /// The version of the registry node that is written to request a snapshot. Each request raises the
+    /// version, which so numbers the requests.
     request: i32,
     purpose: Purpose,
-    /// The version of the last request for a pinned snapshot.
+    /// The version of the registry node that is written to request a *pinned* snapshot, which is kept so that
+    /// a deletion can be undone. The version numbers those requests.
     pin_request: i32,
 }
 
@@ -97,9 +100,10 @@ pub struct BackupTasks {
     metadata: Metadata,
     trust: Trust,
     seen: watch::Sender<BackupNodes>,
-    /// Held during an ownership check, so that an earlier result never replaces a later result.
+    /// Locked during a check of whether this cluster owns the object store, so that an earlier check's result
+    /// never replaces a later result.
     checked: tokio::sync::Mutex<ownership::OwnershipCheckState>,
-    /// A cache of the snapshot on which the last round was based.
+    /// A cache of the previous snapshot, on which the latest snapshot was built.
     previous: Mutex<Arc<Snapshot>>,
 }
 
@@ -116,8 +120,8 @@ impl BackupTasks {
         }
     }
 
-    /// Runs until aborted. Without `--tier`, sleeps until a topic is tiered, unless a topic has been tiered
-    /// before.
+    /// Runs the backup tasks until aborted. `has_option` is whether the broker was started with `--tier`. If
+    /// not, and if no backup was ever made, first sleeps until a topic is tiered.
     pub async fn run(self, has_option: bool) {
         if !has_option
             && !matches!(self.tier.registry.session().get(CATALOG).await, Ok(Some(_)))
@@ -156,7 +160,8 @@ impl BackupTasks {
     }
 
     async fn read(&self) -> Result<BackupNodes, RegistryError> {
-        // A pin request is written before its snapshot request, and so must be read after that request.
+        // Read `PIN_REQUEST` after `REQUEST`. A requester writes them in the opposite order, so whoever sees
+        // the snapshot request also sees the request to pin (keep) that snapshot.
         let paths = [CATALOG, STATUS, ROUND, REQUEST, PIN_REQUEST].map(str::to_owned);
         let nodes = self.tier.registry.session().get_many(&paths).await?;
         let node = |index: usize| nodes.get(index).and_then(Option::as_ref);
@@ -170,7 +175,8 @@ impl BackupTasks {
         })
     }
 
-    /// Loads the snapshot on which a round is based; an empty snapshot for `None`.
+    /// Loads snapshot `number`, on which the next snapshot is built, from the cache or the store. Returns an
+    /// empty snapshot for `None`.
     async fn previous(&self, number: Option<u64>) -> Result<Arc<Snapshot>, BackupError> {
         let Some(number) = number else { return Ok(Arc::default()) };
         let mut previous = Arc::clone(&self.previous.lock());
@@ -206,8 +212,8 @@ impl BackupTasks {
     }
 }
 
-/// Updates the snapshot gauges. If no suitable snapshot exists, the age counts from the oldest sign of
-/// tiering.
+/// Updates the gauges for the snapshots' age and for missing objects. If no suitable snapshot exists, the age
+/// counts from the oldest kept snapshot or from `began`, the start of this task, whichever is earlier.
 fn set_gauges(seen: &BackupNodes, began: Timestamp) {
     let first = seen.catalog.newest.kept.first().map_or(began, |oldest| oldest.time.min(began));
     let age = |time: Option<Timestamp>| {

@@ -19,15 +19,17 @@ use tokio::time::Instant;
 use super::{BackupError, BackupTasks, POLL_INTERVAL};
 use crate::tier_tasks::StoreOwnership;
 
-/// The most attempts of one check while the catalog keeps changing.
+/// How often one ownership check is attempted, while the registry's list of snapshots keeps changing under
+/// it.
 const ATTEMPTS: usize = 5;
-/// The pause after an inconclusive check doubles between these bounds.
+/// The first and the longest pause after an ownership check that reached no result. The pause doubles each
+/// time.
 const BACKOFF: Backoff = Backoff::from_millis(200, 5_000);
 
 /// What the last check of the store's ownership has seen, and when the next check is due.
 #[derive(Debug, Default)]
 pub(super) struct OwnershipCheckState {
-    /// The catalog's newest number at the last check.
+    /// The newest snapshot number that the registry listed at the last check.
     number: u64,
     /// When the next check is due, unless a newer snapshot appears first.
     next: Option<Instant>,
@@ -45,15 +47,16 @@ impl BackupTasks {
                 number > checked.number || checked.next.is_none_or(|next| next <= Instant::now())
             };
             if is_due {
-                // The check publishes its own result, and schedules the next check.
+                // Ignore the result: `check_ownership` publishes it to the other tasks, and schedules the
+                // next check.
                 let _ = self.check_ownership().await;
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// On the controller, answers liveness probes in the store, so that a restore elsewhere learns that this
-    /// cluster still runs.
+    /// On the controller, answers the probe objects that a restore writes to the store. A restore elsewhere
+    /// thereby learns that this cluster is still running.
     pub(super) async fn show_liveness(&self) {
         let mut last = None;
         let mut polled = Instant::now();
@@ -74,13 +77,15 @@ impl BackupTasks {
         }
     }
 
-    /// Sets the tier's ownership, and returns the catalog with its version if the store is this cluster's.
+    /// Checks whether this cluster owns the object store, and publishes the result to the other tasks. If so,
+    /// returns the catalog (the registry's list of snapshots) and its node's version.
     pub(super) async fn check_ownership(&self) -> Result<(Catalog, Option<i32>), BackupError> {
         self.check_or_reset(false).await
     }
 
-    /// As `check_ownership`. With `may_reset`, the controller also claims a store that is lost or was taken
-    /// over.
+    /// Checks whether this cluster owns the object store, as `check_ownership` does. With `may_reset`, which
+    /// an operator requests, the controller also takes ownership of a store that has lost its snapshots, or
+    /// that another cluster has taken over.
     pub(super) async fn check_or_reset(
         &self,
         may_reset: bool,
@@ -102,14 +107,16 @@ impl BackupTasks {
             }
             Err(BackupError::Refused(refusal)) => StoreOwnership::Refused(refusal.to_string()),
             Err(BackupError::Unclaimed) => StoreOwnership::Unknown,
-            // A store outage leaves an owner the owner, but doesn't make a newly started broker an owner.
+            // The store is unreachable. A broker that hasn't confirmed the ownership yet reports that, while
+            // a broker that has confirmed it stays an owner (next arm).
             Err(error @ BackupError::Task(_)) if self.tier.generation().is_none() => {
                 StoreOwnership::Unreachable(error.to_string())
             }
             Err(_) => known.clone(),
         };
 
-        // In a store that may be the wrong one, a missing object must not count as lost.
+        // Record whether this is the store that the cluster's objects were written to. If it may be another
+        // store, as after a wrong URL, a missing object must not count as lost.
         match &outcome {
             Err(BackupError::Refused(
                 Refusal::OtherCluster(_) | Refusal::MissingSnapshot(_) | Refusal::NotEmpty,
@@ -132,8 +139,8 @@ impl BackupTasks {
             (Err(error), StoreOwnership::Refused(reason) | StoreOwnership::Unreachable(reason))
                 if !matches!(error, BackupError::Registry(_)) =>
             {
-                // Log once per kind of failure, since an outage's text and a clone's snapshot number may
-                // differ each time.
+                // Log once per kind of failure rather than per message. An outage's text, or the snapshot
+                // number that a cloned cluster has written, may differ each time.
                 let kind = match error {
                     BackupError::Refused(refusal) => format!("{:?}", std::mem::discriminant(refusal)),
                     _ => String::new(),
@@ -150,8 +157,9 @@ impl BackupTasks {
         outcome
     }
 
-    /// Returns the catalog and its version if the store's highest snapshot is the catalog's newest or pending
-    /// snapshot. A claim alone proves nothing, because another cluster may have taken the claim's number. So
+    /// Returns the catalog (the registry's list of snapshots) and its version, if the store's highest
+    /// snapshot is the catalog's newest or pending snapshot. The controller may first claim the store, by
+    /// writing an empty snapshot under the next number. Another cluster may have taken that number first, so
     /// each claim is followed by another comparison.
     async fn compare_with_store(&self, may_reset: bool) -> Result<(Catalog, Option<i32>), BackupError> {
         let registry = &self.tier.registry;
@@ -188,8 +196,8 @@ impl BackupTasks {
                     self.claim_again(before, catalog, version).await?;
                 }
                 Verdict::Refused(refusal) => {
-                    // Refuse only if the catalog is unchanged: a snapshot taken after the catalog was read
-                    // looks like a cloned cluster's.
+                    // Refuse only if the registry's list of snapshots is unchanged. A snapshot that this
+                    // cluster wrote after the list was read would look like another, cloned cluster's.
                     if catalog::read(registry).await?.1 == version {
                         return Err(refusal.into());
                     }
@@ -199,8 +207,9 @@ impl BackupTasks {
         Err(RegistryError::Conflict.into())
     }
 
-    /// The snapshot header after which to claim a store that lacks the newest snapshot. `None` if the claim
-    /// could abandon tiered records, and no operator has requested a reset.
+    /// For a store that has lost the newest snapshot: the snapshot header after which this cluster writes an
+    /// empty snapshot, to own the store again. `None` if going on with this store could abandon tiered
+    /// records, and no operator has requested a reset (`is_reset`).
     async fn header_after_loss(
         &self,
         catalog: &Catalog,
@@ -209,7 +218,8 @@ impl BackupTasks {
         let known = catalog.newest.clone();
         let found = self.on_store(move |store| ownership::after_loss(store, &known, is_reset)).await?;
         if !is_reset && found.as_ref().is_some_and(|before| before.kept.is_empty()) {
-            // A topic that is newer than the last snapshot may have parts in another store.
+            // No snapshot is kept, but a topic that is newer than the last snapshot may have uploaded
+            // objects. If so, this may be the wrong store, so don't take it over.
             let heads = walk::all_heads(self.tier.registry.session()).await?;
             let view = self.metadata.view();
             if heads.iter().any(|((id, _), head)| head.root.is_some() && view.topic_by_id(*id).is_some()) {
@@ -226,27 +236,30 @@ impl BackupTasks {
         }
 
         let heads = walk::all_heads(registry.session()).await?;
-        // Parts without any head belong to another cluster, and this cluster's garbage collection would
-        // delete them.
+        // Refuse a store that has log objects although no partition of this cluster has a remote log. Those
+        // objects are another cluster's, and this cluster's garbage collection would delete them.
         if heads.is_empty() && self.on_store(ownership::has_parts).await? {
             return Err(Refusal::NotEmpty.into());
         }
 
-        // Continue from the heads' generation, which must never decrease, even if an operator has deleted the
-        // catalog.
+        // The generation counts the clusters that have owned the store, and must never decrease. Continue
+        // from the highest generation in the partitions' registry nodes, since an operator may have deleted
+        // the list of snapshots.
         let generation = heads.values().map(|head| head.stamp.generation).max().unwrap_or_default();
         self.claim_after(Header { generation, ..Header::default() }, catalog, version).await
     }
 
-    /// Claims the store after a loss or a takeover. Parts may be lost by now, so each leader must check its
-    /// parts before evicting.
+    /// Takes ownership of the store again, after the store has lost snapshots or another cluster has taken it
+    /// over. Log objects may be lost too, so each leader must check its objects before deleting local
+    /// segments.
     async fn claim_again(
         &self,
         before: Header,
         catalog: Catalog,
         version: Option<i32>,
     ) -> Result<(), BackupError> {
-        // Any count of missing objects makes the leaders check their parts.
+        // Report one missing object. The number doesn't matter: any count makes the leaders check for lost
+        // objects.
         let missing = Some((clock::now(), 1));
         let is_recorded = self.change_status(|status| {
             status.collection.missing = missing;
@@ -265,8 +278,8 @@ impl BackupTasks {
         mut catalog: Catalog,
         version: Option<i32>,
     ) -> Result<(), BackupError> {
-        // Store the token before the upload, so that any later controller recognizes the claim as this
-        // cluster's.
+        // The claim is an empty snapshot with a random token. Store the token in the registry before the
+        // upload, so that any later controller recognizes that snapshot as this cluster's.
         let token = *catalog.pending.get_or_insert_with(rand::random);
         let view = self.metadata.view();
         catalog::write(&self.tier.registry, &catalog, version).await?;

@@ -1,5 +1,5 @@
-//! A broker's share of a snapshot round: uploads the tails of the partitions that the broker leads, and
-//! reports them in a registry node.
+//! A broker's share of a backup snapshot: uploads the untiered records of the partitions that the broker
+//! leads, and reports them in a registry node.
 //!
 //! A *round* takes a snapshot of the cluster. A partition's *tail* is its committed records that are not
 //! tiered yet, and a *pack* is an object with pieces of many tails. A report is written only after its packs
@@ -16,12 +16,14 @@ use loggos_tier::round::{PartitionKey, Report};
 use super::{BackupError, BackupTasks, is_tiered};
 use crate::metadata::ClusterView;
 
-/// How long a round waits for a newly elected leader to become ready.
+/// How long this broker's share of a backup snapshot waits for a newly elected leader to become ready.
 const READY_DEADLINE: Duration = Duration::from_secs(2);
 const READY_POLL: Duration = Duration::from_millis(50);
-/// After this time the remaining tails are reported unchanged, so that the round ends and keeps its progress.
+/// After this time, a broker uploads no more records for the current snapshot. The remaining partitions are
+/// reported as in the previous snapshot, so that this snapshot is written and keeps the progress so far.
 const PACKING_MAX: Duration = Duration::from_secs(20);
-/// The largest report in a registry node. A larger report is uploaded as a separate pack.
+/// The largest report (a broker's list of what it has uploaded for a snapshot) that is stored in a registry
+/// node. A larger report is uploaded to the object store instead.
 const NODE_BYTES_MAX: usize = 128 << 10;
 
 impl BackupTasks {
@@ -42,7 +44,8 @@ impl BackupTasks {
             };
             let report = self.pack(round).await.unwrap_or_else(|error| failed(error).encode());
             let path = catalog::report_path(self.me);
-            // The round's id keeps the controller from mistaking an earlier report for this round's.
+            // Prefix the report with the id of this snapshot round, so that the controller doesn't mistake an
+            // earlier report in the same node for this round's.
             let data = [&round.id.to_be_bytes()[..], &report[..]].concat();
             if let Err(error) = catalog::overwrite(&self.tier.registry, &path, &data).await {
                 tracing::debug!(%error, "can't report the tails for a snapshot");
@@ -58,7 +61,8 @@ impl BackupTasks {
         all.filter(|(.., leader)| *leader == self.me).map(|(topic_id, id, _)| (topic_id, id)).collect()
     }
 
-    /// Packs the tails of the partitions that this broker leads, and returns the encoded report.
+    /// Uploads the committed but untiered records of the partitions that this broker leads, for the snapshot
+    /// of `round`. Returns the encoded report of what was uploaded.
     async fn pack(&self, round: Round) -> Result<Vec<u8>, BackupError> {
         // Report even without partitions, since the controller may still regard this broker as a leader.
         if self.led(&self.metadata.view()).is_empty() {
@@ -97,14 +101,16 @@ impl BackupTasks {
             let packs = round.checks_packs.then(|| pack::list(store)).transpose()?;
             for partition in partitions {
                 let before = previous.get(&(partition.topic_id(), partition.id())).copied();
-                // A topic with paused uploads keeps its old tail's intact ranges, since nothing would replace
-                // them.
+                // `packs` lists the objects of untiered records that the store has, to detect lost ones. Skip
+                // that check for a topic with paused uploads: nothing would replace the previous snapshot's
+                // records, so what remains of them is kept.
                 let packs = match &packs {
                     Some(packs) if !partition.config().remote_log_copy_disable => Some(packs),
                     _ => None,
                 };
 
-                // A tail that has lost a pack is not continued, but packed anew from the log.
+                // If the store has lost an object with this partition's untiered records from the previous
+                // snapshot, don't build on that snapshot, but upload the records again from the log.
                 let before = before.filter(|before| packs.is_none_or(|packs| before.tail.is_within(packs)));
                 let is_late = began.elapsed() >= PACKING_MAX || !is_owner();
                 report.tails.extend(partition.remote.pack_tail(before, &mut packer, is_late)?);

@@ -1,11 +1,12 @@
-//! The controller's snapshot rounds. The version of the round's node fences a former controller, which could
-//! otherwise write a snapshot of heads whose parts are already garbage-collected.
+//! The controller's *rounds*, each of which takes one backup snapshot. The version of the registry node
+//! `ROUND` fences a former controller, which could otherwise write a snapshot that refers to
+//! garbage-collected objects.
 //!
 //! A partition's *head* is the registry's pointer to its *parts*, the objects with its tiered records. The
 //! *tail* is the committed records after the parts. A *round* reads the registry, has the leaders upload
 //! their tails in *packs*, and stores both as a snapshot. Because of that order, the tails have every record
-//! of the transactions that the registry has committed. A missing report only makes the snapshot inexact, so
-//! a round need not wait for every leader.
+//! of the transactions that the registry has committed. A missing report from a leader only makes the
+//! snapshot *inexact* (it may lack committed records), so a round need not wait for every leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -26,15 +27,15 @@ use super::{BackupError, BackupTasks, POLL_INTERVAL};
 use crate::partition::remote_log::TieringError;
 use crate::tier_tasks::TaskError;
 
-/// How long a round waits for a live broker's report.
+/// How long the controller waits for a live broker to report that it has uploaded its records for a snapshot.
 const REPORT_DEADLINE: Duration = Duration::from_secs(30);
 const REPORT_POLL: Duration = Duration::from_millis(50);
-/// The longest pause after a failed round, and before a new controller's first round, so that elections can
-/// finish first.
+/// The longest pause after a failed snapshot. A new controller also waits this long before its first
+/// snapshot, so that leader elections can finish first.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
-/// The most reasons for an inexact snapshot that the status lists.
+/// The most reasons that the status lists for why a snapshot may lack committed records.
 const REASONS_MAX: usize = 10;
-/// The most topics with an unreported partition that the status lists.
+/// The most topics that the status lists as having a partition whose leader didn't report for the snapshot.
 const UNREPORTED_MAX: usize = 200;
 
 impl BackupTasks {
@@ -61,8 +62,9 @@ impl BackupTasks {
                 continue;
             }
 
-            // Snapshot requests are numbered. `served` remembers the last answered request until `seen` shows
-            // the answer.
+            // Snapshot requests are numbered, and the status in the registry holds the last number that was
+            // answered. `seen` is a delayed copy of the registry, so `served` remembers that number until
+            // `seen` shows it.
             let (request, answered, purpose, problems, pin_request) = {
                 let seen = self.seen.borrow();
                 let collection = &seen.status.collection;
@@ -101,7 +103,7 @@ impl BackupTasks {
         }
     }
 
-    /// Changes the status in the registry; returns whether it was written.
+    /// Applies `change` to the backup status in the registry; returns whether the result was written.
     pub(super) async fn change_status(&self, change: impl FnOnce(&mut Status)) -> bool {
         let registry = &self.tier.registry;
         let Ok(mut status) = catalog::status(registry).await else { return false };
@@ -109,8 +111,9 @@ impl BackupTasks {
         catalog::overwrite(registry, STATUS, &status.to_bytes()).await.is_ok()
     }
 
-    /// Runs one snapshot round. With `checks`, the snapshot refers to no pack or earlier snapshot that a
-    /// listing of the store lacks. With `pins`, the snapshot is kept for an imminent deletion of records.
+    /// Takes one backup snapshot. With `checks`, the store is listed first, so that the snapshot builds on no
+    /// object or earlier snapshot that the store has lost. With `pins`, the snapshot is kept so that an
+    /// imminent deletion of records can be undone.
     async fn round(
         &self,
         purpose: Option<Purpose>,
@@ -127,11 +130,12 @@ impl BackupTasks {
 
         let confirmed = loggos_registry::clock::confirmed();
         let mut draft = walk::draft(session).await?;
-        // Prefer the confirmed clock, since older snapshots expire relative to this snapshot's time.
+        // Prefer the time from a clock that is confirmed to be right, since older snapshots expire relative
+        // to this snapshot's time.
         draft.snapshot.header.time = confirmed.unwrap_or(draft.snapshot.header.time);
 
-        // Don't build on an earlier owner's snapshot, whose tails may have records that the restore has
-        // truncated.
+        // If the newest snapshot is only the marker with which this cluster took over the store, start from
+        // nothing. The earlier owner's snapshot may have records that the restore has truncated.
         let newest = &catalog.newest;
         let mut number = Some(newest.number).filter(|number| !newest.claims.contains(number));
         let previous = match self.previous(number).await {
@@ -139,15 +143,16 @@ impl BackupTasks {
                 tracing::warn!(%error, "packing all tails anew");
                 number = None;
 
-                // What was deleted since the lost snapshot is unknown, so the worst is assumed.
+                // The previous snapshot is lost, so it is unknown what was deleted since. Assume that
+                // anything may have been.
                 draft.deletions.is_unknown = true;
                 self.previous(None).await?
             }
             previous => previous?,
         };
 
-        // Failing the round keeps the parts in the store, since without a round no snapshot expires and no
-        // garbage is collected.
+        // Fail if a topic's pointers to its remote objects (heads) were removed from the registry. That
+        // protects the objects: while snapshots fail, no old snapshot expires and no garbage is collected.
         if let Some(topic) = vanished::topics_with_removed_heads(&previous, &draft.snapshot).pop() {
             return Err(BackupError::RemovedHeads(topic));
         }
@@ -163,7 +168,8 @@ impl BackupTasks {
         };
         let (reports, fence) = self.have_tails_packed(&round, &draft, fence).await?;
 
-        // Keep a topic that was deleted without a snapshot, since even some of its partitions are worth
+        // Leave out the topics that were deleted while this snapshot was taken. Keep a topic that was deleted
+        // without a final snapshot of its own (`unsaved`), since even some of its partitions are worth
         // having.
         let unsaved = unsaved::read(registry).await?;
         let view = self.metadata.view();
@@ -206,8 +212,8 @@ impl BackupTasks {
         });
         let (is_due, draft) = composed.await?;
 
-        // Write a snapshot if an upload is pending: that upload may still arrive, and refer to parts that a
-        // collection would delete.
+        // Also write a snapshot if an earlier snapshot upload has an unknown outcome. That upload may still
+        // arrive, and refer to objects that garbage collection would delete. Taking its number prevents that.
         let is_written = is_due || is_required || catalog.pending.is_some();
         let (snapshot, catalog) = if is_written {
             self.write(draft, secret, catalog, version, fence).await?
@@ -217,8 +223,9 @@ impl BackupTasks {
         Ok(CompletedRound { snapshot, catalog, fence, is_written })
     }
 
-    /// Announces `round` until the leaders have reported. Returns their reports and the round node's new
-    /// version, which is the fence.
+    /// Writes `round` to the registry node `ROUND`, which asks the leaders to upload their untiered records,
+    /// and clears the node once they have reported. Both writes are conditional on the node's version,
+    /// starting from `fence`. Returns the reports and the new version.
     async fn have_tails_packed(
         &self,
         round: &Round,
@@ -232,8 +239,8 @@ impl BackupTasks {
         Ok((reports?, fence))
     }
 
-    /// The secret that seals snapshots; `None` in an open cluster, whose operator may never have saved the
-    /// secret.
+    /// The cluster secret with which the registry's nodes in a snapshot are encrypted; `None` in a cluster
+    /// without required security, whose operator may never have saved the secret.
     fn secret(&self) -> Result<Option<ClusterSecret>, BackupError> {
         if self.trust.mode() != Mode::Required {
             return Ok(None);
@@ -243,7 +250,8 @@ impl BackupTasks {
         Ok(Some(credentials.secret().clone()))
     }
 
-    /// Waits for the reports of the `leaders` that are alive.
+    /// Waits until each live broker in `leaders` has reported what it has uploaded for the snapshot round
+    /// with the id `round`.
     async fn reports(
         &self,
         round: u64,
@@ -275,20 +283,22 @@ impl BackupTasks {
         }
     }
 
-    /// Resolves a report that was too large for its node, by reading it from its pack.
+    /// Returns a broker's full report. A report that was too large for its registry node only points to an
+    /// object in the store, which is read here.
     async fn fetch(&self, report: Report) -> Result<Report, BackupError> {
         let Some(stored) = report.stored else { return Ok(report) };
         self.on_store(move |store| {
             let name = stored.pack.to_string();
             let bytes = stored.read(store)?;
-            // This pack holds only the report, so no snapshot refers to it.
+            // Delete the object. It holds only the report, so no snapshot refers to it.
             store.delete(std::slice::from_ref(&name))?;
             Report::decode(&bytes).ok_or(TierError::Corrupt(name))
         })
         .await
     }
 
-    /// Writes the snapshot under the next number, and returns the snapshot with the updated catalog.
+    /// Writes the snapshot under the next number, and returns the snapshot with the updated catalog (the
+    /// registry's list of snapshots).
     async fn write(
         &self,
         mut draft: Draft,
@@ -297,8 +307,8 @@ impl BackupTasks {
         version: Option<i32>,
         fence: i32,
     ) -> Result<(Snapshot, Catalog), BackupError> {
-        // Store the token before the upload, so that any later controller recognizes the snapshot as this
-        // cluster's.
+        // Store the snapshot's random token in the registry before the upload, so that any later controller
+        // recognizes the snapshot as this cluster's.
         draft.snapshot.header.token = *catalog.pending.get_or_insert_with(rand::random);
         let ops = [
             Op::Check { path: ROUND.to_owned(), version: fence },
@@ -314,8 +324,8 @@ impl BackupTasks {
         });
         let created = created.await;
 
-        // Check the ownership before the upload's error: if another cluster has taken the number, the check
-        // names the cause.
+        // Check the store's ownership before returning the upload's error. If another cluster has taken this
+        // snapshot number, the check's error names that cause.
         let (catalog, _) = self.check_ownership().await?;
         let snapshot = created?;
         if catalog.newest == snapshot.header {
@@ -330,7 +340,8 @@ impl BackupTasks {
     }
 }
 
-/// Records a round's result in the status, and logs new problems.
+/// Records the result of an attempt to take a snapshot in the status, and logs new problems. `request` and
+/// `pin_request` are the numbers of the requests that the attempt answers.
 fn record(
     status: &mut Status,
     request: i32,
@@ -371,7 +382,8 @@ fn record(
     }
 }
 
-/// The first topics with a partition whose end offset the snapshot doesn't know.
+/// The topics, up to `UNREPORTED_MAX`, with a partition whose end offset the snapshot doesn't know, because
+/// its leader didn't report.
 fn unreported_topics(snapshot: &Snapshot) -> Vec<TopicName> {
     let unreported = snapshot.inexact.iter().filter(|one| one.rest.is_none());
     let topics: BTreeSet<&TopicName> =

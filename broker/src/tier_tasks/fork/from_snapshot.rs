@@ -1,5 +1,6 @@
-//! Forks a topic from a snapshot, whose tails are converted to parts. The new parts are named with an id that
-//! no topic has, and garbage collection keeps them while that id has a node among the heads.
+//! Forks a topic from a backup snapshot. The snapshot's untiered records are uploaded as new remote objects.
+//! Those objects are named with a random topic id, and garbage collection keeps them while that id has a
+//! registry node under `HEADS`.
 //!
 //! A *fork* is a new topic that shares another topic's tiered records. A partition's *head* is the registry's
 //! pointer to its *parts*, the objects with its tiered records. The *tail* is the snapshot's records after
@@ -25,14 +26,17 @@ use super::{ForkError, ForkOrigin, ForkSource, ForkedHead, Forker};
 use crate::config::TopicConfig;
 use crate::controller::AdminError;
 
-/// The most bytes of a snapshot's tails that are in memory at once.
+/// The most bytes of a snapshot's untiered records that are in memory at once, while they are converted to
+/// remote log objects.
 const TAIL_BYTES_MAX: u32 = 16 << 20;
 
-/// Selects which snapshots with the topic's name a fork may use. The newest of them is used.
+/// Selects the backup snapshots from which a topic may be forked. Of those that have a topic of the requested
+/// name, the newest is used.
 #[derive(Clone, Copy)]
 pub(super) enum SnapshotSelector {
     UpTo(Timestamp),
-    /// Only the snapshot of exactly this time, as named by an undo command.
+    /// Only the snapshot of exactly this time. The command that is printed for undoing a deletion names such
+    /// a time.
     At(Timestamp),
     /// Snapshots of a deleted topic, and not of the `live` topic of that name, which a producer may have
     /// created again.
@@ -43,7 +47,8 @@ pub(super) enum SnapshotSelector {
 
 /// A topic's contents in the snapshot from which the topic is forked.
 pub(super) struct TopicInSnapshot {
-    /// The snapshot's summary, in which `is_exact` is about this topic alone.
+    /// The snapshot's summary, in which `is_exact` (no committed record is missing) is about this topic
+    /// alone.
     pub summary: Summary,
     /// The last snapshot of an earlier topic with the same name. Only an undelete looks for that snapshot.
     pub predecessor: Option<Summary>,
@@ -51,21 +56,26 @@ pub(super) struct TopicInSnapshot {
     partitions: Vec<(PartitionSnapshot, Option<Offset>)>,
     decisions: Arc<Decisions>,
     is_partial: bool,
-    /// Whether the fork undoes a mistake, and so must not leave out deleted records.
+    /// Whether the new topic is created to undo a deletion. If so, the fork fails rather than leave out
+    /// deleted records that the client may not read.
     is_undo: bool,
 }
 
-/// Protects a fork's parts from garbage collection until the fork has heads.
+/// What is needed to check that garbage collection hasn't deleted the objects for a new forked topic, up to
+/// the moment when the topic's partitions point to those objects.
 pub(super) struct ForkPartsGuard {
     snapshot: u64,
     parts_id: TopicId,
-    /// The version of the round's node before the upload. A cluster that was just restored has none.
+    /// The version of the registry node `ROUND` before the upload; each snapshot changes that version. A
+    /// cluster that was just restored has no such node.
     round: Option<i32>,
 }
 
 impl ForkPartsGuard {
-    /// The conditions for writing the fork's heads. An unchanged catalog still keeps the snapshot, and so the
-    /// old parts. The second check shows that the new parts are still protected.
+    /// The registry checks for the write that points the forked topic's partitions to their objects. The
+    /// first check is that the list of snapshots is unchanged, so that the source snapshot and its objects
+    /// are still kept. The second is that the newly uploaded objects are still protected from garbage
+    /// collection.
     pub(super) async fn checks(&self, registry: &Registry) -> Result<Vec<Op>, AdminError> {
         let (catalog, version) = catalog::read(registry).await?;
         if !catalog.newest.kept.iter().any(|kept| kept.number == self.snapshot) {
@@ -74,7 +84,8 @@ impl ForkPartsGuard {
 
         let of_parts = match catalog.newest.owner {
             Some(_) => Op::Check { path: heads::topic_path(self.parts_id), version: -1 },
-            // A controller of release 0.2.0 protects the new parts only until its next round.
+            // A controller of release 0.2.0 (which records no `owner`) protects the new objects only until
+            // its next snapshot, so check that no snapshot has begun.
             None => Op::Check { path: ROUND.to_owned(), version: self.round.ok_or(ForkError::Overtaken)? },
         };
         Ok(vec![
@@ -84,9 +95,9 @@ impl ForkPartsGuard {
     }
 }
 
-/// The last of the `earlier` snapshots in which this name belongs to another topic than `id`. That topic's
-/// deletion has pinned the snapshot. The result is only a hint for the user, so an unreadable snapshot is
-/// skipped.
+/// The last of the `earlier` snapshots in which this name belongs to another topic than `id`. Such a snapshot
+/// was kept (pinned) because of that topic's deletion. The result is only a hint for the user, so an
+/// unreadable snapshot is skipped.
 fn predecessor(store: &dyn Store, earlier: &[Summary], name: &TopicName, id: TopicId) -> Option<Summary> {
     let is_pinned = |summary: &Summary| summary.pin.is_some_and(|pin| pin.cause >= PinCause::TopicDeletion);
     let has_other = |summary: &Summary| {
@@ -97,8 +108,8 @@ fn predecessor(store: &dyn Store, earlier: &[Summary], name: &TopicName, id: Top
     earlier.iter().copied().rfind(|summary| is_pinned(summary) && has_other(summary))
 }
 
-/// Whether the store's newest snapshot no longer keeps snapshot `number`, which may then be
-/// garbage-collected.
+/// Whether the store's newest snapshot no longer lists snapshot `number` among the snapshots to keep. That
+/// snapshot may then have been garbage-collected.
 fn is_dropped(store: &dyn Store, number: u64) -> bool {
     snapshot::newest_header(store).is_ok_and(|newest| {
         newest.is_some_and(|newest| {
@@ -133,7 +144,8 @@ impl Forker<'_> {
                     continue;
                 }
 
-                // Rounds may have dropped a snapshot since the catalog was read.
+                // Skip a snapshot that is missing because it has expired since the list of snapshots was
+                // read.
                 let snapshot = match snapshot::load(&store, summary.number) {
                     Err(error) if error.is_data_loss() && is_dropped(&store, summary.number) => continue,
                     loaded => loaded?,
@@ -148,8 +160,8 @@ impl Forker<'_> {
                 let nodes = snapshot::load_nodes(&store, summary.number, secret)?;
                 let node = |path: String| nodes.get(&path).map_or(&[][..], Vec::as_slice);
 
-                // Fall back to an older snapshot if a node can't be decoded. The fork's report names the
-                // snapshot that was used.
+                // Fall back to an older snapshot if one of the topic's registry nodes in this snapshot can't
+                // be decoded. The fork's report names the snapshot that was used.
                 let Ok(record) = TopicRecord::from_bytes(node(path::topic(&wanted))) else { continue };
                 let Ok(mut configs) = ConfigRecord::from_bytes(node(path::topic_config(&wanted))) else {
                     continue;
@@ -224,8 +236,9 @@ impl Forker<'_> {
         Ok(source)
     }
 
-    /// Marks the snapshot as incomplete if a DeleteRecords has deleted later records, and named this snapshot
-    /// as its undo only because a fresh snapshot had failed.
+    /// Marks the snapshot as incomplete if it is used to undo a DeleteRecords that also deleted records newer
+    /// than the snapshot. That happens when the fresh snapshot before the DeleteRecords failed, and this
+    /// older snapshot was named instead.
     async fn add_deleted_ends(&self, source: &mut ForkSource) -> Result<(), AdminError> {
         let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
         let live = heads::read(self.registry(), &keys).await?;
@@ -241,9 +254,9 @@ impl Forker<'_> {
         Ok(())
     }
 
-    /// Refuses an undelete from a snapshot that is older than the deletion's, since the result would look
-    /// complete. If a leader may have accepted records after the snapshot, the source's end offsets count as
-    /// unknown.
+    /// Refuses an undelete from a snapshot that is older than the one taken for the topic's deletion, since
+    /// the result would look complete but lack records. If a leader may have accepted records after the
+    /// deletion's snapshot, marks the source's end offsets as unknown.
     async fn check_is_of_deletion(&self, source: &mut ForkSource, newest: &Header) -> Result<(), AdminError> {
         let Some(TopicInSnapshot { summary, partitions, .. }) = &mut source.snapshot else { return Ok(()) };
         let unsaved = unsaved::read(self.registry()).await?;
@@ -264,7 +277,8 @@ impl Forker<'_> {
         Ok(())
     }
 
-    /// Uploads the tails once, and writes the fork's heads.
+    /// Uploads the snapshot's untiered records as remote log objects, and writes the new topic's heads (the
+    /// registry nodes that point to each partition's objects).
     pub(super) async fn copy_snapshot(
         &self,
         topic: &NewTopic,
@@ -295,14 +309,14 @@ impl Forker<'_> {
         };
         let copied = copy.await;
 
-        // The temporary node is no longer needed: the fork's heads protect the new parts now, and after a
-        // failure the parts are garbage.
+        // Delete the temporary node that protected the new objects from garbage collection. The new topic's
+        // partitions point to the objects now, and after a failure the objects are garbage.
         let _ = session.delete(&heads::topic_path(parts_id)).await;
         copied
     }
 
-    /// The source's log start offsets, below which the client may not fork. Empty if the client may get
-    /// deleted records.
+    /// The current log start offset of each source partition. The new topic gets no earlier records, because
+    /// those are deleted. Empty if the client is authorized to get deleted records.
     async fn permitted_starts(&self, source: &ForkSource) -> Result<Vec<Offset>, AdminError> {
         if self.may_undelete {
             return Ok(Vec::new());
@@ -310,7 +324,8 @@ impl Forker<'_> {
 
         let keys = Vec::from_iter(source.partitions.iter().map(|id| (source.id, *id)));
         let heads = heads::read(self.registry(), &keys).await?;
-        // Check that the source exists after reading the heads, since a deleted topic loses its heads.
+        // Check that the source topic still exists, after reading its start offsets. A deleted topic loses
+        // the nodes that hold them, and would seem to start at 0.
         if !self.live(source.name.clone()).await.is_ok_and(|live| live.id == source.id) {
             return Err(ForkError::Deleted(source.name.clone()).into());
         }

@@ -1,5 +1,6 @@
-//! Creates a *fork*: a new topic whose heads are copies of another topic's, so that both share the existing
-//! parts in remote storage. The fork's leaders begin like any new leader with an empty log.
+//! Creates a *fork*: a new topic that shares another topic's existing objects (*parts*) in remote storage.
+//! The fork gets copies of the source's *heads*, the registry nodes that point to each partition's parts. The
+//! fork's leaders begin like any new leader with an empty log.
 //!
 //! Garbage collection keeps the parts that any head reaches, even a head whose topic is yet to be created. So
 //! each head is copied only while the original is unchanged, or its snapshot is kept.
@@ -32,8 +33,9 @@ use crate::dialer::Dialer;
 use crate::metadata::Metadata;
 use from_snapshot::{ForkPartsGuard, SnapshotSelector, TopicInSnapshot};
 
-/// The configs that a fork doesn't inherit, because they describe the source's config layers, replicas,
-/// protection or paused uploads, and not its records.
+/// The configs that a forked topic doesn't inherit from its source. They describe which of the source's
+/// configs were set explicitly, and its replicas, deletion protection and paused uploads, but not its
+/// records.
 const NOT_INHERITED: [&str; 6] = [
     layers::EXPLICIT,
     keys::loggos_protected.name,
@@ -43,14 +45,16 @@ const NOT_INHERITED: [&str; 6] = [
     keys::remote_log_copy_disable.name,
 ];
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a fork waits for the transactions that were open at its request.
+/// How long forking a topic waits for the end of the source's transactions that were open at the request.
 const TRANSACTION_WAIT: Duration = Duration::from_secs(2);
-/// How long a fork waits for an upload error to clear, and for one leader's response.
+/// How long forking a topic waits for an upload error in the source to clear, and for one leader's response.
 const OBSTACLE_WAIT: Duration = Duration::from_secs(5);
-/// The most heads in one write, and the most consecutive writes that may fail their checks.
+/// The most partitions whose heads (pointers to remote objects) are copied in one registry write, and the
+/// most consecutive writes that may fail because a source head has changed.
 const BATCH_MAX: usize = 256;
 const CONFLICTS_MAX: usize = 100;
-/// An option of the request that creates a fork. The option is not stored as a topic config.
+/// An option of the request that forks a topic (creates a topic from another's tiered records). The option is
+/// not stored as a topic config.
 const FORK_PARTIAL: Key =
     Key::new("loggos.fork.partial", Kind::Boolean, "Accepts that the store has lost some of the records.");
 const EXACT_TIME: Key = Key::new(FORK_EXACT, Kind::Boolean, "Takes no snapshot of an earlier time.");
@@ -130,7 +134,8 @@ impl From<ForkError> for AdminError {
     }
 }
 
-/// Creates forks of tiered topics for one request.
+/// Creates forks for one request. A fork is a new topic that begins with a tiered topic's records, by sharing
+/// its objects in remote storage.
 pub struct Forker<'a> {
     pub me: BrokerId,
     pub reporter: &'a TierStatusReporter,
@@ -139,11 +144,12 @@ pub struct Forker<'a> {
     pub dialer: &'a Dialer,
     pub trust: &'a Trust,
     pub deadline: Instant,
-    /// Whether the client may get the source's deleted records.
+    /// Whether the client is authorized to get records that were deleted from the source topic.
     pub may_undelete: bool,
 }
 
-/// The tiered topic that is forked, in its current state or as of a snapshot.
+/// The tiered topic whose records a new topic (a fork) begins with, in its current state or as of a backup
+/// snapshot.
 pub struct ForkSource {
     name: TopicName,
     id: TopicId,
@@ -156,8 +162,8 @@ pub struct ForkSource {
 }
 
 impl ForkSource {
-    /// Keeps each config that the fork inherits in the same layer as in the source. Configs that were
-    /// `requested` become overrides.
+    /// Marks which of the new topic's configs count as explicit overrides rather than defaults: those that
+    /// were `requested`, and those that are overrides in the source topic.
     pub fn keep_layers(&self, fork: &mut NewTopic, requested: &Configs) {
         let overrides = layers::overrides(&self.configs);
         layers::mark_overrides(&mut fork.configs, |name| {
@@ -166,27 +172,30 @@ impl ForkSource {
     }
 }
 
-/// The records that a fork gets from one partition of its source.
+/// The records that a forked topic gets from one partition of its source. `head` points to the remote
+/// objects, and `source_end` is the source's end offset, if known.
 #[derive(Clone, Copy, Debug)]
 struct ForkedHead {
     head: Head,
     source_end: Option<Offset>,
-    /// Whether the head begins later than the snapshot's, because the client may not get deleted records.
+    /// Whether the new partition starts later than the snapshot does, because the client isn't authorized to
+    /// get deleted records.
     omits_deleted: bool,
 }
 
-/// Where a fork's heads come from.
+/// Where a forked topic's records come from: the live source topic once it has uploaded them, or a snapshot
+/// whose records were converted to remote log objects.
 enum ForkOrigin {
     Live(Vec<UploadTarget>),
     Converted(Vec<ForkedHead>, ForkPartsGuard),
 }
 
-/// The offsets that a partition of a live source must upload before the fork.
+/// How far a partition of the source topic must upload its log before the topic can be forked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct UploadTarget {
     /// The high watermark when the fork was requested.
     high_watermark: Offset,
-    /// The offset to upload to: the part of `high_watermark` that has become stable.
+    /// The offset to upload to: the last stable offset, but at most `high_watermark`.
     end: Offset,
     log_start: Offset,
 }
@@ -245,8 +254,9 @@ impl Forker<'_> {
         let requested = match &mut spec.placement {
             TopicPlacement::Explicit(assigned) => assigned.len(),
             TopicPlacement::Automatic { partitions, factor } => {
-                // A source whose replication factor may still grow took the default factor. Its fork takes
-                // the default too, and so grows as well.
+                // Use the source's replication factor only if that was chosen explicitly, and enough brokers
+                // exist. With `loggos.replicas.grow`, the source took the default factor, which grows with
+                // the cluster. The new topic then takes the default too, and grows as well.
                 let is_chosen = !keys::loggos_replicas_grow.is_enabled(&source.configs);
                 let fits = source.replication_factor <= self.metadata.view().staying_brokers().count();
                 if *factor == -1 && is_chosen && fits {
@@ -300,7 +310,8 @@ impl Forker<'_> {
         })
     }
 
-    /// Creates `topic` as a fork. After an error there is no topic, unless the registry's response was lost.
+    /// Creates the `checked` topic as a fork of `source`. After an error there is no topic, unless the
+    /// registry's response was lost.
     pub async fn create(
         &self,
         checked: &CheckedTopic,
@@ -323,12 +334,12 @@ impl Forker<'_> {
                 // fork's log never decrease.
                 let last =
                     shares.iter().map(|share| share.head.last_epoch).fold(source.leader_epoch, Ord::max);
-                // Require the heads to exist, since garbage collection removes the heads of a fork that looks
-                // abandoned.
+                // Create the topic only if the registry still has its pointers to the remote objects (heads).
+                // Garbage collection removes the heads of a fork that takes so long that it looks abandoned.
                 let checks = [Op::Check { path: parent, version: -1 }];
                 match self.admin.create_topic_in(checked, last.next(), &checks).await {
-                    // Keep the heads after most errors: only a name conflict proves that no attempt has
-                    // created the topic.
+                    // After most errors the topic may have been created anyway, so keep its pointers to the
+                    // remote objects. Only a name conflict proves that no attempt has created the topic.
                     Err(error) if error.code != ErrorCode::TOPIC_ALREADY_EXISTS => return Err(error),
                     created => created.map(|()| report(source, &shares)),
                 }
@@ -336,7 +347,8 @@ impl Forker<'_> {
             Err(error) => Err(error),
         };
 
-        // The fork's topic is known not to exist after these errors, so nothing uses its heads.
+        // After the remaining errors the new topic is known not to exist, so remove its pointers to the
+        // remote objects, which nothing uses.
         if created.is_err() {
             let _ = walk::remove_heads(session, topic.id).await;
         }
@@ -401,7 +413,8 @@ impl Forker<'_> {
         }
     }
 
-    /// Writes the fork's heads, and returns them in the order of their partitions.
+    /// Writes the heads (the registry nodes that point to each partition's remote objects) of the new topic
+    /// `id`, and returns them in the order of their partitions.
     async fn copy_heads(
         &self,
         id: TopicId,
@@ -430,8 +443,8 @@ impl Forker<'_> {
                     batch_len = (batch_len * 2).min(BATCH_MAX);
                     conflicts = 0;
                 }
-                // Shrink the batch: in a busy source some head changes all the time, but a single head rarely
-                // does.
+                // A source partition's node has changed since it was read, so retry with fewer partitions. In
+                // a busy topic some node changes all the time, but a given node rarely does.
                 Err(RegistryError::Refused { .. }) if conflicts < CONFLICTS_MAX => {
                     batch_len = batch_len.div_ceil(4);
                     conflicts += 1;
@@ -443,8 +456,9 @@ impl Forker<'_> {
         Ok(copied)
     }
 
-    /// The fork's heads for a batch of partitions, and the checks that prove that their parts are not garbage
-    /// yet.
+    /// The new topic's heads (pointers to remote objects) for the partitions at the indexes `batch`. Also
+    /// returns the registry checks which prove, when the heads are written, that garbage collection hasn't
+    /// deleted those objects.
     async fn shares(
         &self,
         source: &ForkSource,
@@ -464,7 +478,8 @@ impl Forker<'_> {
         let mut shares = Vec::new();
         let mut checks = Vec::new();
         for ((&(id, partition), stored), goal) in keys.iter().zip(stored).zip(&goals[batch]) {
-            // The head has lost records since the upload, as after the source's deletion.
+            // The source's remote log no longer reaches the offset that was uploaded, as after the source
+            // topic's deletion.
             if !goal.is_reached_by(stored.head.end) {
                 return Err(ForkError::Overtaken.into());
             }
