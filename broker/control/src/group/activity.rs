@@ -1,5 +1,5 @@
-//! A group's recent rebalances and departures, which show operators why it is stuck. Kept in memory only.
-//! Pure.
+//! A group's recent rebalances and departed members, which show operators why the group is stuck. Kept in
+//! memory only. Pure.
 
 use std::collections::VecDeque;
 use std::time::Instant;
@@ -17,7 +17,7 @@ const DEPARTURES_MAX: usize = 5;
 /// How many characters of a client's reason for leaving are kept, as in Kafka.
 const REASON_MAX: usize = 255;
 
-/// A group's rebalances and departed members since this broker claimed the group.
+/// A group's rebalances and departed members since this broker loaded the group as its coordinator.
 #[derive(Debug, Default)]
 pub(crate) struct GroupActivity {
     rebalances: u64,
@@ -27,7 +27,8 @@ pub(crate) struct GroupActivity {
 }
 
 impl GroupActivity {
-    /// Notes the members that `event` is about to remove.
+    /// Records a departure for each member that `event` is about to remove. Call this before `machine`
+    /// handles the event. `now` and `at` are the same moment on the monotonic clock and the wall clock.
     pub(super) fn before(
         &mut self,
         machine: &GroupStateMachine,
@@ -86,20 +87,21 @@ impl GroupActivity {
         });
     }
 
-    /// Adds the client's own reason to a member's departure.
+    /// Sets the reason of the member's last recorded departure to the `reason` that the client sent
+    /// (KIP-800).
     pub(super) fn explain(&mut self, member: &str, reason: &str) {
         if let Some(departure) = self.departures.iter_mut().rfind(|one| one.member == member) {
             departure.reason = reason.chars().filter(|c| !c.is_control()).take(REASON_MAX).collect();
         }
     }
 
-    /// Notes a new generation.
+    /// Counts a rebalance, which started a new generation at the time `at`.
     pub(super) fn rebalanced(&mut self, at: Timestamp) {
         self.rebalances += 1;
         self.rebalanced_at = Some(at);
     }
 
-    /// Notes whether a rebalance waits for a member.
+    /// Records whether the group is waiting for a late member. If so, keeps the time at which the wait began.
     pub(super) fn set_waiting(&mut self, is_waiting: bool, now: Instant) {
         self.waiting_since = is_waiting.then(|| self.waiting_since.unwrap_or(now));
     }

@@ -13,8 +13,8 @@ pub type TopicIdPartition = (TopicId, PartitionId);
 /// The partitions that a member owns or is assigned.
 pub type TopicIdPartitionSet = BTreeSet<TopicIdPartition>;
 
-/// The most balancing rounds when subscriptions differ. Each round takes partitions from an overloaded
-/// member.
+/// The most passes that the `uniform` assignor makes over all partitions when the members' subscriptions
+/// differ. Each pass moves partitions from overloaded members to less loaded subscribers.
 const BALANCE_ROUNDS: usize = 64;
 
 /// The cluster's topics as the assignors see them: names, ids and partition counts.
@@ -55,7 +55,7 @@ impl AssignableTopics {
         changed.cloned().collect()
     }
 
-    /// The topics that were created, deleted or both since `earlier`.
+    /// The topics that were created, deleted or recreated since `earlier`.
     pub(super) fn created_or_deleted_since(&self, earlier: &Self) -> BTreeSet<TopicName> {
         let mut changed = self.changed_since(earlier);
         changed.retain(|name| earlier.id(name) != self.id(name));
@@ -121,7 +121,8 @@ impl Assignor {
 #[derive(Clone, Debug)]
 pub struct Subscriber {
     pub id: MemberId,
-    /// The instance id, by which a static member keeps its rank across restarts.
+    /// A static member's `group.instance.id`. The `range` assignor sorts members by this id, so that a
+    /// restarted member gets the same partitions despite its new member id.
     pub instance: Option<String>,
     pub topics: BTreeSet<TopicId>,
     /// The member's previous target assignment.
@@ -182,7 +183,8 @@ fn uniform(members: &[Subscriber], topics: &AssignableTopics) -> BTreeMap<Member
     assignment
 }
 
-/// The uniform assignment for equal subscriptions: the members' partition counts differ by at most one.
+/// Completes the `uniform` assignment for `count` members with equal subscriptions, so that their partition
+/// counts differ by at most one. `free` has the partitions that `assignment` doesn't include yet.
 fn homogeneous(
     count: usize,
     assignment: &mut BTreeMap<MemberId, TopicIdPartitionSet>,
@@ -196,7 +198,8 @@ fn homogeneous(
     let least = total / count;
     let more = total % count;
 
-    // The members that hold the most get the larger shares, so that fewer partitions move.
+    // If the partitions don't divide evenly, the members that already have the most get the extra partitions,
+    // so that fewer partitions move.
     let mut order: Vec<MemberId> = assignment.keys().cloned().collect();
     order.sort_by_key(|id| std::cmp::Reverse(assignment[id].len()));
     let shares: Vec<(MemberId, usize)> =
@@ -209,8 +212,8 @@ fn homogeneous(
         }
     }
 
-    // The shares add up to `total`, and nobody is above their share now, so `free` has exactly what is
-    // missing.
+    // Fill each member up to its share from the unassigned partitions in `free`. There are exactly enough:
+    // the shares add up to the number of partitions, and no member is above its share any more.
     for (id, share) in &shares {
         let owned = assignment.get_mut(id).expect("every member has an entry");
         while owned.len() < *share {
@@ -219,8 +222,8 @@ fn homogeneous(
     }
 }
 
-/// The uniform assignment for differing subscriptions: each partition goes to its least loaded subscriber,
-/// and is then moved as long as moving improves the balance.
+/// Completes the `uniform` assignment for members with differing subscriptions. Each unassigned partition in
+/// `free` goes to its least loaded subscriber. Then partitions move as long as that improves the balance.
 fn heterogeneous(
     members: &[Subscriber],
     assignment: &mut BTreeMap<MemberId, TopicIdPartitionSet>,
@@ -344,7 +347,7 @@ mod tests {
                 subscriptions.iter().enumerate().map(|(n, subscription)| subscriber(n, &subscribed(subscription), TopicIdPartitionSet::new())).collect();
             let assignment = assignor.assign(&members, &topics);
             assert_complete(&assignment, &members, &topics);
-            // A second run moves nothing.
+            // Running the assignor again on its own result moves no partition.
             let again: Vec<_> = members
                 .iter()
                 .map(|member| Subscriber { previous: assignment[&member.id].clone(), ..member.clone() })
@@ -365,7 +368,8 @@ mod tests {
             let (least, most) = (sizes.iter().min().expect("some"), sizes.iter().max().expect("some"));
             prop_assert!(most - least <= 1);
             for member in &new {
-                // A member that stays gives up only the excess over its new share.
+                // A member that stays in the group keeps as many of its previous partitions as its new
+                // partition count allows.
                 let kept = next[&member.id].intersection(&member.previous).count();
                 prop_assert!(kept == member.previous.len().min(next[&member.id].len()));
             }

@@ -61,10 +61,10 @@ pub struct GroupConfig {
     pub assignment_interval: Duration,
     pub streams: StreamsLimits,
     pub migration: AllowedMigrations,
-    /// The limits of share groups.
+    /// The session timeout, heartbeat interval and maximum size of share groups.
     pub share: ConsumerLimits,
     pub topics: Arc<AssignableTopics>,
-    /// Whether `loggos.group.paused.until` lies in the future.
+    /// Whether an operator has paused the group: its config `loggos.group.paused.until` lies in the future.
     pub is_paused: bool,
 }
 

@@ -24,9 +24,11 @@ use super::event::{
 use super::record::{CONSUMER, PauseStage};
 use super::static_members::check_instance;
 
-/// A standard assignor, whose user data is only a member's previous assignment.
+/// Kafka's `CooperativeStickyAssignor`. Its user data is only a member's previous assignment, so that data
+/// doesn't prevent a group's upgrade to KIP-848.
 const COOPERATIVE_STICKY: &str = "cooperative-sticky";
-/// The versions of an assignment up to this one have the same fields.
+/// The highest version of `ConsumerProtocolAssignment` that is sent to classic members. Versions 0 to 3 have
+/// the same fields.
 const ASSIGNMENT_VERSION_MAX: i16 = 3;
 
 impl ConsumerState {
@@ -57,7 +59,8 @@ impl ConsumerState {
 
         let id = match (&join.member, current_id) {
             (None, Some(old)) => {
-                // In the classic protocol, a new member always fences the current owner of its instance id.
+                // A JoinGroup without a member id replaces the member that has its instance id. Unlike
+                // KIP-848, the classic protocol doesn't require the old member to have left.
                 self.replace(now, &old, &join.new_member_id);
                 join.new_member_id.clone()
             }
@@ -81,7 +84,8 @@ impl ConsumerState {
         let member = self.members.get_mut(&id).expect("inserted above");
         let mut profile = profile(&join.info, &subscription);
         profile.info.since = member.profile.info.since;
-        // A member keeps the instance id under which `static_members` has it.
+        // Keep the member's instance id even if this JoinGroup omits it, because `static_members` still maps
+        // that id to this member.
         profile.info.instance.clone_from(&member.profile.info.instance);
         let is_resubscribed = member.profile.names != profile.names;
         member.profile = profile;
@@ -100,7 +104,7 @@ impl ConsumerState {
         GroupReply::Joined(JoinGroupResult {
             generation: Generation::new(member.epoch),
             member: id,
-            // The broker assigns, so there is no leader.
+            // The broker computes the assignments, so the response names no group leader.
             leader: MemberId::from(""),
             protocol_type: CONSUMER.to_owned(),
             protocol: protocol_of(member),
@@ -143,8 +147,9 @@ impl ConsumerState {
         if !is_same_protocol || sync.protocol.0.as_ref().is_some_and(|kind| kind != CONSUMER) {
             return GroupReply::NotSynced(ErrorCode::INCONSISTENT_GROUP_PROTOCOL);
         }
-        // A revoking member must get its reduced assignment despite its old epoch: it reaches the new epoch
-        // only after releasing the revoked partitions.
+        // Make a member with an old epoch rejoin, unless it is revoking partitions. A revoking member must
+        // get its reduced assignment now, because it reaches the new epoch only after releasing those
+        // partitions.
         if epoch > member.epoch && member.progress != ConsumerMemberState::Revoking {
             return GroupReply::NotSynced(ErrorCode::REBALANCE_IN_PROGRESS);
         }
@@ -216,7 +221,8 @@ impl ConsumerState {
         GroupReply::Left(results)
     }
 
-    /// Converts the group to a classic group once only classic members are left. The members must rejoin.
+    /// The classic group that this consumer group becomes once only classic members are left; `None` if it
+    /// can't be downgraded. The new group starts in a rebalance, so the members must rejoin.
     pub(super) fn downgraded(&self, now: Instant, limits: &ClassicLimits) -> Option<ClassicState> {
         if self.members.is_empty() || self.members.len() > limits.members {
             return None;
@@ -253,9 +259,11 @@ impl ConsumerState {
             return None;
         }
 
-        // The dirty members include members that have just left, whose registry nodes must be deleted.
+        // Carry over the members with unwritten changes. They include members that have just left, whose
+        // znodes the next write must delete.
         state.dirty.extend(self.members.dirty.iter().cloned());
-        // No member of the new state has a waiting request, so there are no actions to perform.
+        // `begin_rebalance` would only fail waiting SyncGroup requests. The new classic group has none, so
+        // its list of actions can be discarded.
         state.begin_rebalance(now, &mut Vec::new());
         Some(state)
     }
@@ -280,8 +288,8 @@ impl ConsumerState {
             let mut current =
                 ConsumerMember::new(member.id.clone(), profile(&member.info, &subscription), now);
             let assignment = if state.pause == PauseStage::Withholding {
-                // The pause has emptied the member's assignment, but the member has yet to give up its owned
-                // partitions.
+                // An operator's pause has emptied the member's assignment, but the member may not have given
+                // up its partitions yet. So use the owned partitions that its last JoinGroup reported.
                 subscription.owned
             } else {
                 consumer_protocol::assignment(&member.assignment).unwrap_or_default()
@@ -305,8 +313,9 @@ impl ConsumerState {
 
         group.members.dirty.extend(state.dirty.iter().cloned());
         group.members.is_head_dirty = true;
-        // Recompute the target now: the classic assignments may be incomplete, and a static member that only
-        // changes its protocol doesn't bump the epoch.
+        // Recompute the target assignment now, because the classic leader may have left partitions
+        // unassigned. Nothing else may trigger that: a static member that merely switches to the new protocol
+        // doesn't bump the group epoch.
         group.refresh_target();
 
         let code = ErrorCode::REBALANCE_IN_PROGRESS;

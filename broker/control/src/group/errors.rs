@@ -1,4 +1,5 @@
-//! Maps registry failures to the error codes that a group's clients receive.
+//! Maps failures of the registry (the cluster's metadata in ZooKeeper) to the error codes that a group's
+//! clients receive.
 
 use loggos_protocol::kafka::ErrorCode;
 use loggos_registry::RegistryError;

@@ -20,11 +20,11 @@ pub const JOINING: i32 = 0;
 pub const LEAVING: i32 = -1;
 /// The epoch with which a static member leaves temporarily.
 pub const LEAVING_STATIC: i32 = -2;
-/// A new group's epoch. It differs from [`JOINING`], since a member without topics gets it as its member
-/// epoch.
+/// A new group's epoch. It must differ from [`JOINING`]: a member without topics gets this value as its
+/// member epoch, and its next heartbeat must not look like a join.
 pub(super) const INITIAL_EPOCH: i32 = 1;
 
-/// The epoch of a group's next assignment. As in Kafka, the first assignment has epoch 2.
+/// The group epoch that follows `epoch`. As in Kafka, a group's first assignment has epoch 2.
 pub(super) fn next_epoch(epoch: i32) -> i32 {
     epoch.max(INITIAL_EPOCH).checked_add(1).unwrap_or(INITIAL_EPOCH)
 }
@@ -70,8 +70,8 @@ impl MemberInfo {
         }
     }
 
-    /// The stored form, without an assignment. `topics` and `pattern` fill the fields that Kafka 0.8's tools
-    /// read.
+    /// Builds a member's record for the registry, without an assignment. `topics` and `pattern` (`static` or
+    /// `white_list`) fill the fields of Kafka 0.8's ZooKeeper consumer registration, which old tools read.
     pub(super) fn into_record<'a>(
         self,
         id: MemberId,
@@ -119,7 +119,7 @@ pub struct JoinGroupParams {
     /// The id to assign to a new member. The caller generates the id, because the state machine must not use
     /// randomness.
     pub new_member_id: MemberId,
-    /// The member's details.
+    /// The member's instance id, client id, host, timeouts and assignment strategies.
     pub info: MemberInfo,
     /// `consumer` for consumers, `connect` for Connect.
     pub protocol_type: String,
@@ -133,13 +133,15 @@ pub struct JoinGroupParams {
 #[derive(Clone, Debug)]
 pub struct SyncGroupParams {
     pub caller: CallingMember,
-    /// The protocol type and name that the member expects, if its version sends them (KIP-559).
+    /// The protocol type and protocol name that the member expects, if the request's version has them
+    /// (KIP-559).
     pub protocol: (Option<String>, Option<String>),
     /// The leader's assignments; empty from other members.
     pub assignments: Vec<(MemberId, Bytes)>,
 }
 
-/// How a member identifies itself in every request after the first.
+/// The member id, instance id and generation (or member epoch) that a request such as Heartbeat, SyncGroup or
+/// OffsetCommit carries.
 #[derive(Clone, Debug)]
 pub struct CallingMember {
     pub member: MemberId,
@@ -184,7 +186,8 @@ pub enum GroupEvent {
 }
 
 impl GroupEvent {
-    /// The response to a request that a group of the type `kind` doesn't serve.
+    /// The error response to this request from a group whose type, `kind`, doesn't serve such requests.
+    /// `None` if the event is not a request.
     pub(super) fn rejected(self, kind: &str) -> Option<GroupAction> {
         let code = ErrorCode::UNKNOWN_MEMBER_ID;
         let other_kind = (ErrorCode::GROUP_ID_NOT_FOUND, format!("The group is a {kind} group."));
@@ -261,7 +264,7 @@ impl std::fmt::Debug for TopicFilter {
 #[derive(Clone, Debug)]
 pub struct ConsumerHeartbeat {
     pub member: MemberId,
-    /// The member's current epoch, or the special epoch for joining or leaving.
+    /// The member's current epoch, or 0 to join, -1 to leave, or -2 for a static member's temporary leave.
     pub epoch: i32,
     /// The member's instance id.
     pub instance: Option<String>,
@@ -287,7 +290,8 @@ pub struct ConsumerHeartbeat {
 }
 
 impl ConsumerHeartbeat {
-    /// Whether this is a full request, whose response must include the assignment.
+    /// Whether this heartbeat joins the group or sets all its main fields, as a client does after an error.
+    /// The response to such a full request must include the assignment.
     pub(super) fn is_full(&self) -> bool {
         self.epoch == JOINING
             || (self.rebalance_timeout.is_some()

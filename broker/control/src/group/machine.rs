@@ -41,8 +41,9 @@ impl GroupStateMachine {
 
     pub fn restore(config: &GroupConfig, head: HeadRecord, members: Vec<MemberRecord>, now: Instant) -> Self {
         match head.kind {
-            // `StreamsState::restore` restores a streams group that has a stored topology. Without a
-            // topology, the group starts as a classic group, and its members rejoin.
+            // A streams group gets here only if the registry has no topology for it; otherwise the caller
+            // uses `StreamsState::restore`. Such a group is restored as an empty classic group, and its
+            // members rejoin.
             Kind::Classic | Kind::Streams => {
                 Self::Classic(ClassicState::restore(config.classic.clone(), head, members, now))
             }
@@ -96,7 +97,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Converts the group if a joining member uses the other protocol.
+    /// Changes the group's type if `event` is a join with another group protocol. A classic group may become
+    /// a consumer group while it has members. The other conversions here need an empty group.
     fn convert(
         &mut self,
         now: Instant,
@@ -145,8 +147,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// When the waiting new members of a consumer group get their responses. This deadline is sooner than any
-    /// session timeout.
+    /// When a consumer group sends the heartbeat responses that it has delayed so that new members share one
+    /// assignment; `None` if no response is delayed. This deadline is sooner than any session timeout.
     pub fn new_members_due(&self) -> Option<Instant> {
         match self {
             Self::Classic(_) => None,
@@ -193,7 +195,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Whether no member has ever joined or is about to.
+    /// Whether the group is brand new: no member has ever joined, and no client has been given a member id to
+    /// join with.
     pub fn is_untouched(&self) -> bool {
         match self {
             Self::Classic(state) => state.is_untouched(),
@@ -225,7 +228,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Like [`GroupStateMachine::owners`], for these members only.
+    /// The partitions that the members `ids` own, each with its owner. Like [`GroupStateMachine::owners`],
+    /// this includes partitions that are not yet revoked.
     pub fn owners_among<'a>(
         &self,
         ids: impl Iterator<Item = &'a MemberId>,
@@ -242,7 +246,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Like [`GroupStateMachine::owners`], for the members with this `client.id` only.
+    /// The partitions that members with this `client.id` own, each with its owner. Like
+    /// [`GroupStateMachine::owners`], this includes partitions that are not yet revoked.
     pub(super) fn owners_with_client_id(&self, client_id: &str) -> BTreeMap<TopicNamePartition, MemberId> {
         match self {
             Self::Classic(state) => {
@@ -270,7 +275,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Whether a member sends ConsumerGroupHeartbeat.
+    /// Whether the member `id` uses the KIP-848 protocol (ConsumerGroupHeartbeat), and not the classic
+    /// protocol.
     pub fn uses_consumer_protocol(&self, id: &MemberId) -> bool {
         let Self::Consumer(state) = self else { return false };
         state.members.get(id).is_some_and(|member| member.classic.is_none())

@@ -1,4 +1,5 @@
-//! Presents a member-run group to Kafka's tools, as a read-only view of its registry nodes.
+//! Presents a member-run group (a group without a coordinator) to Kafka's tools, as a read-only view of its
+//! znodes in the registry.
 //!
 //! Such a group has no coordinator. Like Kafka's old ZooKeeper consumers, its members register, claim
 //! partitions and commit in the registry themselves. The records built here are only shown, so the generation
@@ -17,23 +18,27 @@ use super::machine::GroupStateMachine;
 use super::offsets::committed::OffsetsByPartition;
 use super::record::{CONSUMER, HeadRecord, Kind, MemberRecord};
 
-/// The assignment strategy that tools are shown.
+/// The assignment strategy that Kafka's tools show for a group whose members divide the partitions
+/// themselves, through the registry.
 const STRATEGY: &str = "registry";
 
-/// Presents a member-run group as a classic group.
+/// Presents a member-run group (one without a coordinator, like Kafka's old ZooKeeper consumers) as a classic
+/// group, for Kafka's tools. `stored` has the group's znodes.
 pub(super) fn as_classic(config: &GroupConfig, stored: &SeenGroup, now: Instant) -> GroupStateMachine {
     let (head, members) = records(stored);
     GroupStateMachine::restore(config, head, members, now)
 }
 
-/// The records that a classic group with the same members and assignments would have.
+/// Converts the znodes of a group without a coordinator (`stored`) to the group record and member records
+/// that a classic group with the same members and assignments would have.
 pub(super) fn records(stored: &SeenGroup) -> (HeadRecord, Vec<MemberRecord>) {
     let mut head = HeadRecord::new(Kind::Classic, Generation::new(0));
     head.protocol_type = CONSUMER.to_owned();
     head.protocol = Some(STRATEGY.to_owned());
 
     let members = stored.members.iter().map(|(id, bytes)| {
-        // An owner node names a consumer thread: the member's id, followed by the thread's number.
+        // As in Kafka 0.8, a partition's owner znode holds a consumer thread's name: the member id,
+        // optionally followed by `-` and the thread's number.
         let is_member = |owner: &[u8]| {
             let rest = owner.strip_prefix(id.as_str().as_bytes());
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(b"-"))
@@ -43,8 +48,8 @@ pub(super) fn records(stored: &SeenGroup) -> (HeadRecord, Vec<MemberRecord>) {
             owned.entry(topic.clone()).or_default().push(*partition);
         }
 
-        // Clients choose these node names, and the assignment format can't encode arbitrarily long topic
-        // names.
+        // Leave out invalid topic names. Clients create the owner znodes with any names they like, and the
+        // assignment format can't encode an overlong topic name.
         owned.retain(|topic, _| TopicName::is_valid(topic.as_str()));
         member(id, bytes, &owned)
     });

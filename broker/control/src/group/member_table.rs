@@ -19,10 +19,10 @@ pub trait ExpiringMember {
 #[derive(Clone, Debug)]
 pub struct MemberTable<M> {
     members: BTreeMap<MemberId, M>,
-    /// Members with changes that aren't in the registry yet.
+    /// Members that were changed or removed since the last write to the registry.
     ///
-    /// `insert` and `get_mut` leave it to the caller to mark a member, as some changes (a renewed session)
-    /// need no write.
+    /// `insert` and `get_mut` don't add a member to this set. The caller must, because some changes (a
+    /// renewed session) need no write.
     pub(crate) dirty: BTreeSet<MemberId>,
     /// Whether the group's own record has changes that aren't in the registry yet.
     pub(crate) is_head_dirty: bool,
@@ -61,7 +61,7 @@ impl<M: ExpiringMember> MemberTable<M> {
         Some(member)
     }
 
-    /// Whether a member has left since the last write.
+    /// Whether a member has left since the group was last written to the registry.
     pub(crate) fn has_departures(&self) -> bool {
         self.dirty.iter().any(|id| !self.members.contains_key(id))
     }
@@ -79,7 +79,8 @@ impl<M: ExpiringMember> MemberTable<M> {
         self.is_head_dirty || !self.dirty.is_empty()
     }
 
-    /// Takes the changes that must be durable before a member hears of them.
+    /// Takes the unwritten changes, for a registry write that must be durable before any member is told of
+    /// them. `head` is the group's own record, and `record` builds the stored form of a changed member.
     pub(crate) fn take_change(
         &mut self,
         head: HeadRecord,

@@ -1,4 +1,5 @@
-//! The group coordinator. A group's state is in the registry, so that any broker can take it over.
+//! The group coordinator. A group's state is in the registry (the cluster's metadata in ZooKeeper), so that
+//! any broker can take the group over.
 //!
 //! | file | job |
 //! |---|---|

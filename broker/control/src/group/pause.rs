@@ -1,8 +1,9 @@
-//! How the group state machines carry out a pause (decision 0085): a paused group's members get empty
-//! assignments, and so give up their partitions. Pure.
+//! How the group state machines carry out an operator's pause (decision 0085): a paused group's members get
+//! empty assignments, and so give up their partitions. Pure.
 //!
-//! Before each event, the state machine is compared with the pause config. Members learn of a change only
-//! through their heartbeats, which are events, so neither pausing nor resuming needs a timer.
+//! Before each event, the state machine checks `loggos.group.paused.until`, and starts or ends the pause.
+//! Members learn of a change only through their heartbeats, which are events, so neither pausing nor resuming
+//! needs a timer.
 
 use std::time::Instant;
 
@@ -18,10 +19,11 @@ use super::record::{CONSUMER, HeadRecord, Kind, PauseStage};
 
 /// The assignment strategy of Kafka Streams in the classic protocol.
 const STREAMS_STRATEGY: &str = "stream";
-/// Faust's assignment strategy.
+/// The assignment strategy of Faust, a Python stream processing library. Its members need their assignor's
+/// data, so such a group can't be paused.
 const FAUST_STRATEGY: &str = "faust";
-/// Part of the name of each sticky strategy. A sticky strategy's user data is only a hint for the next
-/// assignment, so a pause may drop it.
+/// A substring of the names of all sticky assignment strategies. Their user data is only a hint for the next
+/// assignment. So such a group can be paused, although the empty assignments of a pause drop that data.
 const STICKY: &str = "sticky";
 
 /// Why a group can't be paused.
@@ -83,7 +85,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Whether no member owns a partition, and none gets one while the group stays paused.
+    /// Whether an operator's pause has taken effect: no member owns a partition, and none gets one while the
+    /// group stays paused. Always true for an empty group.
     pub fn has_released(&self) -> bool {
         match self {
             _ if self.is_empty() => true,
@@ -97,7 +100,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// The members that a pause waits for.
+    /// The members that keep an operator's pause from taking effect, because they have yet to give up their
+    /// partitions or to finish the rebalance.
     pub(super) fn pause_holders(&self) -> Vec<(&MemberId, &MemberInfo)> {
         match self {
             _ if self.has_released() => Vec::new(),
@@ -117,7 +121,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Whether some members may have given up their partitions for a pause, and have no new assignment yet.
+    /// Whether some members may have given up their partitions because an operator paused the group, and have
+    /// no new assignment yet.
     pub(super) fn may_withhold(&self) -> bool {
         match self {
             Self::Classic(state) => state.pause == PauseStage::Released && state.phase != ClassicPhase::Empty,
@@ -126,8 +131,8 @@ impl GroupStateMachine {
         }
     }
 
-    /// Whether a member has a pause's empty assignment, even if the pause has just ended. Any position that
-    /// such a member commits is from before the pause.
+    /// Whether a member still has the empty assignment that it got when an operator paused the group, even if
+    /// the pause has just ended. Any position that such a member commits is from before the pause.
     pub fn is_withheld(&self, member: &MemberId) -> bool {
         if !self.may_withhold() {
             return false;
@@ -158,13 +163,15 @@ impl ClassicState {
 
         let needs_rebalance = match self.pause {
             PauseStage::Running | PauseStage::Resuming => self.is_paused,
-            // Force another rebalance, in which members confirm by JoinGroup that they have given up their
-            // partitions. Cooperative members rejoin by themselves, but an eager member that merely reports
-            // its last assignment would not.
+            // The members were sent empty assignments, but some still reported owned partitions. Once all
+            // have synced, force another rebalance, so that their JoinGroup confirms that they own nothing.
+            // Cooperative members rejoin by themselves, but an eager member that merely reports its last
+            // assignment as owned would not.
             PauseStage::Withholding => !self.is_paused || self.members().all(|member| member.synced),
             PauseStage::Released => !self.is_paused,
         };
-        // A rebalance that is already under way applies the pause when it ends, in `withhold_if_paused`.
+        // Start a rebalance only in a stable group. A rebalance that is already under way applies the pause
+        // or its end anyway, in `withhold_if_paused`.
         if needs_rebalance && self.phase == ClassicPhase::Stable {
             self.begin_rebalance(now, actions);
         }
@@ -172,7 +179,8 @@ impl ClassicState {
 
     /// Replaces the leader's assignments with empty assignments, while the group is paused.
     pub(super) fn withhold_if_paused(&mut self) {
-        // Check again, because these assignments may be the first to reveal the assignor's user data.
+        // Check again that the group can be paused. The leader's new assignments may be the first with
+        // assignor user data, which the members may need and empty assignments would drop.
         self.is_paused = self.is_paused && self.can_pause();
         if !self.is_paused {
             self.pause = PauseStage::Running;
@@ -184,15 +192,17 @@ impl ClassicState {
             member.assignment = nothing.clone();
         }
 
-        // Once released, the group stays released, because its offsets may have been reset. A member that
-        // still claims partitions was removed before the release, and must not commit for them.
+        // Move to `Released` once no member reports owned partitions. Never move back during the pause,
+        // because an operator may have reset the offsets since. A member that reports partitions later had
+        // been removed from the group before, and must not commit for them.
         if self.pause != PauseStage::Released {
             let is_revoking = self.members().any(|member| self.claims_partitions(member));
             self.pause = if is_revoking { PauseStage::Withholding } else { PauseStage::Released };
         }
     }
 
-    /// Whether a member kept partitions when it last joined, as cooperative members do.
+    /// Whether the member's last JoinGroup listed partitions that it still owns, as members with a
+    /// cooperative assignor do.
     fn claims_partitions(&self, member: &ClassicMember) -> bool {
         let metadata = member.metadata(self.protocol().unwrap_or_default());
         consumer_protocol::subscription(&metadata)

@@ -1,6 +1,6 @@
-//! The registry's records of a broker-run group, from which another broker can take the group over. The
-//! group's node holds the *head* record. Each member has a node of its own, which Kafka 0.8's tools can read
-//! too.
+//! How a group is stored in the registry (the cluster's metadata in ZooKeeper), so that another broker can
+//! take over as its coordinator. The group's znode holds the `HeadRecord`: the group's state without its
+//! members. Each member has a znode of its own, which Kafka 0.8's tools can read too.
 
 use std::collections::BTreeMap;
 
@@ -14,18 +14,19 @@ use super::usage_by_user::GroupCreator;
 
 pub use loggos_protocol::kafka::group_names::GroupKind as Kind;
 
-/// How far a group has carried out a pause. The stage is persisted, so that the next group coordinator also
-/// protects the resets made during the pause.
+/// How far a group has got with an operator's pause, which takes all partitions from the members. The stage
+/// is stored, so that the next group coordinator also keeps stale commits from undoing offset resets made
+/// during the pause.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum PauseStage {
     /// The group is not paused: members are assigned their partitions.
     #[default]
     Running,
-    /// Members are assigned nothing. They may still be giving up their partitions.
+    /// The group is paused, and members get empty assignments. They may still be giving up their partitions.
     Withholding,
-    /// Only in a classic group: members are assigned nothing, and all have given up their partitions. Other
-    /// group types derive this stage from their members' state.
+    /// The group is paused, and all members have given up their partitions. Only classic groups store this
+    /// stage. Other group types stay in `Withholding`, and check what their members own.
     Released,
     /// Only in a consumer group: the pause has ended, and some member still has its empty assignment.
     Resuming,
@@ -37,7 +38,7 @@ impl PauseStage {
     }
 }
 
-/// A group's record, without its members.
+/// The value of a group's znode in the registry: the group's state without its members.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeadRecord {
     version: i32,
@@ -46,7 +47,8 @@ pub struct HeadRecord {
     pub kind: Kind,
     /// The generation, or the group epoch.
     pub generation: Generation,
-    /// Whether this generation has no assignments yet, so that the members must rejoin after a takeover.
+    /// Whether this generation has no assignments yet. If so, the members must rejoin when another
+    /// coordinator loads the group.
     #[serde(default)]
     pub rebalancing: bool,
     /// The members' protocol type, such as `consumer` or `connect`.
@@ -64,15 +66,16 @@ pub struct HeadRecord {
     pub empty_since: Option<Timestamp>,
     #[serde(default, skip_serializing_if = "PauseStage::is_running")]
     pub pause: PauseStage,
-    /// When the last pause ended or will end, as far as a group coordinator has seen. No offset expires until
-    /// a retention period after this time.
+    /// When an operator's last pause of the group ended or will end, as far as a group coordinator has seen.
+    /// No offset expires until a retention period after this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pause_end: Option<Timestamp>,
     /// Whether a classic group's last assignments carry the assignor's user data besides the partitions.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub has_user_data: bool,
-    /// The user who created the group, to whom its offsets and share partitions are attributed. A group
-    /// coordinator of release 0.7.0 ignores this field, and drops it with its next write.
+    /// The user who created the group. The broker's limits count the group's offsets and share partitions as
+    /// this user's. A group coordinator of release 0.7.0 ignores this field, and drops it with its next
+    /// write.
     #[serde(default, skip_serializing_if = "GroupCreator::is_unnamed")]
     pub creator: GroupCreator,
 }
@@ -103,7 +106,8 @@ impl Record for HeadRecord {
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct MemberRecord {
-    /// The fields that tools of Kafka 0.8 read.
+    /// The fields of Kafka 0.8's ZooKeeper consumer registration, such as the subscription, which old tools
+    /// read.
     #[serde(flatten)]
     pub consumer: ConsumerRecord,
     pub id: MemberId,
@@ -120,7 +124,7 @@ pub struct MemberRecord {
     /// The member's assignment in the classic protocol, as base64.
     #[serde(default, with = "text_bytes")]
     pub assignment: Bytes,
-    /// The member's reconciliation state in a consumer group.
+    /// The member's epochs and assignments, in a consumer group (KIP-848) or a share group.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reconciling: Option<ConsumerPart>,
     /// The member's tasks in a streams group.
@@ -135,7 +139,8 @@ impl Record for MemberRecord {
 /// Partitions by topic id.
 pub(crate) type StoredPartitions = BTreeMap<String, Vec<PartitionId>>;
 
-/// The fields that only members of a consumer group have.
+/// The stored fields of a member of a consumer group (KIP-848) or share group, which a classic group's
+/// members lack.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct ConsumerPart {
     pub(super) epoch: i32,
@@ -163,7 +168,8 @@ pub struct ConsumerPart {
 #[serde(transparent)]
 pub struct Base64Bytes(#[serde(with = "text_bytes")] pub Bytes);
 
-/// A change of a group, which must be durable before any later action.
+/// A change of a group's records in the registry. It must be durable before the state machine's later
+/// actions, such as responses, are performed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct GroupRecordChange {
     pub head: HeadRecord,

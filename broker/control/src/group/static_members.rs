@@ -10,10 +10,10 @@ use loggos_protocol::kafka::ErrorCode;
 
 use super::event::{GroupRejection, unknown};
 
-/// Member ids by instance id.
+/// Each static member's current member id, by its `group.instance.id`.
 pub(super) type StaticMembers = BTreeMap<String, MemberId>;
 
-/// Checks that a static member still has its instance id.
+/// Checks that a request's instance id, if it has one, still belongs to the member `id`.
 pub(super) fn check_instance(
     static_members: &StaticMembers,
     id: &MemberId,
@@ -26,8 +26,8 @@ pub(super) fn check_instance(
     Err((ErrorCode::FENCED_INSTANCE_ID, format!("Instance id {instance} is another member's now.")))
 }
 
-/// The member that a joining static member replaces, if any. The join is rejected while that member
-/// `is_present`.
+/// The old member id that a joining static member replaces, if its instance id is in use. Fails with
+/// `UNRELEASED_INSTANCE_ID` if `is_present` says that the old member hasn't left.
 pub(super) fn predecessor(
     static_members: &StaticMembers,
     joining: &MemberId,

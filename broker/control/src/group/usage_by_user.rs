@@ -1,5 +1,5 @@
-//! Counts the committed offsets or share partitions in each user's groups. At the broker's limit, the user
-//! with the highest count is rejected first.
+//! Counts the committed offsets or share partitions in the groups that each user has created. When the broker
+//! reaches its limit, new groups of the user with the highest count are rejected first.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -105,7 +105,8 @@ impl UsageByUser {
     }
 }
 
-/// One loaded group's contribution to a [`UsageByUser`]. Dropping the value subtracts the contribution.
+/// One group's count of offsets or share partitions, which is included in a shared [`UsageByUser`] under the
+/// group's creator. Dropping this value subtracts the count again.
 #[derive(Debug, Default)]
 pub(crate) struct GroupUsage {
     holdings: Arc<Mutex<UsageByUser>>,

@@ -43,7 +43,8 @@ impl ClassicState {
         }
     }
 
-    /// A member without an id replaces a static member, gets `MEMBER_ID_REQUIRED`, or is added.
+    /// Handles a JoinGroup without a member id. The sender replaces the static member that has its instance
+    /// id, or gets `MEMBER_ID_REQUIRED` with an id to retry with, or is added to the group at once.
     fn join_new(
         &mut self,
         now: Instant,
@@ -81,8 +82,9 @@ impl ClassicState {
         request: GroupRequestId,
         actions: &mut Vec<GroupAction>,
     ) {
-        // Only dynamic members get a pending member id. Accepting such an id together with an instance id
-        // would let the client steal a static member's instance id.
+        // Add a client that returns with the member id it got with `MEMBER_ID_REQUIRED`. Only dynamic members
+        // get such an id. Accepting it together with an instance id would let the client steal a static
+        // member's instance id.
         if join.info.instance.is_none() && self.pending.contains_key(&id) {
             self.pending.remove(&id);
             self.add_member(now, id, join, request, actions);
@@ -97,8 +99,8 @@ impl ClassicState {
 
         let unchanged = self.members.get(&id).is_some_and(|member| same_protocols(&member.info, &join.info));
         let is_leader = self.leader.as_ref() == Some(&id);
-        // If the member's protocols are unchanged, assume that the last response was lost, and repeat it. But
-        // a leader that rejoins a stable group wants a new assignment.
+        // If the member's protocols are unchanged, assume that its last JoinGroup response was lost, and
+        // repeat that response. The exception is a leader that rejoins a stable group: it wants a rebalance.
         match self.phase {
             ClassicPhase::CompletingRebalance if unchanged => {
                 self.repeat_join(now, &id, request, false, actions)
@@ -125,7 +127,8 @@ impl ClassicState {
         }
         self.dirty.insert(id.clone());
         self.members.insert(id, member);
-        // The protocol type equals that of the other members, or the group was empty and may change its type.
+        // Overwriting the group's protocol type is safe: `supports_protocols` has checked that the new member
+        // has the type of the other members, and an empty group may change its type.
         self.protocol_type = Some(join.protocol_type);
 
         self.begin_rebalance(now, actions);
@@ -143,14 +146,15 @@ impl ClassicState {
         self.dirty.insert(id.clone());
         if let Some(member) = self.members.get_mut(id) {
             if let Some(earlier) = member.joining.replace(request) {
-                // The member has retried, so its earlier request fails.
+                // The member has sent JoinGroup again, so fail its earlier JoinGroup, which was still
+                // waiting.
                 actions.push(GroupAction::Reply(
                     earlier,
                     GroupReply::NotJoined(ErrorCode::REBALANCE_IN_PROGRESS, Some(id.clone())),
                 ));
             }
-            // The request may omit the instance id. Keep the id, since `static_members` still lists the
-            // member.
+            // The request may omit the instance id. Keep the member's instance id, since `static_members`
+            // still maps that id to this member.
             member.info = MemberInfo { instance: member.info.instance.take(), ..join.info };
             member.touch(now);
         }
@@ -159,8 +163,8 @@ impl ClassicState {
         self.complete_join_if_ready(now, actions);
     }
 
-    /// A static member has rejoined under a new id. The old id is fenced, and if nothing else changed there
-    /// is no rebalance (KIP-345, KIP-814).
+    /// Handles the JoinGroup of a restarted static member, which gets a new member id. Its `old` member id is
+    /// fenced. If nothing else has changed, there is no rebalance (KIP-345, KIP-814).
     fn replace_static(
         &mut self,
         now: Instant,
@@ -203,7 +207,8 @@ impl ClassicState {
 
         if self.phase == ClassicPhase::Stable && unchanged && self.protocol == Some(self.choose_protocol()) {
             actions.push(GroupAction::Persist(self.change()));
-            // A client that can't skip the assignment must not see itself as the leader.
+            // Tell a restarted leader to skip the assignment, if its client supports that (KIP-814).
+            // Otherwise `repeat_join` hides from the client that it is the leader.
             let skip_assignment = was_leader && join.supports_skipping_assignment;
             self.repeat_join(now, &id, request, skip_assignment, actions);
             return;
@@ -212,8 +217,9 @@ impl ClassicState {
         self.rejoin(now, &id, join, request, actions);
     }
 
-    /// Whether two subscriptions of a consumer differ in their topics. Their generation, owned partitions and
-    /// user data differ after every restart.
+    /// Whether a consumer's old and new subscription name different topics. The other fields of a
+    /// subscription (generation, owned partitions, user data) are ignored, because they change with every
+    /// restart.
     fn topics_differ(&self, before: &Bytes, now: &Bytes) -> bool {
         let topics =
             |bytes| consumer_protocol::subscription(bytes).map(|parsed| BTreeSet::from_iter(parsed.topics));
@@ -233,7 +239,8 @@ impl ClassicState {
         let mut joined = self.joined(id);
         let leads_again = self.phase == ClassicPhase::CompletingRebalance || skip_assignment;
         if self.leader.as_ref() == Some(id) && !leads_again {
-            // An old client that sees itself as the leader would assign again.
+            // Hide from this member that it is the leader. Otherwise its client would compute a new
+            // assignment, although the group isn't rebalancing.
             joined.leader = MemberId::from("");
             joined.members.clear();
         }
@@ -245,8 +252,8 @@ impl ClassicState {
     pub(crate) fn begin_rebalance(&mut self, now: Instant, actions: &mut Vec<GroupAction>) {
         if self.phase == ClassicPhase::PreparingRebalance {
             if let Some(limit) = self.initial_limit {
-                // A new member extends the initial delay, so that members that start together share one
-                // rebalance.
+                // During `group.initial.rebalance.delay.ms`, each new member restarts the delay, up to
+                // `limit`. So members that start together share one rebalance.
                 self.phase_deadline = Some((now + self.limits.initial_delay).min(limit));
             }
             return;
@@ -302,7 +309,8 @@ impl ClassicState {
                 if self.members.values().any(|member| member.joining.is_some()) || self.members.is_empty() {
                     self.complete_join(now, actions);
                 } else {
-                    // Only absent static members are left: wait until they rejoin or their sessions expire.
+                    // No member has rejoined, and all remaining members are static. Keep waiting until they
+                    // rejoin or their sessions expire.
                     self.phase_deadline = Some(now + self.rebalance_timeout());
                 }
             }
@@ -380,7 +388,8 @@ impl ClassicState {
         }
     }
 
-    /// Whether a joining member shares the protocol type and at least one protocol with all other members.
+    /// Whether a joining member has the group's protocol type, and offers at least one protocol that all
+    /// other members support.
     fn supports_protocols(&self, join: &JoinGroupParams) -> bool {
         let offered = &join.info.protocols;
         if join.protocol_type.is_empty() || offered.is_empty() {

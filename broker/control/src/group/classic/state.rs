@@ -45,6 +45,8 @@ impl ClassicPhase {
     }
 }
 
+/// The state machine of one classic group, whose leader (a client) assigns the partitions. Holds the group's
+/// members, generation and rebalance phase.
 #[derive(Clone, Debug)]
 pub struct ClassicState {
     pub limits: ClassicLimits,
@@ -54,22 +56,24 @@ pub struct ClassicState {
     pub protocol: Option<String>,
     pub leader: Option<MemberId>,
     pub members: BTreeMap<MemberId, ClassicMember>,
-    /// Member ids by instance id.
+    /// Each static member's current member id, by its `group.instance.id`.
     pub(crate) static_members: BTreeMap<String, MemberId>,
     /// Member ids that were handed out but haven't joined yet (KIP-394), each with its expiry time.
     pub pending: BTreeMap<MemberId, Instant>,
-    /// Until when a rebalance waits for the pending members.
+    /// Until when a rebalance waits for the clients in `pending` to join with their new member ids.
     pub(crate) pending_deadline: Option<Instant>,
-    /// When the current phase times out.
+    /// When the current step of a rebalance (waiting for JoinGroup, or for SyncGroup) times out.
     pub(crate) phase_deadline: Option<Instant>,
-    /// The latest end of an empty group's initial rebalance delay.
+    /// Set during the first rebalance of an empty group. Each joining member extends
+    /// `group.initial.rebalance.delay.ms`, but not beyond this time.
     pub(crate) initial_limit: Option<Instant>,
     /// Members with changes that aren't in the registry yet.
     pub(crate) dirty: BTreeSet<MemberId>,
-    /// Whether the group is paused, so that the leader's next assignments are replaced with empty
+    /// Whether an operator has paused the group. If so, the leader's next assignments are replaced with empty
     /// assignments.
     pub(crate) is_paused: bool,
-    /// How far the group had followed a pause when it last distributed assignments.
+    /// How far the members had got in giving up their partitions for an operator's pause, when the group last
+    /// distributed assignments.
     pub(crate) pause: PauseStage,
     /// Whether the leader's last assignments carry the assignor's user data besides the partitions.
     pub(crate) has_user_data: bool,
@@ -97,8 +101,9 @@ impl ClassicState {
         }
     }
 
-    /// Restores a group from its stored records; every session starts afresh. An interrupted rebalance
-    /// continues with a newer generation, which voids the responses of the interrupted generation.
+    /// Restores a group from its own stored record (`head`) and its members' records. Every member gets a
+    /// full session timeout. An interrupted rebalance is repeated and ends in a newer generation, so the
+    /// JoinGroup responses of the interrupted generation become invalid.
     pub fn restore(
         limits: ClassicLimits,
         head: HeadRecord,
@@ -114,8 +119,9 @@ impl ClassicState {
 
         for record in members {
             if record.reconciling.is_some() || record.streams.is_some() {
-                // This record was left by an interrupted protocol conversion that needed several writes.
-                // Delete it: the member never got a response.
+                // This is the record of a KIP-848 or streams member, left by a conversion of the group's type
+                // that was interrupted between its writes. The member never got a response, so skip the
+                // record, and mark it dirty so that the next write deletes it.
                 state.dirty.insert(record.id);
                 continue;
             }
@@ -130,7 +136,8 @@ impl ClassicState {
             state.members.insert(member.id.clone(), member);
         }
 
-        // A group coordinator of release 0.6.0 didn't store the flag, so check the assignments too.
+        // A group coordinator of release 0.6.0 didn't store `has_user_data`, so also look for user data in
+        // the members' assignments.
         state.has_user_data = head.has_user_data || state.members.values().any(ClassicMember::has_user_data);
         state.leader = state.leader.take().filter(|id| state.members.contains_key(id));
         state.phase = match (state.members.is_empty(), head.rebalancing || state.protocol.is_none()) {
@@ -221,7 +228,8 @@ impl ClassicState {
         }
     }
 
-    /// Whether no member has ever joined or is about to.
+    /// Whether the group is brand new: no member has ever joined, and no client has been given a member id to
+    /// join with.
     pub fn is_untouched(&self) -> bool {
         self.generation.raw() == 0 && self.members.is_empty() && self.pending.is_empty()
     }
@@ -257,7 +265,8 @@ impl ClassicState {
         head
     }
 
-    /// The change to persist with a generation's assignments, or when the group becomes empty.
+    /// Takes what must be written to the registry: the group's own record, and the members that have changed
+    /// or left since the last call. Used when a generation gets its assignments, or the group becomes empty.
     pub fn change(&mut self) -> GroupRecordChange {
         let dirty = std::mem::take(&mut self.dirty);
         let members = dirty.into_iter().map(|id| {

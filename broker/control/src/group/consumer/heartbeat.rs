@@ -18,7 +18,8 @@ use crate::group::record::{CONSUMER, PauseStage};
 use crate::group::static_members::{check_instance, predecessor};
 
 impl ConsumerState {
-    /// Handles a heartbeat. A new member's response waits for other new members.
+    /// Handles a ConsumerGroupHeartbeat. The response to a new member is delayed briefly, so that members
+    /// that join at about the same time share one assignment.
     pub fn heartbeat(
         &mut self,
         now: Instant,
@@ -33,8 +34,9 @@ impl ConsumerState {
                 self.members.contains_key(&beat.member) || self.members.dirty.contains(&beat.member);
             match self.apply_heartbeat(now, &beat) {
                 Ok(true) => {
-                    // A new member is persisted only together with its response, unless the registry may
-                    // have an outdated record under its id.
+                    // Don't write a new member to the registry yet: that happens just before its delayed
+                    // response. The exception is a member id under which the registry may have an outdated
+                    // record, which must be replaced now.
                     if !may_be_stored {
                         self.members.dirty.remove(&beat.member);
                     }
@@ -70,7 +72,8 @@ impl ConsumerState {
         let present = Vec::from_iter(new_members.keys().filter(|id| self.members.contains_key(*id)).cloned());
         self.members.dirty.extend(present);
 
-        // Each join bumps the group epoch, as in Kafka, though only the last epoch gets an assignment.
+        // As in Kafka, the group epoch rises by one for each new member. Only the last of these epochs gets a
+        // target assignment.
         self.epoch = (1..new_members.len()).fold(self.epoch, |epoch, _| next_epoch(epoch));
         self.bump_epoch();
 
@@ -86,8 +89,9 @@ impl ConsumerState {
         }
     }
 
-    /// Fails the delayed heartbeats, before the group becomes a classic group. Their senders have left or
-    /// have changed their protocol, and a classic group would never respond.
+    /// Fails the new members' heartbeats whose responses are still delayed. Called before the group becomes a
+    /// classic group, which would never respond to them. Their senders have left or switched to the classic
+    /// protocol.
     pub(crate) fn reject_new_members(&mut self, replies: &mut Vec<GroupAction>) {
         for (id, request) in self.new_members.take_all() {
             replies.push(GroupAction::Reply(request, GroupReply::ConsumerHeartbeat(Err(unknown(&id)))));
@@ -115,7 +119,8 @@ impl ConsumerState {
         let has_new_authorization = self.update_authorized(id, beat);
         let is_resubscribed = has_new_profile || has_new_authorization;
 
-        // A static member that rejoins with its assignment continues at once.
+        // Only a new member that owns no partitions has its response delayed. A restarted static member that
+        // has taken over its old assignment gets its response at once.
         let owns_nothing = self.members.get(id).is_some_and(|member| member.assigned.is_empty());
         let is_new = self.new_members.contains(id) || (!was_member && is_resubscribed && owns_nothing);
         if is_resubscribed && !is_new {
@@ -124,7 +129,8 @@ impl ConsumerState {
         Ok(is_new)
     }
 
-    /// Reconciles a member and builds its response. With `is_full`, the response includes the assignment even
+    /// Moves a member towards its target assignment, and builds its heartbeat response. `owned` has the
+    /// partitions that the member reports, if any. With `is_full`, the response includes the assignment even
     /// if unchanged.
     pub fn respond(
         &mut self,
@@ -138,15 +144,16 @@ impl ConsumerState {
 
         let member = self.members.get_mut(id).expect("the recipient is a member");
         member.touch(now);
-        // librdkafka resends a timed-out heartbeat unchanged, and not as a full heartbeat. So repeat the
-        // assignment: a member that has missed its revocation would block a pause until its rebalance
-        // timeout.
+        // While an operator pauses the group, repeat the assignment to a member that has yet to revoke
+        // partitions. The member may have missed the first response: librdkafka resends a timed-out heartbeat
+        // unchanged, and not as a full heartbeat. Such a member would keep its partitions, and block the
+        // pause, until its rebalance timeout.
         let holds_up_pause =
             self.pause == PauseStage::Withholding && member.progress == ConsumerMemberState::Revoking;
         let sends_assignment = is_full || holds_up_pause || member.assigned != before;
 
-        // A new target assignment is pending. Shorten the interval, or an owner would learn of its revocation
-        // up to a whole heartbeat interval late.
+        // If a new target assignment has yet to be computed, shorten the heartbeat interval of a member that
+        // owns partitions. Otherwise the member would learn of a revocation up to a whole interval late.
         let mut interval = self.limits.interval;
         if self.assignment_epoch != self.epoch && !member.assigned.is_empty() {
             interval = interval.min(self.assignment_interval);
@@ -170,8 +177,8 @@ impl ConsumerState {
         if !joins {
             check_instance(&self.static_members, &beat.member, instance)?;
         } else if let Some(old) = predecessor(&self.static_members, &beat.member, instance, is_present)? {
-            // The sender may already be a member under its own id. By joining again, it has released those
-            // partitions.
+            // The sender takes over the static member `old`. If the sender is also in the group under its own
+            // member id, remove that entry first: a member that joins again has released its partitions.
             if self.remove_member(&beat.member) {
                 self.bump_epoch();
             }
@@ -226,7 +233,8 @@ impl ConsumerState {
             session_timeout: self.limits.session,
             ..MemberInfo::new(&beat.client_id, &beat.client_host, beat.at)
         };
-        // `update_profile` applies the other fields afterwards, and so notices the new subscription.
+        // Start with no rack and no subscription. `update_profile` sets them from the same heartbeat
+        // afterwards, and so reports the subscription as changed.
         MemberProfile::new(&info, None, BTreeSet::new())
     }
 
@@ -245,7 +253,8 @@ impl ConsumerState {
         self.members.dirty.insert(new.clone());
     }
 
-    /// Applies a heartbeat's fields. Returns whether the subscription changed.
+    /// Copies a heartbeat's subscription, assignor, rack and rebalance timeout to the member. Returns whether
+    /// the subscribed topics or the assignor changed, which calls for a new target assignment.
     fn update_profile(
         &mut self,
         id: &MemberId,
@@ -298,7 +307,8 @@ impl ConsumerState {
         });
 
         let before = std::mem::replace(&mut member.authorized, authorized);
-        // `None` means that no ACLs apply, so the member subscribes to every topic that its regex matches.
+        // Compare the topics that the member effectively subscribes to. `authorized` is `None` if no ACLs
+        // apply, and then stands for all topics that the regex has `matched`.
         before != member.authorized && before.as_ref().or(matched) != member.authorized.as_ref().or(matched)
     }
 
@@ -329,7 +339,8 @@ impl ConsumerState {
             let found = matching(pattern, &self.topics)
                 .map_err(|error| (ErrorCode::INVALID_REGULAR_EXPRESSION, error.to_string()))?;
 
-            // Evict unused patterns, or a client could fill the memory with them.
+            // Evict the cached regexes that no member uses, or a client could fill the memory by sending ever
+            // new regexes.
             let used: BTreeSet<&String> =
                 self.members.values().filter_map(|member| member.profile.regex.as_ref()).collect();
             self.patterns.retain(|cached, _| used.contains(cached));

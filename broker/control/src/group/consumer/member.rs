@@ -35,8 +35,8 @@ pub struct ClassicMemberMetadata {
 /// A member's client details, timeouts and subscription.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberProfile {
-    /// The client's details. Their `protocols` are empty, because [`ClassicMemberMetadata`] stores the
-    /// protocols.
+    /// The client's id, host and timeouts. `info.protocols` is always empty here: a classic member's
+    /// assignment strategies are in [`ClassicMemberMetadata`].
     pub info: MemberInfo,
     pub rack: Option<String>,
     pub names: BTreeSet<TopicName>,
@@ -51,7 +51,8 @@ impl MemberProfile {
         Self { info, rack, names, regex: None, assignor: None }
     }
 
-    /// This member's details in terms of the classic protocol.
+    /// The member's `info` with the assignment strategies `protocols` filled in, as a classic member has
+    /// them.
     pub fn info_with(&self, protocols: Vec<MemberProtocol>) -> MemberInfo {
         MemberInfo { protocols, ..self.info.clone() }
     }
@@ -62,7 +63,8 @@ pub struct ConsumerMember {
     pub id: MemberId,
     pub profile: MemberProfile,
     pub epoch: i32,
-    /// The previous epoch, which is accepted if a response was lost.
+    /// The member's epoch before the current one. A heartbeat may still carry this epoch if the response with
+    /// the new epoch was lost.
     pub previous_epoch: i32,
     pub progress: ConsumerMemberState,
     /// The partitions that the member owns and may keep.
@@ -113,7 +115,8 @@ impl ConsumerMember {
         self.deadline = now + self.profile.info.session_timeout;
     }
 
-    /// The partitions that no other member may take.
+    /// The partitions that the member owns, including those that it has yet to revoke. No other member may
+    /// get them.
     pub fn holds(&self) -> impl Iterator<Item = &TopicIdPartition> {
         self.assigned.iter().chain(&self.revoking)
     }
@@ -136,9 +139,9 @@ impl ConsumerMember {
         self.first_deadline() <= now
     }
 
-    /// Takes the next step towards `target`, the assignment of `epoch`, and returns whether anything changed.
-    /// `owned` has the partitions that the member reports, if any; `owners` has each partition's current
-    /// owner.
+    /// Moves the member one step towards `target`, its target assignment for the assignment epoch `epoch`.
+    /// Returns whether the member changed. `owned` has the partitions that the member's heartbeat lists, if
+    /// any; `owners` has each partition's current owner.
     pub fn reconcile(
         &mut self,
         now: Instant,
@@ -160,8 +163,8 @@ impl ConsumerMember {
         self.assigned.retain(|topic_partition| target.contains(topic_partition));
         self.revoking.clear();
 
-        // A member keeps its epoch and gains nothing until it reports that it has released these partitions.
-        // Meanwhile `holds` keeps them from the other members.
+        // A member that must revoke partitions keeps its epoch and gets no new partitions until it reports
+        // that it has released them. Until then they count as its own, so no other member gets them.
         if !revoke.is_empty() && owned.is_none_or(|owned| !owned.is_disjoint(&revoke)) {
             self.revoking = revoke;
             self.owned_since.retain(|topic_partition, _| {

@@ -18,7 +18,8 @@ const MAX_WAIT: Duration = Duration::from_millis(500);
 #[derive(Clone, Debug, Default)]
 pub(crate) struct NewMembers {
     waiting: BTreeMap<MemberId, GroupRequestId>,
-    /// When the responses are due, and the latest time to which further joins can postpone them.
+    /// When the waiting members get their responses, and the latest time to which further joins can postpone
+    /// that. `None` if no member waits.
     due: Option<(Instant, Instant)>,
 }
 
@@ -27,12 +28,13 @@ impl NewMembers {
         self.waiting.contains_key(member)
     }
 
-    /// When the responses are due, unless another member joins.
+    /// When the waiting new members get their heartbeat responses, unless another join postpones that.
     pub fn due(&self) -> Option<Instant> {
         self.due.map(|(due, _)| due)
     }
 
-    /// Takes all waiting members, if their responses are due.
+    /// Removes and returns all waiting new members with their heartbeat requests, if the time to respond has
+    /// come.
     pub fn take_due(&mut self, now: Instant) -> Option<BTreeMap<MemberId, GroupRequestId>> {
         if self.due()? > now {
             return None;

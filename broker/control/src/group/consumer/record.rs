@@ -24,7 +24,8 @@ pub(crate) fn head(state: &ConsumerState) -> HeadRecord {
     head
 }
 
-/// Takes the changes that must be persisted.
+/// Takes what must be written to the registry: the group's own record, and the members that have changed or
+/// left since the last call.
 pub fn change(state: &mut ConsumerState) -> GroupRecordChange {
     let head = head(state);
     state.members.take_change(head, |id, member| record(member, state.target.get(id)))
@@ -53,7 +54,8 @@ fn record(member: &ConsumerMember, target: Option<&TopicIdPartitionSet>) -> Memb
     }
 }
 
-/// Restores a group from its stored records; every session starts afresh.
+/// Restores a group from its own stored record (`head`) and its members' records. Every member gets a full
+/// session timeout.
 pub(crate) fn restore(
     config: &GroupConfig,
     head: &HeadRecord,
@@ -78,8 +80,9 @@ pub(crate) fn restore(
         member.epoch = part.epoch;
         member.previous_epoch = part.previous_epoch;
 
-        // An interrupted change of several writes may have stored two owners of a partition. The first owner
-        // keeps the partition, and the second must wait.
+        // A large change takes several registry writes. If it was interrupted, two members' records may list
+        // the same partition. The member that is restored first keeps the partition, and the other member
+        // loses it.
         member.assigned = from_stored(&part.assigned)
             .into_iter()
             .filter(|topic_partition| taken.insert(*topic_partition))
@@ -105,7 +108,8 @@ pub(crate) fn restore(
         state.insert_member(member, target);
     }
 
-    // A topic may have grown while the group had no coordinator, and no event will report that.
+    // Recompute the target assignment: a topic may have gained partitions while the group had no coordinator,
+    // and no later event will report that.
     state.refresh_target();
     state
 }

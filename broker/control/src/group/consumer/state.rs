@@ -25,18 +25,21 @@ use crate::group::static_members::{check_instance, release_instance};
 /// The most memory that a compiled subscription regex may take, in bytes.
 const REGEX_BYTES: usize = 1 << 20;
 
+/// The state machine of one consumer group (KIP-848), whose partitions the broker assigns. Holds the group's
+/// members, epochs and target assignment, and each partition's current owner.
 #[derive(Clone, Debug)]
 pub struct ConsumerState {
     pub limits: ConsumerLimits,
     pub epoch: i32,
     pub members: MemberTable<ConsumerMember>,
-    /// Member ids by instance id.
+    /// Each static member's current member id, by its `group.instance.id`.
     pub(crate) static_members: BTreeMap<String, MemberId>,
     /// The group epoch for which `target` was computed. It catches up with the group epoch lazily, at a
     /// member's next request (KIP-1263).
     pub assignment_epoch: i32,
     pub(crate) assignment_interval: Duration,
-    /// When `target` was computed; `None` if the next assignment must not wait for the assignment interval.
+    /// When the target assignment was last computed. The next computation waits for
+    /// `consumer.assignment.interval.ms` from then; with `None` it doesn't wait.
     assigned_at: Option<Instant>,
     pub target: BTreeMap<MemberId, TopicIdPartitionSet>,
     /// Each partition's current owner. A member stays the owner until it confirms the revocation.
@@ -136,12 +139,14 @@ impl ConsumerState {
         self.epoch = next_epoch(self.epoch);
         self.members.is_head_dirty = true;
         if self.assigned_at.is_some() && !self.is_target_complete() {
-            // An unassigned partition must not wait for the assignment interval.
+            // The old target assignment no longer gives every subscribed partition to a subscriber. So allow
+            // a new assignment at once, without waiting for `consumer.assignment.interval.ms`.
             self.assigned_at = None;
         }
     }
 
-    /// Whether each subscribed partition is assigned to a subscriber, so that only the balance can improve.
+    /// Whether the target assignment still gives every subscribed partition to a member that subscribes to
+    /// it. If so, a new assignment could only improve the balance, and may wait.
     fn is_target_complete(&self) -> bool {
         let mut subscribed = BTreeSet::new();
         let mut assigned = 0;
@@ -230,7 +235,7 @@ impl ConsumerState {
         }
     }
 
-    /// Recomputes the target assignment if it no longer matches the topics.
+    /// Recomputes the target assignment now. If the result differs, adopts it and bumps the group epoch.
     pub(crate) fn refresh_target(&mut self) {
         let target = self.compute_target();
         if target != self.target {
@@ -311,7 +316,7 @@ pub struct InvalidPattern {
     source: regex::Error,
 }
 
-/// The topics whose whole names match.
+/// The topics whose whole name matches the subscription regex `pattern`.
 pub(crate) fn matching(
     pattern: &str,
     topics: &AssignableTopics,
@@ -328,8 +333,8 @@ pub fn whole_name_regex(pattern: &str) -> Result<regex::Regex, InvalidPattern> {
         .map_err(|source| InvalidPattern { pattern: pattern.to_owned(), source })
 }
 
-/// Escapes the text between `\Q` and `\E`: RE2 supports such quoting and Java's `Pattern.quote` writes it,
-/// but the `regex` crate lacks it.
+/// Rewrites each `\Q...\E` section of a regex as escaped literal text. RE2 supports such quoting and Java's
+/// `Pattern.quote` writes it, but the `regex` crate lacks it.
 fn unquoted(mut pattern: &str) -> String {
     let mut plain = String::new();
     while let Some((before, escaped)) = pattern.split_once('\\') {

@@ -1,9 +1,9 @@
-//! The queue of offset commits, which coalesces them into bounded rounds with the latest offset of each
-//! partition. Pure.
+//! The queue of offset commits. It hands them out in rounds: batches of bounded size that are each one
+//! registry write, and have only the latest offset of each partition. Pure.
 //!
 //! A commit completes once: when all its offsets, or later offsets that replaced them, are durable, or when
-//! one offset fails. Each offset refers to the cache that accepted it, so that a commit from before the group
-//! was reloaded is never mistaken for a newer commit.
+//! one offset fails. Each queued offset refers to the group's offset cache that accepted it. A reloaded group
+//! has a new cache, so a commit from before the reload is never mistaken for a newer commit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -14,20 +14,23 @@ use smallvec::SmallVec;
 
 use crate::group::TopicNamePartition;
 
-/// The most offsets in one round.
+/// The most offsets in one round, which is a batch of commits that goes to the registry in one write.
 pub const ROUND_PARTS: usize = 1024;
-/// Roughly the most bytes in one round: the amount that the coordinator proposes for one Paxos slot.
+/// Roughly the most bytes of offsets in one write to the registry. This is the amount that Loggos's
+/// ZooKeeper-compatible server replicates in one Paxos proposal.
 pub const ROUND_BYTES: usize = 256 << 10;
-/// The estimated size of an offset's registry path and numeric fields, without the client's metadata.
+/// The estimated bytes that one offset adds to a registry write: its znode's path and its numeric fields,
+/// without the client's metadata string.
 const PART_BYTES: usize = 200;
-/// The most offsets that wait for a round; further commits get a retriable error.
+/// The most offsets that may be queued for writing to the registry; further commits get a retriable error.
 pub const WAITING_PARTS: usize = 64 << 10;
 
-/// A commit's position among all that were ever submitted.
+/// Identifies an offset commit by its sequence number among all commits that were submitted to the queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetCommitTicket(u64);
 
-/// One partition's offset in a round of registry writes.
+/// One partition's offset that is to be written to the registry. `committed` is the group's offset cache that
+/// accepted it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct QueuedOffset<S> {
     pub group: GroupId,
@@ -42,7 +45,7 @@ pub struct QueuedOffset<S> {
 /// A commit that has no result yet.
 #[derive(Debug)]
 struct OpenCommit<R> {
-    /// How many of its offsets aren't durable yet.
+    /// How many of the commit's offsets aren't durable yet.
     remaining: usize,
     responder: R,
 }
@@ -50,15 +53,17 @@ struct OpenCommit<R> {
 /// The queue of offset commits that are not durable yet, each with the responder `R` that gets its result.
 #[derive(Debug)]
 pub struct OffsetCommitQueue<S, R> {
-    /// The offsets that wait for a round, oldest first.
+    /// The offsets that have not been taken for a registry write yet, oldest first.
     waiting: VecDeque<QueuedOffset<S>>,
-    /// The sequence number of each waiting offset, counted over all offsets that were ever queued.
+    /// For each group and partition in `waiting`, the sequence number of its entry among all entries that
+    /// were ever queued. Subtracting `taken` gives the index in `waiting`.
     positions: BTreeMap<(GroupId, TopicNamePartition), u64>,
-    /// The number of offsets that have left the queue for a round.
+    /// The total number of offsets that have been taken from `waiting` for registry writes.
     taken: u64,
-    /// The commits by ticket, from the oldest open one on. `None` has completed before an earlier commit.
+    /// The commits in the order of submission, starting with the oldest that has no result yet. An entry is
+    /// `None` if its commit has completed while an earlier commit has not.
     open: VecDeque<Option<OpenCommit<R>>>,
-    /// The ticket at the front of `open`.
+    /// The sequence number (ticket) of the first commit in `open`.
     first_open: u64,
 }
 
@@ -75,7 +80,8 @@ impl<S, R> Default for OffsetCommitQueue<S, R> {
 }
 
 impl<S: Clone, R> OffsetCommitQueue<S, R> {
-    /// Queues a commit of at least one offset.
+    /// Queues a commit of at least one offset. `committed` is the group's offset cache, and `complete`
+    /// returns `responder` once the commit has a result.
     ///
     /// # Errors
     /// If the queue is full. Nothing is queued then.
@@ -116,13 +122,14 @@ impl<S: Clone, R> OffsetCommitQueue<S, R> {
         Ok(())
     }
 
-    /// The number of offsets ever queued. Once rounds have taken that many, they have covered all commits
-    /// submitted until now.
+    /// The number of offsets ever queued. Once `take_round` has returned that many offsets in total, it has
+    /// returned the offsets of all commits submitted until now.
     pub fn queued(&self) -> u64 {
         self.taken + self.waiting.len() as u64
     }
 
-    /// Removes the next round of offsets from the queue. The round is empty if no offset waits.
+    /// Removes and returns the oldest queued offsets, as many as fit into one registry write. The result is
+    /// empty if no offset is queued.
     pub fn take_round(&mut self) -> Vec<QueuedOffset<S>> {
         let mut bytes = 0;
         let fits = |part: &&QueuedOffset<S>| {
@@ -148,11 +155,12 @@ impl<S: Clone, R> OffsetCommitQueue<S, R> {
         round
     }
 
-    /// Records the outcome of a write, and returns the responders of the commits that are now complete.
+    /// Records the outcome of writing offsets to the registry. `tickets` names the commits that waited for
+    /// them, once per offset. Returns the responders of the commits that have now succeeded or failed.
     pub fn complete(&mut self, tickets: &[OffsetCommitTicket], outcome: Result<(), ErrorCode>) -> Vec<R> {
         let mut completed = Vec::with_capacity(tickets.len());
         for OffsetCommitTicket(ticket) in tickets {
-            // A commit is no longer open if another of its offsets has failed.
+            // Skip a commit that already has its result, because another of its offsets has failed.
             let Some(index) = ticket.checked_sub(self.first_open) else { continue };
             let slot = &mut self.open[index as usize];
             let Some(commit) = slot else { continue };
@@ -226,8 +234,9 @@ mod tests {
     fn a_commit_accepted_before_a_new_claim_keeps_its_claim() {
         let mut commits = OffsetCommitQueue::default();
         let group = GroupId::new("g");
-        // Between the old and the new claim, another broker coordinated the group and accepted a later commit
-        // of partition 0.
+        // This broker accepts commits, loses the group, and takes it over again; "old" and "new" stand for
+        // its offset caches before and after. In between, another broker accepted a later commit of partition
+        // 0, so the queued offset of that partition must still belong to the old cache.
         for (ticket, claim, index) in [(1, "old", 0), (2, "old", 1), (3, "new", 1), (4, "new", 2)] {
             let changes = [(partition(index), at(10))].into_iter();
             commits.submit(ticket, &group, &claim, changes).expect("queued");

@@ -1,5 +1,6 @@
-//! This broker's cache of a group's committed offsets: the offsets in the registry, and the commits in
-//! flight. Request handlers share the cache with the committer task, which doesn't take the group's lock.
+//! This broker's cache of a group's committed offsets: the offsets in the registry, and the commits that are
+//! queued or being written. Request handlers share the cache with the task that writes the commits, which
+//! doesn't take the group's lock.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,14 +28,15 @@ pub(crate) fn is_current(view: &ClusterView, partition: &TopicNamePartition, rec
     view.topics.get(&partition.0).is_some_and(|topic| record.is_of(topic.id))
 }
 
-/// One group's cached offsets, with the node version that fences their writes.
+/// One group's cached offsets, with the version of the group's znode. Offset writes are conditional on that
+/// version, so they fail once another broker has taken the group over.
 #[derive(Debug)]
 pub struct OffsetCache {
-    /// The version of the group's registry node. Offset writes require this version, which fences a replaced
-    /// group coordinator.
+    /// The version of the group's znode, as this broker knows it. Offset writes are conditional on this
+    /// version. A new group coordinator raises the version, and so fences the previous coordinator's writes.
     pub fence: GroupFence,
-    /// Locked while this broker changes the group's node, because `fence` then lags the registry for a
-    /// moment.
+    /// Locked while this broker writes the group's znode. That write raises the znode's version, so the
+    /// cached version in `fence` is out of date until the response arrives.
     pub changing: Arc<tokio::sync::Mutex<()>>,
     cache: Mutex<Cache>,
     in_flight: AtomicUsize,
@@ -51,7 +53,8 @@ struct Cache {
     /// a repeated commit of the same offset renews the timestamp.
     progress: BTreeMap<TopicNamePartition, (Commit, Pace)>,
     topics: BTreeSet<TopicName>,
-    /// The latest accepted changes that aren't written yet; `None` for a deletion.
+    /// For each partition, the latest commit that is queued but not yet written to the registry; `None` for a
+    /// deletion.
     accepted: BTreeMap<TopicNamePartition, Option<OffsetRecord>>,
 }
 
@@ -64,7 +67,7 @@ impl Cache {
     }
 }
 
-/// A guard that counts one offset as in flight until it is dropped.
+/// Counts one offset of a group as queued or being written, until the guard is dropped.
 #[derive(Debug)]
 pub(crate) struct InFlightGuard(Arc<OffsetCache>);
 
@@ -137,7 +140,8 @@ impl OffsetCache {
         }
     }
 
-    /// Attributes the group's offsets to `user`, for the limit of committed offsets.
+    /// Counts the group's offsets as those of `user`, who created the group. At the broker's limit of
+    /// committed offsets, the user with the most offsets is rejected first.
     pub(crate) fn set_creator(&self, user: &GroupCreator) {
         self.cache.lock().holding.set_user(user);
     }
@@ -184,9 +188,10 @@ impl OffsetCache {
         self.cache.lock().offsets.len()
     }
 
-    /// Drops those of `offsets` that are committed already, and need no write.
+    /// Removes from a commit's `offsets` those that equal the stored offsets, and so need no write. An offset
+    /// stays if its stored record is older than `REFRESH_AFTER_MS`, so that the timestamp is renewed.
     pub(crate) fn drop_unchanged(&self, offsets: &mut OffsetsByPartition) {
-        // While commits are in flight, the stored offset may not be the latest.
+        // Drop nothing while other commits are being written: the stored offsets may be about to change.
         if !self.is_idle() {
             return;
         }
@@ -200,13 +205,13 @@ impl OffsetCache {
         });
     }
 
-    /// Whether the registry has an offset node for this partition.
+    /// Whether the registry has a znode with the group's offset for this partition.
     pub fn contains(&self, partition: &TopicNamePartition) -> bool {
         self.cache.lock().offsets.contains_key(partition)
     }
 
-    /// Whether the registry has the topic's node, which is the parent of the group's offset nodes in that
-    /// topic.
+    /// Whether the registry has the group's znode for this topic, which is the parent of the znodes with the
+    /// group's offsets in the topic.
     pub(crate) fn has_topic(&self, topic: &TopicName) -> bool {
         self.cache.lock().topics.contains(topic)
     }
@@ -216,12 +221,13 @@ impl OffsetCache {
         self.cache.lock().accepted.insert(partition.clone(), value.cloned());
     }
 
-    /// A partition's record once all accepted changes are written.
+    /// The offset record that a partition will have once all queued commits and deletions are written.
     pub fn latest(&self, partition: &TopicNamePartition) -> Option<OffsetRecord> {
         self.cache.lock().latest(partition).cloned()
     }
 
-    /// The partitions in which a transaction has a pending offset, written or accepted.
+    /// The partitions for which the transaction `key` has sent an offset that still awaits the transaction's
+    /// end. Includes offsets that are queued and not written yet.
     pub(crate) fn pending_of(&self, key: TransactionKey) -> BTreeSet<TopicNamePartition> {
         let cache = self.cache.lock();
         let accepted =
@@ -234,14 +240,15 @@ impl OffsetCache {
         found.map(|(partition, _)| partition.clone()).collect()
     }
 
-    /// The transactions that have pending offsets, written or accepted.
+    /// The transactional ids with offsets in this group that still await their transaction's end. Includes
+    /// offsets that are queued and not written yet.
     pub(crate) fn pending_transactions(&self) -> BTreeSet<TransactionalId> {
         let cache = self.cache.lock();
         let records = cache.offsets.values().chain(cache.accepted.values().flatten());
         records.flat_map(OffsetRecord::pending).map(|one| one.transactional_id.clone()).collect()
     }
 
-    /// The offset records that these partitions will have once all accepted changes are written.
+    /// The offset records that these partitions will have once all queued commits and deletions are written.
     pub(crate) fn latest_of<'a>(
         &self,
         partitions: impl Iterator<Item = &'a TopicNamePartition>,
@@ -252,7 +259,8 @@ impl OffsetCache {
             .collect()
     }
 
-    /// Whether the registry has a pending offset of this transaction for a partition.
+    /// Whether the partition's stored record has an offset of the transaction `key` that still awaits the
+    /// transaction's end.
     pub(crate) fn is_pending(&self, partition: &TopicNamePartition, key: TransactionKey) -> bool {
         self.cache
             .lock()
@@ -261,7 +269,8 @@ impl OffsetCache {
             .is_some_and(|record| record.pending().iter().any(|one| one.key == key))
     }
 
-    /// Whether any of `offsets` is lower than the last accepted offset of its partition.
+    /// Whether committing `offsets` would move any partition back, below the last offset that was accepted
+    /// for it.
     pub(crate) fn would_rewind(&self, offsets: &OffsetsByPartition) -> bool {
         let cache = self.cache.lock();
         offsets.iter().any(|(partition, record)| {
@@ -269,10 +278,12 @@ impl OffsetCache {
         })
     }
 
-    /// Records that a commit or deletion is durable. Returns whether the topic's last offset was deleted.
+    /// Updates the cache after a partition's commit, or with `None` its deletion, has become durable. Returns
+    /// whether a deletion has left the group without offsets in that topic.
     pub fn written(&self, partition: &TopicNamePartition, value: Option<OffsetRecord>) -> bool {
         let mut cache = self.cache.lock();
-        // An accepted value that differs is a later change, which is still to be written.
+        // Remove the partition's queued value only if it is the value that was just written. A different
+        // value is from a later commit, which is still to be written.
         if let Entry::Occupied(accepted) = cache.accepted.entry(partition.clone())
             && *accepted.get() == value
         {

@@ -1,8 +1,8 @@
 //! The task that writes offset commits to the registry. Commits are batched in rounds: while one round is in
 //! flight, the next accumulates.
 //!
-//! A round is one ZooKeeper `multi` for all its groups, conditional on the version of each group's node. A
-//! group whose write fails doesn't affect the other groups. Callers have validated the commits.
+//! A round is one ZooKeeper `multi` for all its groups, conditional on the version of each group's znode. If
+//! one group's write fails, the round is retried without that group. Callers have validated the commits.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,7 +28,8 @@ loggos_metrics::declare! {
         "Committed offsets that were written";
 }
 
-/// Queues the offset commits of all groups, and writes them to the registry in rounds.
+/// Queues the offset commits of all groups, and writes them to the registry in batches, one ZooKeeper `multi`
+/// at a time.
 pub(crate) struct OffsetCommitter {
     store: GroupStore,
     commits: Mutex<OffsetCommitQueue<InFlightGuard, Responder>>,
@@ -45,7 +46,8 @@ impl OffsetCommitter {
         Self { store, commits: Mutex::default(), wake: Notify::new(), finished: watch::Sender::new(0) }
     }
 
-    /// Queues changes of a group's offsets. The receiver completes when they are durable.
+    /// Queues commits of a group's offsets, or with `None` deletions, and notes them in the group's cache
+    /// `committed`. The returned receiver completes when they are durable or have failed.
     pub(crate) fn submit(
         &self,
         group: &GroupId,
@@ -58,7 +60,8 @@ impl OffsetCommitter {
             return Ok(receiver);
         }
 
-        // The iterator is lazy, so that the cache accepts no change if the queue is full.
+        // Note each change in the group's cache as the queue takes it. `inspect` is lazy, so if the queue is
+        // full and rejects the commit, the cache stays unchanged.
         let changes = changes.inspect(|(partition, value)| committed.accept(partition, value.as_ref()));
         self.commits.lock().submit(sender, group, &InFlightGuard::new(committed), changes)?;
         self.wake.notify_one();
@@ -72,13 +75,13 @@ impl OffsetCommitter {
         let _ = self.finished.subscribe().wait_for(|finished| *finished >= queued).await;
     }
 
-    /// Waits until `condition` holds, checking it after each round.
+    /// Waits until `condition` holds, checking it again after each batch of offsets has been written.
     pub async fn wait_for(&self, condition: impl Fn() -> bool) {
         // The wait can't fail, because the channel's sender lives as long as `self`.
         let _ = self.finished.subscribe().wait_for(|_| condition()).await;
     }
 
-    /// Writes rounds until the task is cancelled.
+    /// Writes the queued offsets to the registry, one batch at a time, until the task is cancelled.
     #[boxed]
     pub async fn run(self: Arc<Self>) {
         let rounds_total = GROUP_COMMIT_ROUNDS_TOTAL.handle();
@@ -100,10 +103,10 @@ impl OffsetCommitter {
         }
     }
 
-    /// Writes a round of offsets. If some offsets fail, the others are written without them.
+    /// Writes a batch of offsets to the registry. If some offsets fail, the others are written without them.
     ///
     /// An offset is acknowledged only after the registry has written it, on the condition that the group's
-    /// node has the version that this broker knows. A broker that takes the group over raises that version
+    /// znode has the version that this broker knows. A broker that takes the group over raises that version
     /// before it reads, and so loads every acknowledged offset.
     async fn write(&self, round: Vec<InFlight>) {
         let mut work = vec![round];
@@ -113,8 +116,8 @@ impl OffsetCommitter {
             if parts.is_empty() {
                 continue;
             }
-            // Fail at once: the write would block until the registry session expires, while another broker
-            // may already coordinate the groups.
+            // While the registry is disconnected, fail the commits at once. The write would block until the
+            // session expires, and another broker may already coordinate the groups.
             if !self.store.session().is_connected() {
                 self.fail(parts, ErrorCode::COORDINATOR_NOT_AVAILABLE);
                 continue;
@@ -125,8 +128,10 @@ impl OffsetCommitter {
                 Ok(()) => self.on_written(parts).await,
                 Err(RoundFailure::Fenced(group)) => {
                     let version = written.iter().find(|part| part.group == group).map(|part| part.version);
-                    // This broker's own rebalance may have raised the node's version. Wait for the
-                    // rebalance's write, and block further changes of the node until the retry is done.
+                    // The version check of the group's znode has failed. The cause may be a rebalance on this
+                    // broker, and not a takeover by another broker. So take the `changing` lock, which waits
+                    // for the rebalance's write and blocks further writes of the znode until the retry is
+                    // done.
                     if !frozen.contains_key(&group)
                         && let Some(part) = parts.iter().find(|part| part.group == group)
                     {
@@ -159,13 +164,14 @@ impl OffsetCommitter {
         }
     }
 
-    /// Fails the offsets of groups that this broker no longer coordinates.
+    /// Removes from `parts` the offsets that must not or need not be written. Offsets whose group's cache is
+    /// invalid, as after a takeover, fail with `NOT_COORDINATOR`.
     fn drop_invalid(&self, parts: &mut Vec<InFlight>) {
         let is_valid =
             |part: &InFlight| !part.committed.is_invalid() && part.committed.fence.version().is_some();
         self.fail(parts.extract_if(.., |part| !is_valid(part)).collect(), ErrorCode::NOT_COORDINATOR);
 
-        // An absent offset needs no deletion.
+        // Deleting an offset that isn't stored needs no write, so acknowledge such deletions at once.
         let is_noop = |part: &InFlight| part.value.is_none() && !part.committed.contains(&part.partition);
         for part in parts.extract_if(.., |part| is_noop(part)) {
             part.committed.written(&part.partition, None);
@@ -189,13 +195,13 @@ impl OffsetCommitter {
             written.extend(tickets);
         }
 
-        // Respond only after the loop has dropped the in-flight guards, so that a client's next request
-        // doesn't find its group busy.
+        // Respond only now that the loop has dropped each offset's `InFlightGuard`. Otherwise a client's next
+        // request could find that its acknowledged commit still counts as in flight.
         self.respond(&written, Ok(()));
     }
 
-    /// Fails the commits of `parts`, and forces a reload of their groups: each group's cache has accepted a
-    /// change that the registry may or may not have.
+    /// Fails the commits that wait for the offsets in `parts`, and forces a reload of their groups. Each
+    /// group's cache has noted a change that the registry may or may not have.
     fn fail(&self, parts: Vec<InFlight>, code: ErrorCode) {
         for part in parts {
             part.committed.invalidate();
@@ -212,18 +218,19 @@ impl OffsetCommitter {
     }
 }
 
-/// Converts a round's offsets to registry writes. Each write says whether its nodes exist already.
+/// Converts a batch of queued offsets to registry writes. Each write says whether the offset's znode and its
+/// parent exist already, or must be created.
 fn wire_parts(parts: &[InFlight]) -> Vec<CommitPart> {
     let mut created_topics = BTreeSet::new();
-    // Read each group's node version once, so that all its writes agree even if the version changes
-    // meanwhile.
+    // Read the cached version of each group's znode only once. All writes of a group are then conditional on
+    // the same version, even if a rebalance changes it meanwhile.
     let mut versions: BTreeMap<&GroupId, i32> = BTreeMap::new();
     let wire = parts.iter().map(|part| {
         let group = &part.group;
         let topic = &part.partition.0;
         let committed = &part.committed;
-        // The version exists: `drop_invalid` has checked it, and a group with commits in flight is not
-        // deleted.
+        // The version is never `None` here: `drop_invalid` has removed the offsets of groups without a znode,
+        // and a group with commits in flight is not deleted.
         let version = *versions.entry(group).or_insert_with(|| committed.fence.version().unwrap_or_default());
         let exists = committed.contains(&part.partition);
         let first_of_topic =

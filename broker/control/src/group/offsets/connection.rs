@@ -28,8 +28,8 @@ impl PartialEq for ClientConnection {
 }
 
 impl ClientConnection {
-    /// How long a possibly abandoned request is held, to see whether its connection closes. The close can
-    /// arrive one round trip of a distant client after the request.
+    /// How long the broker delays a request that its client may have abandoned, to see whether the connection
+    /// closes. The close may arrive as much as one network round trip after the request.
     pub const HOLD: Duration = Duration::from_millis(100);
 
     pub fn close(&self) {

@@ -15,14 +15,15 @@ const ENTRIES_PER_LINE: usize = 200;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum OffsetChangeCause {
     Reset,
-    /// A commit that names no member and is not marked as a reset. Kafka's tools and standalone consumers
-    /// send such commits.
+    /// An OffsetCommit that names no group member, and lacks the tagged field with which Loggos's tools mark
+    /// a reset. Kafka's tools and standalone consumers send such commits.
     OutsideCommit,
     Deletion,
     Expiry,
 }
 
-/// Logs the committed offsets among `records`.
+/// Logs the committed offsets in `records`, which are about to be replaced or deleted, so that an operator
+/// can restore them. Skips records without a committed offset.
 pub(crate) fn log_records(
     group: &GroupId,
     cause: OffsetChangeCause,
@@ -32,7 +33,8 @@ pub(crate) fn log_records(
     log_offsets(group, cause, committed.map(|(partition, record)| (partition, record.offset)));
 }
 
-/// Logs a group's former offsets. All lines of one call have the same `at` field.
+/// Logs a group's offsets that are about to be replaced or deleted. All log lines of one call have the same
+/// timestamp in their `at` field, which shows that they belong together.
 pub(crate) fn log_offsets(
     group: &GroupId,
     cause: OffsetChangeCause,

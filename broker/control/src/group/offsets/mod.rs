@@ -1,4 +1,5 @@
-//! The cache of committed offsets, and their writes to the registry. The requests are in `ownership`.
+//! The cache of committed offsets, and their writes to the registry. The handlers of OffsetCommit and
+//! OffsetFetch are in the module `ownership`.
 //!
 //! | file | job |
 //! |---|---|

@@ -1,5 +1,5 @@
-//! Protects offsets that were reset while their group was paused from commits that would undo the reset
-//! (decision 0085). Pure.
+//! An operator can pause a group, which takes the partitions from its running members, and then reset its
+//! offsets. This module keeps the members' commits from undoing such a reset (decision 0085). Pure.
 //!
 //! Applications keep their positions from before a pause, and commit them during and after the pause. An
 //! error would crash many applications, so such a commit is acknowledged and dropped. Dropping is safe
@@ -14,46 +14,56 @@ use loggos_protocol::kafka::group_pause::UPTAKE_TIMEOUT;
 
 use crate::group::TopicNamePartition;
 
-/// How many positions from before a reset are remembered per partition. Each member of a group may repeat a
-/// different position.
+/// How many consumer positions from before an offset reset are remembered per partition, to recognize commits
+/// that would undo the reset. Each member of a group may keep committing a different position.
 const OLD_POSITIONS_MAX: usize = 8;
 
-/// A group's partitions whose offsets were reset during a pause. Kept in memory only, so a group coordinator
-/// that takes a paused group over assumes that every partition was reset.
+/// The partitions whose offsets an operator has reset while the group was paused (its members had no
+/// partitions). Kept in memory only, so a group coordinator that takes a paused group over assumes that every
+/// partition was reset.
 #[derive(Debug, Default)]
 pub(crate) struct PausedOffsetResets(BTreeMap<TopicNamePartition, PartitionReset>);
 
-/// Whether the partition's next owner has fetched the offset that the reset has set.
+/// After an operator has reset a partition's offset: whether the member that owns the partition has read the
+/// new offset with OffsetFetch.
 #[derive(Debug, PartialEq, Eq)]
 enum ResetFetchState {
-    /// No owner has fetched the offset yet.
+    /// No member that owns the partition has read the new offset with OffsetFetch yet.
     Awaited {
-        /// When a commit of an owner was first dropped. The timeout starts here and not at the assignment,
-        /// because a member that is slow to poll owns the partition long before it commits or fetches. A
-        /// later owner doesn't restart the timeout, or a job that rejoins for each run would never have a
-        /// commit stored.
+        /// When a commit by the partition's owner was first acknowledged without being stored. From then the
+        /// owner has `UPTAKE_TIMEOUT` to fetch the new offset; afterwards its commits are stored anyway.
+        ///
+        /// The timeout doesn't start at the assignment, because a member that is slow to poll owns the
+        /// partition long before it commits or fetches. A later owner doesn't restart the timeout, or a job
+        /// that rejoins for each run would never have a commit stored.
         first_dropped_at: Option<Instant>,
     },
     Fetched,
-    /// An owner has committed after [`UPTAKE_TIMEOUT`] without an OffsetFetch, so the application evidently
-    /// stores its positions itself.
+    /// The partition's owner has kept committing for [`UPTAKE_TIMEOUT`] without reading the new offset with
+    /// OffsetFetch. The application evidently keeps its positions outside Kafka, so its commits are stored
+    /// again.
     Ignored,
 }
 
 #[derive(Debug)]
 struct PartitionReset {
     uptake: ResetFetchState,
-    /// The offset that the reset has replaced.
+    /// The partition's committed offset just before the operator's reset, if known.
     former: Option<Offset>,
-    /// The offsets of dropped commits, and those that earlier resets have replaced. The newest is last.
+    /// Positions that members may have kept from before the reset: the offsets of commits that were
+    /// acknowledged but not stored, and the offsets that earlier resets replaced. The newest is last.
     old_positions: VecDeque<OldPosition>,
-    /// The last dropped commit above the stored offset, unless the owner has fetched since.
+    /// The offset of the last commit that was acknowledged but not stored, although it was above the stored
+    /// offset. Cleared when the partition's owner sends OffsetFetch.
     dropped_advance: Option<Offset>,
-    /// The offset that was stored when a commit was last dropped.
+    /// The partition's stored offset at the time when a commit was last dropped (acknowledged but not
+    /// stored). If the stored offset differs later, something else has moved it, and the old positions are
+    /// forgotten.
     protected: Option<Offset>,
 }
 
-/// An offset that a member may have kept from before a reset.
+/// A consumer position that a member may have kept from before an offset reset, with the number of its
+/// commits that were acknowledged but not stored.
 #[derive(Clone, Copy, Debug)]
 struct OldPosition {
     offset: Offset,
@@ -63,18 +73,18 @@ struct OldPosition {
 /// How the member that sends a commit relates to the partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CommitSender {
-    /// The member still has the empty assignment that a pause gave it.
+    /// The member still has the empty assignment that it got when an operator paused the group.
     Withheld,
     Owner,
-    /// The member has a real assignment again, which doesn't include the partition.
+    /// The member has got a normal assignment since the group was resumed, but doesn't own this partition.
     OtherMember,
 }
 
 /// A member's non-transactional commit for one partition that already has a committed offset.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct MemberCommit {
-    /// `Owner` and `OtherMember` differ only while the partition [awaits a
-    /// fetch](PausedOffsetResets::awaits_fetch).
+    /// Whether the committing member owns the partition. `Owner` and `OtherMember` are treated differently
+    /// only until the owner has [fetched the reset offset](PausedOffsetResets::awaits_fetch).
     pub sender: CommitSender,
     pub offset: Offset,
     pub stored: Offset,
@@ -86,13 +96,15 @@ impl PartitionReset {
         self.former == Some(offset) || self.old_positions.iter().any(|old| old.offset == offset)
     }
 
-    /// Whether commits of `offset` were dropped more than once. An application that commits its whole map of
-    /// positions in a loop causes such repeats.
+    /// Whether more than one commit of `offset` was dropped (acknowledged but not stored). An application
+    /// that periodically commits all its remembered positions causes such repeats.
     fn is_repeated(&self, offset: Offset) -> bool {
         self.old_positions.iter().any(|old| old.offset == offset && old.dropped_commits > 1)
     }
 
-    /// Makes `offset` the newest old position, and adds to the count of its dropped commits.
+    /// Remembers `offset` as a position that a member may have kept from before the reset, and adds
+    /// `dropped_commits` to the count of its commits that weren't stored. Evicts the oldest position if the
+    /// list is full.
     fn remember(&mut self, offset: Offset, dropped_commits: u8) {
         let index = self.old_positions.iter().position(|old| old.offset == offset);
         let known = index.and_then(|index| self.old_positions.remove(index));
@@ -118,8 +130,9 @@ impl PartitionReset {
         }
     }
 
-    /// Called once the stored offset has moved: a later commit of an old position is then the application's
-    /// own choice.
+    /// Forgets the members' positions from before the reset, so that commits of them are stored again. Called
+    /// once the stored offset has moved on from the reset: a later commit of such a position is the
+    /// application's own choice.
     fn forget_old_positions(&mut self) {
         self.former = None;
         self.old_positions.clear();
@@ -131,7 +144,8 @@ impl PartitionReset {
         matches!(self.uptake, ResetFetchState::Awaited { .. })
     }
 
-    /// Whether the commit is the owner's, and the time for fetching the new offset is over.
+    /// Whether `commit` shows that the partition's owner ignores the reset: the owner still hasn't fetched
+    /// the new offset, `UPTAKE_TIMEOUT` after its first commit was dropped.
     fn is_ignored_by(&self, commit: MemberCommit) -> bool {
         let ResetFetchState::Awaited { first_dropped_at: Some(first_dropped_at) } = self.uptake else {
             return false;
@@ -152,14 +166,19 @@ impl PartitionReset {
 
         let is_advance = commit.offset > commit.stored;
         match self.uptake {
-            // After a rewind, an old position may also be the end of the replay, which must be stored. But
-            // storing a position that the application repeats in a loop would skip the replay at the next
-            // restart. If the repeated position is the replay's true end, dropping it only leaves lag until
-            // the next record.
+            // The owner has fetched the reset offset, and this commit is higher. After a reset backwards,
+            // that may be real progress even if it equals a position from before the reset, since the replay
+            // ends there. So drop only a position that the application has been committing repeatedly:
+            // storing it would skip the replay at the next restart. If that position is the replay's true
+            // end, dropping it only leaves lag until the next record.
             ResetFetchState::Fetched if is_advance => self.is_repeated(commit.offset),
-            // After a reset forwards, an application repeats its old position until it receives a record.
+            // This commit is below the stored offset. Drop it if it is a position from before the reset:
+            // after a reset forwards, an application keeps committing its old position until it receives a
+            // record.
             ResetFetchState::Fetched => self.is_outdated(commit.offset),
-            // An owner that stores its own positions has kept reading, so its dropped commits are not stale.
+            // The owner never fetched the reset offset, so it keeps its own positions and has continued
+            // reading. Its commits are current, so store them. Drop only a commit back to the very offset
+            // that the reset replaced.
             ResetFetchState::Awaited { .. } | ResetFetchState::Ignored => {
                 !is_advance && self.former == Some(commit.offset)
             }
@@ -183,7 +202,8 @@ impl PausedOffsetResets {
             protected: None,
         };
 
-        // A member may still repeat its position from before an earlier reset.
+        // If the partition was reset before, keep the positions from before that earlier reset too: a member
+        // may still commit them.
         if let Some(earlier) = self.0.remove(&partition) {
             reset.old_positions = earlier.old_positions;
             if let Some(offset) = earlier.former {
@@ -193,7 +213,8 @@ impl PausedOffsetResets {
         self.0.insert(partition, reset);
     }
 
-    /// Notes that a partition's owner has fetched its offset.
+    /// Notes that the member that owns a partition has read the partition's offset with OffsetFetch, and so
+    /// knows of any reset.
     pub(crate) fn note_fetch(&mut self, partition: &TopicNamePartition) {
         if let Some(reset) = self.0.get_mut(partition) {
             reset.uptake = ResetFetchState::Fetched;
@@ -201,17 +222,20 @@ impl PausedOffsetResets {
         }
     }
 
-    /// Whether the partition's commits are dropped until its owner fetches the new offset.
+    /// Whether the partition's offset was reset, and its owner has yet to read the new offset with
+    /// OffsetFetch. Until then, commits for the partition are acknowledged but not stored.
     pub(crate) fn awaits_fetch(&self, partition: &TopicNamePartition) -> bool {
         self.0.get(partition).is_some_and(PartitionReset::awaits_fetch)
     }
 
-    /// Whether a commit is to be dropped, because it would undo a reset.
+    /// Decides whether a member's commit must be acknowledged without being stored, because it would undo an
+    /// operator's offset reset. Remembers the offset of such a commit.
     pub(crate) fn drops(&mut self, partition: &TopicNamePartition, commit: MemberCommit) -> bool {
         let Some(reset) = self.0.get_mut(partition) else { return false };
 
-        // Transactions, commits without a member and resets of a stopped group change the stored offset
-        // without passing through here.
+        // If the stored offset has moved since the last dropped commit, the positions from before the reset
+        // no longer matter. Transactions, commits without a member and resets of a stopped group all move it
+        // without calling this function.
         if reset.protected.is_some_and(|protected| protected != commit.stored) {
             reset.forget_old_positions();
         }
@@ -236,8 +260,9 @@ impl PausedOffsetResets {
         self.0.get(partition).is_some_and(|reset| reset.is_outdated(offset))
     }
 
-    /// Forgets a partition's reset once no commit can undo it. Call only when no member still has a pause's
-    /// empty assignment.
+    /// Stops tracking a partition's offset reset once no commit can undo it: the owner has fetched the new
+    /// offset, and no old position is remembered. Call only when no member still has the empty assignment
+    /// from the group's pause.
     pub(crate) fn forget_if_settled(&mut self, partition: &TopicNamePartition) {
         let is_settled = |reset: &PartitionReset| {
             reset.uptake == ResetFetchState::Fetched
@@ -249,14 +274,16 @@ impl PausedOffsetResets {
         }
     }
 
-    /// Forgets the resets that the partitions' owners have overridden. Such resets are kept until the next
-    /// pause begins, because the reset command warns of every [unfetched](Self::unfetched) reset.
+    /// Stops tracking the offset resets that had no effect, because the partition's owner never fetched the
+    /// new offset and has committed over it. Called when the group is next paused. Until then they stay
+    /// [unfetched](Self::unfetched), so that the command that reset the offsets can warn of them.
     pub(crate) fn forget_overridden(&mut self) {
         self.0.retain(|_, reset| reset.uptake != ResetFetchState::Ignored || reset.former.is_some());
     }
 
-    /// The partitions whose committed offsets don't advance because commits are dropped, each with the last
-    /// dropped offset.
+    /// The partitions whose committed offset is stuck at a reset, because higher commits are acknowledged but
+    /// not stored. Each comes with the last such commit's offset. `stored_offset` returns a partition's
+    /// committed offset.
     pub(crate) fn dropped_advances(
         &self,
         stored_offset: impl Fn(&TopicNamePartition) -> Option<Offset>,
@@ -267,7 +294,8 @@ impl PausedOffsetResets {
         })
     }
 
-    /// The partitions whose new offsets no owner has fetched.
+    /// The partitions whose offsets were reset, and whose owners have not read the new offset with
+    /// OffsetFetch.
     pub(crate) fn unfetched(&self) -> impl Iterator<Item = &TopicNamePartition> {
         self.0
             .iter()
@@ -388,7 +416,8 @@ mod tests {
         partition.resets.note_fetch(&id());
         assert_eq!(partition.commit(Owner, 10), 0);
 
-        // The group is stopped, and reset without a pause.
+        // Simulate a tool that sets the offset to 5 while the group has no members. That changes the stored
+        // offset without telling `resets`.
         partition.stored = 5;
         assert_eq!(partition.dropped_advance(), None);
         assert_eq!(partition.commit(Owner, 10), 10);
@@ -425,7 +454,8 @@ mod tests {
         assert_eq!(partition.commit(OtherMember, 12), 12);
         assert_eq!(partition.resets.unfetched().count(), 1);
 
-        // The next pause has no reset.
+        // The group is paused again, and this time no offset is reset. So a commit during that pause is
+        // stored.
         partition.resets.forget_overridden();
         assert_eq!(partition.commit(Withheld, 13), 13);
     }

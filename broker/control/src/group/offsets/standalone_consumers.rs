@@ -1,6 +1,6 @@
 //! Tracks the clients that commit offsets for a group without members: standalone consumers, which assign
-//! partitions themselves, and other projects' tools. Both send the same requests, but a tool commits once and
-//! disconnects.
+//! partitions themselves, and third-party tools that reset offsets. Both send the same requests, but a tool
+//! commits once and disconnects.
 
 use std::time::{Duration, Instant};
 

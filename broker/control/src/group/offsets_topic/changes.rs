@@ -1,6 +1,7 @@
-//! Watches all groups in the registry, whichever brokers coordinate them, and yields the records that bring
-//! `__consumer_offsets` up to date. Only a key and a hash are kept per offset, and no values: a key that
-//! changes several times before it is read yields one record.
+//! Watches all groups in the registry (the cluster's metadata in ZooKeeper), whichever brokers coordinate
+//! them, and yields the records that bring `__consumer_offsets` up to date. Only a key and a hash are kept
+//! per offset, and no values. So an offset that changes several times before its znode is read yields one
+//! record.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -21,9 +22,9 @@ use crate::group::member_run;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::metadata::ClusterView;
 
-/// The most offsets that are read at once.
+/// The most offset znodes that are read from the registry in one batch.
 const OFFSET_READS: usize = 128;
-/// The most members that are read at once.
+/// The most znodes of a group's members that are read from the registry concurrently.
 const MEMBER_READS: usize = 16;
 /// How often all groups are read again from an external ZooKeeper that lacks persistent watches.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,14 +32,14 @@ const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// A record for `__consumer_offsets`: its key, and its value unless the record is a tombstone.
 pub type OffsetsTopicRecord = (Vec<u8>, Option<Vec<u8>>);
 
-/// What `__consumer_offsets` contains so far: the hash of each key's last value. `None` stands for a registry
-/// node that has nothing to publish yet.
+/// What `__consumer_offsets` contains so far: the hash of each key's last value. The hash is `None` for a key
+/// whose znode exists but has no value in the topic, such as an offset whose transaction hasn't committed.
 #[derive(Debug, Default)]
 pub struct OffsetsTopicContents(BTreeMap<OffsetsTopicKey, Option<u64>>);
 
 impl OffsetsTopicContents {
-    /// Applies the topic's next record. Ignores records that other writers appended before the topic's name
-    /// was reserved.
+    /// Updates the hashes with the next record read from `__consumer_offsets`. Ignores a record whose key
+    /// Loggos doesn't write: clients could produce to a topic of this name before the name was reserved.
     pub fn replay(&mut self, key: &[u8], value: Option<&[u8]>) {
         let Some(key) = OffsetsTopicKey::decode(key) else { return };
         if let Some(value) = value {
@@ -52,8 +53,8 @@ impl OffsetsTopicContents {
 /// The registry's current state for one key of `__consumer_offsets`.
 enum RegistryValue {
     Absent,
-    /// The node exists, but is not published: it has only pending offsets, an offset of a deleted topic, or a
-    /// group without a protocol.
+    /// The znode exists, but gets no value in `__consumer_offsets`. It is an offset whose transaction hasn't
+    /// committed, an offset of a deleted topic, a share group, or a group without a protocol type.
     Hidden,
     /// The group is rebalancing. As in Kafka, the topic keeps the group's last complete generation.
     Rebalancing,
@@ -64,7 +65,7 @@ enum RegistryValue {
 pub struct OffsetsTopicFeed {
     registry: Registry,
     watch: TreeWatch,
-    /// Whether the watch has ended, so that changes may have been missed.
+    /// Whether the watch on the groups' znodes has ended, so that changes may have been missed.
     is_lost: bool,
     written: OffsetsTopicContents,
     /// The keys that may have changed, and must be read from the registry again.
@@ -74,7 +75,8 @@ pub struct OffsetsTopicFeed {
 }
 
 impl OffsetsTopicFeed {
-    /// Starts from the topic's existing contents, `written`. Every key is compared with the registry once.
+    /// Starts watching the groups. `written` is what `__consumer_offsets` already contains. Every key is
+    /// first compared with the registry once, to find what has changed since.
     #[boxed]
     pub async fn start(
         registry: Registry,
@@ -95,8 +97,8 @@ impl OffsetsTopicFeed {
         self.note(path);
     }
 
-    /// Collects the changed keys. With `is_exact`, includes every change that was acknowledged before this
-    /// call.
+    /// Notes which offsets and groups have changed in the registry, for `next_records`. With `is_exact`, this
+    /// includes every change that the registry acknowledged before this call.
     #[boxed]
     pub async fn collect(&mut self, view: Arc<ClusterView>, is_exact: bool) -> Result<(), RegistryError> {
         if is_exact {
@@ -122,7 +124,8 @@ impl OffsetsTopicFeed {
 
         let before = std::mem::replace(&mut self.view, view);
         if before.version != self.view.version && before.names != self.view.names {
-            // A deleted topic's offsets get tombstones before their nodes are removed.
+            // Check again the offsets of topics that were deleted or recreated. They must get tombstones in
+            // `__consumer_offsets` now, although their znodes are removed only later.
             let id = |view: &ClusterView, topic: &TopicName| view.topics.get(topic).map(|known| known.id);
             let is_affected = |key: &&OffsetsTopicKey| matches!(key, OffsetsTopicKey::Offset(_, topic, _) if id(&before, topic) != id(&self.view, topic));
             let affected: Vec<OffsetsTopicKey> = self.written.0.keys().filter(is_affected).cloned().collect();
@@ -131,12 +134,14 @@ impl OffsetsTopicFeed {
         Ok(())
     }
 
-    /// The next batch of records to append, which may be empty; `None` once all collected changes are
-    /// handled. If the append fails, the caller must start again from the topic's contents.
+    /// The next batch of records to append to `__consumer_offsets`, which may be empty; `None` once all
+    /// changes found by `collect` are handled. If the append fails, the caller must read the topic again and
+    /// start a new feed.
     #[boxed]
     pub async fn next_records(&mut self) -> Result<Option<Vec<OffsetsTopicRecord>>, RegistryError> {
-        // Offset keys sort before group keys. `found` corresponds to the first stale keys, in order. The keys
-        // are removed only after the reads, so a failed read loses no key.
+        // Read the first keys of `stale` from the registry: a batch of offsets, which sort first, or else one
+        // group. `found` gets their values in the same order. The keys leave `stale` only after the reads, so
+        // a failed read loses no key.
         let offsets = self.stale.iter().take(OFFSET_READS).map_while(|key| match key {
             OffsetsTopicKey::Offset(group, topic, partition) => Some(path::offset(group, topic, *partition)),
             OffsetsTopicKey::Group(_) => None,
@@ -180,12 +185,15 @@ impl OffsetsTopicFeed {
     fn note(&mut self, path: Option<String>) {
         match path {
             Some(path) => self.stale.extend(key_of(&path)),
-            // A polling watch returns `None` after each interval, which doesn't mean that changes were lost.
+            // `None` normally means that the watch has ended, and changes may be missed. But with a ZooKeeper
+            // that lacks persistent watches, the watch is only a timer, and returns `None` after each
+            // interval.
             None => self.is_lost = !self.watch.is_polling(),
         }
     }
 
-    /// Marks as stale every key of the topic and of the registry.
+    /// Marks every key for a new comparison with the registry: all keys in `__consumer_offsets`, and all
+    /// groups and offsets that the registry has.
     async fn list(&mut self) -> Result<(), RegistryError> {
         let session = self.registry.session();
         session.sync().await?;
@@ -212,7 +220,7 @@ fn hash(value: &[u8]) -> u64 {
     hasher.finish()
 }
 
-/// The key whose value depends on this node.
+/// The `__consumer_offsets` key whose value depends on the znode at the path `node`, if any.
 fn key_of(node: &str) -> Option<OffsetsTopicKey> {
     let mut names = node.strip_prefix(path::GROUPS)?.strip_prefix('/')?.split('/');
     let group = path::group_of(names.next()?)?;

@@ -1,5 +1,5 @@
-//! The records of `__consumer_offsets`: Kafka's `OffsetCommitKey` 1, `GroupMetadataKey` 2, and version 3 of
-//! their values, the last without tagged fields. Pure.
+//! Encodes the records of `__consumer_offsets` as Kafka does: `OffsetCommitKey` version 1, `GroupMetadataKey`
+//! version 2, and values of version 3, which is the last version without tagged fields. Pure.
 
 use bytes::{Buf, BufMut};
 use loggos_protocol::ids::{GroupId, PartitionId, TopicName};
@@ -62,7 +62,8 @@ pub(super) fn offset_value(record: &OffsetRecord) -> Vec<u8> {
     out.put_i64(record.offset.raw());
     out.put_i32(record.leader_epoch.raw());
     if put_text(&mut out, Some(&record.metadata)).is_none() {
-        // Metadata that is too long for the format is left out, so that the offset is still published.
+        // The commit's metadata string is too long for the format. Write an empty string, so that the offset
+        // is still published.
         out.put_i16(0);
     }
     out.put_i64(record.timestamp.raw());

@@ -1,5 +1,6 @@
-//! `__consumer_offsets`: a copy of the registry's groups in Kafka's layout, for lag monitors. Until a client
-//! first reads the topic, it exists only as a placeholder in Metadata responses (decision 0038).
+//! `__consumer_offsets`: a copy of the groups and their offsets in Kafka's format, for lag monitors. The
+//! originals are in the registry (the cluster's metadata in ZooKeeper). The topic is created when a client
+//! first reads it. Until then, Metadata responses show a placeholder for it (decision 0038).
 //!
 //! | file | job |
 //! |---|---|
@@ -20,10 +21,10 @@ pub use changes::{OffsetsTopicContents, OffsetsTopicFeed};
 
 pub const TOPIC: &str = loggos_protocol::kafka::OFFSETS_TOPIC;
 pub static NAME: LazyLock<TopicName> = LazyLock::new(|| TopicName::new(TOPIC));
-/// The topic's id. It is a constant, because clients learn the id from the placeholder before the topic
-/// exists.
+/// The topic id of `__consumer_offsets`. It is a constant, because Metadata responses list the topic with its
+/// id before the topic is created.
 pub const ID: TopicId = loggos_protocol::internal::OFFSETS_TOPIC_ID;
-/// The partition that has all groups.
+/// The only partition of `__consumer_offsets`, which has the records of all groups.
 pub const PARTITION: PartitionId = PartitionId::new(0);
 
 const CONFIGS: [(&str, &str); 7] = [
@@ -32,12 +33,14 @@ const CONFIGS: [(&str, &str); 7] = [
     ("flush.messages", "1"),
     ("loggos.append.offsets", "assigned"),
     ("min.compaction.lag.ms", "0"),
-    // The registry has every offset, so the topic stays writable with a single in-sync replica.
+    // This topic is only a copy of the offsets in the registry, so it may stay writable with a single in-sync
+    // replica.
     ("min.insync.replicas", "1"),
     ("segment.bytes", "16777216"),
 ];
 
-/// The `__consumer_offsets` that Metadata shows while the topic doesn't exist. Its leader has no epoch.
+/// The made-up `__consumer_offsets` that Metadata responses show until the real topic is created; `None` once
+/// it exists. The partition has a leader, but no leader epoch.
 pub fn placeholder(view: &ClusterView) -> Option<Arc<TopicView>> {
     if view.topics.contains_key(&*NAME) {
         return None;
@@ -55,7 +58,8 @@ pub fn placeholder(view: &ClusterView) -> Option<Arc<TopicView>> {
     }))
 }
 
-/// The topic of that name, which may be the placeholder.
+/// The topic with this name, as Metadata responses list it. That includes a placeholder for
+/// `__consumer_offsets` while that topic doesn't exist.
 pub fn listed(view: &ClusterView, name: &TopicName) -> Option<Arc<TopicView>> {
     match view.topics.get(name) {
         Some(topic) => Some(Arc::clone(topic)),
@@ -64,7 +68,8 @@ pub fn listed(view: &ClusterView, name: &TopicName) -> Option<Arc<TopicView>> {
     }
 }
 
-/// The topic with that id, which may be the placeholder.
+/// The topic with this id, as Metadata responses list it. That includes a placeholder for
+/// `__consumer_offsets` while that topic doesn't exist.
 pub fn listed_by_id(view: &ClusterView, id: TopicId) -> Option<Arc<TopicView>> {
     match view.topic_by_id(id) {
         Some(topic) => Some(Arc::clone(topic)),

@@ -1,6 +1,7 @@
-//! Limits the number of committed offsets and of share partitions. Every coordination server holds the
-//! registry in memory, so each broker may store only a bounded share. A limit rejects new entries, and never
-//! removes existing entries (decision 0057).
+//! Limits the number of committed offsets and of share partitions. They are stored in the registry (the
+//! cluster's metadata in ZooKeeper), which every ZooKeeper server holds in memory. So each broker's groups
+//! may store only that broker's part of a cluster-wide limit. A limit rejects new entries, and never removes
+//! existing entries (decision 0057).
 
 use loggos_config::offsets_limit::{BrokerLimits, CoordinatorMemory};
 use loggos_protocol::ids::GroupId;
@@ -16,14 +17,16 @@ loggos_metrics::declare! {
         "Offset commits that were rejected at loggos.group.offsets.max";
 }
 
-/// The mirror stores its progress as group offsets but works without them, so these offsets may fill only
-/// this percentage of the limit.
+/// A mirror of another cluster records the offsets that it has copied in internal groups, but also works
+/// without them. So those groups get new offsets only while the broker is below this percentage of its limit
+/// of committed offsets.
 const MIRROR_RECORDS_PERCENT: usize = 80;
 
-/// The group that wants to add offsets or share partitions beyond the limit.
+/// The group that asks to add offsets or share partitions although the broker has reached its limit.
 #[derive(Clone, Copy, Debug)]
 enum Applicant<'a> {
-    /// A group that has offsets already, and that a rejection would leave with only some of its positions.
+    /// A group that already has some committed offsets. Rejecting its other partitions would leave it with
+    /// only some of its positions.
     GroupWithOffsets,
     GroupOf(&'a GroupCreator),
 }
@@ -31,8 +34,8 @@ enum Applicant<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum RoomError {
     Full,
-    /// This broker is still loading groups that it has taken over, so the user with the most entries is not
-    /// known yet.
+    /// This broker is still loading groups that it has taken over, so it doesn't know yet which user's groups
+    /// have the most offsets or share partitions.
     NotYetCounted,
 }
 
@@ -45,9 +48,9 @@ impl RoomError {
     }
 }
 
-/// Decides whether `added` offsets or share partitions may exceed the limit. A reserve of a tenth is open to
-/// all groups except new groups of the user with the most entries. So a user who creates groups in a loop
-/// blocks nobody else.
+/// Decides whether a group may add `added` offsets or share partitions although that exceeds `limit`. A
+/// reserve of 10% above the limit is open to all groups, except new groups of the user who has the most
+/// entries in `held`. So a user who creates groups in a loop blocks nobody else.
 fn admit_beyond_limit(
     held: &UsageByUser,
     are_all_counted: bool,
@@ -74,13 +77,15 @@ impl GroupCoordinator {
         BrokerLimits::new(&(self.configs)(), brokers, memory)
     }
 
-    /// Lets the default limit of offsets follow the memory of the smallest coordination server.
+    /// Records the memory size of the smallest ZooKeeper-protocol server. Those servers keep all committed
+    /// offsets in memory, so the default limit of offsets is derived from that size.
     pub fn set_coordinator_memory(&self, memory: CoordinatorMemory) {
         *self.coordinator_memory.lock() = memory;
         self.set_gauges();
     }
 
-    /// The number of committed offsets in this broker's groups, and this broker's share of the limit.
+    /// The number of committed offsets in this broker's groups, and this broker's part of the cluster-wide
+    /// limit `loggos.group.offsets.max`.
     pub fn offset_usage(&self) -> (usize, usize) {
         let limit = self.limits().offsets;
 
@@ -88,7 +93,8 @@ impl GroupCoordinator {
         (inventory.offsets.total() + self.loaded_offsets.lock().total(), limit)
     }
 
-    /// Checks that a share group of `creator` may get `added` more partitions.
+    /// Checks that `added` more share partitions fit into this broker's limit. `creator` is the user who
+    /// created the share group.
     ///
     /// # Errors
     /// `GROUP_MAX_SIZE_REACHED`, which is fatal for the member; `COORDINATOR_LOAD_IN_PROGRESS`.
@@ -108,7 +114,8 @@ impl GroupCoordinator {
             .map_err(|error| error.code(ErrorCode::GROUP_MAX_SIZE_REACHED))
     }
 
-    /// Checks that a locked group may get offsets in those partitions of `changed` that have none yet.
+    /// Checks that a commit of `changed` fits into this broker's limit of committed offsets. Only partitions
+    /// for which the group has no offset yet count.
     ///
     /// # Errors
     /// `INVALID_COMMIT_OFFSET_SIZE`; `COORDINATOR_LOAD_IN_PROGRESS`.
@@ -126,8 +133,9 @@ impl GroupCoordinator {
 
         let (count, limit) = self.offset_usage();
         if id.as_str().starts_with(COPIED_PREFIX) {
-            // The mirror logs its own warning, and no consumer's position is at stake, so don't count the
-            // rejection in the metric that raises an alert.
+            // This internal group records the progress of a mirror of another cluster, and gets a lower
+            // limit. A rejection isn't counted in the metric that raises an alert: the mirror logs its own
+            // warning, and no consumer's position is at stake.
             let fits = count + added <= limit.saturating_mul(MIRROR_RECORDS_PERCENT) / 100;
             return if fits { Ok(()) } else { Err(full) };
         }

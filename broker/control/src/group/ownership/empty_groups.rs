@@ -1,5 +1,5 @@
-//! An index of the groups without members: a summary of each unloaded group, and the order in which the
-//! groups expire and were last used. Pure.
+//! An index of the groups without members. Such a group is dropped from memory (unloaded) after a while, and
+//! only a small summary of it stays here. The index also orders the groups by expiry and by last use. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use crate::group::usage_by_user::{GroupCreator, UsageByUser};
 /// The committed offsets of one topic, each with its commit time.
 pub(super) type TopicCommits = Box<[(PartitionId, Offset, Timestamp)]>;
 
-/// What stays in memory of an unloaded group: enough to list the group and to show its lag.
+/// The summary that stays in memory when an empty group's full state is dropped: enough to list the group and
+/// to show its lag.
 #[derive(Debug)]
 pub(super) struct UnloadedGroup {
     pub kind: Kind,
@@ -22,7 +23,8 @@ pub(super) struct UnloadedGroup {
     pub empty_since: Timestamp,
     /// The version of the group's registry node when the group was unloaded.
     pub version: i32,
-    /// The registry session and connection in which this broker claimed the group.
+    /// Counters that identify the ZooKeeper session, and the connection, in which this broker took the group
+    /// over.
     pub session: u64,
     pub connection: u64,
     /// The number of the group's committed offsets, or of its share partitions.
@@ -37,8 +39,8 @@ impl UnloadedGroup {
         head
     }
 
-    /// When the retention of the group's oldest offset began; `None` for a share group. A group without
-    /// offsets expires at once.
+    /// The time from which `offsets.retention.minutes` counts for the group's oldest offset; `None` for a
+    /// share group. A group without offsets gets the earliest possible time, so that it expires at once.
     fn retained_since(&self) -> Option<Timestamp> {
         if self.kind == Kind::Share {
             return None;
@@ -52,18 +54,20 @@ impl UnloadedGroup {
 /// This broker's groups without members, indexed by last use and by expiry.
 #[derive(Debug, Default)]
 pub(super) struct EmptyGroupIndex {
-    /// All empty groups, including loaded groups, ordered by when they last had a member or a commit.
+    /// All empty groups, whether fully in memory or only summarized, ordered by when they last had a member
+    /// or a commit.
     by_last_use: Deadlines<GroupId, Timestamp>,
     /// Whether this broker has read every group that it coordinates since the set of brokers last changed.
     pub is_complete: bool,
     unloaded: BTreeMap<GroupId, Box<UnloadedGroup>>,
     by_retention: BTreeSet<(Timestamp, GroupId)>,
-    /// For each topic, the number of summaries that mention the topic.
+    /// For each topic, how many of the groups in `unloaded` have offsets or share partitions in it.
     topics: BTreeMap<TopicName, usize>,
-    /// The numbers of committed offsets and of share partitions in the unloaded groups, by user.
+    /// The numbers of committed offsets and of share partitions in the groups of `unloaded`, by the user who
+    /// created each group.
     pub offsets: UsageByUser,
     pub share_partitions: UsageByUser,
-    /// The unloaded share groups.
+    /// The ids of the share groups among the groups in `unloaded`.
     pub share_groups: BTreeSet<GroupId>,
 }
 
@@ -76,7 +80,7 @@ impl EmptyGroupIndex {
         self.unloaded.get(id).map(AsRef::as_ref)
     }
 
-    /// The unloaded groups.
+    /// The ids of the empty groups of which only a summary is in memory.
     pub fn ids(&self) -> impl ExactSizeIterator<Item = &GroupId> {
         self.unloaded.keys()
     }
@@ -94,7 +98,8 @@ impl EmptyGroupIndex {
     pub fn insert(&mut self, id: &GroupId, mut summary: UnloadedGroup) {
         for (topic, _) in &mut summary.topics {
             let entry = self.topics.entry(topic.clone());
-            // All summaries share one allocation of the topic's name.
+            // Replace the summary's copy of the topic name with the map's key, so that all summaries share
+            // one allocation.
             topic.clone_from(entry.key());
             *entry.or_default() += 1;
         }
@@ -111,7 +116,8 @@ impl EmptyGroupIndex {
         assert!(replaced.is_none(), "a loaded group has no summary");
     }
 
-    /// Removes the summary of a group that is loaded again.
+    /// Removes and returns an empty group's summary, because the group's full state is being loaded into
+    /// memory again.
     pub fn take(&mut self, id: &GroupId) -> Option<UnloadedGroup> {
         let summary = self.unloaded.remove(id)?;
         for (topic, _) in &summary.topics {
@@ -136,12 +142,13 @@ impl EmptyGroupIndex {
         self.set_last_use(id, None);
     }
 
-    /// The unloaded groups that have an offset unused since `oldest`, or have no offsets at all.
+    /// The summarized (unloaded) groups that are due for expiry: they have an offset unused since the time
+    /// `oldest`, or no offsets at all.
     pub fn expired(&self, oldest: Timestamp) -> Vec<GroupId> {
         self.by_retention.iter().take_while(|(since, _)| *since <= oldest).map(|(_, id)| id.clone()).collect()
     }
 
-    /// The unloaded groups with offsets in any of these topics.
+    /// The summarized (unloaded) groups that have offsets or share partitions in any of these topics.
     pub fn readers(&self, topics: &BTreeSet<TopicName>) -> Vec<GroupId> {
         if !topics.iter().any(|topic| self.topics.contains_key(topic)) {
             return Vec::new();

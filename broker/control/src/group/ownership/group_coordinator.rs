@@ -1,13 +1,14 @@
-//! The group coordinator. A broker claims each of its groups in the registry and loads the group's state.
-//! Each change is persisted in the registry before any client sees it.
+//! The group coordinator. A broker takes over (claims) each of its groups in the registry, the cluster's
+//! metadata in ZooKeeper, and loads the group's state. Each change is persisted in the registry before any
+//! client sees it.
 //!
 //! Each group has its own lock, held while its state machine handles an event and the change is written, so
 //! no group waits for another.
 //!
-//! Two brokers whose views differ may both believe that they coordinate a group. A claim raises the version
-//! of the group's node before it reads the members and offsets, and writes require that version. So the
-//! earlier coordinator can persist nothing more, and the later coordinator loads everything that was
-//! persisted. The claim of a new group writes nothing: only one broker can create its node.
+//! Two brokers with different metadata may both believe that they coordinate a group. A claim raises the
+//! version of the group's znode before it reads the members and offsets, and writes are conditional on that
+//! version. So the earlier coordinator can persist nothing more, and the later coordinator loads everything
+//! that was persisted. The claim of a new group writes nothing: only one broker can create its znode.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -50,9 +51,11 @@ use loggos_config::offsets_limit::CoordinatorMemory;
 
 pub use crate::group::errors::code_of;
 
-/// The longest wait for a response: the longest rebalance timeout that a client may request.
+/// The longest that a request such as JoinGroup waits for its group's response. It is meant to cover the
+/// longest rebalance timeout that a client uses.
 const MAX_WAIT: Duration = Duration::from_secs(30 * 60);
-/// How long after a request the timer checks the request's group. All requests in that time share one check.
+/// How long after a request the background timer looks at the request's group, to find its next deadline or
+/// drop it from memory. All requests within that time share one such check.
 pub(super) const VISIT_DELAY: Duration = Duration::from_millis(50);
 /// How long a standalone consumer counts as running after a commit.
 pub(super) const IN_USE: Duration = Duration::from_secs(60);
@@ -62,7 +65,7 @@ pub const GROUP_ID_MAX: usize = i16::MAX as usize;
 
 pub type CurrentConfigs = Box<dyn Fn() -> Arc<BrokerConfig> + Send + Sync>;
 
-/// A group that this broker has claimed.
+/// The in-memory state of a group that this broker has taken over as its coordinator.
 pub struct Group {
     pub machine: GroupStateMachine,
     pub(crate) responders: HashMap<GroupRequestId, oneshot::Sender<Result<GroupReply, ErrorCode>>>,
@@ -71,20 +74,25 @@ pub struct Group {
     pub(crate) guards: CommitGuards,
     pub(super) outsiders: StandaloneConsumers,
     pub(super) resets: PausedOffsetResets,
-    /// The group's stored record, with the time when it became empty.
+    /// The group's own record (without members) as last stored in the registry, including the time when the
+    /// group became empty.
     pub(crate) head: HeadRecord,
-    /// Whether `head.empty_since` is only the time of the claim, as after an import or a restore.
+    /// Whether the stored record had no `empty_since`, as after an import or a restore from backup.
+    /// `head.empty_since` is then only the time at which this broker loaded the group.
     pub(super) is_empty_since_assumed: bool,
     /// When to log the next warning about members that delay a rebalance.
     pub report_at: Option<Instant>,
     pub(crate) activity: GroupActivity,
-    /// The nodes of a share group's partitions, once they are loaded.
+    /// For a share group, the cache of which share partitions have znodes in the registry; `None` until it is
+    /// loaded.
     pub(crate) shares: Option<ShareNodes>,
-    /// The group stays loaded until this time, even without members.
+    /// The group stays in memory at least until this time, even without members.
     pub(super) in_use_until: Instant,
-    /// Whether a request has already scheduled the timer's next check of this group.
+    /// Whether a request has already scheduled the background timer's next check of this group, so that
+    /// further requests need not.
     pub(super) is_visit_due: bool,
-    /// The registry connection and session in which this broker claimed the group.
+    /// Counters that identify the ZooKeeper connection, and the session, in which this broker took the group
+    /// over.
     pub(super) connection: u64,
     pub(super) session: u64,
     pub(super) loaded_at: Instant,
@@ -93,8 +101,8 @@ pub struct Group {
 impl Group {
     /// Whether a request still uses the group, or a member is about to join.
     pub(super) fn is_busy(&self) -> bool {
-        // A request that waits for the registry holds only the offset cache, and would fail if the group were
-        // unloaded.
+        // A request that waits for the registry has released the group's lock, but still has a reference to
+        // the offset cache. That request would fail if the group were dropped from memory.
         Arc::strong_count(&self.committed) > 1 || self.machine.next_deadline().is_some()
     }
 
@@ -110,7 +118,8 @@ impl Group {
         Some(last_use.unwrap_or(since))
     }
 
-    /// Keeps the group loaded for a while, after a commit by a consumer that isn't a member.
+    /// Keeps a group without members in memory for at least `IN_USE` from now, because a client is committing
+    /// offsets for it.
     pub(crate) fn mark_in_use(&mut self) {
         self.in_use_until = self.in_use_until.max(Instant::now() + IN_USE);
     }
@@ -120,7 +129,8 @@ impl Group {
         self.machine.is_empty() && self.outsiders.are_running(Instant::now(), IN_USE)
     }
 
-    /// Makes the sender of a request the group's creator, unless the group is stored already.
+    /// Records `user`, the sender of a request, as the group's creator, unless the group is already stored in
+    /// the registry. The group's offsets count towards that user's usage.
     pub(crate) fn note_creator(&mut self, user: &GroupCreator) {
         if self.nodes.exist() {
             return;
@@ -140,8 +150,8 @@ impl Group {
 }
 
 impl Drop for Group {
-    /// Fails accepted commits that aren't written yet: the next broker to claim the group, even this broker,
-    /// continues from the registry.
+    /// Invalidates the offset cache, which fails the commits that are queued but not written yet. The next
+    /// broker to load the group, even this broker, continues from what the registry has.
     fn drop(&mut self) {
         self.committed.invalidate();
     }
@@ -167,7 +177,8 @@ impl std::ops::DerefMut for LockedGroup {
 }
 
 impl LockedGroup {
-    /// Unloads the group, because its state in memory may differ from the registry.
+    /// Drops the group from memory, because that state may differ from the registry. The next request loads
+    /// the group again.
     pub(crate) fn unload(mut self) {
         *self.guard = None;
     }
@@ -179,12 +190,15 @@ pub struct GroupCoordinator {
     pub store: GroupStore,
     pub metadata: Metadata,
     pub configs: CurrentConfigs,
-    /// The quarantine after panics, shared with the transaction coordinator and the delivery to share groups.
+    /// Catches panics, and blocks for a while a group whose state keeps causing them. The transaction
+    /// coordinator and the delivery of records to share groups use the same instance.
     pub quarantine: Arc<Quarantine>,
-    /// The loaded groups. Lock order: `slots` before `inventory`.
+    /// The groups that are fully in memory, each behind its own lock. A task that needs both this mutex and
+    /// `inventory` must lock this one first.
     pub(super) slots: Mutex<HashMap<GroupId, GroupSlot<Group>>>,
     pub(super) inventory: Mutex<EmptyGroupIndex>,
-    /// When the registry was last listed for the lag sampler, and the groups that had no summary.
+    /// A cache for `sampled_ids`, which picks the groups whose lag is measured: when it last listed the
+    /// registry's groups, and those of them that had no summary in `inventory`.
     pub(super) listed: Mutex<(Instant, Vec<GroupId>)>,
     /// The cached topics for the groups' state machines, with the metadata view that they were built from.
     topics: Mutex<(Arc<ClusterView>, Arc<AssignableTopics>)>,
@@ -192,8 +206,8 @@ pub struct GroupCoordinator {
     pub(crate) liveness: CoordinatorLeaseCheck,
     sessions: watch::Receiver<u64>,
     pub(super) timers: Timers<GroupId>,
-    /// The numbers of committed offsets and of share partitions in the loaded groups, by user. Lock order:
-    /// last.
+    /// The numbers of committed offsets and of share partitions in the groups that are fully in memory, by
+    /// the user who created each group. To avoid deadlocks, take no other lock while holding either mutex.
     pub(super) loaded_offsets: Arc<Mutex<UsageByUser>>,
     pub(crate) loaded_shares: Arc<Mutex<UsageByUser>>,
     pub(super) coordinator_memory: Mutex<CoordinatorMemory>,
@@ -240,7 +254,8 @@ impl GroupCoordinator {
         coordinator_of(view.group_coordinators(), id.as_str()) == Some(self.me)
     }
 
-    /// A group's effective configs, on any broker.
+    /// A group's own configs, with the broker's defaults filled in. Works on any broker, not only the group's
+    /// coordinator.
     pub fn group_config(&self, id: &GroupId) -> Arc<loggos_config::GroupConfig> {
         self.metadata.view().group_config(id, &(self.configs)())
     }
@@ -269,7 +284,9 @@ impl GroupCoordinator {
         Arc::clone(topics)
     }
 
-    /// Reads the summary of an unloaded group, unless the summary is from an earlier registry session.
+    /// Calls `read` on the summary that is kept of an empty group after its full state was dropped from
+    /// memory. Returns `None` if there is no summary, or it is from an earlier ZooKeeper session and so may
+    /// be outdated.
     pub(super) fn with_summary<T>(&self, id: &GroupId, read: impl FnOnce(&UnloadedGroup) -> T) -> Option<T> {
         let session = self.session();
         self.inventory.lock().get(id).filter(|summary| summary.session == session).map(read)
@@ -279,7 +296,8 @@ impl GroupCoordinator {
         *self.sessions.borrow()
     }
 
-    /// Fails unless this broker is the group's coordinator and has a valid lease.
+    /// Fails unless this broker is the group's coordinator, and the ZooKeeper ensemble has recently confirmed
+    /// this broker's session (its lease).
     pub(super) async fn check_coordinator(&self, id: &GroupId) -> Result<(), ErrorCode> {
         if id.as_str().len() > GROUP_ID_MAX {
             return Err(ErrorCode::INVALID_GROUP_ID);
@@ -296,8 +314,9 @@ impl GroupCoordinator {
         self.slots.lock().entry(id.clone()).or_insert_with(new).clone()
     }
 
-    /// Locks the group, loading it if necessary. Fails as [`GroupCoordinator::check_coordinator`], and with
-    /// `COORDINATOR_LOAD_IN_PROGRESS` while the group is quarantined.
+    /// Locks the group, loading it from the registry if necessary. Fails as
+    /// [`GroupCoordinator::check_coordinator`] does, and with `COORDINATOR_LOAD_IN_PROGRESS` while the group
+    /// is quarantined (blocked after repeated panics).
     pub(crate) async fn lock_group(&self, id: &GroupId) -> Result<LockedGroup, ErrorCode> {
         self.check_coordinator(id).await?;
         let guard = self.slot(id).lock().await;
@@ -324,11 +343,13 @@ impl GroupCoordinator {
             }
 
             let connection = self.store.session().connection();
-            // Box the claim's large future, so that it doesn't enlarge the future of every request.
+            // Take the group over and load it. The future of `claim` is large, so box it, or it would enlarge
+            // the future of every request.
             *guard = Some(Box::pin(self.claim(id, session, connection)).await?);
             if self.store.session().connection() != connection {
-                // After a reconnection, the claim's reads may have come from a server that hadn't applied the
-                // claim yet.
+                // The ZooKeeper connection changed while the group was loaded, so discard the result. The new
+                // server may lag behind the write that fenced the previous coordinator, and have returned
+                // outdated members or offsets.
                 *guard = None;
                 return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
             }
@@ -342,10 +363,12 @@ impl GroupCoordinator {
         Ok(LockedGroup { guard })
     }
 
-    /// Fences the previous coordinator and loads the group.
+    /// Takes the group over: raises its znode's version, which fences the previous coordinator, and loads its
+    /// state. `session` and `connection` identify this broker's current ZooKeeper session and connection.
     async fn claim(&self, id: &GroupId, session: u64, connection: u64) -> Result<Group, ErrorCode> {
-        // Resuming an earlier claim only reads, so it needs the same connection: another coordination server
-        // may lack this broker's last writes.
+        // If this broker has merely dropped the idle group from memory, `resume_group` reloads it without a
+        // write. That is safe only on the same ZooKeeper connection as before: another server may lack this
+        // broker's last writes.
         let claim = match self.with_summary(id, |summary| (summary.version, summary.connection)) {
             Some((version, known)) if known == connection => self.store.resume_group(id, version).await,
             _ => self.store.claim_group(id).await,
@@ -376,8 +399,9 @@ impl GroupCoordinator {
 
         let mut is_empty_since_assumed = false;
         let (machine, head) = if let Some(mut head) = head {
-            // An imported group has no `empty_since`. Assume the present, so that its members have one
-            // retention period to return.
+            // An empty group that was imported from another cluster has no `empty_since`. Count from when
+            // this broker first loaded the group, so that its members have a whole offset retention period to
+            // return.
             if nodes.members().is_empty() {
                 is_empty_since_assumed = head.empty_since.is_none();
                 head.empty_since
@@ -435,7 +459,8 @@ impl GroupCoordinator {
         Ok(GroupStateMachine::restore(config, head.clone(), members, Instant::now()))
     }
 
-    /// Passes a request to its group, and waits for the response.
+    /// Passes a request to its group's state machine, and waits for the response. `user` is the sender, and
+    /// `event` builds the state machine's event from the id that the request is given.
     ///
     /// # Errors
     /// `NOT_COORDINATOR`, `COORDINATOR_NOT_AVAILABLE`, `INVALID_GROUP_ID`, and `INCONSISTENT_GROUP_PROTOCOL`
@@ -505,7 +530,8 @@ impl GroupCoordinator {
 
     /// Deletes a group that has neither members nor commits in flight.
     pub(crate) async fn delete_locked(&self, id: &GroupId, mut group: LockedGroup) -> Result<(), ErrorCode> {
-        // Invalidate the cache before the deletion, because the request may be cancelled during the write.
+        // Invalidate the offset cache first, which forces a reload of the group. If this request is cancelled
+        // during the deletion, the state in memory is then not used again.
         group.committed.invalidate();
         let deleted = self.store.delete_group(&mut group.nodes).await;
         self.inventory.lock().remove(id);
@@ -513,19 +539,21 @@ impl GroupCoordinator {
         deleted.map_err(|error| code_of(&error))
     }
 
-    /// Deletes a group if it is quarantined, without loading it. Returns whether the group was deleted.
-    /// Members don't prevent the deletion: they can neither leave nor expire, so the group would never become
-    /// empty.
+    /// Deletes a group without loading it, if the group is quarantined (blocked after repeated panics).
+    /// Returns whether the group was deleted. Members don't prevent the deletion: in a quarantined group they
+    /// can neither leave nor expire, so the group would never become empty.
     pub(crate) async fn delete_if_quarantined(&self, id: &GroupId) -> Result<bool, ErrorCode> {
         self.check_coordinator(id).await?;
-        // Hold the lock to the end, so that the group isn't loaded if its quarantine ends meanwhile.
+        // Hold the group's lock until the deletion is done. Otherwise a request could load the group
+        // meanwhile, if its quarantine (the block after repeated panics) ends.
         let _guard = self.slot(id).lock().await;
         let subject = QuarantineSubject::Group(id.clone());
         if !self.quarantine.contains(&subject, Instant::now()) {
             return Ok(false);
         }
 
-        // The claim fences any write that the dropped group still has in flight.
+        // Raise the version of the group's znode, as in a takeover. That fences any write still in flight
+        // from before the panic that dropped the group from memory.
         let claim = self.store.claim_group(id).await.map_err(|error| code_of(&error))?;
         if let Claim::Ours { offsets, .. } = &claim {
             let records = offsets
@@ -544,8 +572,9 @@ impl GroupCoordinator {
     }
 }
 
-/// Resets are not persisted, so after taking over a paused group, assume that the previous group coordinator
-/// has reset every stored offset.
+/// The offset resets to protect from stale commits, in a group that was just loaded. An operator may have
+/// reset offsets while the group was paused, but which offsets is not stored. So for a paused group, assume
+/// that every offset was reset.
 fn assumed_resets(
     machine: &GroupStateMachine,
     committed: &OffsetCache,
@@ -558,7 +587,8 @@ fn assumed_resets(
     }
 
     committed.for_each(|partition, _| resets.note_reset(partition.clone(), None));
-    // An owner may have fetched its offset from the previous coordinator, and would not do so again.
+    // Treat each partition that has an owner as if that member had already fetched the reset offset. It may
+    // have sent its OffsetFetch to the previous coordinator, and would not send another.
     for partition in machine.owners().keys() {
         resets.note_fetch(partition);
     }

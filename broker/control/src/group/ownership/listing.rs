@@ -1,5 +1,5 @@
-//! Serves ListGroups and DescribeGroups. An unloaded group is answered from its summary, so that admin tools
-//! don't cause every group to be loaded.
+//! Serves ListGroups and DescribeGroups. For an empty group that was dropped from memory, the response is
+//! built from the small summary that was kept. So admin tools don't cause every group to be loaded.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -14,17 +14,20 @@ use crate::group::machine::GroupStateMachine;
 use crate::group::member_run;
 use crate::group::record::Kind;
 
-/// How many of the most recently used empty groups have their lag sampled.
+/// How many groups without members are included in the periodic measurement of consumer lag. The most
+/// recently used are chosen.
 const SAMPLED_EMPTY_MAX: usize = 1000;
-/// How many of the sampled empty groups may be unloaded streams groups. Each sample must read such a group
-/// from the registry.
+/// The most empty streams groups that are included in the periodic measurement of consumer lag although they
+/// aren't in memory. Each measurement must load such a group from the registry.
 const SAMPLED_STREAMS_MAX: usize = 32;
-/// With more than [`SAMPLED_EMPTY_MAX`] unloaded groups, the lag sampler lists the registry's groups only at
-/// this interval. The listing is needed to find member-run groups.
+/// How often the periodic measurement of consumer lag lists all groups in the registry, once more than
+/// [`SAMPLED_EMPTY_MAX`] empty groups have been dropped from memory. Only this listing finds the member-run
+/// groups, which have no coordinator.
 const LIST_INTERVAL: Duration = Duration::from_secs(300);
 
 pub struct GroupSnapshot {
-    /// Whether the group has ever been used.
+    /// Whether the group is stored in the registry, or has state in memory because a member has joined or is
+    /// joining.
     pub exists: bool,
     pub machine: GroupStateMachine,
 }
@@ -37,7 +40,7 @@ pub struct GroupListing {
 }
 
 impl GroupCoordinator {
-    /// A snapshot of a group.
+    /// A copy of a group's current state, for DescribeGroups and similar requests.
     ///
     /// # Errors
     /// As [`GroupCoordinator::request`].
@@ -45,7 +48,8 @@ impl GroupCoordinator {
     pub async fn describe(&self, id: &GroupId) -> Result<GroupSnapshot, ErrorCode> {
         self.check_coordinator(id).await?;
 
-        // A summary lacks the topology of a streams group.
+        // Describe an empty group from the summary that was kept when it was dropped from memory. A streams
+        // group must be loaded instead, because the summary lacks its topology.
         if let Some(head) =
             self.with_summary(id, |summary| summary.head()).filter(|head| head.kind != Kind::Streams)
         {
@@ -55,7 +59,8 @@ impl GroupCoordinator {
 
         let group = match self.lock_group(id).await {
             Ok(group) => group,
-            // This error code means that the group is member-run, and no broker claims such a group.
+            // This error code means that the group has no coordinator: like Kafka's old ZooKeeper consumers,
+            // its members run it through the registry. Describe the group from its znodes.
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => {
                 let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
                 return Ok(GroupSnapshot {
@@ -97,7 +102,8 @@ impl GroupCoordinator {
         Ok(all.into_iter().filter(|id| self.coordinates(id)).collect())
     }
 
-    /// The groups whose lag is sampled: all groups except the least recently used empty groups.
+    /// The groups of this broker whose consumer lag is measured periodically: all except the least recently
+    /// used empty groups.
     #[boxed]
     pub async fn sampled_ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         let listed_at = self.listed.lock().0;

@@ -1,5 +1,5 @@
-//! Background work for groups: taking over a lost broker's groups, following the topics, and removing expired
-//! offsets and those of deleted topics.
+//! Background work of the group coordinator: taking over a lost broker's groups, applying changes of topics
+//! to the groups, and removing offsets that have expired or whose topics were deleted.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -50,8 +50,9 @@ impl GroupCoordinator {
             let view = Arc::clone(&views.borrow_and_update());
             let epochs = Vec::from_iter(view.brokers.iter().map(|(id, broker)| (*id, broker.epoch)));
             let coordinators = Vec::from_iter(view.group_coordinators());
-            // A new registry session invalidates the summaries of unloaded groups, so it counts as a change
-            // too.
+            // Treat a new ZooKeeper session like a change of brokers, and load the groups again. Another
+            // broker may have coordinated them in between, so the summaries kept of empty groups may be
+            // outdated.
             let brokers = Some((epochs, coordinators, self.session()));
             if brokers != last_brokers {
                 last_brokers = if self.adopt().await { brokers } else { None };
@@ -77,8 +78,9 @@ impl GroupCoordinator {
     /// false if the caller must retry.
     async fn adopt(&self) -> bool {
         for (id, slot) in self.slots.lock().iter().filter(|(id, _)| !self.coordinates(id)) {
-            // Drop the group now, so that its offsets stop counting towards the limit. The timer removes the
-            // slot later, and also handles a group that is locked now.
+            // Another broker coordinates this group now. Drop it from memory at once, so that its offsets
+            // stop counting towards this broker's limit. The timer later removes its entry in `slots`, and
+            // drops the group itself if a request has it locked now.
             let unloaded = slot.try_lock().map(|mut group| group.take());
             drop(unloaded);
             self.timers.schedule(id, Duration::ZERO);
@@ -100,8 +102,8 @@ impl GroupCoordinator {
         is_complete
     }
 
-    /// The groups that a change of topics affects: the loaded groups with server-side assignment, and all
-    /// groups with offsets in a deleted or created topic.
+    /// The groups to update when the cluster's topics change from `before` to `now`: the groups in memory
+    /// whose partitions the broker assigns, and all groups with offsets in a deleted or created topic.
     fn affected(&self, now: &AssignableTopics, before: &AssignableTopics) -> Vec<GroupId> {
         let topics = &now.created_or_deleted_since(before);
         let is_spared = |group: &Group| {
@@ -110,14 +112,16 @@ impl GroupCoordinator {
                 && !topics.iter().any(|topic| group.committed.has_topic(topic))
         };
 
-        // Hold the lock of `slots`, so that no group is missed while it is being loaded or unloaded.
+        // Keep `slots` locked while `inventory` is read too. A group moves between the two when it is loaded
+        // or dropped from memory, and could otherwise be missed in both.
         let slots = self.slots.lock();
         let loaded = slots
             .iter()
             .filter(|(_, slot)| !slot.try_lock().is_ok_and(|group| group.as_ref().is_some_and(is_spared)));
 
         let inventory = self.inventory.lock();
-        // A share group must also be updated when a topic gets more partitions.
+        // Also include the share groups that aren't in memory and use a topic that has gained partitions.
+        // Each new partition needs a znode with the group's start offset.
         let mut share_groups = inventory.readers(&(&now.changed_since(before) - topics));
         share_groups.retain(|id| inventory.get(id).is_some_and(|summary| summary.kind == Kind::Share));
         loaded.map(|(id, _)| id.clone()).chain(inventory.readers(topics)).chain(share_groups).collect()
@@ -146,9 +150,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// Removes the offsets of topics whose deletion the registry has recorded. Offsets of a topic that is
-    /// merely missing from the view stay until they expire, and are valid again if the topic returns. Returns
-    /// false if the caller must retry.
+    /// Removes the group's offsets of topics that the registry lists as deleted. Offsets of a topic that is
+    /// merely missing from this broker's metadata stay until they expire, and are valid again if the topic
+    /// returns. Returns false if the caller must retry.
     async fn purge(&self, id: &GroupId, group: &LockedGroup, view: &ClusterView) -> bool {
         let offsets = group.committed.offsets();
         let committed = Arc::clone(&group.committed);
@@ -163,7 +167,8 @@ impl GroupCoordinator {
 
         let mut obsolete: BTreeSet<TopicNamePartition> = BTreeSet::new();
         for (partition, _) in stale {
-            // A commit for a new topic of this name may be accepted, and not written yet.
+            // Judge by the latest record, including queued commits. The topic may have been recreated, and a
+            // commit for the new topic may be waiting to be written.
             let Some(latest) = committed.latest(partition) else { continue };
             let is_deleted = match latest.topic_id() {
                 Some(topic_id) => deleted.contains_key(&topic_id),
@@ -180,8 +185,8 @@ impl GroupCoordinator {
         self.remove_offsets(id, &committed, obsolete).await.is_ok()
     }
 
-    /// The expiry cutoff: offsets unused since this time expire. `None` while this broker's clock is
-    /// unconfirmed.
+    /// The expiry cutoff: offsets unused since this time expire. `None` while no majority of the servers
+    /// confirms this broker's wall clock, since a wrong clock could expire offsets early.
     pub fn retention_start(&self) -> Option<Timestamp> {
         let retention = (self.configs)().offsets_retention_minutes.saturating_mul(60_000);
         Some(Timestamp::new(clock::confirmed()?.raw().saturating_sub(retention)))
@@ -194,13 +199,15 @@ impl GroupCoordinator {
             tokio::time::sleep((self.configs)().offsets_retention_check_interval).await;
             let Some(oldest) = self.retention_start() else { continue };
 
-            // The groups that were paused at the last check may have been resumed since.
+            // Check the groups that are paused now, and those that were paused at the last pass. The latter
+            // may have been resumed, and the end of their pause must be stored, since offset retention counts
+            // from then.
             let mut ids = std::mem::replace(&mut paused, self.paused_ids());
             ids.extend(paused.iter().cloned());
             ids.extend(self.inventory.lock().expired(oldest));
             ids.extend(self.slots.lock().keys().cloned());
             let expire = |id| async move {
-                // After a panic, the next pass tries again.
+                // Ignore a panic while expiring one group. The next periodic pass tries that group again.
                 let _ = self.quarantine.catch_async(self.expire_group(&id, oldest)).await;
             };
             futures::stream::iter(ids).for_each_concurrent(CONCURRENT_GROUPS, expire).await;
@@ -213,7 +220,8 @@ impl GroupCoordinator {
             return;
         }
 
-        // A share group's expiry depends on its lag, so the broker crate, which measures the lag, decides.
+        // Share groups don't expire here. Their expiry depends on their lag, so the `broker` crate, which
+        // measures the lag, decides it.
         if group.machine.kind() == Kind::Share {
             return;
         }
@@ -224,13 +232,15 @@ impl GroupCoordinator {
             tracing::info!(group = %id, offsets = obsolete.len(), "removing expired committed offsets");
             former::log_records(id, OffsetChangeCause::Expiry, group.committed.latest_of(obsolete.iter()));
             GROUP_OFFSETS_EXPIRED_TOTAL.increment(obsolete.len() as u64);
-            // Keep the group's lock, or the removal could delete a commit that was accepted meanwhile.
+            // Hold the group's lock until the offsets are deleted. Otherwise a new commit could be accepted
+            // in between, and be deleted too.
             if self.remove_offsets(id, &group.committed, obsolete).await.is_err() {
                 return;
             }
         }
 
-        // The group's first commit may be in flight, so `remove` waits for the write and checks again.
+        // Delete an empty group that has no offsets. Its first commit may still be in flight, so `remove`
+        // waits for that write and then tests `has_no_offsets` again.
         let has_no_offsets = |committed: &OffsetCache| committed.len() == 0;
         let is_unused = group.head.empty_since.is_some() && has_no_offsets(&group.committed);
         drop(group);

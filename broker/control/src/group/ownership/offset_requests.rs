@@ -1,7 +1,8 @@
 //! Serves OffsetCommit, OffsetFetch, OffsetDelete and DeleteGroups, and finds expired offsets.
 //!
-//! `lock_group` fails with `INCONSISTENT_GROUP_PROTOCOL` for a member-run group. No broker claims such a
-//! group, so its requests go straight to the registry.
+//! A member-run group has no coordinator: like Kafka's old ZooKeeper consumers, its members use the registry
+//! directly. `lock_group` fails with `INCONSISTENT_GROUP_PROTOCOL` for such a group, and the handlers here
+//! then read or write its znodes themselves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,7 +28,7 @@ use crate::group::offsets::former::{self, OffsetChangeCause};
 use crate::group::record::{CONSUMER, GroupRecordChange, Kind};
 use crate::group::usage_by_user::GroupCreator;
 
-/// How long a request waits for the commits in flight.
+/// How long a request such as OffsetFetch waits for earlier offset commits to be written to the registry.
 const IN_FLIGHT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The partitions of an offset commit that were rejected, each with its error.
@@ -52,13 +53,13 @@ impl AcceptedCommit {
 
 impl GroupCoordinator {
     /// Commits offsets for a member or a standalone consumer, and returns when they are durable. The result
-    /// lists the partitions for which the member's epoch is stale, and new partitions that exceed the limit
-    /// of offsets.
+    /// lists the rejected partitions: those for which the member's epoch is stale, and new partitions that
+    /// exceed the broker's limit of committed offsets.
     ///
-    /// A commit may move an offset backwards, to replay. But such a commit may also have been abandoned by
-    /// its client, and have waited in a socket while the same member committed more elsewhere; nothing in the
-    /// request distinguishes the two cases. So only a client that still waits for the response can move an
-    /// offset backwards.
+    /// A commit may move an offset backwards, to replay. But such a commit may also be an old request that
+    /// its client has given up on, and that was delayed in a socket while the member committed higher offsets
+    /// on another connection. Nothing in the request distinguishes the two cases. So a commit that moves
+    /// backwards is delayed briefly, and stored only if its connection is still open.
     ///
     /// # Errors
     /// An error of the group or of the registry; `REQUEST_TIMED_OUT`, which no client receives, for an
@@ -75,7 +76,7 @@ impl GroupCoordinator {
     }
 
     /// The first half of [`GroupCoordinator::commit`]: validates and queues the commit, without waiting for
-    /// the write.
+    /// the write. `has_member_epochs` says whether the request's version supports KIP-848 member epochs.
     #[boxed]
     pub async fn accept_commit(
         &self,
@@ -106,14 +107,16 @@ impl GroupCoordinator {
             (group, changed) = self.check_commit(id, locked, caller, changed, &mut rejected)?;
         }
 
-        // Only a connection's first commit is logged, or a standalone consumer would fill the log.
+        // A commit to an empty group may be a tool's reset, so log the offsets that it replaces. Do so only
+        // for a connection's first commit, or a standalone consumer would fill the log.
         if group.machine.is_empty() && group.outsiders.note_commit(&connection, Instant::now()) {
             log_replaced(id, OffsetChangeCause::OutsideCommit, &group.committed, &changed);
         }
         self.queue_commit(id, group, &user, changed, rejected).await
     }
 
-    /// Validates the caller, and returns the group with the offsets that are to be written.
+    /// Validates the committing member, and returns the group with the offsets that need a write. Partitions
+    /// for which the member's epoch is stale are added to `rejected`.
     fn check_commit(
         &self,
         id: &GroupId,
@@ -139,8 +142,8 @@ impl GroupCoordinator {
             code => code.ok()?,
         }
 
-        // Don't keep a group loaded for its first commit: a job with a random group id may never commit
-        // again.
+        // Keep an empty group in memory for a while, since its standalone consumer will commit again. But not
+        // after the group's very first commit: a job with a random group id may never commit again.
         if group.machine.is_empty() && group.nodes.exist() {
             group.mark_in_use();
         }
@@ -154,7 +157,9 @@ impl GroupCoordinator {
         Ok((group, offsets))
     }
 
-    /// As [`GroupCoordinator::accept_commit`], for a commit that is marked as a reset.
+    /// Like [`GroupCoordinator::accept_commit`], for an OffsetCommit that Loggos's tools have marked as an
+    /// offset reset. `reset` names the group's pause under which the reset was planned, if any. A pause is
+    /// complete once no member owns a partition and no transaction has offsets pending.
     ///
     /// # Errors
     /// `UNKNOWN_MEMBER_ID` if the reset names no pause, and the group has members or is paused;
@@ -168,8 +173,8 @@ impl GroupCoordinator {
         offsets: OffsetsByPartition,
     ) -> Result<AcceptedCommit, ErrorCode> {
         let CommittingClient { user, connection } = client;
-        // A reset that its client has abandoned could undo the client's next reset, whether forwards or
-        // backwards.
+        // Delay the reset briefly, and drop it if its connection closes. A reset that its client has given up
+        // on could undo the client's next reset, whether it moves offsets forwards or backwards.
         if !connection.stays_open().await {
             return Err(ErrorCode::REQUEST_TIMED_OUT);
         }
@@ -200,8 +205,8 @@ impl GroupCoordinator {
             }
         }
 
-        // Unchanged offsets are written too, because only a write proves that this broker still coordinates
-        // the group.
+        // Unlike in a normal commit, offsets that equal the cached offsets are written too. Only a successful
+        // write proves that no other broker has taken the group over and changed them.
         self.queue_commit(id, group, &user, offsets, RejectedPartitions::new()).await
     }
 
@@ -222,7 +227,8 @@ impl GroupCoordinator {
         self.queue_commit(id, group, user, offsets, RejectedPartitions::new()).await
     }
 
-    /// Queues validated offsets for the committer. At the limit of offsets, new partitions are rejected.
+    /// Queues validated offsets for writing to the registry. If the broker has reached its limit of committed
+    /// offsets, the partitions that have no offset yet are added to `rejected` instead.
     async fn queue_commit(
         &self,
         id: &GroupId,
@@ -243,11 +249,13 @@ impl GroupCoordinator {
         self.ensure_node(&mut group).await?;
         let changes = changed.into_iter().map(|(partition, record)| (partition, Some(record)));
         let receiver = self.committer.submit(id, &group.committed, changes)?;
-        // An accepted commit is written even if the group changes meanwhile, so release the lock.
+        // Returning releases the group's lock before the write is done. That is fine, because a queued commit
+        // is to be written even if the group rebalances meanwhile.
         Ok(AcceptedCommit { rejected, written: Some(receiver) })
     }
 
-    /// Sets the offsets of a member-run group that has no members.
+    /// Sets the offsets of a member-run group (one without a coordinator) directly in the registry. Fails if
+    /// the group has members.
     async fn reset_member_run(
         &self,
         id: &GroupId,
@@ -266,8 +274,8 @@ impl GroupCoordinator {
         written.map_err(|error| member_run_code(&error, ErrorCode::UNKNOWN_MEMBER_ID))
     }
 
-    /// Logs the offsets of a member-run group that are about to be replaced. Logs nothing if the group has
-    /// members, since the change will then be rejected.
+    /// Logs the offsets of a member-run group (one without a coordinator) that are about to be replaced or
+    /// deleted. Logs nothing if the group has members, since the change will then be rejected.
     async fn log_member_run(
         &self,
         id: &GroupId,
@@ -308,8 +316,8 @@ impl GroupCoordinator {
         Ok(offsets)
     }
 
-    /// Like [`GroupCoordinator::committed`], including the partitions that have only pending offsets. With
-    /// `requested`, the offsets of other partitions may be left out.
+    /// Like [`GroupCoordinator::committed`], but includes the partitions whose only offsets belong to open
+    /// transactions. If `requested` lists partitions, the offsets of other partitions may be left out.
     pub(crate) async fn stored_offsets(
         &self,
         id: &GroupId,
@@ -320,7 +328,8 @@ impl GroupCoordinator {
         let group = match self.lock_group(id).await {
             Ok(group) => group,
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) if caller.is_none() => {
-                // No broker caches a member-run group's offsets, so read them from the registry.
+                // This error means that the group has no coordinator, and its members commit directly to the
+                // registry. No broker caches such offsets, so read them from there.
                 let stored = self.store.see_group(id).await.map_err(|error| code_of(&error))?;
                 let offsets = member_run::offsets(&stored).into_iter();
                 return Ok(offsets
@@ -335,7 +344,8 @@ impl GroupCoordinator {
 
         let committed = Arc::clone(&group.committed);
         drop(group);
-        // A partition's new owner must see the last owner's commit, even if that is still in flight.
+        // Wait until the queued commits are written, so that a partition's new owner sees the previous
+        // owner's last commit.
         self.await_accepted(&committed).await?;
         let mut offsets = match requested {
             Some(partitions) => committed.offsets_of(partitions),
@@ -347,8 +357,8 @@ impl GroupCoordinator {
         Ok(offsets)
     }
 
-    /// Waits for the commits accepted so far, but not for later commits: a busy group always has some in
-    /// flight.
+    /// Waits until the commits queued so far are written. Doesn't wait for later commits, because a busy
+    /// group always has some in flight.
     async fn await_accepted(&self, committed: &OffsetCache) -> Result<(), ErrorCode> {
         if committed.is_idle() {
             return Ok(());
@@ -357,9 +367,10 @@ impl GroupCoordinator {
         barrier.await.map_err(|_| ErrorCode::COORDINATOR_LOAD_IN_PROGRESS)
     }
 
-    /// Verifies that no other broker has claimed the group since this broker loaded it. The other broker may
-    /// have accepted newer commits, even if the local view still names this broker as the group coordinator.
-    /// Nothing else fences a response that writes nothing.
+    /// Checks, by reading the version of the group's znode, that no other broker has taken the group over
+    /// since this broker loaded it. That broker may have accepted newer commits, even if the local metadata
+    /// still names this broker as the coordinator. A request that writes needs no such check, because its
+    /// write is conditional on that version.
     pub(super) async fn verify_claim(
         &self,
         id: &GroupId,
@@ -368,18 +379,20 @@ impl GroupCoordinator {
         let before = committed.fence.version();
         let stored = self.store.group_version(id).await.map_err(|error| code_of(&error))?;
 
-        // A group without a node has no offsets at any coordinator, and may be unloaded at any moment.
+        // The group has no znode, so no coordinator has offsets for it, and the check passes. Skip the tests
+        // below: such a group may be dropped from memory at any moment, which invalidates its cache.
         if before.is_none() && stored.is_none() {
             return Ok(());
         }
 
-        // This broker's own rebalances may have raised the node's version meanwhile.
+        // Accept any stored version between the cached versions before and after the read. This broker's own
+        // rebalances may have raised the version meanwhile.
         if !committed.is_invalid() && stored >= before && stored <= committed.fence.version() {
             return Ok(());
         }
 
-        // A write of this broker's own rebalance may also be in flight. It has completed once the group's
-        // lock is free.
+        // The stored version may also come from a write by this broker whose response hasn't arrived yet.
+        // That write holds the group's lock, so take the lock and compare again.
         let group = self.lock_group(id).await?;
         let is_same = Arc::ptr_eq(&group.committed, committed);
         if is_same && stored >= before && stored <= committed.fence.version() {
@@ -441,7 +454,8 @@ impl GroupCoordinator {
         Ok(outcomes.collect())
     }
 
-    /// Removes a group that has no members or is quarantined, with its offsets.
+    /// Deletes a group with its offsets. The group must have no members, or be quarantined (blocked after
+    /// repeated panics).
     ///
     /// # Errors
     /// `GROUP_ID_NOT_FOUND`, `NON_EMPTY_GROUP`; errors of the registry.
@@ -461,7 +475,8 @@ impl GroupCoordinator {
         }
     }
 
-    /// Deletes an empty broker-run group, provided that `condition` holds once its commits are written.
+    /// Deletes an empty group that this broker coordinates, provided that `condition` holds for its offsets
+    /// once the queued commits are written.
     ///
     /// The group stays locked from the checks to the deletion, so no member joins and no commit is accepted
     /// in between.
@@ -530,7 +545,8 @@ pub(crate) fn expired(group: &LockedGroup, oldest: Timestamp) -> BTreeSet<TopicN
         .collect()
 }
 
-/// Logs the former offsets of all partitions in `new`, if any of these offsets changes.
+/// Logs the current offsets of the partitions in `new`, so that an operator can restore them. Logs nothing if
+/// committing `new` changes none of them.
 fn log_replaced(id: &GroupId, cause: OffsetChangeCause, committed: &OffsetCache, new: &OffsetsByPartition) {
     let before = committed.latest_of(new.keys());
     if before.iter().any(|(partition, record)| new[partition].offset != record.offset) {
@@ -538,7 +554,9 @@ fn log_replaced(id: &GroupId, cause: OffsetChangeCause, committed: &OffsetCache,
     }
 }
 
-/// Checks the caller against the request's API version, which may or may not carry KIP-848 member epochs.
+/// Applies the checks of an OffsetCommit that depend on its API version. `has_member_epochs` says whether the
+/// version supports KIP-848. If so, a member of an unknown group gets `GROUP_ID_NOT_FOUND`. If not, a KIP-848
+/// member gets `UNSUPPORTED_VERSION`.
 fn check_version(
     group: LockedGroup,
     caller: &CallingMember,
@@ -557,7 +575,8 @@ pub(super) fn is_member_of_missing(group: &LockedGroup, caller: &CallingMember) 
     !group.nodes.exist() && caller.generation.raw() >= 0 && group.machine.is_empty()
 }
 
-/// The error for a failed change of a member-run group.
+/// The error code for a failed change of a member-run group (one without a coordinator). `has_members` is the
+/// code to return if the change failed because the group has members.
 fn member_run_code(error: &RegistryError, has_members: ErrorCode) -> ErrorCode {
     if matches!(error.root(), RegistryError::NotEmpty) { has_members } else { code_of(error) }
 }

@@ -1,8 +1,9 @@
-//! Keeps a paused group's offsets from expiring. Their retention counts from the end of the last pause, since
-//! consumers that are stopped for a pause must find their offsets afterwards.
+//! Keeps a group's offsets from expiring while an operator has paused the group. Their retention counts from
+//! the end of the last pause, since consumers that are stopped for a pause must find their offsets
+//! afterwards.
 //!
-//! Resuming a group deletes the pause's config, and records no time. So each check for expired offsets stores
-//! the pause's end, as far as it is known, in the group's record.
+//! Resuming a group deletes its config `loggos.group.paused.until`, and records no time. So each periodic
+//! check for expired offsets stores the pause's end, as far as it is known, in the group's record.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,7 +18,8 @@ use crate::group::record::GroupRecordChange;
 /// When a group's last pause has ended, or is to end. `stored` is this function's previous result, and
 /// `configured` the value of `loggos.group.paused.until`.
 fn pause_end(stored: Option<Timestamp>, configured: Option<Timestamp>, now: Timestamp) -> Option<Timestamp> {
-    // If the stored end is in the future but no longer configured, the group was resumed early, before `now`.
+    // Cap the stored end at `now`. If it lies in the future and the config no longer has it, an operator has
+    // resumed the group early. If the pause is still configured, `configured` wins below.
     let stored = stored.map(|end| end.min(now));
     stored.max(configured)
 }
@@ -35,17 +37,19 @@ impl GroupCoordinator {
         paused.filter(|id| self.coordinates(id)).cloned().collect()
     }
 
-    /// Stores the end of the group's pause if that has changed, so that the next coordinator knows it too.
+    /// Writes the end time of the group's last pause to the registry, if it has changed. Offset retention
+    /// counts from that time, so the next coordinator must know it too.
     pub(super) async fn store_pause_end(&self, id: &GroupId, group: &mut Group) -> Result<(), RegistryError> {
         let end = self.pause_end(id, group);
-        // During a rebalance, the state machine's record is newer than the stored members, so it must not be
-        // written.
+        // This write stores the group's own record without its members. During a rebalance, that record in
+        // memory is newer than the stored members, so skip the write.
         let is_settled = group.machine.is_empty() || group.machine.phase() == ClassicPhase::Stable.name();
         if end == group.head.pause_end || !is_settled || !group.nodes.exist() {
             return Ok(());
         }
 
-        // If the write fails, the group is reloaded, which restores the stored end of the pause.
+        // Setting the field before the write is safe: if the write fails, the group is reloaded from the
+        // registry, which restores the old value.
         group.head.pause_end = end;
         let change = GroupRecordChange { head: group.machine.head(), members: BTreeMap::new() };
         Box::pin(self.persist(group, change)).await
@@ -54,7 +58,8 @@ impl GroupCoordinator {
     fn pause_end(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
         let configured = match PauseObstacle::of(&group.head) {
             Some(_) => None,
-            // Pass time zero, so that a configured end in the past is returned too.
+            // `group_paused_until` returns the configured end of the pause only if that is after the given
+            // time. Pass time zero to get an end in the past too.
             None => self.metadata.view().group_paused_until(id, || Timestamp::new(0)),
         };
         pause_end(group.head.pause_end, configured, clock::now())

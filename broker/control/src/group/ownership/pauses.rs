@@ -1,5 +1,6 @@
-//! How the group coordinator handles a paused group (decision 0085): reports the pause's status, and decides
-//! which commits and resets are allowed.
+//! How the group coordinator handles a group that an operator has paused, so that its members get no
+//! partitions (decision 0085). Reports the pause's status, and decides which commits and offset resets are
+//! allowed.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -26,11 +27,13 @@ loggos_metrics::declare! {
         "Offsets that were acknowledged and not stored after a pause, because they could undo a reset";
 }
 
-/// The most members, and the most transactions, that a pause's status lists as blocking the pause.
+/// The most members, and the most open transactions, that a group's pause status lists as the reason why the
+/// pause isn't complete yet.
 const HOLDERS_MAX: usize = 100;
 
 impl GroupCoordinator {
-    /// Whether a group is paused, and what the pause waits for.
+    /// Whether an operator has paused the group, and which members and transactions keep the pause from being
+    /// complete.
     ///
     /// # Errors
     /// As [`GroupCoordinator::request`], but a member-run group has a status too.
@@ -44,14 +47,16 @@ impl GroupCoordinator {
             return Ok(self.status_of(id, &group));
         }
 
-        // Tick the group to begin the pause: no heartbeat may have arrived yet, and absent static members
+        // Send the state machine a `Tick`, so that it starts to take the members' partitions away. It notices
+        // a pause only with an event: no heartbeat may have arrived yet, and static members that have left
         // send none.
         self.quarantine.catch_async(self.perform(id, group, GroupEvent::Tick)).await?;
         let group = self.lock_group(id).await?;
         Ok(self.status_of(id, &group))
     }
 
-    /// Why a group can't be paused, as far as the registry shows it. Any broker may call this.
+    /// The reason why a group can't be paused, judged from its znode alone; `None` if there is no such
+    /// reason. Works on any broker, not only the group's coordinator.
     #[boxed]
     pub async fn stored_pause_obstacle(&self, id: &GroupId) -> Result<Option<String>, RegistryError> {
         let Some(node) = self.store.session().get_latest(&path::group(id)).await? else { return Ok(None) };
@@ -64,22 +69,24 @@ impl GroupCoordinator {
         Ok(obstacle.map(|obstacle| obstacle.to_string()))
     }
 
-    /// Whether a pause has taken all partitions from a group's members, and no transaction can still move its
-    /// offsets.
+    /// Whether the group is paused, all members have given up their partitions, and no open transaction can
+    /// still move its offsets.
     pub(crate) fn is_pause_complete(&self, id: &GroupId, group: &Group) -> bool {
         self.pause_in_force(id, group).is_some()
             && group.machine.has_released()
             && group.committed.pending_transactions().is_empty()
     }
 
-    /// Whether a commit names no member, and could undo a reset under the pause that is in force.
+    /// Whether a commit comes from a client that isn't a member, while the group is paused and its members
+    /// have given up their partitions. Such a commit could undo an operator's offset reset.
     pub(super) fn is_outsider_in_pause(&self, id: &GroupId, group: &Group, caller: &CallingMember) -> bool {
         let names_no_member = caller.generation.raw() < 0;
         names_no_member && self.pause_in_force(id, group).is_some() && group.machine.has_released()
     }
 
-    /// Removes the offsets that would undo a reset from a member's non-transactional commit. The removed
-    /// offsets are still acknowledged; `offsets::resets` says why that is safe.
+    /// Filters a member's non-transactional commit: removes from `offsets` the stale positions that would
+    /// undo an offset reset made while the group was paused. The removed offsets are still acknowledged;
+    /// `offsets::resets` says why that is safe.
     pub(super) fn drop_outdated(
         &self,
         group: &mut Group,
@@ -92,15 +99,16 @@ impl GroupCoordinator {
 
         let member = &caller.member;
         let is_withheld = group.machine.is_withheld(member);
-        // Finding the owners means parsing a classic group's assignments, so do it only if a reset awaits a
-        // fetch.
+        // Find the partitions that this member owns. That means parsing a classic group's assignments, so do
+        // it only if it matters: if one of the partitions was reset, and its owner has yet to fetch the new
+        // offset.
         let is_guarded = offsets.keys().any(|partition| group.resets.awaits_fetch(partition));
         let owned =
             if is_guarded { group.machine.owners_among([member].into_iter()) } else { BTreeMap::new() };
 
         let at = Instant::now();
         offsets.retain(|partition, record| {
-            // A partition's first commit is always stored.
+            // A partition without a committed offset has no reset to protect, so keep its commit.
             let Some(stored) = self.stored_offset(group, partition) else { return true };
 
             let sender = if is_withheld {
@@ -123,9 +131,10 @@ impl GroupCoordinator {
         });
     }
 
-    /// Whether a commit with a stale epoch is acknowledged but not stored, because it only repeats a position
-    /// from before a pause. Pausing and resuming each bump a member's epoch, and a commit that races with the
-    /// bump needs no error if it has no effect.
+    /// Whether a commit with a stale member epoch is acknowledged without being stored, instead of failing.
+    /// That applies if it only repeats a position from before an operator paused the group. Pausing and
+    /// resuming each bump the member's epoch, and a commit that races with the bump needs no error if it has
+    /// no effect.
     pub(super) fn drops_repeat_in_pause(
         &self,
         group: &Group,
@@ -141,9 +150,9 @@ impl GroupCoordinator {
         is_outdated || (is_stored && group.machine.may_withhold())
     }
 
-    /// Notes that an OffsetFetch has named these partitions. Only a fetch by a partition's owner counts. In
-    /// the classic protocol the request names no member, so the `client.id` tells an owner from a lag
-    /// monitor.
+    /// Notes an OffsetFetch for these partitions, which shows that the consumer has seen any offset reset
+    /// made while the group was paused. Only a fetch by a partition's owner counts. In the classic protocol
+    /// the request names no member, so the `client.id` tells an owner from a lag monitor.
     #[boxed]
     pub async fn note_fetch(
         &self,
@@ -168,15 +177,17 @@ impl GroupCoordinator {
         }
     }
 
-    /// A partition's committed offset once all accepted commits are written.
+    /// The committed offset that a partition will have once all queued commits are written; `None` if it has
+    /// none, or its topic was deleted.
     pub(super) fn stored_offset(&self, group: &Group, partition: &TopicNamePartition) -> Option<Offset> {
         let record = group.committed.latest(partition)?;
         let is_valid = record.is_committed() && is_current(&self.metadata.view(), partition, &record);
         is_valid.then_some(record.offset)
     }
 
-    /// Allows a reset only in the state of the group for which the reset was planned. So a delayed reset
-    /// can't take effect in a later pause, after the group has run again.
+    /// Checks that an offset reset is allowed. A reset that names no pause needs an empty group that isn't
+    /// paused. Any other reset needs the very pause that it names, with all partitions given up. So a delayed
+    /// reset can't take effect in a later pause, after the group has consumed again.
     pub(super) fn check_reset(&self, id: &GroupId, group: &Group, reset: Reset) -> Result<(), ErrorCode> {
         let in_force = self.pause_in_force(id, group);
         match reset.pause {
@@ -187,8 +198,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// When the group's current pause ends; `None` if the group isn't paused. A group that can't be paused
-    /// ignores the config, which may have been set before its members joined.
+    /// When the group's current pause ends; `None` if the group isn't paused. A group that can't be paused,
+    /// such as a Kafka Streams application, ignores `loggos.group.paused.until`. That config may have been
+    /// set before the members joined and revealed the group's type.
     fn pause_in_force(&self, id: &GroupId, group: &Group) -> Option<Timestamp> {
         let until = self.metadata.view().group_paused_until(id, clock::now)?;
         if PauseObstacle::of(&group.machine.head()).is_some() {

@@ -1,10 +1,10 @@
 //! Serves TxnOffsetCommit. The offsets of a transaction that has not ended are *pending*. They are stored in
-//! the partition's offset node, beside the committed offset, and written by the same committer.
+//! the same znode as the partition's committed offset, and written by the same task as normal commits.
 //!
-//! A TxnOffsetCommit has three steps: `guard_commit` takes a guard, the caller verifies in the registry that
-//! the transaction is open, and `commit_pending` stores the offsets. The transaction's marker arrives in
-//! `end_transaction`, and cancels the guard. So a marker either finds the offsets or makes their commit fail,
-//! and no offset stays pending for ever.
+//! A TxnOffsetCommit has three steps: `guard_commit` takes a verification guard (KIP-890), the caller
+//! verifies in the registry that the transaction is open, and `commit_pending` stores the offsets if the
+//! guard is still valid. The transaction's marker arrives in `end_transaction`, and cancels the guard. So a
+//! marker either finds the offsets or makes their commit fail, and no offset stays pending for ever.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +24,8 @@ use crate::group::offsets::guards::CommitGuard;
 use crate::group::record::Kind;
 use crate::group::usage_by_user::GroupCreator;
 
-/// The most bytes of pending offsets for one partition: enough for a few hundred transactions.
+/// The most bytes that the offsets of open transactions may take in one partition's offset znode: enough for
+/// a few hundred transactions.
 const PENDING_BYTES_MAX: usize = 128 << 10;
 
 /// A TxnOffsetCommit whose transaction has been verified.
@@ -40,7 +41,8 @@ pub(crate) struct PendingCommit {
 }
 
 impl GroupCoordinator {
-    /// Begins a transactional commit. The guard is valid until the producer's next marker.
+    /// The first step of a TxnOffsetCommit: returns a verification guard (KIP-890), which is valid until the
+    /// producer's next transaction marker reaches the group.
     pub(crate) async fn guard_commit(
         &self,
         id: &GroupId,
@@ -57,15 +59,18 @@ impl GroupCoordinator {
         }
 
         group.note_creator(user);
-        // A marker at another broker would not cancel this guard. Once the group has a node in the registry,
-        // that broker must first take the group over, which fences this broker's writes.
+        // Create the group's znode if it is missing. If the transaction's marker goes to another broker, it
+        // can't cancel the guard here. But once the znode exists, that broker must first raise its version,
+        // which makes this broker's write of the offsets fail.
         self.ensure_node(&mut group).await?;
-        // Keep the group loaded, because unloading would invalidate the guard.
+        // Keep the group in memory, because dropping it would invalidate the verification guard that is
+        // returned here.
         group.mark_in_use();
         Ok(group.guards.take(producer))
     }
 
-    /// Stores offsets as pending, and returns when they are durable.
+    /// The last step of a TxnOffsetCommit: stores the offsets as pending until their transaction ends, and
+    /// returns when they are durable.
     pub(crate) async fn commit_pending(&self, id: &GroupId, commit: PendingCommit) -> Result<(), ErrorCode> {
         let PendingCommit {
             guard,
@@ -79,9 +84,10 @@ impl GroupCoordinator {
 
         let mut group = self.lock_group(id).await?;
 
-        // A request that its client has abandoned can pass the verification, and overwrite newer offsets or
-        // join the next transaction. Such a client has closed the connection, so a suspect request is held
-        // briefly, without the group's lock, for that close to arrive (decision 0031).
+        // A delayed request that its client has given up on can pass the verification of the transaction. It
+        // could then overwrite newer offsets, or become part of the next transaction. Such a client has
+        // closed the connection. So delay a suspect request briefly, without the group's lock, and drop it if
+        // the connection closes (decision 0031).
         if group.guards.may_be_late(key.producer, &connection, epoch_per_transaction)
             || group.committed.would_rewind(&offsets)
         {
@@ -93,14 +99,16 @@ impl GroupCoordinator {
             group = self.lock_group(id).await?;
         }
 
-        // A marker or a reload since the verification may have ended the transaction, so the client must
-        // retry. From here to `submit`, the group's lock blocks transaction markers.
+        // The guard is invalid if a transaction marker has arrived, or the group was reloaded, since the
+        // transaction was verified. The transaction may have ended then, so the client must retry. From here
+        // until the offsets are queued, the group's lock keeps markers out.
         if !group.guards.is_valid(&guard) {
             return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
         }
         check_member(&mut group, &caller, &offsets)?;
-        // Unlike a plain commit, offsets that could undo a reset can't be dropped silently, since the
-        // transaction's records would still commit. This error code makes the producer abort.
+        // An operator has paused the group, and these offsets could undo an offset reset. A normal commit
+        // would be dropped silently, but here the transaction's records would still commit. So return an
+        // error that makes the producer abort.
         if group.machine.is_withheld(&caller.member) || self.is_outsider_in_pause(id, &group, &caller) {
             return Err(ErrorCode::ILLEGAL_GENERATION);
         }
@@ -113,7 +121,8 @@ impl GroupCoordinator {
         for (partition, offset) in offsets {
             let latest = group.committed.latest(&partition);
             if latest.as_ref().is_some_and(|record| record.pending_bytes() > PENDING_BYTES_MAX) {
-                // Clients retry after this error code, and room is freed as transactions end.
+                // The partition has too many offsets of open transactions. Clients retry after this error
+                // code, and room is freed as transactions end.
                 return Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS);
             }
             let pending = PendingOffset { transactional_id: transactional_id.clone(), key, offset };
@@ -135,7 +144,8 @@ impl GroupCoordinator {
         outcome: Outcome,
     ) -> Result<(), ErrorCode> {
         let mut group = match self.lock_group(id).await {
-            // A member-run group has no pending offsets.
+            // This error means that the group has no coordinator, and its members commit directly to the
+            // registry. Such a group has no transactional offsets, so there is nothing to do.
             Err(ErrorCode::INCONSISTENT_GROUP_PROTOCOL) => return Ok(()),
             entered => entered?,
         };
@@ -144,8 +154,9 @@ impl GroupCoordinator {
         let committed = Arc::clone(&group.committed);
         let partitions = committed.pending_of(key);
         if partitions.is_empty() {
-            // Verify the claim: no write fences this response, and a newer group coordinator may have pending
-            // offsets.
+            // This broker knows no offsets of the transaction. But another broker may have taken the group
+            // over and stored some, and with nothing to write, no version check would reveal that. So check
+            // for a takeover explicitly.
             drop(group);
             return self.verify_claim(id, &committed).await;
         }
@@ -159,7 +170,8 @@ impl GroupCoordinator {
         written.await.map_err(|_| ErrorCode::COORDINATOR_NOT_AVAILABLE)?
     }
 
-    /// Waits until these offsets are no longer pending, or `max_wait` has passed.
+    /// Waits until each listed transaction's offset for the listed partition has been committed or discarded,
+    /// or `max_wait` has passed.
     pub(crate) async fn await_ended(
         &self,
         id: &GroupId,

@@ -15,8 +15,9 @@ use crate::group::offsets::committed::OffsetCache;
 use crate::group::offsets::standalone_consumers::StandaloneConsumers;
 use crate::group::record::{GroupRecordChange, Kind, PauseStage};
 
-/// How long a group that has run for longer than [`IN_USE`] stays loaded after its last member has left.
-/// Inspections can then still report why the members left when they restart.
+/// How long a group stays in memory after its last member has left, if it had been loaded for longer than
+/// [`IN_USE`]. The reasons why members left are kept only in memory, and diagnostic tools can then still show
+/// them after the application restarts.
 const RESTART_GRACE: Duration = Duration::from_secs(600);
 
 /// A guard for a registry write in flight. If the write fails or its request is cancelled, dropping the guard
@@ -38,8 +39,8 @@ impl Drop for UnconfirmedWriteGuard<'_> {
 }
 
 impl GroupCoordinator {
-    /// Writes a change to the registry: the group's own record (its head), its members and the partitions'
-    /// owners.
+    /// Writes a change of a group to the registry: the group's own record (`head`), the changed members, and
+    /// the znodes that name each partition's owner.
     pub(crate) async fn persist(
         &self,
         group: &mut Group,
@@ -67,8 +68,9 @@ impl GroupCoordinator {
 
         let committed = Arc::clone(&group.committed);
         let unconfirmed = UnconfirmedWriteGuard(Some(&committed));
-        // The write raises the version that offset commits require. With this lock the committer waits for
-        // the new version, and doesn't mistake it for another broker's claim.
+        // This write raises the version of the group's znode, on which offset writes are conditional. The
+        // task that writes offsets takes this lock when its version check fails. So it waits for the new
+        // version, and doesn't mistake the failure for a takeover by another broker.
         let _changing = committed.changing.lock().await;
         self.store.keep_group(&mut group.nodes, &change_of_nodes).await?;
         unconfirmed.confirm();
@@ -92,8 +94,9 @@ impl GroupCoordinator {
     }
 }
 
-/// The partitions whose owner changes. In a KIP-848 group only the changed members are examined, since there
-/// may be thousands of members, each persisted separately.
+/// The partitions' owners to write to the registry with `change`; `None` for a partition without an owner. In
+/// a KIP-848 group only the changed members are examined, since there may be thousands of members, each
+/// persisted separately.
 fn new_owners(group: &Group, change: &GroupRecordChange) -> BTreeMap<TopicNamePartition, Option<MemberId>> {
     let mut owners: BTreeMap<TopicNamePartition, Option<MemberId>> = BTreeMap::new();
     let stays_consumer = change.head.kind == Kind::Consumer && group.head.kind == Kind::Consumer;
@@ -103,7 +106,8 @@ fn new_owners(group: &Group, change: &GroupRecordChange) -> BTreeMap<TopicNamePa
             let now = group.machine.owners_among(change.members.keys());
             owners.extend(now.into_iter().map(|(partition, id)| (partition, Some(id))));
         }
-        // Clear all stored owners, then set the current ones.
+        // Compare all partitions: start with no owner for each partition that has a stored owner, then fill
+        // in the current owners.
         _ => {
             owners.extend(group.nodes.owned().map(|partition| (partition.clone(), None)));
             owners.extend(group.machine.owners().into_iter().map(|(partition, id)| (partition, Some(id))));

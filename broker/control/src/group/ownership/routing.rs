@@ -1,10 +1,12 @@
-//! Chooses the broker that coordinates a group. The choice depends only on the view's eligible brokers and
-//! the group id, so all brokers agree. With rendezvous hashing (Thaler and Ravishankar 1998), only a lost
-//! broker's groups move, evenly to the other brokers, and only those groups move back when it returns. Pure.
+//! Chooses the broker that coordinates a group. The choice depends only on the group id and on which brokers
+//! are eligible, so all brokers with the same metadata agree. With rendezvous hashing (Thaler and Ravishankar
+//! 1998), only a lost broker's groups move, evenly to the other brokers, and only those groups move back when
+//! it returns. Pure.
 
 use loggos_protocol::ids::BrokerId;
 
-/// The broker with the highest weight for this group; `None` without live brokers.
+/// The group's coordinator, by rendezvous hashing: the broker with the highest hash of its id and the group
+/// id. `None` if `brokers` is empty.
 pub fn coordinator_of(brokers: impl Iterator<Item = BrokerId>, group: &str) -> Option<BrokerId> {
     let seed = fnv(group);
     brokers.max_by_key(|id| (mix(seed ^ mix(u64::from(id.raw().cast_unsigned()) + 1)), *id))

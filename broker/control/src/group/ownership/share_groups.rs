@@ -11,15 +11,15 @@ use crate::group::machine::GroupStateMachine;
 use crate::group::record::Kind;
 
 impl GroupCoordinator {
-    /// The number of share partitions in this broker's groups. They have a limit separate from that of
-    /// offsets, so that they can't keep consumer groups from committing.
+    /// The number of share partitions in this broker's groups. Share partitions have a limit separate from
+    /// that of committed offsets, so that share groups can't keep consumer groups from committing.
     pub fn share_partition_count(&self) -> usize {
         let inventory = self.inventory.lock();
         inventory.share_partitions.total() + self.loaded_shares.lock().total()
     }
 
-    /// All share groups that this broker coordinates. Also includes groups whose kind can't be read without
-    /// waiting.
+    /// The ids of all share groups that this broker coordinates. May include other groups too: those that are
+    /// locked right now or not loaded yet, so that their type is unknown.
     #[boxed]
     pub async fn share_group_ids(&self) -> Result<Vec<GroupId>, ErrorCode> {
         self.liveness.ensure().await?;
@@ -29,11 +29,12 @@ impl GroupCoordinator {
         }
     }
 
-    /// The share groups as known in memory; `None` until the groups that have moved to this broker are
-    /// loaded.
+    /// The ids of this broker's share groups, from memory; `None` until the groups that have moved to this
+    /// broker are loaded. Groups that are locked right now are included, whatever their type.
     fn indexed_share_groups(&self) -> Option<Vec<GroupId>> {
         let is_other = |group: &Group| group.machine.kind() != Kind::Share;
-        // Hold the lock of `slots`, so that no group is missed while it is being loaded or unloaded.
+        // Keep `slots` locked while `inventory` is read too. A group moves between the two when it is loaded
+        // or dropped from memory, and could otherwise be missed in both.
         let slots = self.slots.lock();
         let loaded = slots
             .iter()
@@ -45,7 +46,8 @@ impl GroupCoordinator {
         inventory.is_complete.then(|| Vec::from_iter(ids))
     }
 
-    /// The loaded share groups in which a partition's backlog can change the assignment.
+    /// The share groups in memory whose assignment depends on the partitions' backlogs. In such a group, an
+    /// idle member may be given an extra partition that has records waiting.
     pub fn lending_share_groups(&self) -> Vec<GroupId> {
         if self.loaded_shares.lock().total() == 0 {
             return Vec::new();

@@ -1,6 +1,6 @@
-//! The lock of one group. If any task panics while it holds the lock, the group is dropped from memory, and
-//! the panic counts towards the group's [quarantine](crate::quarantine). So nobody sees or stores a
-//! half-changed group.
+//! The lock of one group. If a task panics while it holds the lock, the group is dropped from memory, so
+//! nobody sees or stores a half-changed group. The panic is also counted: after repeated panics the group is
+//! [quarantined](crate::quarantine), which means that it isn't loaded for a while.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
@@ -11,9 +11,9 @@ use tokio::sync::{Mutex, OwnedMutexGuard, TryLockError};
 
 use crate::quarantine::{Quarantine, QuarantineSubject};
 
-/// The lockable table entry of a group: empty until the group is claimed, and again once the group is
-/// unloaded. The slot stays in the table while any task holds it, so a broker never claims a group twice at a
-/// time.
+/// One group's entry in the coordinator's table of groups: a lock around the group's state, which is `None`
+/// while the group isn't loaded. The entry stays in the table while any task refers to it, so a broker never
+/// loads the same group twice at once.
 pub(super) struct GroupSlot<G>(Arc<Mutex<Contents<G>>>);
 
 impl<G> Clone for GroupSlot<G> {
@@ -45,7 +45,8 @@ impl<G> GroupSlot<G> {
 pub(super) struct SlotGuard<G>(OwnedMutexGuard<Contents<G>>);
 
 impl<G> SlotGuard<G> {
-    /// Whether anything but the table and this guard holds the slot.
+    /// Whether another task refers to this group's lock, for example to wait for it. The coordinator's table
+    /// and this guard account for two references.
     pub fn is_contended(&self) -> bool {
         Arc::strong_count(OwnedMutexGuard::mutex(&self.0)) > 2
     }

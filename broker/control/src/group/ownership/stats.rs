@@ -1,4 +1,4 @@
-//! Statistics for the console about the groups that this broker coordinates. They are served from memory,
+//! Statistics for the web console about the groups that this broker coordinates. They are served from memory,
 //! without a read of the registry.
 
 use std::time::Instant;
@@ -13,7 +13,8 @@ use super::group_coordinator::GroupCoordinator;
 use crate::group::offsets::committed::is_current;
 
 impl GroupCoordinator {
-    /// A group's offsets and recent activity; `None` if this broker hasn't claimed the group.
+    /// A group's offsets, recent rebalances and departed members; `None` if this broker doesn't coordinate
+    /// the group or hasn't loaded it.
     #[boxed]
     pub async fn facts(&self, id: &GroupId) -> Option<GroupFacts> {
         if let Some(facts) = self.with_summary(id, |summary| self.summary_facts(summary)) {

@@ -1,5 +1,6 @@
-//! The timer of the loaded groups. It visits a group shortly after each use and at the group's next deadline:
-//! to expire members, to reload the group after a failure, or to unload the group.
+//! The background timer of the groups in memory. It checks (visits) a group shortly after each request and at
+//! the group's next deadline: to expire members, to reload the group after a failure, or to drop an idle
+//! empty group from memory.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -30,24 +31,26 @@ loggos_metrics::declare! {
 
 /// How many groups background work loads or writes concurrently.
 pub(super) const CONCURRENT_GROUPS: usize = 16;
-/// The backoff after a failed load.
+/// The backoff before a group is loaded from the registry again, after that has failed.
 pub(super) const RETRY_BACKOFF: Duration = Duration::from_millis(200);
-/// While at most this many groups are loaded, an empty group stays loaded for [`KEEP_LOADED`], which
-/// preserves the record of its last departed members.
+/// While at most this many groups are in memory, an empty group stays there for [`KEEP_LOADED`]. That
+/// preserves the list of its recently departed members, which isn't stored anywhere else.
 const FEW_GROUPS: usize = 256;
 const KEEP_LOADED: Duration = Duration::from_secs(3600);
 
-/// A rebalance that has waited this long is logged. Members learn of a rebalance through a heartbeat, every 3
-/// s by default.
+/// A warning is logged once a rebalance has waited this long for a member. A shorter wait is normal, since
+/// members learn of a rebalance only with their next heartbeat, every 3 s by default.
 const REPORT_AFTER: Duration = Duration::from_secs(5);
 /// How often the warning about a delayed rebalance is repeated.
 const REPORT_EVERY: Duration = Duration::from_secs(60);
 
-/// What the timer must do after visiting a group.
+/// What the background timer must do next for a group that it has just checked.
 enum NextVisit {
-    /// Visit again after this time. With `None`, the next use of the group schedules a visit.
+    /// Check the group again after this time. With `None`, the next request for the group schedules the
+    /// check.
     Wait(Option<Duration>),
-    /// Load the group if necessary, and handle its deadline.
+    /// Load the group from the registry if necessary, and let its state machine handle any deadline that has
+    /// passed.
     Tick,
 }
 
@@ -62,7 +65,8 @@ impl GroupCoordinator {
                         NextVisit::Tick => self.tick(&id).await,
                     }
                 };
-                // After a panic, the next visit loads the group again.
+                // A panic drops the group from memory. Check the group again after a backoff, which loads it
+                // again.
                 let delay = self.quarantine.catch_async(work).await.unwrap_or(Some(RETRY_BACKOFF));
                 if let Some(delay) = delay {
                     self.timers.schedule(&id, delay);
@@ -94,8 +98,8 @@ impl GroupCoordinator {
         };
         let Ok(mut guard) = locked else { return NextVisit::Wait(Some(VISIT_DELAY)) };
         if !self.coordinates(id) {
-            // Dropping the group fails its waiting requests, whose clients then look for the coordinator
-            // again.
+            // Another broker coordinates the group now, so drop it from memory. That fails its waiting
+            // requests, whose clients then look for the coordinator again.
             *guard = None;
             return NextVisit::Wait(self.release(id, &mut guard));
         }
@@ -110,7 +114,8 @@ impl GroupCoordinator {
             return NextVisit::Tick;
         }
         if !group.committed.is_idle() {
-            // Visit again soon: the commit in flight may fail, and it changes the gauges.
+            // An offset commit is being written, so check the group again soon. If the write fails the group
+            // needs a reload, and if it succeeds the gauge of offsets must be updated.
             return NextVisit::Wait(Some(deadline.map_or(VISIT_DELAY, |at| VISIT_DELAY.min(at - now))));
         }
 
@@ -120,7 +125,9 @@ impl GroupCoordinator {
             return NextVisit::Wait(deadline.into_iter().chain(group.report_at).min().map(|at| at - now));
         }
 
-        // The group is empty and has no write in flight, so the registry has all that a later load needs.
+        // The group is empty and has no write in flight, so the registry has all its state, and it can be
+        // dropped from memory. Keep it a while longer if it was used recently, or if few groups are in
+        // memory.
         let is_kept = group.nodes.exist() && self.slots.lock().len() <= FEW_GROUPS;
         let in_use_until = group.in_use_until;
         if in_use_until > now {
@@ -132,13 +139,15 @@ impl GroupCoordinator {
         NextVisit::Wait(self.release(id, &mut guard))
     }
 
-    /// Loads the group and handles its deadline. Returns when to try again after a failure. A success needs
-    /// no timer here, because `lock_group` has scheduled the next visit.
+    /// Loads the group if necessary, and lets it handle any deadline that has passed. After a failure,
+    /// returns the delay before the next attempt. After a success returns `None`, because `lock_group` has
+    /// already scheduled the timer's next check.
     async fn tick(&self, id: &GroupId) -> Option<Duration> {
         match self.lock_group(id).await {
             Ok(group) if lacks_shares(&group) => {
                 if self.follow_topics(id, group).await == Err(ErrorCode::UNKNOWN_SERVER_ERROR) {
-                    // Release the group, or a group with a corrupt node would be claimed again and again.
+                    // The share group's znodes can't be read, and a retry won't help. Drop the group from
+                    // memory, or the timer would load it again and again.
                     return self.release_failed(id);
                 }
             }
@@ -149,15 +158,16 @@ impl GroupCoordinator {
             Err(ErrorCode::COORDINATOR_NOT_AVAILABLE | ErrorCode::NOT_COORDINATOR) => {
                 return Some(RETRY_BACKOFF);
             }
-            // The group is quarantined. Keep retrying, since its members and offsets expire only once it is
-            // loaded again.
+            // The group is quarantined (blocked after repeated panics). Keep retrying, since its members and
+            // offsets expire only once it is loaded again.
             Err(ErrorCode::COORDINATOR_LOAD_IN_PROGRESS) => return Some(RETRY_BACKOFF),
             Err(_) => return self.release_failed(id),
         }
         None
     }
 
-    /// Forgets a group that is member-run or unreadable, until the next request for it.
+    /// Removes from memory a group that can't be loaded, until the next request for it. Such a group is
+    /// corrupt, or is run by its members without a coordinator. Returns a delay if the caller must try again.
     fn release_failed(&self, id: &GroupId) -> Option<Duration> {
         let locked = self.slots.lock().get(id)?.try_lock();
         let Ok(mut guard) = locked else { return Some(VISIT_DELAY) };
@@ -167,12 +177,13 @@ impl GroupCoordinator {
         if guard.is_none() { self.release(id, &mut guard) } else { Some(VISIT_DELAY) }
     }
 
-    /// Unloads a group: removes its locked slot from the table, and keeps a summary if the group is stored.
-    /// If a request still uses the group, returns when to try again.
+    /// Drops a group from memory and removes its entry from `slots`. If the group is stored in the registry,
+    /// a small summary of it is kept in `inventory`. If a request still uses the group, returns the delay
+    /// before the next attempt instead.
     fn release(&self, id: &GroupId, group: &mut SlotGuard<Group>) -> Option<Duration> {
         let summary = group.as_ref().and_then(summarize);
-        // Requests get their slots from the table, so under its lock none can get this slot between check and
-        // removal.
+        // Hold the lock of `slots` from the check to the removal. Requests find a group through `slots`, so
+        // none can start to use this group in between.
         let mut slots = self.slots.lock();
         if group.is_contended() || group.as_ref().is_some_and(Group::is_busy) {
             return Some(VISIT_DELAY);
@@ -180,8 +191,8 @@ impl GroupCoordinator {
 
         slots.remove(id);
         let mut inventory = self.inventory.lock();
-        // Drop the group under the inventory's lock, so that its offsets are counted exactly once at all
-        // times.
+        // A group's offsets are counted either in the loaded group or in its summary in `inventory`. Swap the
+        // two while `inventory` is locked, so that no count sees both or neither.
         **group = None;
         match summary {
             Some(summary) => inventory.insert(id, summary),

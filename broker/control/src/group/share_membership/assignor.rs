@@ -1,6 +1,6 @@
 //! The assignor of share groups. Gives each partition to max(2, ⌈members / partitions⌉) members, evenly, and
-//! moves as few partitions as possible. With a second member, a partition doesn't wait for a dead member's
-//! session to expire. Pure.
+//! moves as few partitions as possible. The minimum of two keeps a partition consumed while a dead member's
+//! session has yet to expire. Pure.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,8 @@ use crate::group::assignor::{AssignableTopics, Subscriber, TopicIdPartition, Top
 pub const ASSIGNOR: &str = "simple";
 const SHARERS_MIN: usize = 2;
 
-/// For each partition with a backlog, the number of records that have been waiting for a member.
+/// For each partition with a backlog, the number of records that have been waiting to be delivered to a
+/// member.
 pub type Backlogs = BTreeMap<TopicIdPartition, i64>;
 
 /// Computes the assignments, in the order of `members`. Topics with the same subscribers are balanced
@@ -45,9 +46,9 @@ pub(super) fn assign(members: &[Subscriber], topics: &AssignableTopics) -> Vec<T
     assignments
 }
 
-/// Gives an extra partition with a backlog to each member whose own partitions have no backlog. The member
-/// keeps the extra partition that it has already (`borrowed`), or else gets the partition with the most
-/// waiting records per member.
+/// Lends an extra partition with a backlog to each member whose own partitions (in `assignments`) have no
+/// backlog. `borrowed` has each member's extra partition, and is updated. A member keeps its extra partition
+/// while that has a backlog, or else gets the partition with the most waiting records per member.
 pub(super) fn lend(
     members: &[Subscriber],
     assignments: &[TopicIdPartitionSet],
@@ -79,8 +80,8 @@ pub(super) fn lend(
     }
 }
 
-/// Gives each partition exactly `sharers` members, by removing the most loaded members or adding the least
-/// loaded.
+/// Assigns each partition to exactly `sharers` members; `held` has each member's partitions. A partition with
+/// too many members is taken from the most loaded, and one with too few is given to the least loaded.
 fn share(held: &mut [TopicIdPartitionSet], partitions: &TopicIdPartitionSet, sharers: usize) {
     let mut counts: BTreeMap<TopicIdPartition, usize> =
         partitions.iter().map(|partition| (*partition, 0)).collect();
@@ -110,7 +111,8 @@ fn share(held: &mut [TopicIdPartitionSet], partitions: &TopicIdPartitionSet, sha
     }
 }
 
-/// Moves partitions from the most to the least loaded member, until their loads differ by at most one.
+/// Moves partitions from the most to the least loaded member, until their loads differ by at most one. `held`
+/// has each member's partitions, and `total` is the sum of their sizes.
 fn balance(held: &mut [TopicIdPartitionSet], total: usize) {
     let low = total / held.len();
     let high = total.div_ceil(held.len());
@@ -123,8 +125,8 @@ fn balance(held: &mut [TopicIdPartitionSet], total: usize) {
         }
 
         let count = (most - high).min(low - least).max(1);
-        // `from` has more partitions than `to`, so at least one partition can move, and the loop makes
-        // progress.
+        // `from` has more partitions than `to`, so it has at least one that `to` lacks. That partition can
+        // move, so the loop makes progress.
         let moved: Vec<TopicIdPartition> = held[from].difference(&held[to]).take(count).copied().collect();
         for partition in moved {
             held[from].remove(&partition);

@@ -1,4 +1,5 @@
-//! Logs the start offsets of a share group that a reset or a deletion replaces.
+//! Logs a share group's start offsets before a reset or a deletion replaces them, so that an operator can
+//! restore them.
 
 use futures::{StreamExt, TryStreamExt};
 use loggos_protocol::ids::{GroupId, Offset};
@@ -14,12 +15,14 @@ use crate::group::usage_by_user::GroupUsage;
 
 /// How many share partitions' states are read concurrently.
 const READS: usize = 64;
-/// How often to try reading a share partition's state while its leader keeps replacing the base snapshot.
+/// How many times to try reading a share partition's state. A large state is a snapshot in one znode plus
+/// later changes in another, and a read fails if the partition's leader replaces the snapshot in between.
 const ATTEMPTS: usize = 5;
 
 impl GroupCoordinator {
-    /// Logs the start offsets that are about to be replaced. A failed read doesn't stop the caller, because
-    /// resets and deletions are also the remedy for unreadable nodes.
+    /// Logs the share group's start offsets in the partitions that `is_replaced` selects, before they are
+    /// reset or deleted. A failed read doesn't stop the caller, because resets and deletions are also the
+    /// remedy for unreadable znodes.
     pub(crate) async fn log_share_starts(
         &self,
         id: &GroupId,
@@ -46,7 +49,8 @@ impl GroupCoordinator {
         id: &GroupId,
         is_wanted: impl Fn(&TopicIdPartition) -> bool,
     ) -> Result<Vec<(TopicIdPartition, Option<Offset>)>, RegistryError> {
-        // Sync first: the partitions' leaders may have written the states through other coordination servers.
+        // Call ZooKeeper's `sync` before reading: the partitions' leaders may have written the states through
+        // other servers of the ensemble.
         self.store.session().sync().await?;
         let mut paths = ShareNodes::load(&self.store, id, GroupUsage::default()).await?.paths();
         paths.retain(|partition, _| is_wanted(partition));

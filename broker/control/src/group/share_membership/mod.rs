@@ -1,4 +1,5 @@
-//! The membership of share groups (KIP-932). Partition leaders deliver their records.
+//! The membership of share groups (KIP-932). Records are delivered to the members by the partition leaders,
+//! not by this module.
 //!
 //! | file | job |
 //! |---|---|

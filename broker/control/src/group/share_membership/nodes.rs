@@ -1,5 +1,6 @@
-//! The registry nodes that store a share group's share partitions. The group coordinator creates and deletes
-//! the nodes, and caches which nodes exist. The partition leaders write the nodes' values.
+//! The znodes that store a share group's state in each partition (its share partitions). The group
+//! coordinator creates and deletes the znodes, and caches which exist. The partition leaders write their
+//! values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,8 +25,8 @@ pub(super) type NewNodes = BTreeMap<TopicIdPartition, Vec<u8>>;
 struct ShareTopicRecord {
     version: i32,
     topic: TopicName,
-    /// How many partitions the topic had when the group began to use it. Partitions added later start at
-    /// offset 0.
+    /// How many partitions the topic had when the group began to use it. In partitions added later, the group
+    /// starts at offset 0.
     partitions: i32,
 }
 
@@ -38,7 +39,8 @@ impl Record for ShareTopicRecord {
 #[derive(Debug, Serialize, Deserialize)]
 struct SharesRecord {
     version: i32,
-    /// The group's topics that were deleted, oldest first. A recreated topic starts at offset 0.
+    /// The topics that were deleted while the group used them, oldest first. If such a topic is recreated,
+    /// the group starts at offset 0 in it.
     deleted: Vec<TopicName>,
 }
 
@@ -49,7 +51,7 @@ impl Record for SharesRecord {
 const DELETED_MAX: usize = 256;
 
 struct ShareTopic {
-    /// The name of the topic's registry node.
+    /// The name of the znode that is the parent of the group's share partitions in this topic.
     node: String,
     record: ShareTopicRecord,
     partitions: BTreeSet<PartitionId>,
@@ -58,12 +60,14 @@ struct ShareTopic {
 pub(crate) struct ShareNodes {
     group: GroupId,
     topics: BTreeMap<TopicId, ShareTopic>,
-    /// Whether the parent node of the group's topics is still empty, as older releases left it.
+    /// Whether the parent znode of the group's topics has an empty value. That marks a group from an older
+    /// release, in which share groups never expired.
     pub(super) lacks_record: bool,
     deleted: Vec<TopicName>,
     /// Counts the group's share partitions towards this broker's limit.
     pub(crate) holding: GroupUsage,
-    /// The cluster's topics when the nodes and the assignments were last updated.
+    /// The cluster's topics as they were when this group's znodes and assignments were last brought up to
+    /// date. While the topics stay the same, no update is needed.
     pub(super) synced_with: Option<Arc<AssignableTopics>>,
     /// Whether new partitions stay unassigned because `loggos.group.offsets.max` is reached.
     pub(super) is_blocked: bool,
@@ -103,7 +107,8 @@ impl ShareNodes {
         Ok(nodes)
     }
 
-    /// The number of share partition nodes in each topic that the group uses, including deleted topics.
+    /// Each topic that the group uses, with its number of share partition znodes. A deleted topic is listed
+    /// with 0.
     pub(crate) fn counts(&self) -> impl Iterator<Item = (&TopicName, usize)> {
         let existing = self.topics.values().map(|known| (&known.record.topic, known.partitions.len()));
         existing.chain(self.deleted.iter().map(|name| (name, 0)))
@@ -124,7 +129,8 @@ impl ShareNodes {
         all.filter_map(|partition| Some((partition, self.path(partition)?))).collect()
     }
 
-    /// The partitions that may be assigned: in each topic, the partitions before the first that lacks a node.
+    /// The topics with the partitions that may be assigned to members. A partition needs its znode first, so
+    /// each topic's partition count is cut off at the first partition without a znode.
     pub(super) fn assignable(&self, topics: &AssignableTopics) -> AssignableTopics {
         AssignableTopics::new(self.topics.iter().filter_map(|(id, known)| {
             let has_node = |partition: &i32| known.partitions.contains(&PartitionId::new(*partition));
@@ -136,8 +142,10 @@ impl ShareNodes {
         }))
     }
 
-    /// The share partition nodes that these topics lack. `is_awaited` says that the group subscribed before a
-    /// topic without nodes was created. A partition created after the subscription gets the value `at_zero`.
+    /// The share partition znodes that the topics `names` still lack, each with its initial value. A
+    /// partition created after the group subscribed gets `at_zero`, the encoded state whose start offset is
+    /// zero. An older partition gets an empty value. For a topic with no znodes yet, `is_awaited` says
+    /// whether the topic was created after the subscription.
     pub(super) fn missing(
         &self,
         names: &BTreeSet<TopicName>,
@@ -160,17 +168,20 @@ impl ShareNodes {
         missing
     }
 
-    /// The nodes to create for partitions that the group's topics have gained, including recreated topics.
+    /// The znodes to create for partitions that were added to the group's topics, or belong to a recreated
+    /// topic. Each gets the value `at_zero`, the encoded state that starts at offset 0.
     pub(super) fn gained(&self, topics: &AssignableTopics, at_zero: &[u8]) -> NewNodes {
         let mut gained =
             self.missing(&self.counts().map(|(name, _)| name.clone()).collect(), topics, true, at_zero);
-        // Skip the empty values: they are for partitions that existed before the group began to use the
-        // topic.
+        // Keep only the new partitions. `missing` gives an empty value to the partitions that existed before
+        // the group began to use the topic.
         gained.retain(|_, value| !value.is_empty());
         gained
     }
 
-    /// Stores the list of the group's deleted topics: adds `added`, and removes topics that have nodes again.
+    /// Updates the stored list of topics that were deleted while the group used them: appends `added`, and
+    /// removes topics that were recreated and have znodes again. The write fails if another broker has taken
+    /// the group over.
     pub(super) async fn update_deleted(
         &mut self,
         store: &GroupStore,
@@ -191,7 +202,9 @@ impl ShareNodes {
         store.write_fenced(claimed, &[Op::Set { path: path::shares(&self.group), data, version: None }]).await
     }
 
-    /// Creates share partition nodes, with their parents. After an error, the caller must discard this cache.
+    /// Creates the share partition znodes in `new`, with their parents. `is_awaited` says whether topics that
+    /// have no znodes yet were created after the group subscribed. After an error, the caller must discard
+    /// `self`, which may list znodes that don't exist.
     pub(super) async fn create(
         &mut self,
         store: &GroupStore,
@@ -218,8 +231,9 @@ impl ShareNodes {
                 let partitions = if is_awaited { 0 } else { topics.partitions(id) };
                 let record = ShareTopicRecord { version: 1, topic: topic.clone(), partitions };
 
-                // A recreated node repeats its version numbers. So use a new random name, or a partition
-                // leader that still has the deleted state could write it back.
+                // Give the topic's znode a random suffix. A znode that is deleted and recreated at the same
+                // path repeats its version numbers. A partition leader that still has the deleted state could
+                // then pass the version check, and write that state back.
                 let node = path::share_topic_name(id, rand::random());
                 ops.push(Op::create(path::share_topic(&self.group, &node), record.to_bytes()));
                 ShareTopic { node, record, partitions: BTreeSet::new() }
@@ -245,8 +259,9 @@ impl ShareNodes {
         Ok(true)
     }
 
-    /// Deletes the nodes of topics whose deletion the registry has recorded. Absence from `topics` is no
-    /// proof: `topics` may predate a new topic, and a topic that has merely vanished may return.
+    /// Deletes the share partition znodes of topics that the registry lists as deleted. That a topic is
+    /// missing from `topics` is no proof: this broker's metadata may be older than a new topic, and a topic
+    /// that has vanished without a recorded deletion may return.
     pub(super) async fn purge(
         &mut self,
         store: &GroupStore,
@@ -260,7 +275,8 @@ impl ShareNodes {
         for id in deleted.among(store.session(), &unknown).await?.into_keys() {
             let Some(name) = self.topics.get(&id).map(|known| known.record.topic.clone()) else { continue };
 
-            // The name is stored first, so that the group follows a recreated topic even after a crash here.
+            // Store the topic's name in the list of deleted topics before deleting its znodes. Even after a
+            // crash in between, the group then starts at offset 0 if the topic is recreated.
             self.update_deleted(store, claimed, Some(name.clone())).await?;
             self.delete(store, claimed, id).await?;
             tracing::info!(group = %self.group, topic = %name, "the share partitions of a deleted topic are removed");

@@ -1,12 +1,13 @@
 //! Serves ShareGroupHeartbeat, and the requests that read or change a share group's start offsets.
 //!
-//! Each request takes the cache of share partition nodes out of the group, and puts the cache back once its
-//! writes are done. So a failed or cancelled request leaves no cache that differs from the registry.
+//! Each share partition has a znode, and the group caches which znodes exist. Each request takes that cache
+//! out of the group, and puts it back once its writes are done. So a failed or cancelled request leaves no
+//! cache that differs from the registry.
 //!
-//! A node's initial value decides where the group starts. A partition that is older than the subscription
+//! A znode's initial value decides where the group starts. A partition that is older than the subscription
 //! gets an empty value, which leaves the start to `share.auto.offset.reset`. Only a younger partition gets
-//! [`at_zero`]. A topic is *awaited* if the group subscribed before the topic was created, so that all its
-//! partitions are younger.
+//! [`at_zero`], a state that starts at offset 0. A topic is *awaited* if the group subscribed before the
+//! topic was created, so that all its partitions are younger.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -35,14 +36,16 @@ use crate::group::usage_by_user::{GroupCreator, GroupUsage};
 
 /// How many start offsets a reset writes concurrently.
 const RESETS: usize = 64;
-/// How often to try a reset that races with a write by the partition's leader.
+/// How many times to try resetting a share partition's start offset, if the partition's leader keeps writing
+/// the same znode.
 const ATTEMPTS: usize = 10;
-/// The most tombstones of expired share groups that a cluster keeps, so that their names fit into one
-/// response of the registry.
+/// The most tombstones (znodes with an expired share group's start offsets) that a cluster keeps, so that
+/// their names fit into one getChildren response.
 const TOMBSTONES_MAX: usize = 10_000;
 
 impl GroupCoordinator {
-    /// Handles a heartbeat, and creates the nodes of a new subscription's partitions before assigning them.
+    /// Handles a ShareGroupHeartbeat. If the member subscribes to new topics, creates the znodes of their
+    /// share partitions before assigning them.
     #[boxed]
     pub async fn share_heartbeat(
         &self,
@@ -68,7 +71,8 @@ impl GroupCoordinator {
         let missing = match &beat.names {
             Some(names) if beat.epoch != LEAVING => {
                 let new = names - &group.machine.subscribed_topics().unwrap_or_default();
-                // These topics exist before the subscription, so the group has not awaited them.
+                // These topics already exist when the group subscribes. So `share.auto.offset.reset` decides
+                // where the group starts, instead of offset 0.
                 let is_awaited = false;
                 nodes.missing(&new, &config.topics, is_awaited, &at_zero())
             }
@@ -122,8 +126,8 @@ impl GroupCoordinator {
         Ok(group.shares.insert(nodes).paths())
     }
 
-    /// Reports the partitions' backlogs, so that members without a backlog get an extra partition that has
-    /// one.
+    /// Tells a share group how many records wait in each partition. Members whose own partitions have no
+    /// backlog then get an extra partition that has a backlog.
     #[boxed]
     pub async fn set_backlogs(&self, id: &GroupId, backlogs: Backlogs) -> Result<(), GroupRejection> {
         let mut group = self.lock_share_group(id, false).await?;
@@ -131,8 +135,9 @@ impl GroupCoordinator {
         self.persist_share_group(&mut group).await
     }
 
-    /// Expires a share group: replaces it with a tombstone of its `states`, if the group has been empty since
-    /// `oldest` and still has exactly the nodes `paths`. Returns whether the group expired.
+    /// Expires a share group: deletes it, and leaves a tombstone znode with the start offsets from `states`.
+    /// Does so only if the group has been empty since `oldest`, and its share partitions' znodes are still
+    /// exactly `paths`. Returns whether the group expired.
     ///
     /// The tombstone is durable before the group is deleted, so members that return resume at their start
     /// offsets. The group's lock keeps members from joining in between.
@@ -169,14 +174,15 @@ impl GroupCoordinator {
         Ok(self.delete_locked(id, group).await.is_ok())
     }
 
-    /// Bounds the number of expired share groups' tombstones.
+    /// Deletes the oldest tombstones (znodes with an expired share group's start offsets) if there are too
+    /// many.
     #[boxed]
     pub async fn prune_share_tombstones(&self) -> Result<(), RegistryError> {
         tombstone::prune(self.store.session(), TOMBSTONES_MAX.min(self.offset_usage().1)).await
     }
 
-    /// Sets start offsets of a share group that is empty or paused, and creates the group if necessary. With
-    /// `None`, the next fetch applies `share.auto.offset.reset`.
+    /// Sets start offsets of a share group that is empty or paused, and creates the group if necessary. Where
+    /// a start is `None`, the next fetch applies `share.auto.offset.reset`.
     #[boxed]
     pub async fn alter_share_offsets(
         &self,
@@ -264,8 +270,9 @@ impl GroupCoordinator {
         }
     }
 
-    /// Takes the node cache out of the group, after updating the nodes and assignments to match the current
-    /// topics.
+    /// Takes the cache of share partition znodes out of the group, loading it if necessary. First brings the
+    /// znodes and the assignments up to date with the cluster's topics. The caller puts the cache back after
+    /// its own writes have succeeded.
     async fn take_nodes(&self, id: &GroupId, group: &mut Group) -> Result<ShareNodes, GroupRejection> {
         let topics = self.config(id).topics;
         let mut nodes = match group.shares.take() {
@@ -277,16 +284,17 @@ impl GroupCoordinator {
         }
 
         if nodes.lacks_record {
-            // These nodes are from a release in which share groups never expired. The time for which the
-            // group was empty before the upgrade must not count towards its expiry.
+            // The group was stored by a release in which share groups never expired. Restart its retention
+            // period, so that the time for which it was empty before the upgrade doesn't count.
             self.postpone_expiry(group).await?;
         }
         let deleted = self.metadata.view().deleted.clone();
         let purged = nodes.purge(&self.store, &group.nodes, &topics, &deleted).await;
         purged.map_err(|error| failed(group, &error))?;
 
-        // A subscription is stored after its nodes, so a partition without a node was created after the
-        // subscription. Such a partition starts at offset zero, so that the group misses none of its records.
+        // A subscription is stored only after the znodes of its partitions. So a subscribed partition without
+        // a znode was created after the subscription. Such a partition starts at offset 0, so that the group
+        // misses none of its records.
         let is_awaited = true;
         let mut missing =
             nodes.missing(&state_of(group).subscribed_topics(), &topics, is_awaited, &at_zero());
@@ -312,8 +320,9 @@ impl GroupCoordinator {
         Ok(nodes)
     }
 
-    /// Loads the group's share partition nodes, and restores any that its tombstone lists. The tombstone is
-    /// deleted last, so loading also repairs an interrupted expiry or restore.
+    /// Loads the group's share partition znodes. If the group had expired, recreates them from its tombstone
+    /// (the znode that kept its start offsets). The tombstone is deleted last, so loading also repairs an
+    /// expiry or a recreation that was interrupted.
     async fn load_nodes(
         &self,
         id: &GroupId,
@@ -380,7 +389,8 @@ impl GroupCoordinator {
         self.persist(group, change).await.map_err(|error| failed(group, &error))
     }
 
-    /// Checks that the `missing` nodes fit into this broker's limit. They count only once they are created.
+    /// Checks that the `missing` share partitions fit into this broker's limit. Nothing is set aside: they
+    /// count towards the limit only once their znodes are created.
     fn reserve_shares(&self, group: &Group, missing: &NewNodes) -> Result<(), GroupRejection> {
         if missing.is_empty() {
             return Ok(());
@@ -398,12 +408,14 @@ impl GroupCoordinator {
         })
     }
 
-    /// Replaces a share partition's state. The node's new version fences the leader that had claimed it.
+    /// Overwrites the state in a share partition's znode with `data`. That raises the znode's version, so the
+    /// partition's leader can't write its old state back.
     async fn reset(&self, claimed: &GroupNodes, path: String, data: Vec<u8>) -> Result<(), RegistryError> {
         let session = self.store.session();
 
-        // A large state is stored in this child node, and the parent has only the later changes. The new
-        // value is complete, so the same write deletes the child.
+        // A large state is stored as a snapshot in the child znode `base`, and the share partition's own
+        // znode has only the later changes. The new value is a whole state, so the same `multi` deletes the
+        // child.
         let base = path::share_base(&path);
         for _ in 0..ATTEMPTS {
             let version = session.get_latest(&path).await?.ok_or(RegistryError::Absent)?.version;
@@ -445,8 +457,9 @@ fn require_empty(group: LockedGroup) -> Result<LockedGroup, GroupRejection> {
     Err((ErrorCode::NON_EMPTY_GROUP, "The group is not empty.".to_owned()))
 }
 
-/// Handles a failed registry access. Forces the next request to claim the group again, which fences a write
-/// whose outcome is unknown.
+/// Handles a failed registry access, and returns the error for the client. Forces the next request to load
+/// the group again. That raises the version of the group's znode, so a write whose outcome is unknown can't
+/// take effect afterwards.
 fn failed(group: &Group, error: &RegistryError) -> GroupRejection {
     group.committed.invalidate();
     (code_of(error), "The group's state in the registry can't be reached.".to_owned())

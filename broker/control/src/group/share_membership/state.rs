@@ -27,7 +27,7 @@ pub const SHARE: &str = "share";
 #[derive(Clone, Debug)]
 pub struct ShareHeartbeat {
     pub member: MemberId,
-    /// The member's current epoch, or the special epoch for joining or leaving.
+    /// The member's current epoch, or 0 to join, or -1 to leave.
     pub epoch: i32,
     /// The member's rack; `None` if unchanged.
     pub rack: Option<String>,
@@ -50,24 +50,29 @@ pub struct ShareMember {
     pub assigned: TopicIdPartitionSet,
     /// The member's target assignment in the current group epoch.
     pub target: TopicIdPartitionSet,
-    /// The extra partition in `target`, which the member has only to help with that partition's backlog.
+    /// An extra partition in `target`, beyond the member's even share. The member gets it while its own
+    /// partitions are idle, to help with that partition's backlog.
     borrowed: Option<TopicIdPartition>,
     /// When the member's session expires.
     pub(crate) deadline: Instant,
 }
 
+/// The state machine of one share group (KIP-932): its epoch, its members and their assignments. The delivery
+/// state of records is not here, but with the partition leaders.
 #[derive(Clone, Debug, Default)]
 pub struct ShareState {
     pub epoch: i32,
     pub members: MemberTable<ShareMember>,
-    /// The partitions that may be assigned; unknown just after a takeover.
+    /// The topics and partitions that may be assigned. `None` after the group was loaded, until `set_topics`
+    /// is called.
     topics: Option<Arc<AssignableTopics>>,
     backlogs: Backlogs,
     pub(crate) pause: PauseStage,
 }
 
 impl ShareState {
-    /// Restores a group from its stored records; every session starts afresh.
+    /// Restores a group from its own stored record (`head`) and its members' records. Every member gets a
+    /// full session timeout.
     pub fn restore(head: &HeadRecord, records: Vec<MemberRecord>, now: Instant) -> Self {
         let mut state = Self { epoch: head.generation.raw(), pause: head.pause, ..Self::default() };
         for record in records {
@@ -77,8 +82,10 @@ impl ShareState {
             let id = record.id.clone();
             let info = MemberInfo::from_record(record);
 
-            // An interrupted change of several writes may have stored members, but not the group's epoch. A
-            // new target assignment still needs a new epoch, so that a lost response can be detected.
+            // A large change takes several registry writes, and if interrupted may have stored members but
+            // not the group's epoch. So raise the group epoch to the member's, and one higher if the member
+            // has yet to receive its target. Each new assignment needs a new epoch, so that a lost response
+            // can be detected.
             state.epoch = state.epoch.max(part.epoch.saturating_add(i32::from(part.assigned != part.target)));
 
             let member = ShareMember {
@@ -104,7 +111,8 @@ impl ShareState {
         head
     }
 
-    /// Takes the changes that must be durable before a member hears of them.
+    /// Takes the group's unwritten changes, if any. They must be durable in the registry before any member is
+    /// told of them.
     pub fn take_change(&mut self) -> Option<GroupRecordChange> {
         if !self.members.has_changes() {
             return None;
@@ -127,7 +135,8 @@ impl ShareState {
 
     /// Expires sessions, and rejects the requests of other protocols.
     pub fn step(&mut self, now: Instant, event: GroupEvent, actions: &mut Vec<GroupAction>) {
-        // Ignore topic changes here: a new partition is assigned only once it has a node. See `set_topics`.
+        // Handle only `Tick` here. Even topic changes are ignored, because a new partition may be assigned
+        // only once its znode exists. The coordinator creates the znode and then calls `set_topics`.
         if !matches!(event, GroupEvent::Tick) {
             actions.extend(event.rejected(SHARE));
             return;
@@ -157,8 +166,8 @@ impl ShareState {
         }
     }
 
-    /// Whether backlogs can affect the assignment: the members' partitions differ, or a member already has an
-    /// extra partition.
+    /// Whether an idle member could be lent an extra partition that has a backlog, or must return one. That
+    /// is so if the members' assignments differ, or a member already has an extra partition.
     pub fn can_lend(&self) -> bool {
         let first = self.members.values().next().map(|member| &member.target);
         self.members.values().any(|member| member.borrowed.is_some() || Some(&member.target) != first)
@@ -176,7 +185,8 @@ impl ShareState {
         }
     }
 
-    /// Withholds all partitions while the group is paused.
+    /// Starts or ends an operator's pause of the group. While the group is paused, every member's target
+    /// assignment is empty.
     pub fn follow_pause(&mut self, is_paused: bool) {
         let stage = if is_paused { PauseStage::Withholding } else { PauseStage::Running };
         if stage == self.pause {
@@ -209,7 +219,8 @@ impl ShareState {
         }
     }
 
-    /// Handles a heartbeat. The reply may be sent once [`take_change`](Self::take_change) is durable.
+    /// Handles a ShareGroupHeartbeat. The caller must write the result of [`take_change`](Self::take_change)
+    /// to the registry before sending the reply.
     pub fn heartbeat(
         &mut self,
         now: Instant,

@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::nodes::NewNodes;
 use crate::group::assignor::{AssignableTopics, TopicIdPartition};
 
-/// How many tombstones are read concurrently.
+/// How many znodes of expired share groups are read concurrently.
 const READS: usize = 128;
 
 /// The start offsets that an expired share group leaves in the registry.
@@ -36,15 +36,16 @@ impl Record for ShareGroupTombstone {
 }
 
 impl ShareGroupTombstone {
-    /// The tombstone of a group that uses the topics `names`; `None` if the group has no start offset in any
-    /// of them.
+    /// Collects the start offsets that an expiring share group leaves behind, from the share partitions'
+    /// `states` in the topics `names`. Returns `None` if the group has no start offset worth keeping.
     pub(super) fn new(
         names: Vec<TopicName>,
         states: &BTreeMap<TopicIdPartition, Stored>,
         topics: &AssignableTopics,
     ) -> Option<Self> {
         assert!(states.values().all(|state| state.runs.is_empty()), "a group with open records stays");
-        // A deleted topic has a start offset too: 0, in case the topic is recreated.
+        // A group that used a since deleted topic needs a tombstone too, even without other state. If the
+        // topic is recreated, the group must start at offset 0 in it.
         let has_start = !states.is_empty() || names.iter().any(|name| topics.id(name).is_none());
         if !has_start {
             return None;
@@ -62,8 +63,8 @@ impl ShareGroupTombstone {
         Some(Self { version: 1, topics: all.collect() })
     }
 
-    /// The share partition nodes that restore the group. A partition that was added or recreated starts at
-    /// offset 0.
+    /// The share partition znodes, with their values, that restore the expired group. In a partition that was
+    /// added since, or whose topic was recreated, the group starts at offset 0.
     pub(super) fn nodes(&self, topics: &AssignableTopics) -> NewNodes {
         let mut nodes = NewNodes::new();
         for (id, known) in self.topics.iter().filter_map(|(name, known)| Some((topics.id(name)?, known))) {
@@ -74,7 +75,8 @@ impl ShareGroupTombstone {
                     Some(&Some((end, end_epoch))) => {
                         Stored { end_epoch, ..Stored::starting_at(end) }.encode()
                     }
-                    // An empty node leaves the start to `share.auto.offset.reset`.
+                    // The group never fetched from this partition. An empty value leaves the start offset to
+                    // `share.auto.offset.reset`.
                     Some(None) => Vec::new(),
                     None => Stored::starting_at(Offset::ZERO).encode(),
                 };
@@ -85,7 +87,8 @@ impl ShareGroupTombstone {
     }
 }
 
-/// Deletes all but the newest `limit` tombstones.
+/// Deletes all but the newest `limit` tombstones, which are the znodes with expired share groups' start
+/// offsets.
 pub(super) async fn prune(session: &dyn GroupSession, limit: usize) -> Result<(), RegistryError> {
     let names = session.children(path::EXPIRED_SHARE_GROUPS).await?;
     if names.len() <= limit {

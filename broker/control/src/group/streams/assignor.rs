@@ -48,9 +48,11 @@ pub(super) type TaskCandidate<'a> = (&'a str, TaskAssignment);
 struct Plan<'a> {
     members: &'a [TaskCandidate<'a>],
     assigned: Vec<TaskAssignment>,
-    /// Each member's position in its process, which breaks ties so that processes take turns.
+    /// For each member, its index among the members (stream threads) of the same process. Among equally
+    /// loaded members the lowest index gets the next task, which spreads tasks over the processes.
     ranks: Vec<usize>,
-    /// The members, least loaded first, as (number of tasks, rank, member).
+    /// The members, least loaded first, as (number of tasks, the member's entry in `ranks`, the member's
+    /// index).
     by_load: BTreeSet<(usize, usize, usize)>,
     holders: BTreeMap<TaskId, Vec<usize>>,
 }
@@ -93,7 +95,8 @@ impl Plan<'_> {
         while has_moved {
             has_moved = false;
             for &task in stateful {
-                // The first holder has the active task.
+                // Go through the members that have the task as a standby. Skip the task's first holder, which
+                // runs it as active.
                 for from in self.holders(task).to_vec().into_iter().skip(1) {
                     self.set(from, task, None);
                     let to = self.least_loaded(task).filter(|to| self.load(*to) < self.load(from));
@@ -105,7 +108,8 @@ impl Plan<'_> {
     }
 }
 
-/// Assigns `tasks`, each flagged as stateful or not, and returns the tasks of each member.
+/// Assigns `tasks` (each with whether it is stateful), with up to `standbys` standby copies of each stateful
+/// task. Returns each member's tasks, in the order of `members`.
 pub(super) fn assign(
     members: &[TaskCandidate<'_>],
     tasks: &BTreeMap<TaskId, bool>,
@@ -124,7 +128,8 @@ pub(super) fn assign(
     let assigned = vec![TaskAssignment::new(); members.len()];
     let mut plan = Plan { members, assigned, ranks, by_load, holders: BTreeMap::new() };
 
-    // Sort by partition, so that a member over its quota keeps some tasks of each subtopology.
+    // Lists the tasks that members had in the role `wanted`, as (task, member). The list is sorted by
+    // partition, so that a member that can't keep all its tasks keeps some of each subtopology.
     let previous = |wanted: TaskRole| {
         let mut found: Vec<(TaskId, usize)> = Vec::new();
         for (member, (_, held)) in members.iter().enumerate() {
@@ -137,8 +142,8 @@ pub(super) fn assign(
     let were_active = previous(TaskRole::Active);
     let were_standby = previous(TaskRole::Standby);
 
-    // Active tasks stay where their state is, up to a member's quota. `extra` members get one task more than
-    // the quota.
+    // Give each active task to a member that already has its state, until that member has `quota` tasks. If
+    // the tasks don't divide evenly, `extra` members get one task more.
     let quota = tasks.len() / members.len();
     let mut extra = tasks.len() % members.len();
     for &(task, member) in were_active.iter().chain(&were_standby) {
@@ -158,7 +163,8 @@ pub(super) fn assign(
         }
     }
 
-    // A process has at most one copy of a task.
+    // The copies of each stateful task, active and standby. A process has at most one copy, so the number of
+    // processes (`threads.len()`) limits the standbys.
     let copies = 1 + standbys.min(threads.len() - 1);
     for &(task, member) in were_standby.iter().chain(&were_active) {
         if tasks[&task] && plan.holders(task).len() < copies && plan.is_eligible(member, task) {

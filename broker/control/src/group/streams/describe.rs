@@ -18,7 +18,7 @@ use super::state::StreamsState;
 use super::topology::inputs;
 
 impl StreamsState {
-    /// The group's entry in StreamsGroupDescribe, without its id.
+    /// The group's entry in a StreamsGroupDescribe response. The caller fills in the group id.
     pub fn describe(&self) -> DescribedGroup {
         let subtopologies = self.topology.subtopologies.iter().map(|one| {
             Subtopology::default()
@@ -40,7 +40,8 @@ impl StreamsState {
             .with_members(self.members.iter().map(|(id, member)| self.describe_member(id, member)).collect())
     }
 
-    /// Internal topics, with their partition counts once those are known.
+    /// Describes a topology's repartition or changelog topics, with the partition counts that the broker has
+    /// derived, if known.
     fn describe_topics(&self, topics: &[streams_group_heartbeat_request::TopicInfo]) -> Vec<TopicInfo> {
         let described = topics.iter().map(|topic| {
             let configs = topic.topic_configs.iter().map(|config| {
@@ -84,8 +85,9 @@ impl StreamsState {
 
     pub(super) fn assignment(&self, tasks: &TaskAssignment) -> Assignment {
         let mut assignment = Assignment::default();
-        // Tasks are sorted by subtopology. Their indexes are valid, because `restore` drops any others, and
-        // only an empty group changes its topology.
+        // `tasks` is sorted by subtopology, so each subtopology's tasks are adjacent. Indexing the topology
+        // can't panic: `restore` drops tasks of unknown subtopologies, and the topology changes only while no
+        // member has tasks.
         for (task, role) in tasks {
             let id = &self.topology.subtopologies[task.subtopology].subtopology_id;
             let lists = match role {
@@ -106,8 +108,9 @@ impl StreamsState {
         self.layout.as_ref().ok()?.partitions.get(topic).copied()
     }
 
-    /// The input partitions at each endpoint, with the endpoint information epoch. Clients only compare that
-    /// epoch for equality, so it is a checksum, which stays valid at the next group coordinator.
+    /// For interactive queries: the endpoint information epoch, and the input partitions that each
+    /// application endpoint serves. Clients only compare that epoch for equality. So it is a checksum of the
+    /// list and not a counter, and stays valid at the next group coordinator.
     pub(super) fn endpoints(&mut self) -> &(i32, Vec<EndpointToPartitions>) {
         let cached = self.endpoints.take().unwrap_or_else(|| {
             let mut by_endpoint: BTreeMap<&(String, u16), TaskAssignment> = BTreeMap::new();
@@ -139,8 +142,8 @@ impl StreamsState {
         let mut found: BTreeMap<&str, BTreeSet<i32>> = BTreeMap::new();
         for (task, _) in tasks.iter().filter(|(_, role)| **role == wanted) {
             for topic in inputs(&self.topology.subtopologies[task.subtopology]) {
-                // A subtopology has a task for each partition of its largest input, and this topic may have
-                // fewer partitions.
+                // Skip a task whose partition doesn't exist in this topic. A subtopology has a task for each
+                // partition of its largest input topic, and this topic may be smaller.
                 if self.partitions(topic) > Some(task.partition) {
                     found.entry(topic).or_default().insert(task.partition);
                 }

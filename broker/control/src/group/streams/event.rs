@@ -1,4 +1,4 @@
-//! A streams group's heartbeat and its reply, as the group's events and actions carry them.
+//! The StreamsGroupHeartbeat request and its reply, as a group's state machine receives and returns them.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::topology::Topology;
 pub struct StreamsHeartbeat {
     pub(crate) member: MemberId,
     pub(crate) request: StreamsGroupHeartbeatRequest,
-    /// The application's topology, which is present exactly if the member joins.
+    /// The application's topology. It is `Some` if and only if this heartbeat joins the group.
     pub(crate) topology: Option<Arc<Topology>>,
     /// The `client.id` and the host.
     pub(super) client: (String, String),
@@ -23,6 +23,7 @@ pub struct StreamsHeartbeat {
 #[derive(Clone, Debug, PartialEq)]
 pub struct StreamsReply {
     pub response: Box<StreamsGroupHeartbeatResponse>,
-    /// The internal topics that the caller should create, with the member's permissions.
+    /// The topology's internal topics that don't exist yet. The request handler should create them, if the
+    /// member is authorized to.
     pub missing_topics: Vec<TopicInfo>,
 }

@@ -24,13 +24,15 @@ use crate::group::static_members::{check_instance, predecessor};
 const STALE_TOPOLOGY: i8 = 0;
 const MISSING_SOURCE_TOPICS: i8 = 1;
 const INCORRECTLY_PARTITIONED_TOPICS: i8 = 2;
-/// The status of a group whose internal topics must be created.
+/// The status code in a StreamsGroupHeartbeat response while the topology's internal topics have yet to be
+/// created.
 pub const MISSING_INTERNAL_TOPICS: i8 = 3;
 const SHUTDOWN_APPLICATION: i8 = 4;
 const ASSIGNMENT_DELAYED: i8 = 5;
 
-/// The heartbeat interval of a member that waits for tasks. With the normal interval, released tasks would
-/// sit idle for longer.
+/// The shortened heartbeat interval of a member that hasn't reached its target assignment. A member gets
+/// tasks only in heartbeat responses, so with the normal interval a task that its old owner has released
+/// would sit idle for longer.
 const WAITING_INTERVAL: Duration = Duration::from_millis(500);
 /// The most bytes of ids, tags and similar strings in one heartbeat, since they are stored in the registry.
 const PROFILE_BYTES_MAX: usize = 16 << 10;
@@ -136,8 +138,8 @@ impl StreamsState {
 
         let member = &self.members[id];
         let assigned = member.assigned();
-        // Also resend the assignment if the member reports different tasks, since it may have missed a
-        // response.
+        // Send the assignment if the member is joining, or its assignment has changed. Also resend it if the
+        // member reports other tasks than it was assigned, since it may have missed a response.
         if beat.topology.is_some()
             || assigned != assigned_before
             || owned.is_some_and(|owned| owned != assigned)
@@ -149,8 +151,8 @@ impl StreamsState {
         }
 
         let wait = match self.delayed_until {
-            // Keep the full interval: the Java client gives up on missing source topics after two heartbeat
-            // intervals.
+            // While source topics are missing, don't shorten the heartbeat interval: the Java client gives up
+            // on them after two intervals. `Duration::MAX` is capped to the configured interval below.
             _ if matches!(self.layout, Err(TopologyNotReady::MissingSources(_))) => Duration::MAX,
             Some(until) => until.saturating_duration_since(now) + Duration::from_millis(1),
             None if member.is_reconciled() => Duration::MAX,
@@ -228,8 +230,9 @@ impl StreamsState {
         topology: &Arc<Topology>,
     ) -> Result<(), GroupRejection> {
         let id = &beat.member;
-        // A member with an older topology may join. The group keeps its own topology, and reports
-        // `STALE_TOPOLOGY` to that member.
+        // The member's topology differs from the group's. If no member is running, the group adopts it.
+        // Otherwise the member may join only if its topology epoch is older, and then gets the status
+        // `STALE_TOPOLOGY`.
         if *topology != self.topology {
             if self.have_all_left() {
                 self.replace_topology(config, Arc::clone(topology));
@@ -289,7 +292,7 @@ impl StreamsState {
     ) -> Result<(), GroupRejection> {
         let stored = &self.members.get(id).ok_or_else(|| unknown(id))?.stored;
         // A member that missed the last response still sends its previous epoch. Accepting that epoch is
-        // harmless if the group still counts all the member's reported tasks as held.
+        // harmless if each task that the member reports is still recorded as this member's.
         let is_lost_response = epoch == stored.previous_epoch
             && owned.is_some_and(|owned| owned.keys().all(|task| stored.held.contains_key(task)));
         if epoch == stored.epoch || is_lost_response {

@@ -46,8 +46,8 @@ impl ConfiguredTopology {
         }
 
         let mut counts = count_partitions(topology, |name| existing(name).unwrap_or_default());
-        // As in Kafka, a partition count that the application sets for any repartition topic also applies to
-        // the copartition groups of other repartition topics.
+        // `given` is the largest partition count that the application has set for any repartition topic. As
+        // in Kafka, it also sizes copartitioned repartition topics that have no count of their own.
         let repartitions = topology.subtopologies.iter().flat_map(|one| &one.repartition_source_topics);
         let given = repartitions.map(|topic| topic.partitions).filter(|count| *count > 0).max();
         for subtopology in &topology.subtopologies {
@@ -94,8 +94,10 @@ impl ConfiguredTopology {
     }
 }
 
-/// Gives all topics of each copartition group the same partition count: the count of the topics that can't
-/// change, else `given`, else the largest. An existing repartition topic keeps its count.
+/// Updates `counts` so that the topics of each copartition group have the same partition count. Source
+/// topics, and repartition topics that exist or have a configured count, can't change, so their count wins.
+/// Otherwise the count is `given` (one that the application set elsewhere), or else the largest among these
+/// topics. `existing` returns an existing topic's partition count.
 fn copartition<'a>(
     subtopology: &'a Subtopology,
     counts: &mut TopicPartitionCounts<'a>,
@@ -108,7 +110,8 @@ fn copartition<'a>(
         }
     }
 
-    // `Topology::from_stored` has checked that these indexes are in range, and that every input gets a count.
+    // The indexing in this loop can't panic: `Topology::from_stored` has checked that the copartition groups'
+    // indexes are in range, and that every input topic gets a partition count.
     for group in &subtopology.copartition_groups {
         let sources =
             group.source_topics.iter().map(|at| (subtopology.source_topics[*at as usize].as_str(), true));

@@ -46,10 +46,11 @@ impl StreamsMember {
     }
 
     /// Handles a static member's temporary leave: the member keeps its assignment for one more session
-    /// timeout. Returns the tasks under revocation, which the member's process has closed along with all its
-    /// other tasks.
+    /// timeout. Releases and returns the tasks that it was revoking, since a leaving member has closed all
+    /// its tasks.
     pub(super) fn go_away(&mut self, now: Instant) -> Vec<TaskId> {
-        // Set both epochs, so that no delayed heartbeat revives the member.
+        // Overwrite the previous epoch too. Otherwise a delayed heartbeat with that epoch would be accepted,
+        // and make the member active again.
         self.stored.epoch = LEAVING_STATIC;
         self.stored.previous_epoch = LEAVING_STATIC;
         self.deadline = now + self.info.session_timeout;
@@ -70,9 +71,9 @@ impl StreamsMember {
         !self.is_revoking() && self.stored.held.iter().map(|(task, held)| (task, &held.role)).eq(&self.target)
     }
 
-    /// Begins to revoke the tasks that aren't in the member's target, and returns the revoked tasks that
-    /// `owned` no longer lists. A standby task that is to become active is kept, so that its state stays
-    /// warm.
+    /// Marks the tasks that aren't in the member's target as being revoked. Removes and returns the revoked
+    /// tasks that the member has released, as shown by `owned`, the tasks that its heartbeat lists. A standby
+    /// task that is to become active is not revoked, so that its state stays warm.
     pub(super) fn revoke(&mut self, now: Instant, owned: Option<&TaskAssignment>) -> Vec<TaskId> {
         let mut released = Vec::new();
         self.stored.held.retain(|task, held| {
@@ -95,8 +96,9 @@ impl StreamsMember {
         released
     }
 
-    /// Whether this member keeps a member of `process` from getting a task in `role`. A task has one active
-    /// owner. And a process holds a task only once in any role, because its threads share a state directory.
+    /// Whether this member's tasks prevent another member, which runs in `process`, from getting `task` in
+    /// `role`. A task may have only one active owner. And a process may have a task only once in any role,
+    /// because its threads share a state directory.
     pub(super) fn blocks(&self, task: TaskId, role: TaskRole, process: &str) -> bool {
         self.stored.held.get(&task).is_some_and(|held| {
             self.stored.process == process || (held.role, role) == (TaskRole::Active, TaskRole::Active)

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::assignor::{TaskId, TaskRole};
 
-/// A task that a member may be running.
+/// A task that a member was given and has not yet reported as released.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct HeldTask {
     pub role: TaskRole,
@@ -21,9 +21,10 @@ pub(super) struct HeldTask {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct StreamsPart {
-    /// The member epoch; `LEAVING_STATIC` while a static member is away.
+    /// The member epoch; `LEAVING_STATIC` (-2) while a static member has left temporarily.
     pub(super) epoch: i32,
-    /// The previous epoch, which is accepted if a response was lost.
+    /// The member's epoch before the current one. A heartbeat may still carry this epoch if the response with
+    /// the new epoch was lost.
     pub(super) previous_epoch: i32,
     pub(super) topology_epoch: i32,
     /// The process id of the application instance. All threads of an instance share a state directory.

@@ -25,12 +25,15 @@ use crate::group::member_table::MemberTable;
 use crate::group::record::{HeadRecord, Kind, MemberRecord};
 use crate::group::static_members::{StaticMembers, check_instance, release_instance};
 
+/// The state machine of one streams group (KIP-1071), whose Kafka Streams tasks the broker assigns. Holds the
+/// group's topology, epoch and members, and which members have each task.
 #[derive(Clone, Debug)]
 pub struct StreamsState {
     pub(super) epoch: i32,
     pub(super) topology: Arc<Topology>,
     pub(super) layout: Result<ConfiguredTopology, TopologyNotReady>,
-    /// The topics and the number of standbys that the layout and the target assignment are for.
+    /// The cluster's topics, and the number of standby replicas, from which `layout` and the target
+    /// assignment were last computed. A change of either causes a new computation.
     topics: Arc<AssignableTopics>,
     standbys: usize,
     pub(crate) members: MemberTable<StreamsMember>,
@@ -39,11 +42,14 @@ pub struct StreamsState {
     has_lost_member: bool,
     /// The members that hold each task, in any role.
     holders: BTreeMap<TaskId, BTreeSet<MemberId>>,
-    /// When the first assignment is due, while the group waits for more members.
+    /// When the first assignment will be computed. Set only during `streams.initial.rebalance.delay.ms`,
+    /// while a formerly empty group waits for more members.
     pub(super) delayed_until: Option<Instant>,
-    /// The member that has requested the application's shutdown, until all members have left.
+    /// The member that has requested the shutdown of the whole application, if any. Cleared once all members
+    /// have left.
     pub(super) shutdown_by: Option<MemberId>,
-    /// A cache of [`StreamsState::endpoints`].
+    /// The cached result of [`StreamsState::endpoints`]: the endpoint information epoch, and the partitions
+    /// that each endpoint serves for interactive queries.
     pub(super) endpoints: Option<(i32, Vec<EndpointToPartitions>)>,
     is_topology_dirty: bool,
 }
@@ -69,7 +75,8 @@ impl StreamsState {
         }
     }
 
-    /// Restores a group from its stored records; every session starts afresh.
+    /// Restores a group from its own stored record (`head`), its topology and its members' records. Every
+    /// member gets a full session timeout.
     pub fn restore(
         config: &GroupConfig,
         head: &HeadRecord,
@@ -85,8 +92,9 @@ impl StreamsState {
             let mut stored = record.streams.take().unwrap_or_default();
             stored.held.retain(|task, _| task.subtopology < state.topology.subtopologies.len());
 
-            // A change that is too large for one write stores the group's own record last, so a member's
-            // stored epoch may be ahead of the group's.
+            // Raise the group epoch to the member's if that is higher. A change that is too large for one
+            // write stores the members first and the group's own record last, and may have been interrupted
+            // in between.
             state.epoch = state.epoch.max(stored.epoch);
             state.insert_member(id, StreamsMember::new(MemberInfo::from_record(record), stored, now));
         }
@@ -104,7 +112,8 @@ impl StreamsState {
         head
     }
 
-    /// The topology's stored form, if the next write must include it.
+    /// The encoded topology, if it is new and so the next registry write must include it. Later calls return
+    /// `None`.
     pub fn take_new_topology(&mut self) -> Option<Bytes> {
         let was_dirty = std::mem::take(&mut self.is_topology_dirty);
         was_dirty.then(|| self.topology.stored.clone())
@@ -148,8 +157,8 @@ impl StreamsState {
             event => event.rejected(STREAMS),
         };
 
-        // Clear the shutdown request, or static members that restart would be told to shut down again,
-        // forever.
+        // Once all members have left, forget any request to shut the application down. Static members stay in
+        // the group while they restart, and would otherwise be told to shut down again, forever.
         if self.have_all_left() {
             self.shutdown_by = None;
         }
@@ -167,7 +176,8 @@ impl StreamsState {
         actions.extend(reply);
     }
 
-    /// Assigns again if the initial delay has ended, or the topics or the number of standbys have changed.
+    /// Computes a new target assignment if the initial rebalance delay has ended, or the topology's topics or
+    /// the number of standby replicas have changed.
     fn refresh(&mut self, now: Instant, config: &GroupConfig) {
         let mut is_stale = self.delayed_until.take_if(|until| *until <= now).is_some();
         is_stale |= self.standbys != config.streams.standbys;
@@ -199,7 +209,8 @@ impl StreamsState {
         if self.delayed_until.is_none()
             && let Ok(layout) = &self.layout
         {
-            // The member that is revoking a task still has its state, like a standby.
+            // For the assignor, a task that a member is revoking counts as that member's standby, because the
+            // member still has the task's state.
             let role = |held: &HeldTask| if held.revoking { TaskRole::Standby } else { held.role };
             let candidates = self.members.values().map(|StreamsMember { stored, .. }| -> TaskCandidate<'_> {
                 (
@@ -216,7 +227,7 @@ impl StreamsState {
         }
     }
 
-    /// Whether the group is empty, apart from static members that are away.
+    /// Whether the group is empty, apart from static members that have left temporarily.
     pub(super) fn have_all_left(&self) -> bool {
         self.members.values().all(StreamsMember::is_away)
     }
@@ -255,8 +266,9 @@ impl StreamsState {
         true
     }
 
-    /// Gives the tasks of a static member that is away to its successor. The handover is safe, because the
-    /// old member closed its tasks before leaving, and its member id is unknown from now on.
+    /// Gives the tasks of the static member `old`, which has left temporarily, to `successor`, which joins
+    /// with the same instance id. The handover is safe, because the old member closed its tasks before
+    /// leaving, and its member id is unknown from now on.
     pub(super) fn replace_member(&mut self, old: &MemberId, id: MemberId, mut successor: StreamsMember) {
         let old = self.take_member(old).expect("an instance id belongs to a member");
         assert!(old.is_away(), "a running member's tasks were taken over");
@@ -270,7 +282,8 @@ impl StreamsState {
         successor.target = old.target;
         self.insert_member(id, successor);
 
-        // Standby tasks are placed by process, so a new process needs a new assignment.
+        // If the static member has restarted with another process id, compute a new assignment: where standby
+        // tasks may run depends on the members' processes.
         if has_moved {
             self.bump_epoch();
         }
@@ -286,7 +299,9 @@ impl StreamsState {
         *self = empty;
     }
 
-    /// Whether another member keeps the member `id`, which runs in `process`, from getting a task in `role`.
+    /// Whether the member `id`, which runs in `process`, can't get `task` in `role` yet. That is so while
+    /// another member of the same process has the task, or, for the active role, while any other member runs
+    /// it as active.
     fn is_blocked(&self, id: &MemberId, task: TaskId, role: TaskRole, process: &str) -> bool {
         let mut others = self.holders.get(&task).into_iter().flatten().filter(|holder| *holder != id);
         others.any(|other| self.members[other].blocks(task, role, process))
@@ -376,7 +391,8 @@ impl StreamsState {
         }
     }
 
-    /// Whether the caller has run the task that reads a partition ever since the caller's older epoch.
+    /// Whether a commit with a stale member epoch is still valid for this partition: the member has run the
+    /// active task that reads the partition ever since that epoch (as in KIP-1251).
     pub(crate) fn has_held(&self, caller: &CallingMember, (topic, partition): &TopicNamePartition) -> bool {
         let Some(StreamsMember { stored, .. }) = self.members.get(&caller.member) else { return false };
         stored.held.iter().any(|(task, held)| {

@@ -15,9 +15,11 @@ use crate::group::rejection::GroupRejection;
 
 const WHAT: &str = "a topology";
 const VERSION: i16 = 0;
-/// A topology must fit into one write to the registry, together with the first member.
+/// The most bytes of an encoded topology. It must fit into one registry write together with the first
+/// member's record.
 const BYTES_MAX: usize = 384 << 10;
-/// The most subtopologies of a topology, since deriving the partition counts takes up to one pass for each.
+/// The most subtopologies of a topology. Deriving the partition counts may take one pass over all
+/// subtopologies for each subtopology, so its time is quadratic.
 const SUBTOPOLOGIES_MAX: usize = 1_000;
 
 /// Partition counts by topic.
@@ -40,7 +42,7 @@ impl Topology {
         Self::from_stored([&VERSION.to_be_bytes()[..], &body[..]].concat().into())
     }
 
-    /// Reads the value of a group's topology node.
+    /// Decodes and validates a topology in the form in which the registry stores it.
     pub fn from_stored(stored: Bytes) -> Result<Self, GroupRejection> {
         let body =
             stored.strip_prefix(&VERSION.to_be_bytes()[..]).ok_or_else(|| invalid("Unknown version."))?;
@@ -83,7 +85,7 @@ pub(super) fn inputs(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
     sources.chain(subtopology.repartition_source_topics.iter().map(|topic| topic.name.as_str()))
 }
 
-/// The topics that the broker creates.
+/// A subtopology's repartition and changelog topics, which the broker creates.
 pub(super) fn internal_topics(subtopology: &Subtopology) -> impl Iterator<Item = &TopicInfo> {
     subtopology.repartition_source_topics.iter().chain(&subtopology.state_changelog_topics)
 }
@@ -94,9 +96,10 @@ pub fn topics_in(subtopology: &Subtopology) -> impl Iterator<Item = &str> {
     others.chain(internal_topics(subtopology).map(|topic| &topic.name)).map(|name| name.as_str())
 }
 
-/// Computes the partition counts of the source and repartition topics. As in Kafka, a repartition topic
-/// without a configured count keeps the first count that a subtopology writing to it can give: the largest
-/// count known by then among that subtopology's inputs.
+/// Computes the partition counts of the source and repartition topics; `of_source` returns a source topic's
+/// count. As in Kafka, a repartition topic without a configured count is sized by the first subtopology that
+/// writes to it and has an input of known size. The topic gets the largest count known by then among that
+/// subtopology's inputs.
 pub(super) fn count_partitions(
     topology: &Topology,
     of_source: impl Fn(&str) -> i32,
