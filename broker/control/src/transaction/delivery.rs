@@ -25,29 +25,32 @@ use super::peers::wire_topics;
 use super::service::{TransactionCoordinator, is_valid_name};
 
 const VERSION: i16 = 2;
-/// The transaction version in markers. Partitions recognize a repeated marker by its transaction number, so
-/// the epoch rule of version 1 serves both transaction protocols.
+/// The transaction version that WriteTxnMarkers requests state. It is always 1, even for transactions of
+/// version 2 (KIP-890), whose stricter epoch check isn't needed. Each marker carries its transaction's
+/// sequence number, by which a partition recognizes a repeated marker.
 const TRANSACTION_VERSION: i8 = 1;
-/// How long one group may delay the response for the others.
+/// How long a WriteTxnMarkers request waits for one group to apply its marker, so that a slow group doesn't
+/// delay the results of the other groups.
 const GROUP_DEADLINE: Duration = Duration::from_secs(1);
-/// The pause after the local marker handler has panicked, so that a panic at every retry doesn't flood the
-/// log.
+/// The backoff after this broker's own WriteTxnMarkers handler has panicked, so that a panic at every retry
+/// doesn't flood the log.
 const PANIC_BACKOFF: Duration = Duration::from_secs(1);
 
 /// This broker's own handler of WriteTxnMarkers.
 pub type LocalMarkers =
     Arc<dyn Fn(WriteTxnMarkersRequest) -> BoxFuture<'static, WriteTxnMarkersResponse> + Send + Sync>;
 
-/// Whether a request carries markers for groups. Coordinators never mix such markers with markers for
-/// partitions.
+/// Whether a WriteTxnMarkers request is addressed to consumer groups, to end their transactional offsets.
+/// Checking the first marker is enough: coordinators never mix markers for groups and for partitions.
 pub fn is_for_groups(request: &WriteTxnMarkersRequest) -> bool {
     let first = request.markers.first().and_then(|marker| marker.topics.first());
     first.is_some_and(|topic| matches!(Participant::from_wire(&topic.name, 0), Participant::Group(_)))
 }
 
 impl TransactionCoordinator {
-    /// Sends markers, and returns for each whether it needs no retry.
-    /// The flags are in the order of `deliveries`, and a marker without a flag is retried.
+    /// Sends transaction markers to one destination; `local` handles them if that is this broker. Returns a
+    /// flag for each of `deliveries`, in order: true if the marker needs no retry. The result may be shorter,
+    /// and the remaining markers must then be retried.
     pub(super) async fn deliver(
         &self,
         to: MarkerDestination,
@@ -60,7 +63,8 @@ impl TransactionCoordinator {
 
         let request = request(deliveries);
         let response = if broker == self.me {
-            // As on another broker, a panic of the handler fails only this request.
+            // Call this broker's own handler directly. Catch a panic, so that it fails only this request, as
+            // it would on a remote broker.
             let Ok(response) = self.groups.quarantine.catch_async(local(request)).await else {
                 tokio::time::sleep(PANIC_BACKOFF).await;
                 return Vec::new();
@@ -79,8 +83,8 @@ impl TransactionCoordinator {
         results.map(|result| done.contains(&ErrorCode::new(result.error_code))).collect()
     }
 
-    /// Returns for each marker whether its partition is deleted. The view may be older than a new partition,
-    /// so only the registry can confirm a deletion.
+    /// Returns for each marker whether its partition is deleted, and so needs no marker. This broker's cached
+    /// metadata may not have a new partition yet, so the topics are read from the registry.
     async fn confirm_deleted(&self, deliveries: &[MarkerDelivery]) -> Result<Vec<bool>, RegistryError> {
         let connection = self.registry.session().connection();
         self.registry.session().sync().await?;
@@ -97,7 +101,8 @@ impl TransactionCoordinator {
             deleted.push(!existing[topic].contains(partition));
         }
 
-        // After a reconnection, the reads may have gone to a server that the sync didn't cover.
+        // Trust the result only if the ZooKeeper connection is still the same. After a reconnection, the
+        // reads may have gone to a lagging server that the `sync` above didn't cover.
         if self.registry.session().connection() == connection {
             Ok(deleted)
         } else {
@@ -105,7 +110,8 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Commits or discards the pending offsets that a request's markers decide.
+    /// Serves a WriteTxnMarkers request for this broker's groups: commits or discards the offsets that each
+    /// transaction has sent with TxnOffsetCommit.
     #[boxed]
     pub async fn write_group_markers(&self, request: WriteTxnMarkersRequest) -> WriteTxnMarkersResponse {
         let markers = request.markers.iter().map(|marker| async move {
@@ -136,7 +142,8 @@ impl TransactionCoordinator {
         let groups = Arc::clone(&self.groups);
         let outcome = Outcome::of(marker.transaction_result);
 
-        // Spawn a task, so that the deadline doesn't interrupt the loading of a large group.
+        // Apply the marker in a task of its own, which continues after the timeout below. It may first have
+        // to load a large group, and the timeout must not cancel that.
         let ending = tokio::spawn(async move { groups.end_transaction(&group, key, outcome).await });
         match tokio::time::timeout(GROUP_DEADLINE, ending).await {
             Ok(Ok(result)) => result,

@@ -87,8 +87,8 @@ impl Driver {
             tokio::select! {
                 Some(command) = queue.recv() => {
                     self.on_command(command);
-                    // Yield, because the other partitions of the same Produce request are about to follow,
-                    // and can share one write.
+                    // Yield before processing the command. The other partitions of the same Produce request
+                    // are about to ask to join the transaction too, and can then share one registry write.
                     tokio::task::yield_now().await;
                 }
                 Some(result) = self.in_flight.join_next() => self.on_result(result),
@@ -132,7 +132,7 @@ impl Driver {
         match result.map_err(JoinError::try_into_panic) {
             Ok(event) => self.machine.handle(now(), event),
             Err(Ok(panic)) => std::panic::resume_unwind(panic),
-            // The runtime is shutting down.
+            // The spawned task was cancelled, which happens only when the runtime shuts down.
             Err(Err(_)) => {}
         }
     }
@@ -142,7 +142,8 @@ impl Driver {
         let work: BoxFuture<'static, TransactionEvent> = match action {
             TransactionAction::Reply(ticket, reply) => {
                 if let Some(caller) = self.replies.remove(&ticket) {
-                    // The caller may have given up.
+                    // Ignore a failed send: the request's handler may have timed out and dropped its
+                    // receiver.
                     let _ = caller.send(reply);
                 }
                 return;
@@ -228,7 +229,8 @@ async fn write(shared: Arc<TransactionCoordinator>, writes: Vec<TransactionWrite
     TRANSACTION_WRITE_ROUNDS_TOTAL.increment(1);
     TRANSACTION_WRITES_TOTAL.increment(writes.len() as u64);
 
-    // After any failure the machine reads the nodes again, so `Unknown` is safe for every error.
+    // Reporting an error as `Unknown` (the write may or may not have happened) is always safe, because the
+    // state machine then reads the transactional ids' znodes again.
     let result = match shared.registry.write_transactions(&writes).await.as_ref().map_err(RegistryError::root)
     {
         Ok(()) => WriteResult::Durable,

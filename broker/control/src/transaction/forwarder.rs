@@ -1,5 +1,6 @@
-//! Forwards requests to add or verify participants to other brokers (KIP-890). One AddPartitionsToTxn request
-//! per broker is in flight, and the next carries all that accumulated meanwhile.
+//! Asks transaction coordinators on other brokers to add a partition or group to a transaction, or to verify
+//! that it was added (KIP-890). One AddPartitionsToTxn request per broker is in flight, and the next carries
+//! all that accumulated meanwhile.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::peers::{BrokerConnectionPool, wire_topics};
 
-/// The most participants in a request, and in the queue.
+/// The most partitions and groups in one AddPartitionsToTxn request, and in the queue for one broker.
 const BATCH: usize = 4096;
 const VERSION: i16 = 5;
 
@@ -24,9 +25,9 @@ const VERSION: i16 = 5;
 /// transaction's first write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EnlistMode {
-    /// Add the participant to the transaction (protocol version 2).
+    /// Add the partition or group to the transaction (transaction protocol version 2, KIP-890).
     Add,
-    /// Check that the producer has already added the participant (protocol version 1).
+    /// Check that the producer has already added the partition or group (transaction protocol version 1).
     Verify,
 }
 
@@ -58,8 +59,9 @@ impl Forwarder {
         };
         let queue = {
             let mut queues = self.queues.lock();
-            // Replace a forwarding task that has panicked over one client's request, or it would fail all
-            // other clients' requests.
+            // A closed queue means that its broker's forwarding task has panicked. Remove the queue, so that
+            // a new task is started. Otherwise one client's request could make all later requests to that
+            // broker fail.
             queues.retain(|_, queue| !queue.is_closed());
             queues.entry(broker).or_insert_with(start).clone()
         };
@@ -70,24 +72,25 @@ impl Forwarder {
     }
 }
 
-/// Serves one broker's queue until the forwarder is dropped.
+/// Sends the queued entries to `broker` in batched AddPartitionsToTxn requests, one request at a time, until
+/// the `Forwarder` is dropped.
 async fn forward(peers: Arc<BrokerConnectionPool>, broker: BrokerId, mut queue: mpsc::Receiver<Queued>) {
     let mut batch = Vec::new();
     while queue.recv_many(&mut batch, BATCH).await > 0 {
-        // Yield, because the other partitions of the same Produce request are about to follow, and can share
-        // one write.
+        // Yield before sending. The other partitions of the same Produce request are about to be queued too,
+        // and can then share one request and one write at the coordinator.
         tokio::task::yield_now().await;
         batch.extend(std::iter::from_fn(|| queue.try_recv().ok()).take(BATCH - batch.len()));
         batch.retain(|(_, reply)| !reply.is_closed());
 
-        // Results are matched by position: `request` keeps the batch's order, and a broker responds to every
-        // participant in the request's order. After a failed call there are no results. Draining then drops
-        // the replies, which `send` reports as COORDINATOR_NOT_AVAILABLE.
+        // Send the batch, and match the results to its entries by position: the request keeps the batch's
+        // order, and the broker responds in that order. A failed call has no results. The entries' reply
+        // channels are then dropped, which `Forwarder::send` reports as COORDINATOR_NOT_AVAILABLE.
         let response = peers.call(broker, &request(&batch), VERSION).await.unwrap_or_default();
         let topics = response.results_by_transaction.iter().flat_map(|result| &result.topic_results);
         for ((_, reply), result) in batch.drain(..).zip(topics.flat_map(|topic| &topic.results_by_partition))
         {
-            // The caller may have given up.
+            // Ignore a failed send: the caller may have timed out and dropped its receiver.
             let _ = reply.send(ErrorCode::new(result.partition_error_code));
         }
     }

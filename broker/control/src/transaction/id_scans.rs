@@ -1,10 +1,11 @@
-//! Work on all transactional ids, by scanning the registry: finishing a lost coordinator's transactions,
-//! evicting idle ids, listing, and recognizing orphans. No producer waits for a scan.
+//! Work on all transactional ids, by scanning their records in the registry (the cluster's metadata in
+//! ZooKeeper): finishing a lost coordinator's transactions, evicting idle ids, listing, and finding hanging
+//! transactions. No producer waits for a scan.
 //!
-//! Ids are hashed into buckets, and each bucket has one coordinator. An orphan is a transaction that is open
-//! in a partition, although no record lists that partition, as after an unclean election or a restore of the
-//! registry. No marker will come for such a hanging transaction, so it would hold back the last stable offset
-//! forever. An orphan is committed only if a record proves that decision, and aborted otherwise.
+//! Ids are hashed into buckets, and each bucket has one coordinator. A hanging transaction (an orphan) is
+//! open in a partition, although no transactional id's record lists that partition, as after an unclean
+//! election or a restore of the registry. No marker will come for it, so it would hold back the last stable
+//! offset forever. It is committed only if a record proves that decision, and aborted otherwise.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -29,18 +30,21 @@ loggos_metrics::declare! {
         "Idle transactional ids that were evicted at loggos.transaction.ids.max";
 }
 
-/// How many buckets of transactional ids are read concurrently.
+/// How many buckets (parent znodes into which transactional ids are hashed) a scan reads concurrently.
 const BUCKETS_AT_ONCE: usize = 8;
 /// The most transactional ids that one write deletes.
 const DELETES_AT_ONCE: usize = 128;
-/// How often the need for a scan is checked.
+/// How often the background task checks whether it must scan the transactional ids in the registry.
 const CHECK_EVERY: Duration = Duration::from_secs(1);
-/// After the brokers have changed, a second scan follows this much later. It finds what the former
-/// transaction coordinator wrote before noticing the change.
+/// When the set of brokers changes, the transactional ids in the registry are scanned at once, and again
+/// after this time. The second scan finds what the former transaction coordinator wrote before it noticed the
+/// change.
 const RESCAN_AFTER: Duration = Duration::from_secs(5);
-/// The time between routine scans, which run only while transactions are written or unfinished.
+/// The time between routine scans of this broker's transactional ids. A routine scan is skipped unless a
+/// transaction was written since the last scan, or was unfinished then.
 const SCAN_EVERY: Duration = Duration::from_secs(600);
-/// The longest time between scans while this broker has more transactional ids than its limit.
+/// The longest time between scans, which evict idle transactional ids, while this broker has more ids than
+/// its part of `loggos.transaction.ids.max`.
 const EVICT_EVERY: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,26 +53,30 @@ enum Buckets {
     All,
 }
 
-/// A transaction that is open in a partition, and for which no coordinator may ever send a marker.
+/// A transaction that is open in a partition, and may be hanging: possibly no coordinator will ever send its
+/// marker.
 pub struct SuspectedHangingTransaction {
     pub producer: Producer,
     pub participant: Participant,
-    /// The transaction number in this producer's last marker in the partition.
+    /// Which of the producer's transactions was the last to get a marker in the partition. The coordinator
+    /// numbers each transactional id's transactions, and puts that number in the markers.
     pub last_marker: Option<i32>,
     /// The timestamp of the transaction's last batch.
     pub written: Timestamp,
 }
 
 impl SuspectedHangingTransaction {
-    /// How the partition should end this transaction, given its producer's readable `records`; `None` if it
-    /// must stay open.
+    /// Whether the partition should commit or abort this transaction by itself; `None` if it must stay open.
+    /// `records` are the coordinator's stored records for this producer id. `is_any_unreadable` says that
+    /// some transactional id's record was corrupt.
     fn verdict(&self, records: &[TransactionRecord], is_any_unreadable: bool) -> Option<Outcome> {
-        // A record lists a participant until the participant has its marker, so the coordinator will still
-        // send the marker.
+        // The transaction isn't hanging if the coordinator's record still lists this partition. The record
+        // lists a partition until it has its marker, so the marker will still be sent.
         if records.iter().any(|record| record.participants.contains(&self.participant)) {
             return None;
         }
-        // The unreadable record may be this producer's, and hold a decision to commit.
+        // No record of this producer was found, but some record is corrupt. That record may be this
+        // producer's and say commit, so leave the transaction open.
         if records.is_empty() && is_any_unreadable {
             return None;
         }
@@ -76,33 +84,40 @@ impl SuspectedHangingTransaction {
         Some(records.iter().find_map(|record| self.lost_outcome(record)).unwrap_or(Outcome::Abort))
     }
 
-    /// The decision whose marker an unclean election has lost, if `record` proves it.
+    /// The outcome of this open transaction, if the coordinator's `record` proves that it was already
+    /// decided. That happens when an unclean leader election has lost the partition's marker.
     fn lost_outcome(&self, record: &TransactionRecord) -> Option<Outcome> {
-        // In protocol version 2 the epoch identifies the transaction.
+        // In transaction protocol version 2, each transaction ends with an epoch bump. So if the open
+        // transaction has the epoch just before the last bump, the record's outcome is this transaction's.
         if record.previous == Some(self.producer) && record.state.outcome().is_some() {
             return record.state.outcome();
         }
 
-        // Otherwise the open transaction is one of the transactions after the last marker. A restored
-        // registry may lack the transaction, but the record is then older than the transaction's last batch.
+        // Otherwise go by the transactions' sequence numbers. The open transaction's number is at least
+        // `earliest`, the number after the partition's last marker. `decided` is the number of the last
+        // transaction that the record has decided.
         let earliest = self.last_marker.unwrap_or(0).checked_add(1)?;
         let decided = record.number - i32::from(record.state == TransactionState::Ongoing);
-        // All decisions from `commits_since` on were commits, so it doesn't matter which of those
-        // transactions this was.
+        // Every transaction from `commits_since` to `decided` was committed. If `earliest` is in that range,
+        // the open transaction was committed too, whatever its exact number. But a record restored from a
+        // backup may not know the transaction at all, so the record must not be older than the transaction's
+        // last batch.
         let is_committed =
             (record.commits_since?..=decided).contains(&earliest) && self.written <= record.updated;
         is_committed.then_some(Outcome::Commit)
     }
 }
 
-/// The epochs of the brokers that coordinate transactions. Buckets move only when these epochs change.
+/// The broker epochs of all brokers that coordinate transactions. A transactional id can move to another
+/// coordinator only when this list changes.
 fn broker_epochs(view: &ClusterView) -> Vec<BrokerEpoch> {
     let coordinators = view.transaction_coordinators();
     coordinators.iter().filter_map(|id| view.brokers.get(id)).map(|broker| broker.epoch).collect()
 }
 
 impl TransactionCoordinator {
-    /// Scans this broker's buckets of transactional ids whenever a scan is due, until the task is cancelled.
+    /// Periodically, and when the brokers change, scans the transactional ids that this broker coordinates. A
+    /// scan finds unfinished transactions and evicts idle ids. Runs until the task is cancelled.
     pub(super) async fn keep_inventory(&self) {
         let mut scanned_for = Vec::new();
         let mut scanned_at = Instant::now();
@@ -114,9 +129,9 @@ impl TransactionCoordinator {
                     interval.min(EVICT_EVERY).min((self.groups.configs)().loggos_transaction_ids_min_idle);
             }
 
-            // A routine scan runs only if `needs_scan` is set, so an idle broker reads nothing. Scans for
-            // changed brokers or too many ids always run. A failed scan keeps the schedule, and so is
-            // retried.
+            // Decide whether to scan now. A routine scan runs only if `needs_scan` is set, so an idle broker
+            // reads nothing. A scan that is due because the brokers changed, or there are too many ids,
+            // always runs. A failed scan stays due, and so is retried.
             let has_changed = brokers != scanned_for;
             let is_routine = !has_changed && interval == SCAN_EVERY;
             let mut must_scan = false;
@@ -139,8 +154,8 @@ impl TransactionCoordinator {
         }
     }
 
-    /// Whether a new transactional id may be created. Eviction begins at the limit, and rejection at twice
-    /// the limit.
+    /// Whether a new transactional id may be created. Idle ids are evicted once this broker exceeds its part
+    /// of `loggos.transaction.ids.max`, but new ids are rejected only at twice that number.
     pub fn has_capacity(&self) -> bool {
         self.ids.load(Ordering::Relaxed) < self.share_of_ids().saturating_mul(2)
     }
@@ -150,8 +165,8 @@ impl TransactionCoordinator {
         limit.div_ceil(self.metadata.view().transaction_coordinators().len().max(1))
     }
 
-    /// Counts this broker's ids, hands the unfinished transactions to the driver, and evicts the ids that
-    /// have been idle longest.
+    /// Scans the transactional ids that this broker coordinates. Counts them, passes those with unfinished
+    /// transactions to the state machine, and deletes the longest idle ids that exceed the broker's limit.
     async fn take_inventory(&self) -> Result<(), ErrorCode> {
         let min_idle = (self.groups.configs)().loggos_transaction_ids_min_idle;
         let idle_before =
@@ -171,7 +186,8 @@ impl TransactionCoordinator {
         };
         self.scan(Buckets::Own, &mut visit).await?;
 
-        // Add the difference instead of storing the count, so that ids created during the scan stay counted.
+        // Correct the counter by the difference between the scan's count and the counter's value before the
+        // scan. Overwriting the counter would lose the ids that were created during the scan.
         self.ids.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
 
         self.needs_scan.fetch_or(!unfinished.is_empty(), Ordering::Relaxed);
@@ -187,8 +203,9 @@ impl TransactionCoordinator {
         self.evict(&excess.map(|(_, id, version)| (id, version)).collect::<Vec<_>>()).await
     }
 
-    /// Deletes ids that a scan found without an unfinished transaction. Each deletion is conditional on the
-    /// version that the scan read, so an id that was used since then stays.
+    /// Deletes transactional ids that a scan found without an unfinished transaction. Each id comes with the
+    /// znode version that the scan read. The deletion is conditional on that version, so an id that was used
+    /// since then stays.
     async fn evict(&self, ids: &[(TransactionalId, i32)]) -> Result<(), ErrorCode> {
         for chunk in ids.chunks(DELETES_AT_ONCE) {
             self.registry.delete_transactions(chunk).await.map_err(|error| unavailable(&error))?;
@@ -205,7 +222,8 @@ impl TransactionCoordinator {
         Ok(())
     }
 
-    /// Visits the ids that this broker coordinates.
+    /// Calls `visit` with each transactional id that this broker coordinates, and its record. Serves
+    /// ListTransactions.
     #[boxed]
     pub async fn list(
         &self,
@@ -220,7 +238,8 @@ impl TransactionCoordinator {
         };
         self.scan(Buckets::Own, &mut sort).await?;
 
-        // The state `Complete` is written lazily, so ask the driver, which may know more than the registry.
+        // The registry may still say `Prepare` for a finished transaction, because `Complete` is written with
+        // a delay. So get these ids' current state from the state machine.
         let current =
             futures::future::join_all(decided.iter().map(|(id, _)| self.describe(id.clone()))).await;
         for ((id, stored), current) in decided.into_iter().zip(current) {
@@ -258,7 +277,8 @@ impl TransactionCoordinator {
         Ok(verdicts.collect())
     }
 
-    /// Visits every readable record in these buckets. Returns an id whose record is unreadable, if any is.
+    /// Reads transactional ids from the registry, either this broker's or all, and calls `visit` with each
+    /// record. If any record is corrupt, returns one such id.
     async fn scan(
         &self,
         which: Buckets,
@@ -288,8 +308,8 @@ impl TransactionCoordinator {
             }
         }
 
-        // Fail after a reconnection: the new server may lag behind the sync, and a missed id would make its
-        // transaction look like an orphan.
+        // Fail if the ZooKeeper connection has changed during the scan. The new server may lag behind, and an
+        // id that the scan missed would make its open transaction look like a hanging one, to be aborted.
         if self.registry.session().connection() == connection {
             Ok(unreadable)
         } else {

@@ -1,5 +1,6 @@
-//! The transaction coordinator (KIP-98, KIP-360, KIP-447, KIP-890). Each transactional id is one node of the
-//! registry, changed by compare-and-set, so any broker can serve it at once (decision 0019).
+//! The transaction coordinator (KIP-98, KIP-360, KIP-447, KIP-890). Each transactional id is one znode in the
+//! registry (the cluster's metadata in ZooKeeper), changed by compare-and-set. So any broker can serve an id
+//! at once, without loading a log first (decision 0019).
 //!
 //! | file | job |
 //! |---|---|

@@ -19,15 +19,17 @@ use crate::group::TopicNamePartition;
 use crate::group::event::CallingMember;
 use crate::group::{CommittingClient, OffsetsByPartition, PendingCommit};
 
-/// A `require_stable` fetch waits for pending offsets up to this age. Older pending offsets belong to long
-/// transactions, and the wait would delay the heartbeats that follow on the connection.
+/// An OffsetFetch with `require_stable` waits for the offsets of open transactions until they are this many
+/// milliseconds old. Older offsets belong to long transactions, and waiting for them would delay the
+/// heartbeats that follow on the same connection.
 const STABLE_WAIT_MS: i64 = 500;
 
 /// A group's offsets, as one OffsetFetch request sees them.
 #[derive(Default)]
 pub struct FetchedOffsets {
     pub offsets: OffsetsByPartition,
-    /// The partitions for which the request requires stable offsets, but which still have pending offsets.
+    /// The partitions that get `UNSTABLE_OFFSET_COMMIT`: the request has `require_stable`, and they still
+    /// have offsets of an open transaction.
     pub unstable: BTreeSet<TopicNamePartition>,
 }
 
@@ -62,7 +64,8 @@ pub struct TransactionalCommit {
 }
 
 impl TransactionCoordinator {
-    /// Stores offsets as pending, and returns when they are durable.
+    /// Serves TxnOffsetCommit: verifies the transaction, stores the offsets as pending until it ends, and
+    /// returns when they are durable.
     #[boxed]
     pub async fn commit_offsets(&self, commit: TransactionalCommit) -> Result<(), ErrorCode> {
         let TransactionalCommit { id, producer, mode, group, caller, offsets, client } = commit;
@@ -78,8 +81,9 @@ impl TransactionCoordinator {
             self.enlist(&id, producer, participant.clone(), mode).await?;
         }
 
-        // Take the guard before reading the transaction's record, or a marker that passes in between would
-        // leave the offsets pending forever.
+        // Take the group's verification guard (KIP-890), which a transaction marker cancels, before reading
+        // the transaction's record. In the other order, a marker could arrive unnoticed between the two
+        // steps, and the offsets would stay pending forever.
         let guard = self.groups.guard_commit(&group, &caller, &client.user, producer.id).await?;
         let read = self
             .registry
@@ -108,12 +112,13 @@ impl TransactionCoordinator {
             .await
     }
 
-    /// Serves OffsetFetch for the `requested` partitions, or all for `None`. The offsets of transactions that
-    /// were decided before this call are no longer pending.
+    /// Serves OffsetFetch for the `requested` partitions, or all for `None`. The result reflects every
+    /// transaction that was committed or aborted before this call, even if its marker hasn't reached the
+    /// group yet.
     ///
-    /// With `require_stable`, waits briefly for the offsets that are pending when the request arrives.
-    /// Offsets that become pending later count as coming after this fetch, since a busy group nearly always
-    /// has some.
+    /// With `require_stable`, waits briefly for the offsets of open transactions that exist when the request
+    /// arrives. Transactional offsets that arrive later count as coming after this fetch, since a busy group
+    /// nearly always has some.
     #[boxed]
     pub async fn fetch_offsets(
         &self,
@@ -166,8 +171,9 @@ impl TransactionCoordinator {
             return Ok(false);
         }
 
-        // `resolve` needs records that were read after the offsets. `resolve` aborts the offsets of a
-        // transaction that the record doesn't have, and an older record could lack an ongoing transaction.
+        // Read the transactions' records only now, after the offsets were read. `TransactionKey::resolve`
+        // treats a transaction that its record doesn't show as aborted, and a record read earlier could lack
+        // a transaction that has just begun.
         let (keys, ids): (Vec<_>, Vec<_>) = pending.into_iter().unzip();
         let records = self.registry.transactions(&ids).await.map_err(|error| unavailable(&error))?;
         let endings = keys.into_iter().zip(records).filter_map(|(key, read)| {

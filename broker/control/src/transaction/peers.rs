@@ -1,5 +1,6 @@
-//! Calls to other brokers. Each call has a connection of its own: responses come in order, and a request that
-//! waits for a marker must not delay that marker.
+//! Sends requests to other brokers. Concurrent requests never share a connection, because a connection's
+//! responses come in order. A request that waits for a transaction marker must not block the WriteTxnMarkers
+//! request that delivers it.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -20,13 +21,16 @@ use crate::controller::LogDirsSource;
 use crate::dialer::{Dialer, LinkSymptom};
 use crate::metadata::{ClusterView, Metadata, TopicView};
 
-/// How long connecting may take, and for how long the connection may then be silent.
+/// How long connecting to another broker may take, and how long that broker may then send nothing before the
+/// request fails.
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// A call that takes this long triggers a probe of the link.
+/// If a request to another broker takes this long, the network path to that broker is reported as suspect,
+/// and gets tested.
 const SUSPECT_AFTER: Duration = Duration::from_millis(750);
 
 const PRODUCE_VERSION: i16 = 9;
-/// The time for a Produce response to arrive after the leader's own timeout.
+/// How much longer than a Produce request's own timeout this broker waits, so that the leader's response has
+/// time to arrive.
 const PRODUCE_MARGIN: Duration = Duration::from_millis(500);
 
 #[derive(Debug, thiserror::Error)]
@@ -39,7 +43,8 @@ pub enum PeerError {
     Rejected(ErrorCode),
 }
 
-/// A pool of connections. There are at most three per broker, one for each kind of request.
+/// A pool of connections to other brokers. Each request in flight has its own connection, which is reused
+/// afterwards.
 pub struct BrokerConnectionPool {
     dialer: Dialer,
     metadata: Metadata,
@@ -51,8 +56,9 @@ impl BrokerConnectionPool {
         Self { dialer, metadata, idle: Mutex::default() }
     }
 
-    /// Sends a request; `None` if that fails. Gives up as soon as the broker loses its registration, or its
-    /// link is found to be bad.
+    /// Sends a request to another broker; `None` if that fails. Gives up as soon as that broker's
+    /// registration in ZooKeeper ends, or the cluster finds that the network path between the two brokers is
+    /// faulty.
     pub async fn call<T: KafkaRequest>(
         &self,
         broker: BrokerId,
@@ -92,8 +98,9 @@ impl BrokerConnectionPool {
     ) -> Result<T::Response, PeerError> {
         let epoch_in = |view: &ClusterView| view.brokers.get(&broker).map(|known| known.epoch);
         let epoch = epoch_in(&self.metadata.view()).ok_or(PeerError::NoResponse)?;
-        // Give up only if the link turns bad during the call. A link that was bad before may still carry the
-        // call, since small requests pass despite a wrong MTU.
+        // The cluster's metadata marks faulty network paths between brokers as cut. Give up only if the path
+        // becomes cut during this call. A path that was cut before may still carry the call: with a wrong
+        // MTU, for example, small requests get through.
         let is_cut = |view: &ClusterView| view.is_cut(self.dialer.me(), broker);
         let was_cut = is_cut(&self.metadata.view());
         let is_lost = |view: &ClusterView| epoch_in(view) != Some(epoch) || (is_cut(view) && !was_cut);
@@ -140,7 +147,8 @@ impl LogDirsSource for BrokerConnectionPool {
     }
 }
 
-/// Participants as the topics and partitions of a request, in the same order.
+/// Converts a transaction's partitions and groups to a request's list of topics with partition indexes,
+/// keeping their order. A group is encoded as a special topic name.
 pub(super) fn wire_topics<'a>(
     participants: impl Iterator<Item = &'a Participant>,
 ) -> Vec<(messages::TopicName, Vec<i32>)> {

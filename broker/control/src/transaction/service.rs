@@ -1,5 +1,5 @@
-//! The entry point of the transaction coordinator: checks that this broker is responsible, and passes
-//! requests to the `driver`.
+//! The entry point of the transaction coordinator: checks that this broker coordinates a request's
+//! transactional id, and passes the request to the task that runs the state machine (`driver`).
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
@@ -26,18 +26,20 @@ use crate::metadata::{ClusterView, Metadata};
 pub const CLIENT_WAIT: Duration = Duration::from_secs(1);
 /// How long a request may take in all.
 const REQUEST_DEADLINE: Duration = Duration::from_secs(5);
-/// How long [`TransactionCoordinator::enlist`] retries: longer than a failover.
+/// How long [`TransactionCoordinator::enlist`] retries adding a partition or group to a transaction. This is
+/// longer than the failover of a transaction coordinator takes.
 const ENLIST_DEADLINE: Duration = Duration::from_millis(1500);
 const ENLIST_BACKOFF: Backoff = Backoff::from_millis(1, 64);
-/// The most commands that may wait for the driver.
+/// The most commands that may be queued for the task that runs the transaction state machine.
 pub(super) const QUEUE: usize = 4096;
 /// The longest transactional id, and the longest id of a group in a transaction, in bytes.
 const NAME_BYTES_MAX: usize = 4096;
 
-/// A message to the transaction coordinator's driver task.
+/// A message to the task that runs the transaction coordinator's state machine.
 pub enum TransactionCommand {
     Request(TransactionRequest, oneshot::Sender<TransactionReply>),
-    /// Take over this id's unfinished transaction, which a scan has found.
+    /// Load this transactional id and continue its unfinished transaction, which a scan of the registry has
+    /// found.
     Adopt(TransactionalId),
 }
 
@@ -51,22 +53,24 @@ pub struct TransactionCoordinator {
     pub(super) groups: Arc<GroupCoordinator>,
     pub(super) peers: Arc<BrokerConnectionPool>,
     pub(super) commands: mpsc::Sender<TransactionCommand>,
-    /// The number of transactional ids in this broker's buckets: the count of the last scan, plus the ids
-    /// created since.
+    /// The number of transactional ids that this broker coordinates: the count from the last scan of the
+    /// registry, plus the ids created since.
     pub(super) ids: AtomicUsize,
-    /// Whether a new scan may find something that the last scan didn't settle.
+    /// Whether the next routine scan of this broker's transactional ids must run. Set when a transaction is
+    /// written, or the last scan failed or found an unfinished transaction.
     pub(super) needs_scan: AtomicBool,
     forwarder: Forwarder,
 }
 
-/// Whether a transactional id, or the id of a participating group, can be stored.
+/// Whether a transactional id, or the id of a group in a transaction, has an allowed length.
 pub const fn is_valid_name(name: &str) -> bool {
     !name.is_empty() && name.len() <= NAME_BYTES_MAX
 }
 
 /// Logs a registry error, and returns the error code for clients.
 pub(super) fn unavailable(error: &RegistryError) -> ErrorCode {
-    // Log an outage only at debug level, since the broker's registration already reports it.
+    // Log a registry outage only at debug level: the code that keeps this broker registered in ZooKeeper
+    // already reports it.
     if error.retriable() {
         tracing::debug!(%error, "can't reach the registry for a transaction");
     } else {
@@ -76,7 +80,8 @@ pub(super) fn unavailable(error: &RegistryError) -> ErrorCode {
 }
 
 impl TransactionCoordinator {
-    /// A coordinator on the same view and configs as `groups`, and the queue that `run` takes.
+    /// Creates a transaction coordinator that uses the cluster metadata and configs of the group coordinator
+    /// `groups`. Also returns the receiving end of its command queue, which must be passed to `run`.
     pub fn new(
         me: BrokerId,
         registry: Registry,
@@ -112,7 +117,9 @@ impl TransactionCoordinator {
             return Err(ErrorCode::INVALID_REQUEST);
         }
 
-        // Safety doesn't need the lease, but without it the client is better served elsewhere.
+        // Fail unless ZooKeeper has recently confirmed this broker's session. Safety doesn't depend on that,
+        // since every write is a compare-and-set. But the client of a broker that is cut off should look for
+        // another coordinator.
         self.groups.liveness.ensure().await?;
         let coordinator = self
             .coordinator(&self.metadata.view(), &request.id)
@@ -141,9 +148,10 @@ impl TransactionCoordinator {
         self.request(request).await?.record.map(|record| *record).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)
     }
 
-    /// Adds a participant to a producer's transaction, or verifies that the participant was added, at
-    /// whichever broker coordinates the transaction. After a success the participant is sure to get a marker
-    /// that was decided after this call began.
+    /// Adds a participant (a partition or a group) to a producer's transaction, or verifies that it was
+    /// added, at whichever broker coordinates the transaction. After a success, the participant is sure to
+    /// get a marker for a commit or abort that was decided after this call began. So what the producer writes
+    /// there next can't be left without a marker.
     ///
     /// # Errors
     /// `PRODUCER_FENCED`, `INVALID_PRODUCER_ID_MAPPING`, `TRANSACTION_ABORTABLE`; `COORDINATOR_NOT_AVAILABLE`

@@ -1,5 +1,5 @@
-//! The transactional ids in memory, and when each needs attention. Each step of an id has all its effects,
-//! or none if it panics.
+//! The transactional ids in memory, with their deadlines. When an id handles an event, its writes, markers
+//! and replies are collected first, and are discarded if the handling panics.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,12 +19,15 @@ use crate::quarantine::{CaughtPanic, Quarantine, QuarantineSubject};
 pub(super) struct TransactionEntries {
     by_id: BTreeMap<TransactionalId, Box<TransactionEntry>>,
     timers: Deadlines<TransactionalId>,
-    /// The ids that the next `advance` visits.
+    /// The transactional ids that have had an event or reached a deadline, and that the next call of
+    /// `advance` must process.
     due: BTreeSet<TransactionalId>,
-    /// The ids whose entry panicked while it had a registry access in flight. The replacement entry doesn't
-    /// advance until that access's result has arrived, so that it can't mistake the result for its own.
+    /// The transactional ids whose entry was reset after a panic, while a registry read or write was in
+    /// flight. Such an entry does nothing until that old result has arrived and is discarded, so that it
+    /// can't mistake the result for that of a new request.
     abandoned: BTreeSet<TransactionalId>,
-    /// The effects of the steps that have succeeded.
+    /// The registry reads and writes, markers and replies that entries have requested since the last call of
+    /// `advance`.
     outbox: TransactionEffects,
     quarantine: Arc<Quarantine>,
 }
@@ -51,7 +54,8 @@ impl TransactionEntries {
         self.on_event(&id, now, |entry, out| entry.enqueue(now, ticket, request, out));
     }
 
-    /// Lets a transactional id's entry handle the result of its registry access.
+    /// Calls `handle` on a transactional id's entry, with the result of the entry's registry read or write.
+    /// Skips the call if a panic has reset the entry since it asked for that access.
     pub(super) fn on_result(
         &mut self,
         id: &TransactionalId,
@@ -62,12 +66,14 @@ impl TransactionEntries {
             self.step(id, now, handle);
         }
 
-        // Nothing is in flight any more, even if this very step has panicked.
+        // The id's result has arrived, so its entry may start a new registry access. That holds even if
+        // `handle` has just panicked, which adds the id to `abandoned`.
         self.abandoned.remove(id);
         self.due.insert(id.clone());
     }
 
-    /// Lets a transactional id's entry handle an event other than the result of a registry access.
+    /// Calls `handle` on a transactional id's entry, for an event other than the result of a registry access.
+    /// The next `advance` then processes the entry.
     pub(super) fn on_event(
         &mut self,
         id: &TransactionalId,
@@ -78,8 +84,8 @@ impl TransactionEntries {
         self.due.insert(id.clone());
     }
 
-    /// Advances the entries that had an event or whose deadline has passed. Returns all effects since the
-    /// last call.
+    /// Processes the transactional ids that had an event or whose deadline has passed. Returns all reads,
+    /// writes, markers and replies that were requested since the last call.
     pub(super) fn advance(&mut self, now: TransactionTime) -> TransactionEffects {
         self.due.extend(self.timers.take_due(now.instant));
         while let Some(id) = self.due.pop_first() {
@@ -127,9 +133,9 @@ impl TransactionEntries {
             return entry;
         }
 
-        // The step has panicked, so discard its writes and markers, and turn its responses into errors. The
-        // writes and markers of earlier steps may still take effect, which is as harmless as the effects of a
-        // second coordinator.
+        // `work` has panicked, so discard the writes and markers that it requested, and turn its responses
+        // into errors. Writes and markers requested before may still take effect. That is harmless, since the
+        // design already lets two coordinators work on one id at once.
         for action in effects.actions {
             if let TransactionAction::Reply(ticket, _) = action {
                 self.outbox.actions.push(TransactionAction::Reply(ticket, Err(CaughtPanic.into())));

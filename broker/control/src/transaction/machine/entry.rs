@@ -1,8 +1,9 @@
-//! One transactional id in a coordinator's memory: the cached record and the requests that wait for it.
+//! One transactional id in a coordinator's memory: the cached copy of its record in the registry, and the
+//! requests that wait for it.
 //!
 //! The cache may be stale, because another broker may have coordinated the id meanwhile. So a request gets
-//! its response only after a compare-and-set or a read that began after the request arrived. All waiting
-//! requests share one such access.
+//! its response only after a compare-and-set or a read of the id's znode that began after the request
+//! arrived. All waiting requests share one such access.
 
 use std::time::{Duration, Instant};
 
@@ -24,12 +25,12 @@ use crate::quarantine::CaughtPanic;
 const WAITERS_MAX: usize = 4096;
 /// The backoff after a failed access to the registry.
 const RETRY_BACKOFF: Duration = Duration::from_millis(100);
-/// How long the state `Complete` waits to be replaced by the next transaction's write, before it is written
-/// by itself.
+/// How long the write of a transaction's `Complete` state is delayed. If the producer begins its next
+/// transaction in that time, that write replaces it, which saves a registry write.
 const COMPLETE_AFTER: Duration = Duration::from_secs(1);
 /// How long an unused record stays cached.
 const CACHED_FOR: Duration = Duration::from_secs(30);
-/// Undelivered markers are reported after this time.
+/// A warning is logged if a transaction's markers are still not all delivered after this time.
 const STUCK_AFTER: Duration = Duration::from_secs(30);
 
 /// The effects that the transactional ids' entries have requested: registry reads and writes, markers and
@@ -55,15 +56,18 @@ struct Waiter {
     ticket: TransactionTicket,
     request: TransactionRequest,
     arrived: Instant,
-    /// When the request must be evaluated again.
+    /// When the waiting request must be looked at again: its wait for the previous transaction's markers
+    /// times out, or the delay of a suspect EndTxn ends.
     deadline: Instant,
-    /// Whether a registry access has begun since the request arrived.
+    /// Whether a read or write of the id's znode has begun since the request arrived. Only then may the
+    /// request get its response, since the cached record may be stale.
     is_covered: bool,
     /// The request's response, if the write in flight succeeds.
     reply: Option<TransactionReply>,
 }
 
-/// The access to the registry that an entry waits for.
+/// What a transactional id's entry is waiting for: a registry read or write, a new producer id, or the end of
+/// a backoff.
 enum PendingAccess {
     Read,
     Write { record: Box<TransactionRecord>, timed_out: bool },
@@ -74,14 +78,16 @@ enum PendingAccess {
 /// One transactional id's cached record, and the requests that wait for it.
 pub(super) struct TransactionEntry {
     id: TransactionalId,
-    /// The id's registry node as last seen, minus the participants that have acknowledged their marker since.
+    /// The cached record and version of the id's znode. Partitions and groups that have acknowledged their
+    /// marker are removed from this copy, without a write.
     stored: Option<StoredTransaction>,
     must_read: bool,
     pending: Option<PendingAccess>,
     waiters: Vec<Waiter>,
     ongoing: Option<OngoingTransaction>,
     spare: Option<ProducerId>,
-    /// When to write the state `Complete`, which so far exists only in the cache.
+    /// When to write the transaction's `Complete` state to the registry. Set while that state exists only in
+    /// the cached record.
     complete_at: Option<Instant>,
     stuck_at: Option<Instant>,
     evict_at: Instant,
@@ -103,8 +109,8 @@ impl TransactionEntry {
         }
     }
 
-    /// After a panic: fails the waiting requests, and forgets everything. The node is read at `reload_at`
-    /// even if no request comes, because its transaction may need markers or a timeout.
+    /// After a panic: fails the waiting requests, and discards the cached state. The id's znode is read again
+    /// at `reload_at` even if no request comes, because its transaction may need markers or have to time out.
     pub(super) fn reset(&mut self, reload_at: Instant, out: &mut TransactionEffects) {
         self.fail(CaughtPanic.into(), out);
         *self = Self::new(self.id.clone(), reload_at);
@@ -150,7 +156,9 @@ impl TransactionEntry {
             self.id
         );
 
-        // Compare the producer too: a recreated node may repeat a version, but has a different producer id.
+        // The cached record is current if the znode has the same version and producer. The version alone
+        // isn't enough: a znode that was deleted and recreated may repeat a version, but has a different
+        // producer id.
         let identity = |stored: &StoredTransaction| (stored.version, stored.record.producer);
         match result {
             Ok(stored) if stored.as_ref().map(identity) == self.stored.as_ref().map(identity) => {}
@@ -176,13 +184,14 @@ impl TransactionEntry {
         match result {
             WriteResult::Durable => {
                 self.report(&record, timed_out, out);
-                // The new version is known without a read: the write either required the cached version, or
-                // created the node.
+                // The znode's new version is known without a read. The write was conditional on the cached
+                // version and raised it by one, or it created the znode with version 0.
                 let version = self.stored.as_ref().map_or(0, |stored| stored.version.wrapping_add(1));
                 self.adopt(now, Some(StoredTransaction { record: *record, version }), out);
                 self.send_replies(out);
             }
-            // The waiters stay, and `evaluate` replaces their responses after the read.
+            // A znode had changed, so nothing was written. Read the id's record again. The requests keep
+            // waiting, and `evaluate` then computes their responses anew.
             WriteResult::Conflict => self.must_read = true,
             WriteResult::Unknown => self.back_off(now.instant, out),
         }
@@ -248,7 +257,8 @@ impl TransactionEntry {
             self.pending = Some(PendingAccess::ProducerId);
             out.actions.push(TransactionAction::AllocateProducerId(self.id.clone()));
         } else if self.waiters.iter().any(|waiter| waiter.reply.is_some()) {
-            // A response from the cache waits for a read, because the cache may be stale.
+            // A response is ready, but rests only on the cached record, which may be stale. Read the id's
+            // znode before sending it.
             self.read(out);
         }
     }
@@ -277,8 +287,9 @@ impl TransactionEntry {
         is_finished && self.pending.is_none() && self.waiters.is_empty() && self.complete_at.is_none()
     }
 
-    /// Applies the timeout and the waiting requests to `draft`. Returns whether any of them needs a new
-    /// producer id.
+    /// Applies the waiting requests to `draft`, a working copy of the id's record, and sets their responses.
+    /// With `timed_out`, aborts the ongoing transaction first. Returns whether a new producer id must be
+    /// allocated before the work can continue.
     fn evaluate(
         &mut self,
         now: TransactionTime,
@@ -291,8 +302,9 @@ impl TransactionEntry {
         }
 
         if timed_out && let Some(record) = draft.as_mut() {
-            // The abort bumps the epoch, which fails only if the epochs are exhausted and no new producer id
-            // is at hand.
+            // Abort the transaction that has timed out. That bumps the producer epoch, and fails only if the
+            // epochs are exhausted and no new producer id has been allocated yet. Returning true asks for
+            // one.
             let aborted = transition.time_out(record);
             if aborted.is_err() {
                 return true;
@@ -327,13 +339,14 @@ impl TransactionEntry {
         needs_producer_id
     }
 
-    /// Completes a decided transaction once all participants have their marker.
+    /// Moves a transaction from `Prepare` to `Complete` once all its partitions and groups have acknowledged
+    /// their marker. Reports a marker that has been undelivered for too long.
     fn check_markers(&mut self, now: Instant, out: &mut TransactionEffects) {
         let Some(StoredTransaction { record, .. }) = &mut self.stored else { return };
         let Prepare(marker) = record.state else { return };
         let Some(unmarked) = record.participants.iter().next() else {
-            // `Complete` is not durable yet and may be lost. A coordinator that then reads `Prepare` repeats
-            // the markers, which is harmless.
+            // Set `Complete` only in the cache, and write it later. If it is lost, the next coordinator reads
+            // `Prepare` and repeats the markers, which is harmless.
             record.state = Complete(marker.outcome);
             self.complete_at = Some(now + COMPLETE_AFTER);
             self.stuck_at = None;
@@ -345,8 +358,9 @@ impl TransactionEntry {
         }
     }
 
-    /// Caches a durable record, and starts its timeout or the delivery of its markers. Markers begin only
-    /// here, so none is sent for a decision that could still be lost.
+    /// Caches a record that was just read from or written to the registry. Starts the timeout of an `Ongoing`
+    /// transaction, or sends the markers of one in `Prepare`. Markers are sent only from here, so none is
+    /// sent for a decision that isn't durable.
     fn adopt(
         &mut self,
         now: TransactionTime,
@@ -423,8 +437,8 @@ impl TransactionEntry {
         }
     }
 
-    /// Fails the waiting requests after a registry error. The node is read again even if no request comes,
-    /// since a decision may be durable and need its markers.
+    /// Fails the waiting requests after a registry error. After a backoff the id's znode is read again even
+    /// if no request comes: a failed write may have stored a commit or abort, whose markers must be sent.
     fn back_off(&mut self, now: Instant, out: &mut TransactionEffects) {
         self.must_read = true;
         self.pending = Some(PendingAccess::Retry(now + RETRY_BACKOFF));

@@ -46,9 +46,10 @@ pub struct InitProducerParams {
 pub enum TransactionOperation {
     /// Abort any ongoing transaction and bump the epoch.
     Init(InitProducerParams),
-    /// Add participants, beginning a transaction if necessary.
+    /// Add partitions or groups to the transaction, beginning one if necessary (AddPartitionsToTxn,
+    /// AddOffsetsToTxn).
     Add(Producer, Vec<Participant>),
-    /// Check that the ongoing transaction has this participant.
+    /// Check that the ongoing transaction includes this partition or group (KIP-890).
     Verify(Producer, Participant),
     /// Commit or abort the transaction (EndTxn).
     End(Producer, Outcome, TransactionVersion),
@@ -60,7 +61,8 @@ pub enum TransactionOperation {
 pub struct TransactionRequest {
     pub id: TransactionalId,
     pub operation: TransactionOperation,
-    /// The connection, if the request comes straight from the producer.
+    /// The client's connection, if the producer itself sent the request; `None` if a broker asks on the
+    /// producer's behalf.
     pub connection: Option<ClientConnection>,
     /// How long the request may wait for the last transaction's markers before it gets
     /// `CONCURRENT_TRANSACTIONS`.
@@ -72,7 +74,8 @@ pub struct TransactionRequest {
 pub struct TransactionResponse {
     /// The producer id and epoch to use from now on.
     pub producer: Producer,
-    /// For `Describe`, the transaction's record. Participants that already have their marker are left out.
+    /// For `Describe`, the transactional id's record. Partitions and groups that already have their marker
+    /// are left out.
     pub record: Option<Box<TransactionRecord>>,
 }
 
@@ -86,9 +89,10 @@ pub type ReadResult = Result<Option<StoredTransaction>, ErrorCode>;
 pub enum WriteResult {
     /// The record is durable.
     Durable,
-    /// Nothing was written, because a node of the round had changed.
+    /// Nothing was written, because the znode of at least one transactional id in the batch didn't have the
+    /// expected version.
     Conflict,
-    /// The write failed, or its response was lost.
+    /// The write failed or its response was lost, so the record may or may not be stored.
     Unknown,
 }
 
@@ -97,8 +101,8 @@ pub enum WriteResult {
 pub enum MarkerDestination {
     Leader(BrokerId),
     GroupCoordinator(BrokerId),
-    /// The partition seems to be deleted. If the registry confirms the deletion, the partition needs no
-    /// marker.
+    /// The partition is missing from this broker's metadata. If the registry confirms that it was deleted,
+    /// the partition needs no marker.
     Deleted,
 }
 
@@ -123,16 +127,17 @@ pub enum TransactionEvent {
     Written(Vec<TransactionalId>, WriteResult),
     /// The result of [`TransactionAction::AllocateProducerId`]; `None` if that failed.
     Allocated(TransactionalId, Option<ProducerId>),
-    /// The result of [`TransactionAction::SendMarkers`]: whether each participant has its marker, in order. A
-    /// missing flag is `false`.
+    /// The result of [`TransactionAction::SendMarkers`]: for each marker, in order, whether it was delivered.
+    /// If the list is shorter, the remaining markers weren't delivered.
     Delivered(MarkerDestination, Vec<bool>),
 }
 
-/// An effect of the transaction coordinator's state machine, which the driver performs.
+/// An effect of the transaction coordinator's state machine, which does no I/O itself. The task in `driver`
+/// performs the effect.
 #[derive(Clone, Debug)]
 pub enum TransactionAction {
     Reply(TransactionTicket, TransactionReply),
-    /// Read these ids, linearizably.
+    /// Read these transactional ids' records from the registry, linearizably.
     Read(Vec<TransactionalId>),
     /// Make these registry writes atomically.
     Write(Vec<TransactionWrite>),
@@ -143,14 +148,14 @@ pub enum TransactionAction {
     Report(TransactionalId, TransactionNotice),
 }
 
-/// Something about a transactional id that the driver counts in metrics or logs for operators.
+/// An occurrence for a transactional id that is counted in metrics, or logged for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TransactionNotice {
     /// The transactional id was created.
     Created,
     Decided(Outcome),
-    /// A transaction was aborted after this many milliseconds.
+    /// A transaction was aborted because it exceeded its timeout, which was this many milliseconds.
     TimedOut(i32),
-    /// This participant has not acknowledged its marker for a long time.
+    /// This partition or group has not acknowledged its transaction marker for a long time.
     Stuck(Participant),
 }

@@ -1,6 +1,6 @@
-//! Queues of markers, one per destination. One request per destination is in flight, and the next carries all
-//! that accumulated meanwhile. A marker that was not acknowledged is routed again after a backoff,
-//! indefinitely.
+//! Queues of transaction markers, one per destination broker. One WriteTxnMarkers request per destination is
+//! in flight, and the next carries all that accumulated meanwhile. A marker that was not acknowledged is
+//! retried indefinitely, after a backoff and a new lookup of its destination.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -11,11 +11,11 @@ use super::event::{MarkerDelivery, MarkerDestination, TransactionAction};
 
 /// The most markers in a request.
 const REQUEST_MARKERS: usize = 4096;
-/// The backoff before failed markers are routed again.
+/// The backoff before undelivered transaction markers are retried, with a new lookup of their destinations.
 const RETRY_BACKOFF: Duration = Duration::from_millis(20);
 
-/// Finds the destination for a participant's marker; `None` while no live broker is responsible for the
-/// participant.
+/// Finds the broker that must get the transaction marker for a partition or group; `None` while the partition
+/// has no live leader, or the group no coordinator.
 pub type MarkerRouter<'a> = &'a dyn Fn(&Participant) -> Option<MarkerDestination>;
 
 #[derive(Default)]
@@ -43,18 +43,21 @@ impl MarkerQueues {
         destination: MarkerDestination,
         acknowledged: &[bool],
     ) -> Vec<MarkerDelivery> {
-        // Remove the queue, so that `poll` never finds an idle queue without markers.
+        // Remove the destination's queue altogether. `poll` sends a request for every queue that has none in
+        // flight, so it must never find an empty queue.
         let Queue { waiting, mut in_flight } = self.queues.remove(&destination).unwrap_or_default();
         assert!(!in_flight.is_empty(), "a result without markers in flight to {destination:?}");
 
         let mut flags = acknowledged.iter();
         self.failed.extend(in_flight.extract_if(.., |_| flags.next() != Some(&true)));
-        // Route the waiting markers again, since leaders may have moved meanwhile.
+        // Look up the destinations again for the markers that were queued behind this request, since leaders
+        // may have moved meanwhile.
         self.unrouted.extend(waiting);
         in_flight
     }
 
-    /// Routes the queued markers, and sends a request to each destination that has none in flight.
+    /// Looks up the destination of each new or retried marker, and sends a request to each destination that
+    /// has none in flight.
     pub(super) fn poll(
         &mut self,
         now: Instant,

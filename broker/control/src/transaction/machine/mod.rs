@@ -51,8 +51,8 @@ impl TransactionStateMachine {
         Self { entries: TransactionEntries::new(quarantine), ..Self::default() }
     }
 
-    /// Handles an event. The effects come out of the next [`TransactionStateMachine::poll`], so that
-    /// consecutive events share their writes.
+    /// Handles an event. The resulting actions are returned only by the next
+    /// [`TransactionStateMachine::poll`], so that several events can share one registry write.
     pub fn handle(&mut self, now: TransactionTime, event: TransactionEvent) {
         let Self { entries, rounds, markers } = self;
         let at = now.instant;

@@ -1,11 +1,11 @@
-//! What a coordinator knows about an ongoing transaction beyond its record: its deadline, and which
+//! What a coordinator knows about an ongoing transaction beyond its stored record: its deadline, and which
 //! connections may end the transaction.
 //!
-//! In protocol version 1, nothing in an EndTxn request names its transaction. A request that its client
-//! abandoned, for example in the socket of a paused broker, could end the *next* transaction halfway. So an
-//! EndTxn is accepted at once only from a connection that got a response during this transaction. On any
-//! other connection the request is held, to see whether its client has since closed the connection (decision
-//! 0031).
+//! In transaction protocol version 1, nothing in an EndTxn request names its transaction. A request that its
+//! client has given up on, delayed for example in the socket of a paused broker, could end the *next*
+//! transaction halfway. So an EndTxn is accepted at once only from a connection that got a response during
+//! this transaction. On any other connection the request is delayed briefly, to see whether its client has
+//! since closed the connection (decision 0031).
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -15,7 +15,8 @@ use loggos_protocol::registry::transaction::{Producer, TransactionRecord, Transa
 use super::event::{TransactionOperation, TransactionRequest, TransactionTime, TransactionVersion};
 use crate::group::ClientConnection;
 
-/// The most connections that are remembered per transaction. Some clients use a pool of connections.
+/// The most client connections that are remembered as having been used in one transaction, and so may end it
+/// without a delay. Some clients use a pool of connections.
 const CONNECTIONS_MAX: usize = 32;
 
 pub(super) struct OngoingTransaction {
@@ -24,8 +25,8 @@ pub(super) struct OngoingTransaction {
     pub expires: Instant,
     /// When this coordinator first saw the transaction.
     seen: Instant,
-    /// Whether this is known to be the first transaction of its producer epoch, so that no request can be
-    /// meant for an earlier transaction.
+    /// Whether this is known to be the first transaction of its producer epoch. If so, no EndTxn with that
+    /// epoch can be a delayed request for an earlier transaction.
     is_first: bool,
     connections: VecDeque<ClientConnection>,
 }
@@ -34,12 +35,14 @@ pub(super) struct OngoingTransaction {
 pub(super) enum EndTxnAdmission {
     Accept,
     HoldUntil(Instant),
-    /// The client must retry, which it never does on an abandoned connection.
+    /// Fail the request with `CONCURRENT_TRANSACTIONS`. A client that still waits will retry, and a client
+    /// that has given up on the request will not.
     Reject,
 }
 
 impl OngoingTransaction {
-    /// The transaction of `record`. `before` is the record that this coordinator saw last.
+    /// Starts tracking the ongoing transaction in `record`. `before` is the transactional id's previous
+    /// record, if this coordinator had it cached.
     pub(super) fn new(
         now: TransactionTime,
         before: Option<&TransactionRecord>,
@@ -51,7 +54,8 @@ impl OngoingTransaction {
                 && before.number.wrapping_add(1) == record.number
         });
 
-        // The age can't be negative, though the clock of the broker that began the transaction may be ahead.
+        // Compute how long the transaction has been open, and from that its deadline. Clamp the age at 0,
+        // because the clock of the broker that began the transaction may be ahead.
         let age = now.wall.raw().saturating_sub(record.started.raw()).max(0);
         let left = u64::try_from(i64::from(record.timeout_ms).saturating_sub(age)).unwrap_or(0);
         let expires = now.instant + Duration::from_millis(left);
@@ -77,8 +81,10 @@ impl OngoingTransaction {
         }
     }
 
-    /// Decides whether a request that arrived at `arrived` may end the transaction in `draft`. `known` is
-    /// `None` while the beginning of that transaction is not durable.
+    /// Decides whether to apply a request now, delay it or reject it. Only an EndTxn of transaction protocol
+    /// version 1 can be delayed or rejected, since it may be meant for an earlier transaction. `draft` is the
+    /// id's record with unwritten changes. `known` tracks the ongoing transaction, and is `None` while its
+    /// beginning is not durable.
     pub(super) fn admit(
         known: Option<&Self>,
         draft: Option<&TransactionRecord>,
@@ -101,15 +107,16 @@ impl OngoingTransaction {
             return EndTxnAdmission::Accept;
         }
 
-        // A client that is still waiting at that time was also waiting after this transaction began, so its
-        // request is meant for this transaction.
+        // Delay the request until `HOLD` has passed since both its arrival and the time when this coordinator
+        // first saw the transaction. If the connection is still open then, the client was waiting for this
+        // EndTxn during this transaction, so the request isn't left over from an earlier one.
         let until = arrived.max(known.seen) + ClientConnection::HOLD;
         if connection.is_open() && now < until {
             return EndTxnAdmission::HoldUntil(until);
         }
 
-        // A proxy may keep an abandoned connection open, so distrust this connection while the producer has
-        // another open connection.
+        // An open connection isn't proof, since a proxy may keep it open after the client has left. So reject
+        // the request if another connection that the producer has used in this transaction is still open.
         let is_only_connection =
             connection.is_open() && !known.connections.iter().any(ClientConnection::is_open);
         if is_only_connection { EndTxnAdmission::Accept } else { EndTxnAdmission::Reject }

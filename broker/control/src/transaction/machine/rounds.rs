@@ -1,5 +1,5 @@
-//! Batches the reads and writes of many transactional ids: while one round is in flight, the next
-//! accumulates. An id has at most one access at a time, which bounds the queues.
+//! Batches the registry reads and writes of many transactional ids: while one batch (a round) is in flight,
+//! the next accumulates. An id has at most one read or write at a time, which bounds the queues.
 
 use std::collections::VecDeque;
 
@@ -8,14 +8,16 @@ use loggos_registry::TransactionWrite;
 
 use super::event::TransactionAction;
 
-/// The most transactional ids in one round of reads or writes.
+/// The most transactional ids in one batch of registry reads or writes.
 const ROUND_IDS: usize = 512;
-/// A round of writes is closed once it has this many bytes. With the largest record, it stays below
-/// ZooKeeper's 1 MiB.
+/// No more records are added to a batch of registry writes once it has this many bytes. Even if the last
+/// record has the maximum size, the batch then stays below ZooKeeper's limit of 1 MiB.
 const ROUND_BYTES: usize = 256 << 10;
-/// The estimated bytes of a write, without its transactional id and participants.
+/// The estimated bytes of writing one transaction record, not counting its transactional id and its list of
+/// partitions and groups.
 const WRITE_BYTES: usize = 320;
-/// The most rounds of writes in flight. A round that is not full waits until no round is in flight.
+/// The most batches of registry writes in flight. A batch that is not full is sent only when no other batch
+/// is in flight.
 const WRITE_ROUNDS: usize = 4;
 
 /// The transactional ids' registry reads and writes that wait to be batched.
@@ -46,7 +48,8 @@ impl TransactionRounds {
         self.writing -= 1;
     }
 
-    /// Begins new rounds of reads and writes, as far as the limits on rounds in flight allow.
+    /// Sends the queued registry reads and writes in batches, as far as the limits on batches in flight
+    /// allow.
     pub(super) fn poll(&mut self, actions: &mut Vec<TransactionAction>) {
         if !self.is_reading && !self.reads.is_empty() {
             self.is_reading = true;
@@ -71,7 +74,8 @@ impl TransactionRounds {
             && bytes < ROUND_BYTES
             && let Some(write) = self.writes.pop_front()
         {
-            // Percent-encoding in the node's path may triple the id's length.
+            // Estimate the write's size. The transactional id counts three times, because percent-encoding in
+            // the znode's path may triple its length.
             bytes += WRITE_BYTES + 3 * write.id.as_str().len() + write.record.participants.weight();
             round.push(write);
         }

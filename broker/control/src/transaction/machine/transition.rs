@@ -1,4 +1,5 @@
-//! The rules of the protocol: how an operation changes a record, and its response.
+//! The rules of Kafka's transaction protocol: how each operation changes a transactional id's record, and
+//! what the response is.
 //!
 //! ```text
 //!            Add            End, Init, timeout           all markers acknowledged
@@ -7,9 +8,10 @@
 //!    '------------------------------------------- Init --------------------------------'
 //! ```
 //!
-//! A record's `previous` is its producer before the last epoch bump, while that may not have heard of the
-//! bump. A request from it counts as a retry, and bumps nothing. A new instance's `Init` leaves no
-//! `previous`, so the instance that it replaces is fenced for good.
+//! A record's `previous` field keeps the producer id and epoch from before the last epoch bump, as long as
+//! the producer may not have heard of the bump. A request with that epoch counts as a retry, and bumps
+//! nothing. The `Init` of a new producer instance clears `previous`, so the instance that it replaces is
+//! fenced for good.
 
 use loggos_protocol::ids::{ProducerEpoch, ProducerId, Timestamp};
 use loggos_protocol::kafka::ErrorCode;
@@ -18,7 +20,8 @@ use loggos_protocol::registry::transaction::{Marker, Outcome, Participant, Produ
 
 use super::event::{InitProducerParams, TransactionOperation, TransactionResponse, TransactionVersion};
 
-/// The most bytes that a transaction's participants may take in its record: about 80,000 partitions.
+/// The most bytes that the list of a transaction's partitions and groups may take in its record: about 80,000
+/// partitions.
 const PARTICIPANTS_BYTES_MAX: usize = 480 << 10;
 
 /// Why an operation can't be applied to a transaction's record, or not yet.
@@ -27,7 +30,7 @@ pub(super) enum TransitionError {
     Error(ErrorCode),
     /// The request must wait until the previous transaction is complete.
     AwaitsMarkers,
-    /// The request must wait for an unused producer id.
+    /// The request must wait until the coordinator has allocated a new producer id.
     AwaitsProducerId,
 }
 
@@ -45,7 +48,9 @@ pub struct TransactionTransition<'a> {
 }
 
 impl TransactionTransition<'_> {
-    /// Applies an operation. Only an `Init` may change the record and still have to wait.
+    /// Applies an operation to a transactional id's record, which is `None` for an unknown id. An error
+    /// leaves the record unchanged, with one exception: `Init` aborts an ongoing transaction, and then
+    /// returns `AwaitsMarkers`.
     pub(super) fn apply(
         &mut self,
         record: &mut Option<TransactionRecord>,
@@ -73,7 +78,8 @@ impl TransactionTransition<'_> {
         Ok(TransactionResponse { producer: known.producer, record: None })
     }
 
-    /// Aborts the ongoing transaction. Its producer can learn the new epoch and continue.
+    /// Aborts an ongoing transaction that has timed out, and bumps the producer epoch. The producer isn't
+    /// fenced for good: it can get the new epoch with InitProducerId, and continue.
     pub(super) fn time_out(&mut self, record: &mut TransactionRecord) -> Result<(), TransitionError> {
         let fence = self.bump(record, Some(record.producer))?;
         record.timed_out = true;
@@ -146,12 +152,13 @@ impl TransactionTransition<'_> {
         }
 
         if record.state != Ongoing && !new.is_empty() {
-            // Markers carry the transaction number in their coordinator epoch field, so the number wraps to 0
-            // and is never negative.
+            // A new transaction begins, and gets the next sequence number. Markers carry this number in their
+            // coordinator epoch field, so it wraps to 0 instead of becoming negative.
             record.number = record.number.wrapping_add(1) & i32::MAX;
             record.state = Ongoing;
             record.started = self.now;
-            // The producer has used its current epoch, so a request with the previous epoch is no retry.
+            // The producer has now used its current epoch, so it knows of the last bump. Forget the epoch
+            // before that, so that requests with it are fenced instead of treated as retries.
             record.previous = None;
         }
         Ok(())
@@ -189,8 +196,9 @@ impl TransactionTransition<'_> {
         Ok(())
     }
 
-    /// Bumps the producer epoch. Only the producer `previous` may retry the request that caused the bump.
-    /// Returns the producer id and epoch that markers must carry to fence the old epoch.
+    /// Bumps the producer epoch. `previous` is the producer id and epoch with which the request that caused
+    /// the bump may be retried, if any. Returns the producer id and epoch that markers must carry to fence
+    /// the old epoch.
     fn bump(
         &mut self,
         record: &mut TransactionRecord,
@@ -198,7 +206,8 @@ impl TransactionTransition<'_> {
     ) -> Result<Producer, TransitionError> {
         let epoch = record.producer.epoch.raw().saturating_add(1);
         let fence = Producer { id: record.producer.id, epoch: ProducerEpoch::new(epoch) };
-        // No client gets the highest epoch, because no later epoch could fence it.
+        // At the highest epoch, switch to a new producer id. No client may get that epoch, because no later
+        // epoch could fence it.
         let next = if epoch == i16::MAX { self.new_producer()? } else { fence };
         assert!(
             next != record.producer && next.epoch.raw() < i16::MAX,
@@ -221,14 +230,15 @@ fn decide(record: &mut TransactionRecord, producer: Producer, outcome: Outcome) 
     assert_eq!(record.state, Ongoing, "a transaction is decided only once");
     record.state = Prepare(Marker { producer, number: record.number, outcome });
 
-    // Remember the first transaction of an unbroken run of commits. The number proves an earlier
-    // transaction's outcome to a partition that has lost its marker.
+    // Keep in `commits_since` the sequence number of the first transaction in the current unbroken run of
+    // commits; an abort clears it. If a partition loses a marker in an unclean election, this can prove that
+    // the transaction was committed.
     record.commits_since =
         (outcome == Outcome::Commit).then(|| record.commits_since.unwrap_or(record.number));
 }
 
-/// Handles an EndTxn from a producer that missed its epoch bump: a retry, or the end of a transaction that
-/// timed out.
+/// Handles an EndTxn that carries the producer's epoch from before the last bump. The request is a retry
+/// whose response was lost, or tries to end a transaction that has timed out.
 fn end_after_bump(
     record: &TransactionRecord,
     outcome: Outcome,
@@ -236,9 +246,11 @@ fn end_after_bump(
 ) -> Result<(), ErrorCode> {
     match (protocol, record.state.outcome()) {
         (TransactionVersion::V2, Some(decided)) if decided == outcome => Ok(()),
-        // After a timeout the producer gets `PRODUCER_FENCED`, from which Kafka Streams recovers.
+        // The request asks for the opposite of the decided outcome. If the cause is a timeout, fall through
+        // to `PRODUCER_FENCED` instead, from which Kafka Streams recovers.
         (TransactionVersion::V2, Some(_)) if !record.timed_out => Err(ErrorCode::INVALID_TXN_STATE),
-        // Flink repeats a commit through a new client, which speaks version 1 until it is initialized.
+        // Accept a repeated commit of protocol version 1 too. After a restart, Flink repeats a commit through
+        // a new client, which speaks version 1 until it is initialized.
         (TransactionVersion::V1, Some(Outcome::Commit)) if outcome == Outcome::Commit => Ok(()),
         _ => Err(ErrorCode::PRODUCER_FENCED),
     }
@@ -254,7 +266,7 @@ fn check_producer(record: &TransactionRecord, producer: Producer) -> Result<(), 
     }
 }
 
-/// Checks that `producer` has an ongoing transaction with this participant.
+/// Checks that `producer` has an ongoing transaction that includes `participant`, a partition or a group.
 ///
 /// # Errors
 /// `INVALID_PRODUCER_ID_MAPPING`, `PRODUCER_FENCED`, `TRANSACTION_ABORTABLE`.
