@@ -1,6 +1,7 @@
-//! The *age* of a log directory, by which a start detects that the directory and the registry are from
-//! different moments. Two events date both: the start of an incarnation, which `broker.json` and the
-//! registry's `lives` nodes name, and the incarnation's clean stop, which this module records.
+//! The *age* of a log directory, by which a starting broker detects that the directory and the registry are
+//! from different moments, as after one of them was restored from a backup. Both record two events. One is
+//! the start of an incarnation (a registered run of the broker), whose name is in `broker.json` and in the
+//! registry's `lives` node. The other is that incarnation's clean stop, which this module records.
 //!
 //! ```text
 //! <log directory>/age.json   {"incarnation":"…","registrations":3,"stop":"none","coordinator":{"inode":7,"born":…}}
@@ -24,22 +25,27 @@ use super::clean_stop::CleanStop;
 use super::file_id::FileFingerprint;
 use crate::log::AGE_FILE;
 
-/// The last start and clean stop that a log directory knows of, as stored in `age.json`.
+/// The contents of a log directory's `age.json`: the broker's last incarnation (registered run) on this
+/// directory, and whether that run stopped cleanly. A start compares this with the registry, to detect that
+/// either was restored from an older copy.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct DirectoryAge {
     pub incarnation: String,
     /// A lower bound on the number of the broker's registrations.
     pub registrations: i32,
     pub stop: StopState,
-    /// The file id of the embedded coordinator's directory. A copy of that directory has another id.
+    /// The inode and creation time of the embedded coordinator's data directory. If they differ at a later
+    /// start, that directory may have been replaced by a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub coordinator: Option<FileFingerprint>,
-    /// Added by a lone server once the directory is closed and completely flushed.
+    /// Lets the next start keep the leader epochs. Written only by a lone server (the cluster's only broker,
+    /// with the coordinator in its process), once the log directory is closed and completely flushed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clean_stop: Option<CleanStop>,
 }
 
-/// How far an incarnation's clean stop has been recorded.
+/// How far a broker's clean stop has been recorded. The stop is first announced in each log directory's
+/// `age.json`, then written to the registry, and then marked as recorded in `age.json`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum StopState {
@@ -51,12 +57,13 @@ pub(crate) enum StopState {
 }
 
 impl DirectoryAge {
-    /// Returns `None` without an intact file, as in the directories of earlier versions. Waits for the disk.
+    /// Reads `age.json` in the log directory `dir`. Returns `None` if the file is corrupt or missing, as in
+    /// the directories of earlier versions. Blocks on disk I/O.
     pub fn read(dir: &Path) -> Option<Self> {
         serde_json::from_slice(&std::fs::read(dir.join(AGE_FILE)).ok()?).ok()
     }
 
-    /// Waits for the disk.
+    /// Replaces `age.json` in the log directory `dir`. Blocks on disk I/O.
     pub fn write(&self, dir: &Path) -> io::Result<()> {
         FsDisk.replace(&dir.join(AGE_FILE), &serde_json::to_vec(self)?)
     }

@@ -37,40 +37,44 @@ pub enum ReplicaCompleteness {
 pub enum LogCondition {
     #[default]
     Sound,
-    /// The log is the replica that was in use, but lacks or may lack some records.
+    /// The log is known to be the current copy of the replica, but lacks or may lack some records.
     Corrupt,
-    /// Nothing reliable describes the log, which may have lost its end, or be an outdated copy.
+    /// Recovery had no reliable metadata to check the log against. So the log may have lost its last records,
+    /// or be an outdated copy of the replica.
     Suspect,
 }
 
-/// A directory's log of a partition.
+/// The state of one partition's log in one log directory. Other directories may have further copies.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LocalCopy {
     pub condition: LogCondition,
     pub latest_epoch: Option<LeaderEpoch>,
 }
 
-/// The incarnations and logs that a start has found in one log directory.
+/// What a starting broker has found in one log directory: the logs, and the incarnations (registered runs of
+/// the broker) whose data the directory holds.
 #[derive(Clone, Debug)]
 pub struct DirectoryContents {
     pub incarnations: Incarnations,
     /// Whether the directory's journal or checkpoint was corrupt, so that whole logs may be lost.
     pub is_suspect: bool,
     pub copies: BTreeMap<ReplicaKey, LocalCopy>,
-    /// The topics of the copies that aren't sound.
+    /// The topics that have a corrupt or suspect log in this directory.
     pub unsound_topics: BTreeSet<TopicName>,
 }
 
-/// The logs and incarnations in all open log directories, from which each replica's completeness follows.
+/// What a starting broker has found in all its open log directories. Decides for each replica whether the
+/// broker still has all the records that it acknowledged in an earlier run.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaInventory {
     /// The contents of each open directory, by the directory's index.
     pub holdings: Vec<DirectoryContents>,
     /// Whether the broker has or had several log directories.
     pub is_shared: bool,
-    /// Whether a listed directory is offline.
+    /// Whether a directory of `--log-dirs` is offline.
     pub has_offline: bool,
-    /// Whether the directories are newer than this registry, and may have deleted replicas in between.
+    /// Whether the registry is older than the log directories, as after a restore from a backup. The broker
+    /// may since have deleted replicas that this registry still assigns to the broker.
     pub is_registry_behind: bool,
 }
 
@@ -80,8 +84,9 @@ impl DirectoryContents {
         Self { incarnations, is_suspect: false, copies: BTreeMap::new(), unsound_topics: BTreeSet::new() }
     }
 
-    /// The contents of a recovered directory. Logs whose recovery is deferred count as sound, since only logs
-    /// that are sound according to the checkpoint are deferred.
+    /// Lists the logs of the opened directory `dir`, with their condition. A log whose recovery was put off
+    /// until after the start counts as sound, since only logs that the checkpoint shows as intact are put
+    /// off.
     pub fn recovered(incarnations: Incarnations, dir: &LogDir) -> Self {
         let copies = dir.partitions().into_iter().map(|key| (key, LocalCopy::default())).collect();
         let mut holding = Self { is_suspect: dir.is_suspect(), copies, ..Self::of(incarnations) };
@@ -93,7 +98,8 @@ impl DirectoryContents {
         let id = log.id();
         let key = (id.topic_id, id.partition);
         if log.is_closed() {
-            // A closed log only waits for its move to `stray/`.
+            // A closed log is no longer served, and is about to be moved to `stray/`. So it doesn't count as
+            // a copy of the replica.
             self.copies.remove(&key);
             return;
         }
@@ -107,7 +113,8 @@ impl DirectoryContents {
         }
     }
 
-    /// Changes the condition of a copy that was taken to be sound.
+    /// Sets the `condition` (corrupt or suspect) of the log `key`, unless that log is already marked as
+    /// either.
     pub fn mark_unsound(&mut self, topic: &TopicName, key: ReplicaKey, condition: LogCondition) {
         if let Some(copy) = self.copies.get_mut(&key).filter(|copy| copy.condition == LogCondition::Sound) {
             copy.condition = condition;
@@ -117,8 +124,9 @@ impl DirectoryContents {
 }
 
 impl ReplicaInventory {
-    /// Whether a replica is complete with respect to `incarnation`, which the registry names for that
-    /// replica.
+    /// Whether the replica `key` still has all the records that it acknowledged in `incarnation`. That is a
+    /// run of this broker, as named by the registry: the run whose data the partition waits for, or else the
+    /// last run.
     pub fn verdict(&self, incarnation: &str, key: ReplicaKey) -> ReplicaCompleteness {
         let name = incarnations::plain(incarnation);
         let of_copies = self.knowing(name).filter_map(|(_, one)| one.copies.get(&key));
@@ -131,12 +139,14 @@ impl ReplicaInventory {
         } else if self.holdings.iter().any(|one| one.is_suspect) {
             ReplicaCompleteness::Unconfirmed
         } else {
-            // Every log of that incarnation is here, so this replica never had a record.
+            // All log directories of that run of the broker are here, and none can have lost a log. None has
+            // a log for this replica, so the replica never had a record to lose.
             ReplicaCompleteness::Complete
         }
     }
 
-    /// The completeness of a log in a directory that knows `incarnation`.
+    /// The completeness of a log with this `condition`, in a log directory that holds the data of
+    /// `incarnation` (a registered run of the broker).
     fn verdict_on(&self, incarnation: &str, condition: LogCondition) -> ReplicaCompleteness {
         match condition {
             LogCondition::Sound => ReplicaCompleteness::Complete,
@@ -145,13 +155,16 @@ impl ReplicaInventory {
         }
     }
 
-    /// Whether a directory of `incarnation` is missing that the operator has not taken off the list.
+    /// Whether a log directory that the broker used in the run `incarnation` is missing, but may come back.
+    /// That is assumed if a configured directory is offline or lacks that run's data, and not if the operator
+    /// has just removed the missing directory from `--log-dirs`.
     fn may_return(&self, incarnation: &str) -> bool {
         let has_stand_in = self.knowing(incarnation).count() < self.holdings.len();
         !self.is_whole(incarnation) && (self.has_offline || has_stand_in)
     }
 
-    /// The topics whose replicas may be incomplete with respect to `incarnation`; `None` for all topics.
+    /// The topics whose replicas may lack records that the broker acknowledged in the run `incarnation`.
+    /// `None` means that any topic may be affected.
     pub fn unconfirmed_topics(&self, incarnation: &str) -> Option<BTreeSet<TopicName>> {
         if self.is_registry_behind
             || !self.is_whole(incarnation)
@@ -166,9 +179,12 @@ impl ReplicaInventory {
         self.holdings.iter().filter_map(|one| one.copies.get(&key)?.latest_epoch).max()
     }
 
-    /// Forgets the logs that the start has found, once the registry has the result. A later registration of
-    /// this process finds either all directories of its own incarnation, or an incarnation that no directory
-    /// here knows.
+    /// Forgets the logs that were found at startup. Called once the incomplete replicas have been withdrawn
+    /// from their ISRs in the registry.
+    ///
+    /// If this process registers again after a session expiry, it needs no list of logs. The registry then
+    /// names either this process's own incarnation (run), whose directories are all here, or an incarnation
+    /// whose data no directory here has.
     pub fn settle(&mut self) {
         self.is_registry_behind = false;
         for holding in &mut self.holdings {
@@ -180,17 +196,20 @@ impl ReplicaInventory {
         self.holdings.iter().enumerate().filter(move |(_, one)| one.incarnations.contains(incarnation))
     }
 
-    /// Whether all directories of an incarnation are here.
+    /// Whether all the log directories that the broker used in the run `incarnation` are open here.
     pub fn is_whole(&self, incarnation: &str) -> bool {
-        // An import's incarnation has no name, so the number of its directories is unknown.
+        // An incarnation's name normally says how many directories the broker had. Directories that were
+        // imported from Kafka have the empty name, so with several directories nothing shows that all are
+        // here.
         if incarnation.is_empty() && self.is_shared {
             return false;
         }
         self.knowing(incarnation).count() == incarnations::directories_of(incarnation)
     }
 
-    /// The incarnations whose directories are all present. A registration may name only these, since the
-    /// controller elects this broker for the partitions that await them.
+    /// The names of the broker's incarnations (registered runs) whose log directories are all present. The
+    /// broker's registration may list only these, since the controller elects this broker for each leaderless
+    /// partition that waits for the data of a listed incarnation.
     pub fn whole_incarnations(&self) -> Vec<String> {
         let mut whole = Vec::new();
         for name in self.holdings.iter().flat_map(|one| one.incarnations.names()) {
@@ -201,8 +220,8 @@ impl ReplicaInventory {
         whole
     }
 
-    /// Finds two directories that both know a single-directory incarnation, which means that one is a copy of
-    /// the other.
+    /// Finds two log directories of which one is a copy of the other, and returns their indexes. The proof is
+    /// that both name the same incarnation (run of the broker), although that run had only one directory.
     pub fn clones(&self) -> Option<[usize; 2]> {
         let names = self.holdings.iter().flat_map(|one| one.incarnations.names());
         names.filter(|name| !name.is_empty() && incarnations::directories_of(name) == 1).find_map(|name| {
@@ -223,7 +242,8 @@ impl ReplicaInventory {
         holders
     }
 
-    /// Whether each copy of a partition is complete for the incarnation `needed`.
+    /// Whether each copy of the partition `key` is intact, and in a directory that holds the data of
+    /// `needed`, an incarnation (registered run) of the broker.
     pub fn are_all_complete(&self, key: ReplicaKey, needed: &str) -> bool {
         self.holdings.iter().all(|one| {
             let is_known = one.incarnations.contains(incarnations::plain(needed));
@@ -231,12 +251,13 @@ impl ReplicaInventory {
         })
     }
 
-    /// Chooses which of a partition's `copies` to keep, and returns the directories of the other copies. Each
-    /// copy is a directory and its log's rank. `needed` is the incarnation that the partition awaits, or else
-    /// the broker's last incarnation.
+    /// Chooses which of a partition's `copies` to keep, and returns the directory indexes of the other
+    /// copies. Each copy is a directory index and a rank that breaks ties. `needed` is the incarnation (run
+    /// of the broker) whose data the partition waits for, or else the broker's last incarnation.
     ///
     /// The most complete copy wins, and then the highest rank. Two complete copies come from an interrupted
-    /// move, and both have every acknowledged record (rule 2).
+    /// move between directories. Both have every acknowledged record, because a replica takes no appends
+    /// while it is in two directories.
     pub fn keep_one<R: Ord + Copy>(
         &mut self,
         key: ReplicaKey,
@@ -259,7 +280,8 @@ impl ReplicaInventory {
     }
 }
 
-/// The owner that more directories name than any other, if there is one.
+/// The value that occurs most often in `owners`; `None` in a tie or without values. Used to find the broker
+/// that most of the log directories belong to.
 pub fn most_common<T: Ord>(owners: impl Iterator<Item = T>) -> Option<T> {
     let mut counts = BTreeMap::<T, usize>::new();
     for owner in owners {
@@ -284,7 +306,7 @@ mod tests {
     #[derive(Clone)]
     struct Disk {
         incarnations: Incarnations,
-        /// When each log was created, and its last write.
+        /// For each log on the disk: the simulated times of its creation and of its last write.
         logs: BTreeMap<ReplicaKey, (u64, u64)>,
     }
 
@@ -310,7 +332,8 @@ mod tests {
             if self.rng.random_bool(0.03) { None } else { Some(()) }
         }
 
-        /// The steps of `join`; `None` after a crash.
+        /// Simulates a broker's start on the disks `listed`, with the same steps as `lifecycle::join`.
+        /// Returns `None` if a simulated crash interrupts the start.
         fn start(&mut self, listed: &[usize]) -> Option<()> {
             let name = incarnations::name(&self.now.to_string(), listed.len());
             let holding = |disk: &usize| {
@@ -353,7 +376,9 @@ mod tests {
             Some(())
         }
 
-        /// Creates, checks, writes and moves each replica; `None` after a crash.
+        /// Simulates a running broker. For each partition: creates the log if needed, asserts that it has the
+        /// last acknowledged write, writes to it, and may move it to another disk. Returns `None` after a
+        /// simulated crash.
         fn serve(&mut self, listed: &[usize]) -> Option<()> {
             for key in Vec::from_iter(self.partitions.keys().copied()) {
                 self.now += 2;
@@ -441,7 +466,7 @@ mod tests {
     const KEY: ReplicaKey = (TopicId::NONE, PartitionId::new(0));
     const NAME: &str = "last+2";
 
-    /// What became of the second directory of the incarnation.
+    /// In a test of a broker that last ran with two log directories: the state of the second directory.
     #[derive(Clone, Copy, Debug, PartialEq)]
     enum Sibling {
         Here,
@@ -458,7 +483,8 @@ mod tests {
         holding
     }
 
-    /// The second table of docs/internals/starts.md.
+    /// Checks `ReplicaInventory::verdict` against the table of replica completeness, which is the second
+    /// table in docs/internals/starts.md.
     #[test]
     fn each_combination_has_the_verdict_of_the_table() {
         use LogCondition::{Corrupt, Sound, Suspect};

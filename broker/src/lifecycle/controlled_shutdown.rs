@@ -15,11 +15,13 @@ use crate::share_delivery::SharePartitionManager;
 /// How long the followers get to fetch the records that were acknowledged without them.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 const CATCH_UP_CHECK_INTERVAL: Duration = Duration::from_millis(2);
-/// The deadline of the rest of the shutdown.
+/// The time limit for handing over leadership and leaving the ISRs, which starts after the wait for the
+/// followers to catch up.
 const DEADLINE: Duration = Duration::from_secs(3);
-/// The part of `DEADLINE` for the followers of partitions that this broker has gained during its shutdown.
+/// How long the shutdown waits for the followers of partitions whose leadership this broker has gained during
+/// the shutdown. Counts towards `DEADLINE`.
 const LATE_CATCH_UP_TIMEOUT: Duration = Duration::from_millis(500);
-/// The part of `DEADLINE` for leaving the ISRs.
+/// How long the shutdown waits until this broker has been removed from the ISRs. Counts towards `DEADLINE`.
 const LEAVE_ISR_DEADLINE: Duration = Duration::from_secs(1);
 /// `DEADLINE` and `LEAVE_ISR_DEADLINE` grow by this time for each partition, up to `EXTRA_MAX`.
 const EXTRA_PER_PARTITION: Duration = Duration::from_micros(150);
@@ -30,9 +32,11 @@ const TAKEOVER_PAUSE: Duration = Duration::from_millis(100);
 /// How long the deregistered broker keeps redirecting clients to the new leaders.
 const REDIRECT_TIME: Duration = Duration::from_millis(200);
 
-/// Runs the controlled shutdown, and returns when the broker may close its connections. If the broker is the
-/// controller, elections continue during the wait for followers and for key-ordered share groups.
-/// `stop_controlling` is called after that wait.
+/// Runs the controlled shutdown, and returns when the broker may close its connections.
+///
+/// The shutdown first waits for followers to catch up, and for consumers of key-ordered share groups to
+/// acknowledge the records that they hold. If this broker is the controller, it keeps electing leaders during
+/// that wait. `stop_controlling`, which ends the controller role, is called after the wait.
 pub async fn run(
     me: BrokerId,
     admin: &Admin,
@@ -52,8 +56,9 @@ pub async fn run(
     if behind > 0 {
         tracing::warn!(partitions = behind, "no follower has caught up in time; acks=1 records may be lost");
     } else {
-        // Renew the deadline: draining the share groups may have used up the time that the followers of a
-        // newly gained leadership need.
+        // Renew the followers' deadline, since the wait for share consumers may have used it up. If this
+        // broker has become the leader of another partition meanwhile, that partition's followers still need
+        // time to catch up.
         catch_up_deadline = Instant::now() + CATCH_UP_TIMEOUT;
     }
     stop_controlling();

@@ -1,5 +1,6 @@
-//! Recovers the logs whose recovery a large directory has deferred. *Contested* logs, which could be elected
-//! in place of another replica, are recovered before the registration, and the others while the broker serves
+//! Recovers deferred logs: a log directory with very many logs opens without recovering them, so that the
+//! broker starts quickly. A log is *contested* if its replica could be elected in place of another replica.
+//! Contested logs are recovered before the broker registers, and the others while the broker serves
 //! (write-path.md).
 
 use std::sync::Arc;
@@ -13,26 +14,29 @@ use crate::metadata::{ClusterView, PartitionView};
 use crate::partition::ReplicaManager;
 use crate::tasks;
 
-/// Recovery is deferred from this many logs on. Fewer logs recover in about the time that joining the cluster
-/// takes.
+/// A log directory with at least this many logs opens without recovering them, and recovers them later. Fewer
+/// logs recover in about the time that joining the cluster takes, so deferring would gain nothing.
 pub const DEFER_FROM: usize = 2000;
 /// The number of logs that are recovered, and then served, together.
 const RECOVERED_AT_ONCE: usize = 2048;
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
-/// Whether the replica could be elected in place of another, and so must leave the ISR or ELR before the
-/// registration if corrupt.
+/// Whether this broker's replica could be elected in place of another replica. The log of such a replica must
+/// be checked before the broker registers, so that a corrupt replica can first leave the ISR or the ELR
+/// (eligible leader replicas).
 fn is_contested(partition: &PartitionView, me: BrokerId) -> bool {
     let PartitionView { replicas, isr, elr, awaited, .. } = partition;
     *replicas != [me] && (isr.contains(&me) || elr.replicas.contains(&me) || awaited.contains_key(&me))
 }
 
-/// Recovers the deferred logs that could be elected in place of another replica. Waits for the disk.
+/// Recovers those of the directory's not yet recovered logs whose replica could be elected in place of
+/// another replica. Blocks on disk I/O.
 pub fn recover_contested(dir: &LogDir, view: &ClusterView, me: BrokerId) -> Result<(), LogError> {
     dir.recover(&contested(dir, view, me))
 }
 
-/// The deferred logs that could be elected in place of another replica.
+/// The logs in `dir` that are not recovered yet, and whose replica could be elected in place of another
+/// replica.
 pub(super) fn contested(dir: &LogDir, view: &ClusterView, me: BrokerId) -> Vec<(TopicId, PartitionId)> {
     let mut due = dir.deferred();
     due.retain(|(topic, id)| {
@@ -42,8 +46,9 @@ pub(super) fn contested(dir: &LogDir, view: &ClusterView, me: BrokerId) -> Vec<(
     due
 }
 
-/// Whether a contested log may hold acknowledged records that no live leader has. If the replica left the
-/// ISR, another replica could return with a shorter log, lead, and cause those records to be truncated.
+/// Whether a log that is not recovered yet must stay electable, because it may hold acknowledged records that
+/// no live leader has. If this replica left the ISR, another replica could return with a shorter log, become
+/// leader, and cause those records to be truncated.
 pub(super) fn must_stay_candidate(dir: &LogDir, view: &ClusterView, me: BrokerId) -> bool {
     contested(dir, view, me).into_iter().any(|(topic, id)| {
         let Some(partition) = view.topic_by_id(topic).and_then(|topic| topic.partitions.get(&id)) else {
@@ -55,7 +60,8 @@ pub(super) fn must_stay_candidate(dir: &LogDir, view: &ClusterView, me: BrokerId
     })
 }
 
-/// Recovers the deferred logs in the background, and returns when none is left.
+/// Recovers, in the background, the logs that `dir` has skipped when it was opened. Returns when none is
+/// left.
 pub async fn run(table: Arc<ReplicaManager>, dir: Arc<OnlineDirectory>) {
     let began = Instant::now();
     let logs = dir.deferred_count();
@@ -63,7 +69,8 @@ pub async fn run(table: Arc<ReplicaManager>, dir: Arc<OnlineDirectory>) {
         return;
     }
 
-    // Before the first view, the table would treat every recovered log as unassigned.
+    // Wait until the replica manager has applied the cluster metadata once. Before that, it would treat every
+    // recovered log as not assigned to this broker.
     let _ = table.applied().wait_for(|version| *version > 0).await;
     while let Err(error) = recover_all(&table, &dir).await {
         let logs = dir.deferred_count();
@@ -73,9 +80,11 @@ pub async fn run(table: Arc<ReplicaManager>, dir: Arc<OnlineDirectory>) {
     tracing::info!(logs, elapsed_ms = began.elapsed().as_millis() as u64, "the remaining logs are recovered");
 }
 
-/// Recovers all deferred logs in batches; a failed log blocks no other. Logs that clients have requested
-/// alternate with the rest, so that a client waits for one batch at most, and requests can't starve the
-/// recovery.
+/// Recovers, in batches, all logs that `dir` has skipped when it was opened. A log that fails doesn't stop
+/// the others.
+///
+/// Batches of logs that clients have asked for alternate with batches of the remaining logs. So a client
+/// waits for one other batch at most, and requests can't starve the recovery of the rest.
 async fn recover_all(table: &Arc<ReplicaManager>, dir: &Arc<OnlineDirectory>) -> Result<(), LogError> {
     let mut outcome = Ok(());
     for batch in dir.deferred().chunks(RECOVERED_AT_ONCE) {

@@ -100,8 +100,9 @@ async fn on_disk<T: Send + 'static>(
     }
 }
 
-/// Collects a step's results for the open directories of `plan`. A failed directory of `--log-dirs` becomes
-/// offline.
+/// Takes the `outcomes` of one startup step, one for each directory in `plan.open`, and returns the
+/// successful results. If the directories come from `--log-dirs` (`are_listed`), a directory that has failed
+/// moves to `plan.offline`. Otherwise its error fails the start.
 fn keep_working<T>(
     plan: &mut StartPlan,
     outcomes: Vec<Result<T, BrokerError>>,
@@ -132,8 +133,9 @@ pub(super) fn recover(
     journal_dir: Option<&Path>,
     options: LogDirOptions,
 ) -> Result<Arc<LogDir>, BrokerError> {
-    // A directory that has lost its logs must not be mistaken for the directory that was in sync. Opening
-    // ends the blank state, so first write the identity, from which the plan has removed the incarnations.
+    // A blank directory (no journal and no checkpoint) has lost its logs, so its identity file must stop
+    // claiming the data of earlier runs. `known` has those runs removed. Write it before opening the
+    // directory, because opening creates a journal, after which the loss would no longer show.
     if dir.is_blank
         && let Some(known) = &dir.found.known
     {
@@ -144,12 +146,13 @@ pub(super) fn recover(
     Ok(Arc::new(logs))
 }
 
-/// Discards the unfinished moves into `own` that the previous process left, and returns their partitions.
-/// Then adopts the replicas that an operator has placed in the directory. Waits for the disk.
+/// Discards the future replicas in `own`: the partial copies of moves between log directories that the
+/// previous process didn't finish. Returns their partitions. Then loads, as ordinary logs, the replica
+/// directories that an operator has copied into `own`. Blocks on disk I/O.
 fn settle(own: &Arc<LogDir>, all: &[Arc<LogDir>]) -> Result<Vec<ReplicaKey>, BrokerError> {
     let has_intact_source = |topic_id, partition| {
         all.iter().filter(|other| !Arc::ptr_eq(other, own)).any(|other| {
-            // Only sound logs are deferred.
+            // A log whose recovery is deferred counts as intact, since only intact logs are deferred.
             let log = other.log(topic_id, partition);
             other.is_deferred(topic_id, partition) || log.is_some_and(|log| !log.integrity().is_corrupt())
         })
@@ -171,19 +174,21 @@ fn record_mounts(state_dir: &Path, plan: &StartPlan) {
     }
 }
 
-/// The identities and the age that a running broker has recorded in its open log directories.
+/// What a running broker has written to the identity file (`broker.json`) and to `age.json` in each open log
+/// directory. Kept to update those files at shutdown.
 pub(crate) struct RegisteredDirectories {
     /// The identity of each open directory.
     pub identities: Vec<DirectoryIdentity>,
     pub age: DirectoryAge,
-    /// Whether the server was alone at its start, so that no other server can have rolled the registry back.
+    /// Whether, at its start, this was the cluster's only broker and ran the registry in its own process. If
+    /// so, no other server can have rolled the registry back.
     pub is_lone: bool,
 }
 
 impl RegisteredDirectories {
-    /// Records in the directories and the registry that this incarnation has stopped serving, so that a later
-    /// start can detect an earlier copy of either. The record is only an extra safeguard, and is abandoned at
-    /// the first error.
+    /// Records, in each log directory's `age.json` and in the registry, that this run of the broker has
+    /// stopped serving. A later start can then detect that a directory or the registry was restored from a
+    /// copy made before the stop. The record is only an extra safeguard, and is abandoned at the first error.
     pub async fn record_stop(&mut self, dirs: &LogDirs, registry: &Registry) {
         if dirs.open.iter().any(|dir| dir.failure().is_some() || dir.isolation().is_hung()) {
             return;
@@ -205,8 +210,9 @@ impl RegisteredDirectories {
         }
     }
 
-    /// For a broker that has seen the registry roll back: marks the directories as newer, so that the next
-    /// start doesn't mistake that registry for the current state.
+    /// Called when the broker has seen the registry roll back. Makes `age.json` say at shutdown that the
+    /// registry has recorded this stop, although it hasn't. The next start then finds the record missing, and
+    /// so knows that the registry is older than the log directories.
     pub const fn outlive_registry(&mut self) {
         if !self.is_lone {
             self.age.stop = StopState::Recorded;
@@ -214,8 +220,9 @@ impl RegisteredDirectories {
     }
 }
 
-/// Flushes everything and marks a clean shutdown, so that later copies of each directory count as complete.
-/// Each of `stops` ends the threads that still use the corresponding directory.
+/// Flushes and closes all log directories, and records the clean shutdown in each, so that a copy made
+/// afterwards is trusted to have all records. `stops` has a function for each open directory, in order, which
+/// ends the threads that still use that directory.
 pub(crate) async fn close(
     table: &ReplicaManager,
     RegisteredDirectories { identities, age, is_lone }: RegisteredDirectories,
@@ -223,7 +230,8 @@ pub(crate) async fn close(
     stops: Vec<impl FnOnce() + Send + 'static>,
     hang_timeout: Duration,
 ) {
-    // The leadership handover normally makes this call, but the only broker of a cluster has had no handover.
+    // The controlled shutdown normally calls `begin_shutdown`, but skips it if this is the cluster's only
+    // broker.
     table.begin_shutdown();
 
     let dirs = table.dirs();
@@ -235,7 +243,8 @@ pub(crate) async fn close(
         let close = move || {
             stop();
             if age.stop == StopState::Recorded {
-                // An error is harmless: without the age, a start merely detects fewer outdated copies.
+                // Ignore a failed write of `age.json`: the next start is then merely less able to detect an
+                // outdated copy of the directory or the registry.
                 let _ = age.write(own.path());
             }
 

@@ -15,10 +15,11 @@ use tokio::time::Instant;
 
 use crate::error::BrokerError;
 
-/// The timeout of one probe of the other broker, and of one wait for its registration to end.
+/// How long to wait for a response from the broker that is registered with this broker's id. Also the length
+/// of each wait for that registration to end.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The longest wait for a dead broker's session to expire: above the maximum timeout of a minute plus
-/// ZooKeeper's rounding.
+/// The longest wait for a dead broker's session to expire. Exceeds the maximum session timeout of a minute,
+/// plus the time by which ZooKeeper rounds an expiry up.
 const MAX_WAIT: Duration = Duration::from_secs(75);
 /// After a directory's start was rejected for a duplicate id: how long the id's owner may be offline, as in a
 /// restart, before this directory may take the id.
@@ -70,8 +71,9 @@ pub async fn await_vacancy(
     Ok(())
 }
 
-/// Completes if the holder's address responds as broker `me`. Only that broker answers DescribeConfigs for
-/// this id.
+/// Completes only if the broker that holds the registration (`holder`) is alive, and otherwise stays pending
+/// forever. Sends DescribeConfigs for the broker id `me` to the registered address, since only the broker
+/// with that id answers without an error.
 async fn probe(holder: &Holder, me: BrokerId, security: Option<Security>) {
     let probed = async {
         let address = holder.address.as_ref()?;
@@ -106,8 +108,8 @@ pub async fn give_precedence(registry: &Registry, trust: &Trust, me: BrokerId) -
             await_vacancy(registry, trust, me, &number).await?;
         }
 
-        // Restart the wait whenever the other broker was back. `lives` also reveals a return between two
-        // checks.
+        // Restart the wait whenever the other broker has registered again. `number.lives` counts the id's
+        // registrations, and so also reveals a registration that began and ended between two checks.
         if number.holder.is_some() || seen != Some(number.lives) {
             seen = Some(number.lives);
             since = Instant::now();

@@ -1,5 +1,5 @@
-//! Keeps only one copy of each partition that is in several log directories. Another copy is deleted if the
-//! kept copy holds all its batches, and is otherwise moved to `stray/`.
+//! Keeps only one copy of each partition that is in several log directories. Each other copy is deleted if
+//! the kept copy holds all its batches, and is otherwise moved to `stray/`, where it is kept but not served.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,8 +24,8 @@ struct Duplicate {
     twin: Option<Arc<Log>>,
 }
 
-/// Removes the surplus copies. The logs must be recovered, and `custody` must have been built after their
-/// recovery.
+/// Removes all but one copy of each partition that is in several log directories. The caller must first
+/// recover those logs, and only then build `custody`, the inventory that says which copies are intact.
 pub(super) async fn remove(
     dirs: &LogDirs,
     mut custody: ReplicaInventory,
@@ -56,7 +56,8 @@ pub(super) async fn remove(
     Ok(())
 }
 
-/// The incarnations of broker `me` that the partitions of `topics` wait for.
+/// For each partition of `topics` that waits for the data of an earlier incarnation (registered run) of
+/// broker `me`: the name of that incarnation.
 async fn awaited_incarnations(
     registry: &Registry,
     me: BrokerId,
@@ -75,7 +76,8 @@ async fn awaited_incarnations(
     Ok(awaited)
 }
 
-/// Chooses the copy that stays for the incarnation `needed`, and returns the others.
+/// Chooses which of a partition's `copies` to keep, and returns the others. Prefers a copy that has all the
+/// records of `needed`, an incarnation (registered run) of the broker.
 fn all_but_one(
     custody: &mut ReplicaInventory,
     key: ReplicaKey,
@@ -91,18 +93,20 @@ fn all_but_one(
     others.into_iter().map(|(dir, log)| Duplicate { dir, log, twin: twin.clone() }).collect()
 }
 
-/// Ranks equally complete copies: the copy with the most records wins, and in a tie the target of a move.
+/// The sort key that decides between equally trusted copies of a partition. The log with the most records
+/// wins. In a tie, the log that was created later wins, which is the target of an interrupted move.
 fn rank(log: &Log) -> (i64, u64) {
     let missing: i64 = log.integrity().holes().iter().map(|hole| hole.end.raw() - hole.start.raw()).sum();
     (log.log_end().raw() - missing, log.id().incarnation)
 }
 
-/// Deletes the surplus copies in `dir`, or moves them to `stray/`. Waits for the disks.
+/// Deletes the surplus copies of replicas in `dir`. A copy that isn't proven redundant is moved to `stray/`
+/// instead, where it is kept but not served. Blocks on disk I/O.
 fn remove_from(dir: &OnlineDirectory, duplicates: Vec<Duplicate>) -> Result<(), BrokerError> {
     let mut strays = Vec::new();
     for Duplicate { log, twin, .. } in duplicates {
-        // Delete if provably safe, since the source of a move may be on a full disk, which only the deletion
-        // frees.
+        // Delete the copy if the kept copy (`twin`) provably has all its batches. Always moving it to
+        // `stray/` would free no space, and the source of an interrupted move may be on a full disk.
         match twin.and_then(|twin| evidence_against(&log, &twin)) {
             Some(evidence) => dir.delete(&[log], evidence)?,
             None => {
@@ -112,8 +116,8 @@ fn remove_from(dir: &OnlineDirectory, duplicates: Vec<Duplicate>) -> Result<(), 
         }
     }
 
-    // If a surplus copy remains, the directory must not learn the new incarnation, or the copy would count as
-    // current.
+    // Fail if a surplus copy can't be moved away. Otherwise the start would go on to mark this directory as
+    // current, and the outdated copy would count as having all acknowledged records.
     if let Some(first) = strays.first()
         && !dir.move_to_stray(&strays)
     {

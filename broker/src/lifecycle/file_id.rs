@@ -18,18 +18,19 @@ pub struct FileFingerprint {
     born: Option<u64>,
 }
 
-/// Whether a file is the original whose id was recorded, or a copy.
+/// Whether a file is the original whose inode and creation time were recorded, or a copy of it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FileProvenance {
     #[default]
     Original,
     Copy,
-    /// The file's id has changed in a way that can happen without copying. The file is trusted no more than a
-    /// copy, but never causes a start to be refused.
+    /// The file's inode or creation time has changed in a way that can also happen without copying. Like a
+    /// copy, the file's directory is assumed to possibly lack recent writes. Unlike a proven copy, it never
+    /// causes a start to be refused.
     Unknown,
 }
 
-/// A file's current id, and how overlayfs may have affected that id.
+/// A file's current inode and creation time, and how the file is stored on overlayfs, which can change both.
 #[derive(Clone, Copy, Debug)]
 pub struct ObservedFile {
     pub id: FileFingerprint,
@@ -42,9 +43,10 @@ pub struct ObservedFile {
 enum Layering {
     /// The file is not on overlayfs, or is a directory in a single layer.
     Plain,
-    /// A file on overlayfs. A copy-up keeps its inode number.
+    /// A regular file on overlayfs. Its inode number stays the same when overlayfs copies it to the upper
+    /// layer.
     File,
-    /// A directory that is in several layers, as after a copy-up.
+    /// A directory that is in several overlayfs layers, as after a write has copied it to the upper layer.
     MergedDirectory,
 }
 
@@ -56,14 +58,16 @@ impl FileFingerprint {
 }
 
 impl ObservedFile {
-    /// Waits for the disk.
+    /// Takes the inode and creation time from `metadata`, and checks whether `path` is on overlayfs. Blocks
+    /// on disk I/O.
     pub fn at(path: &Path, metadata: &Metadata) -> Self {
         let layering = if !matches!(volatile_kind(path), Ok(Some(Volatile::Overlay))) {
             Layering::Plain
         } else if !metadata.is_dir() {
             Layering::File
         } else if metadata.nlink() == 1 {
-            // Overlayfs doesn't count the subdirectories of a merged directory.
+            // Overlayfs reports a link count of 1 for a directory that is merged from several layers, whereas
+            // an ordinary directory has at least 2.
             Layering::MergedDirectory
         } else {
             Layering::Plain

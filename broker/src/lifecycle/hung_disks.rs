@@ -46,7 +46,8 @@ pub(super) async fn within<T: Send + 'static>(
     done.map_err(|_| DirectoryError::Hung(path.to_owned()))?.map_err(|_| BrokerError::Interrupted)
 }
 
-/// Runs work that may take any time, and abandons the work once a probe of its disk outlasts `hang_timeout`.
+/// Runs blocking `work` that may take any time. Meanwhile, test writes to the directory `path` show whether
+/// its disk responds. Abandons the work once a test write takes longer than `hang_timeout`.
 pub(super) async fn unless_hung<T: Send + 'static>(
     path: &Path,
     hang_timeout: Duration,

@@ -34,7 +34,8 @@ const NEXT: &str = "broker.json.next";
 const SPARE: &str = "broker.json.spare";
 const REJECTED: &str = "refused.json";
 
-/// The contents of `broker.json`: the broker that owns a log directory, and the incarnations that it holds.
+/// The contents of `broker.json`: the broker that owns a log directory, and the incarnations (registered runs
+/// of that broker) whose data the directory holds.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct DirectoryIdentity {
     pub broker_id: BrokerId,
@@ -45,7 +46,8 @@ pub struct DirectoryIdentity {
     /// of one directory.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub directory_id: Option<String>,
-    /// Identifies the file itself, which a copy does not preserve.
+    /// The inode and creation time of the identity file itself. A copy of the file has others, which reveals
+    /// that the log directory was copied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     file: Option<FileFingerprint>,
     /// The checksum of the other fields. Earlier versions wrote none.
@@ -66,19 +68,22 @@ pub struct DuplicateIdRejection {
 /// The identity files that were read from one log directory.
 #[derive(Clone, Debug, Default)]
 pub struct StoredIdentities {
-    /// The identity registered last.
+    /// The contents of `broker.json`: the identity with which the directory was last registered.
     pub known: Option<DirectoryIdentity>,
-    /// The identity that was about to be registered.
+    /// The contents of `broker.json.next`: an identity that was written ahead of a registration, which may or
+    /// may not have succeeded.
     pub next: Option<DirectoryIdentity>,
-    /// The last rejection for a duplicate id.
+    /// Set if a start on this directory was rejected because another live broker had the same id.
     pub rejection: Option<DuplicateIdRejection>,
 }
 
 impl StoredIdentities {
-    /// Whether the directory's checkpoint is marked as one of several, so that older versions refuse it.
+    /// Whether the directory's checkpoint already has the mark that says that the broker has several log
+    /// directories. Versions that support only one log directory refuse a marked checkpoint.
     ///
-    /// A broker sets that mark before writing a directory id. An import writes only the id, and is recognized
-    /// by its unnamed incarnation.
+    /// The mark is inferred from the directory id, since a broker sets the mark before writing that id. The
+    /// exception is an import from Kafka, which writes the id without the mark, and is recognized by its
+    /// empty incarnation name.
     pub fn is_marked_shared(&self) -> bool {
         let mut all = self.known.iter().chain(&self.next);
         all.any(|identity| identity.directory_id.is_some() && !identity.incarnations.is_unnamed())
@@ -105,7 +110,7 @@ impl IdentityFiles {
 
     pub fn load(&self) -> Result<StoredIdentities, BrokerError> {
         let known = self.registered()?;
-        // These files are temporary, so a torn file counts as absent.
+        // `broker.json.next` and `refused.json` are temporary, so a partly written file counts as absent.
         let next = self.identity(NEXT).ok().flatten();
         let rejection = self.read(REJECTED).ok().flatten().map(|(rejection, _)| rejection);
         Ok(StoredIdentities { known, next, rejection })
@@ -146,13 +151,14 @@ impl IdentityFiles {
         }
     }
 
-    /// Records the identity that is about to be registered, so that the directory knows the incarnation even
-    /// if the process ends before the registry responds.
+    /// Writes `identity` to `broker.json.next` before the broker registers. The directory then has the name
+    /// of the new incarnation (run), even if the process ends before the registry responds.
     pub fn prepare(&self, identity: &DirectoryIdentity) -> Result<(), BrokerError> {
         let next = self.dir.join(NEXT);
         let written = match self.write(NEXT, identity) {
-            // The space reserve is used up, or its freed blocks go to ext4's reserve for root. Reuse the
-            // spare file's block.
+            // The disk is full, and releasing the broker's reserved space didn't help: none was left, or ext4
+            // keeps the freed blocks for root. Rename `broker.json.spare` and overwrite it, which needs no
+            // new block.
             Err(error)
                 if is_full(&error)
                     && self.file().exists()
@@ -173,18 +179,21 @@ impl IdentityFiles {
         })
     }
 
-    /// Checks that an identity could be prepared. The check may leave an empty file, which counts as absent.
+    /// Checks that `broker.json.next` can be opened for writing. May leave that file empty, which readers
+    /// treat as a missing file.
     pub fn check_writable(&self) -> io::Result<()> {
         File::options().write(true).create(true).truncate(false).open(self.dir.join(NEXT))?.sync_all()
     }
 
-    /// Whether the directory's file system ignores case, tested on the file of a [prepared](Self::prepare)
-    /// identity. The test needs no further write, for which a full disk would have no room.
+    /// Whether the directory's file system ignores case. Call this once `broker.json.next` is
+    /// [prepared](Self::prepare): the test looks that file up in upper case, and so needs no write, for which
+    /// a full disk would have no room.
     pub fn ignores_case(&self) -> bool {
         self.dir.join(NEXT.to_ascii_uppercase()).exists()
     }
 
-    /// Overwrites the file in place, which needs no free space.
+    /// Writes `identity` durably to the file `name`. An existing file is overwritten in place, which needs no
+    /// free space.
     fn write(&self, name: &str, identity: &DirectoryIdentity) -> io::Result<()> {
         let path = self.dir.join(name);
         let written = || -> io::Result<()> {
@@ -204,16 +213,18 @@ impl IdentityFiles {
         Reserve::of(&self.dir).spend_on(written)
     }
 
-    /// Commits the prepared identity after its registration, so that the directory now belongs to that
-    /// broker.
+    /// Renames `broker.json.next` to `broker.json` after a successful registration, so that the directory now
+    /// belongs to that broker. Also refreshes the backup copy, `broker.json.spare`.
     pub fn commit(&self) -> Result<(), BrokerError> {
         let path = self.dir.join(FILE);
         let committed = || -> io::Result<()> {
             let spare = self.dir.join(SPARE);
-            // A full disk leaves a new spare empty, and so without a block.
+            // An empty `broker.json.spare`, as left by a write to a full disk, counts as missing: it has no
+            // disk block that a later write could reuse.
             let has_spare = fs::metadata(&spare).is_ok_and(|metadata| metadata.len() > 0);
             if !has_spare && path.exists() && self.dir.join(NEXT).exists() {
-                // The old file's block becomes the spare's. After a crash here, a start reads the spare.
+                // Keep the old `broker.json` as `broker.json.spare`, so that the spare has a disk block even
+                // on a full disk. After a crash here, `broker.json` is missing and a start reads the spare.
                 fs::rename(&path, spare)?;
             }
             Reserve::of(&self.dir).spend_on(|| fs::rename(self.dir.join(NEXT), &path))?;
@@ -230,14 +241,15 @@ impl IdentityFiles {
         Ok(())
     }
 
-    /// Records a clean shutdown, after which everything is on disk.
+    /// Records in `broker.json` that the broker's current run has shut down cleanly. Call this only when all
+    /// data is flushed.
     pub fn complete(&self, identity: &DirectoryIdentity) -> Result<(), BrokerError> {
         let mut ended = identity.clone();
         ended.incarnations.complete();
         self.replace(&ended)
     }
 
-    /// Writes an identity that needs no registration.
+    /// Replaces `broker.json` at once, for a change that doesn't have to wait for the broker's registration.
     pub fn replace(&self, identity: &DirectoryIdentity) -> Result<(), BrokerError> {
         self.prepare(identity)?;
         self.commit()

@@ -1,10 +1,11 @@
-//! Moves the log directories from the broker's earlier incarnations to a new incarnation, as `custody`
-//! decides.
+//! Moves the log directories from the broker's earlier incarnations to a new incarnation. `completeness`
+//! decides which replicas still have all their records.
 //!
 //! An *incarnation* is one registered run of a broker, with a random name. The registry has the latest name,
 //! and a directory with that name is trusted to hold all records that its logs acknowledged in that run.
-//! Hence the order of a start: `remove_duplicates`, so that no outdated copy gains that trust; `prepare`, so
-//! that no crash leaves the name only in the registry; the registration; and `commit`.
+//! Hence the order of a start: `remove_duplicates`, so that no outdated copy of a partition gains that trust;
+//! `prepare`, which writes the name to the directories, so that no crash leaves the name only in the
+//! registry; the registration; and `commit`, which makes the prepared files final.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,18 +22,22 @@ use crate::error::{BrokerError, DirectoryError};
 use crate::log_dirs::{LogDirs, OnlineDirectory, ReplicaKey};
 use crate::tasks;
 
-/// A start's change to a new incarnation, with the identity that each open directory is about to get.
+/// The state with which a starting broker begins a new incarnation (registered run). `identities` has the new
+/// contents of each open log directory's `broker.json`.
 pub(super) struct IncarnationChange {
     pub identities: Vec<DirectoryIdentity>,
-    /// Whether no directory was ever registered, other than as the original of a copy.
+    /// Whether none of the log directories holds data of an earlier run under this broker id. That includes a
+    /// copy of a directory that was made before the broker's first clean shutdown.
     pub is_newcomer: bool,
     is_registry_behind: bool,
-    /// The partitions that still have strays, whose records may have been acknowledged under this registry.
+    /// After a rollback of the registry: the partitions with records in `stray/` that couldn't be restored.
+    /// Those records may have been acknowledged, so these partitions' logs count as corrupt.
     incomplete: BTreeSet<ReplicaKey>,
 }
 
 impl IncarnationChange {
-    /// Plans the new identities. `is_new` means that the registry has just assigned the broker id.
+    /// Computes the new contents of each log directory's `broker.json`, and writes nothing. `is_new` means
+    /// that the registry has just assigned the broker id.
     pub fn plan(dirs: &LogDirs, plan: &StartPlan, id: BrokerId, cluster_id: &str, is_new: bool) -> Self {
         let random = || uuid::Uuid::new_v4().simple().to_string();
         let found: Vec<_> = plan.open.iter().map(|dir| dir.found.clone()).collect();
@@ -58,7 +63,8 @@ impl IncarnationChange {
         self.identities[0].incarnations.last()
     }
 
-    /// The directories' current contents, from which the replicas' completeness follows.
+    /// Lists the logs that are now in each log directory, with their condition. The result decides whether
+    /// each replica still has all the records that it acknowledged.
     pub fn custody(&self, dirs: &LogDirs) -> ReplicaInventory {
         let mut holdings = Vec::new();
         for (dir, identity) in dirs.open.iter().zip(&self.identities) {
@@ -81,8 +87,9 @@ impl IncarnationChange {
         }
     }
 
-    /// If the registry is older than a directory, restores the strays that the directory has created since
-    /// the registry's last incarnation.
+    /// Handles a registry that is older than a log directory, as after a restore from a backup. Restores the
+    /// replicas and truncated records that the broker has moved to `stray/` since the last run that the
+    /// registry knows.
     pub async fn bring_back(&mut self, dirs: &LogDirs, plan: &StartPlan) -> Result<(), BrokerError> {
         for (dir, planned) in dirs.open.iter().zip(&plan.open) {
             let Some(remembered) = planned.registry_behind_at.clone() else { continue };
@@ -96,7 +103,7 @@ impl IncarnationChange {
         Ok(())
     }
 
-    /// Leaves one copy of each partition.
+    /// Removes all but one copy of each partition that is in several log directories.
     pub async fn remove_duplicates(&self, dirs: &LogDirs, registry: &Registry) -> Result<(), BrokerError> {
         if !dirs.are_several() {
             return Ok(());
@@ -112,11 +119,13 @@ impl IncarnationChange {
             tasks::blocking(BrokerError::Interrupted, move || Ok(dir.recover(&keys)?)).await?;
         }
 
-        // Rebuild the custody, since recovering the duplicates may have changed their completeness.
+        // Build the inventory of logs anew, since recovering the duplicates may have shown that some are
+        // corrupt.
         duplicates::remove(dirs, self.custody(dirs), registry, self.identities[0].broker_id).await
     }
 
-    /// Writes the identities that are about to be registered. Waits for the disks.
+    /// Writes each log directory's new identity to `broker.json.next`, ahead of the broker's registration.
+    /// Blocks on disk I/O.
     pub fn prepare(&self, dirs: &LogDirs, plan: &StartPlan) -> Result<(), BrokerError> {
         for (dir, planned) in dirs.open.iter().zip(&plan.open) {
             let prepare = || -> Result<(), BrokerError> {
@@ -140,10 +149,12 @@ fn unprepared(dirs: &LogDirs, dir: &OnlineDirectory, error: BrokerError) -> Brok
     DirectoryError::Unprepared { path: dir.path().to_owned(), source: Box::new(error) }.into()
 }
 
-/// Commits the identities that are registered. Waits for the disks.
+/// Renames each log directory's `broker.json.next` to `broker.json`, after the broker has registered. Fails
+/// only if all renames fail. Blocks on disk I/O.
 ///
-/// One successful directory is enough to keep the next start from continuing this incarnation. The other
-/// directories know the name from their prepared files.
+/// One success is enough, because the next start reuses a pending incarnation name only if every directory
+/// still has that name in `broker.json.next`. A directory whose rename has failed still counts as current,
+/// since a start reads that file too.
 pub(super) fn commit(files: &[IdentityFiles]) -> Result<(), BrokerError> {
     let mut errors = Vec::from_iter(files.iter().filter_map(|files| files.commit().err()));
     if errors.len() == files.len() {
@@ -156,8 +167,8 @@ pub(super) fn commit(files: &[IdentityFiles]) -> Result<(), BrokerError> {
     Ok(())
 }
 
-/// The incarnations of broker `id` that each directory holds, including the new incarnation; and whether no
-/// directory was registered before.
+/// Returns each directory's new list of incarnations (registered runs of broker `id`), which ends with the
+/// run that is starting. The flag is true if no directory has been registered under `id` before.
 fn next_incarnations(
     found: &[StoredIdentities],
     id: BrokerId,
@@ -169,16 +180,16 @@ fn next_incarnations(
         let own = identity.as_ref().filter(|identity| identity.broker_id == id);
         own.map_or_else(Incarnations::none, |identity| identity.incarnations.clone())
     };
-    // Before incarnations had names, the file was written before the registration. So without a log, such a
-    // file proves nothing.
+    // Versions without incarnation names wrote `broker.json` before registering. So if there is no log, such
+    // a file doesn't prove that the broker has ever registered, and is ignored.
     let known = |found: &StoredIdentities| match of(&found.known) {
         known if !has_logs && known.is_unnamed() => Incarnations::none(),
         known => known,
     };
     let is_newcomer = found.iter().all(|found| known(found).is_empty());
 
-    // Reuse a prepared incarnation, since its registration may have succeeded, but only with the same set of
-    // directories.
+    // If an earlier start has left an incarnation name in `broker.json.next`, reuse that name, since its
+    // registration may have succeeded. That requires exactly the same set of directories.
     let mut all: Vec<_> = found.iter().map(|found| of(&found.next)).collect();
     let prepared = all[0].last();
     if incarnations::directories_of(prepared) == all.len()

@@ -6,8 +6,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::planted::Bug;
 
-/// The most names that a directory keeps. A partition that waits for one of the names gets a leader as soon
-/// as a controller sees this broker.
+/// The most incarnation names (one for each run of the broker) that a log directory keeps. The broker's
+/// registration lists these names, so that the controller can elect the broker for a partition that waits for
+/// the data of one of those runs.
 const NAMES_MAX: usize = 32;
 const WITHOUT_REPLICA: char = '!';
 
@@ -17,14 +18,14 @@ pub struct Incarnations {
     /// names.
     #[serde(rename = "lives", default = "unnamed")]
     names: Vec<String>,
-    /// The last incarnation that shut down cleanly. A later copy of the directory holds all of that
-    /// incarnation's data.
+    /// The name of the broker's last run that shut down cleanly. A copy of the directory that has this value
+    /// was made after that shutdown, and so holds all data of that run.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     complete: Option<String>,
 }
 
-/// Builds an incarnation's name, which encodes the number of log directories. Other brokers only compare
-/// names.
+/// Builds the name of an incarnation (a registered run of the broker): `random`, followed by `+` and the
+/// number of log directories if there are several. Other brokers never parse a name, and only compare it.
 pub fn name(random: &str, directories: usize) -> String {
     if directories == 1 { random.to_owned() } else { format!("{random}+{directories}") }
 }
@@ -34,13 +35,17 @@ pub fn directories_of(name: &str) -> usize {
     name.rsplit_once('+').and_then(|(_, count)| count.parse().ok()).unwrap_or(1)
 }
 
-/// The name that a partition awaits if the broker's directories know the incarnation `name`, but have removed
-/// the replica since. No registration lists the resulting name, so only a log of the partition ends the wait.
+/// Appends `!` to the incarnation name `name`. A partition waits for such a marked name if the broker still
+/// has the log directories of that run, but has since removed the partition's replica from them.
+///
+/// No broker registration lists a marked name, so the controller doesn't elect the broker just for having
+/// those directories. The wait ends only when the broker finds a log of the partition.
 pub fn without_replica(name: &str) -> String {
     format!("{}{WITHOUT_REPLICA}", plain(name))
 }
 
-/// The incarnation that an awaited name stands for.
+/// Returns the incarnation name that a partition waits for, without the `!` that `without_replica` may have
+/// appended.
 pub fn plain(awaited: &str) -> &str {
     awaited.trim_suffix(WITHOUT_REPLICA)
 }
@@ -50,18 +55,21 @@ fn unnamed() -> Vec<String> {
 }
 
 impl Incarnations {
-    /// The incarnations of a directory that is empty, or belonged to another broker.
+    /// The empty list, for a log directory that has no data from any run of this broker: it is empty, or
+    /// belonged to another broker.
     pub const fn none() -> Self {
         Self { names: Vec::new(), complete: None }
     }
 
-    /// The incarnations of a directory for an id that was never used.
+    /// The list for the log directory of a newly assigned broker id. It has only the empty name, which is
+    /// what the registry reports as the last incarnation (run) of an id that has never registered.
     pub fn of_new_id() -> Self {
         Self { names: unnamed(), complete: None }
     }
 
-    /// The incarnations that a copy of the directory certainly holds: up to the last clean shutdown, since
-    /// the copy may have been made during any later incarnation.
+    /// Cuts the list down to the incarnations (runs of the broker) whose data a copy of the directory
+    /// certainly holds: those up to the last clean shutdown. The copy may have been made in the middle of any
+    /// later run.
     pub fn in_copy(mut self) -> Self {
         if Bug::TrustsCopies.is_planted() {
             return self;
@@ -79,12 +87,14 @@ impl Incarnations {
         self.names.drain(..excess);
     }
 
-    /// Whether earlier names may have been dropped.
+    /// Whether the list has reached `NAMES_MAX`, so that the names of the oldest incarnations may have been
+    /// dropped.
     pub const fn is_full(&self) -> bool {
         self.names.len() >= NAMES_MAX
     }
 
-    /// Restores a dropped name as the oldest, so that the name is known at least during the next incarnation.
+    /// Puts `name`, which was dropped from the full list, back as the oldest entry. It replaces the two
+    /// oldest names, so that the next `begin` has room and doesn't drop `name` again.
     pub fn recall(&mut self, name: &str) {
         if self.is_full() && !self.contains(name) {
             self.names.splice(..2, [name.to_owned()]);
@@ -101,7 +111,8 @@ impl Incarnations {
         !self.last().is_empty() && self.complete.as_ref() != self.names.last()
     }
 
-    /// Whether the directory knows only the unnamed incarnation.
+    /// Whether the list has only the empty name. That name stands for a run of a version without incarnation
+    /// names, an import from Kafka, or a new broker id.
     pub fn is_unnamed(&self) -> bool {
         self.names == unnamed()
     }

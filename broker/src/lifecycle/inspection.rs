@@ -1,5 +1,5 @@
-//! The first step of a start: reads the paths, identities and ages of the log directories, the journals and
-//! the registry. Changes nothing.
+//! The first step of a broker's start: reads each log directory's real path, `broker.json`, `age.json` and
+//! journal state, and the registry's record of the broker's earlier runs. Changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -78,7 +78,8 @@ pub(crate) async fn disks(
     Ok(survey)
 }
 
-/// Inspects the data directory, and leaves the log directories out. Waits for the disks.
+/// Reads what a start needs from the options and the data directory. The result's `dirs` stays empty, for the
+/// caller to fill with the log directories. Blocks on disk I/O.
 fn data_directory(options: &BrokerOptions) -> (StartInspection, MountPoints) {
     let mounts = options.data_dir.parent().map(MountPoints::read).unwrap_or_default();
     let default_dir = DefaultDirectory {
@@ -107,7 +108,8 @@ fn coordinator_directory(options: &BrokerOptions) -> Option<ObservedFile> {
     Some(ObservedFile::at(&path, &fs::metadata(&path).ok()?))
 }
 
-/// Inspects one log directory. `mounts` is given for a directory of `--log-dirs`. Waits for the disk.
+/// Reads one log directory's metadata files. `mounts`, the mount points at the last start, is given only for
+/// a directory of `--log-dirs`, and detects a disk that is not mounted. Blocks on disk I/O.
 pub(super) fn directory(
     options: &BrokerOptions,
     path: PathBuf,
@@ -179,7 +181,7 @@ fn begin_real_path(path: &Path) -> mpsc::Receiver<PathBuf> {
 }
 
 /// Checks the paths of the log and journal directories as a start does, without reading their contents.
-/// Returns the log directories that hang, without which a start would go on.
+/// Returns the log directories that hang. Those are no error, since a start would leave them offline.
 ///
 /// # Errors
 /// A log directory contains another log directory or the journal directory; or the journal directory hangs,
@@ -220,9 +222,10 @@ pub fn check_directory_paths(
     Ok(hung)
 }
 
-/// Refuses another cluster's coordinator directory before the coordinator starts, which would then vote in
-/// that cluster. `read_cluster_id` reads the whole directory, and so is called only if the directory was
-/// replaced since the last start.
+/// Fails if the embedded coordinator's data directory belongs to another cluster than the log directories.
+/// Runs before the coordinator starts, since the coordinator would otherwise vote in that other cluster.
+/// `read_cluster_id` reads the whole directory, and so is called only if the directory was replaced since the
+/// last start.
 ///
 /// # Errors
 /// `OtherCluster`. All else is left to the broker's start.
@@ -243,14 +246,16 @@ pub async fn check_coordinator_directory(
     }
 }
 
-/// Reads what the registry has recorded of the brokers that the directories name.
+/// Reads the cluster id from the registry, and the record of earlier runs for each broker id that appears in
+/// the log directories' identity files.
 pub(crate) async fn registry(
     options: &BrokerOptions,
     registry: &Registry,
     survey: &StartInspection,
 ) -> Result<InspectedRegistry, BrokerError> {
     let session = registry.session();
-    // Sync first, because a lagging coordination server would look like an older registry.
+    // Sync first, because stale reads from a lagging coordination server would look as if the registry had
+    // been rolled back.
     session.sync().await?;
     reject_kafkas_tree(registry).await?;
 
@@ -263,7 +268,8 @@ pub(crate) async fn registry(
         let mut nodes = session.get_many(&[path::lives(id), path::stop(id)]).await?.into_iter();
         let life = nodes.next().flatten();
         let registrations = life.as_ref().map_or(0, |node| node.version);
-        // The broker epoch is the id of the transaction in which the registration wrote this node.
+        // Each registration writes the broker's `lives` node, and the broker epoch is the id (zxid) of that
+        // transaction.
         let last_registration = BrokerEpoch::new(life.as_ref().map_or(0, |node| node.modified.raw()));
         let life = life.filter(|node| !node.data.is_empty());
         let life =
@@ -312,8 +318,9 @@ pub(crate) async fn reject_kafkas_tree(registry: &Registry) -> Result<(), Broker
 
     let ids = session.children(path::BROKER_LIVES).await?;
     let paths: Vec<_> = ids.iter().map(|id| format!("{}/{id}", path::BROKER_LIVES)).collect();
-    // A broker's node is created before its first attempt to register, and the node's version counts the
-    // registrations.
+    // A Loggos broker's node under `BROKER_LIVES` is created before its first attempt to register, and each
+    // registration raises the node's version. So only a version above 0 shows that a Loggos broker has run
+    // here.
     let has_registered = session.get_many(&paths).await?.iter().flatten().any(|lives| lives.version > 0);
     if has_registered { Ok(()) } else { Err(BrokerError::KafkasTree) }
 }

@@ -45,7 +45,8 @@ use crate::{security_policy, tasks};
 /// How long a start tries to read the registry, and then to join the cluster.
 const JOIN_DEADLINE: Duration = Duration::from_secs(60);
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// How long the start waits for a view that was opened before the registration to show the registration.
+/// If the start has loaded the cluster metadata before registering: how long it waits for that metadata to
+/// show the registration, before it loads the metadata anew.
 const VIEW_TIMEOUT: Duration = Duration::from_secs(5);
 const RENEW_PAUSE: Duration = Duration::from_millis(100);
 
@@ -86,8 +87,9 @@ pub(crate) async fn join(
     loop {
         let mut plan = plan(start, &registry, surveyed).await?;
 
-        // Plan before checking versions, because planning refuses the registries of other clusters and of
-        // Apache Kafka.
+        // Check for brokers of old versions only after `plan`, which refuses a registry that belongs to
+        // another cluster or to Apache Kafka. Otherwise the start could wait for that cluster's brokers to
+        // leave.
         let find_outdated = || outdated_brokers::find(&registry, plan.broker_id).err_into();
         if retrying(start, &registry, find_outdated).await?.is_some() {
             renewing(&registry, outdated_brokers::await_departure(&registry, plan.broker_id)).await?;
@@ -105,8 +107,8 @@ pub(crate) async fn join(
             return Ok((opened, registry, joined?));
         };
 
-        // An incarnation's name encodes the number of its directories, so begin the start again without the
-        // failed directory.
+        // A log directory has failed before the registration. Begin the start again without that directory,
+        // because the name that identifies this run of the broker encodes the number of its directories.
         failed.push(OfflineDirectory { path: path.clone(), cause: source.to_string() });
         let closing = tasks::spawn_blocking(move || drop(opened));
         renewing(&registry, closing).await.map_err(|_| BrokerError::Interrupted)?;
@@ -129,8 +131,8 @@ async fn renewing<T>(registry: &Registry, work: impl Future<Output = T>) -> T {
     }
 }
 
-/// Retries while the ensemble forms, elects a leader or expires the session of a stalled machine, each time
-/// with a longer session timeout.
+/// The retry state of a starting broker's registry calls. They fail while the ensemble forms or elects a
+/// leader, or if this machine stalls until its session expires. Each retry asks for a longer session timeout.
 struct JoinRetries<'a> {
     registry: &'a Registry,
     session_timeout: Duration,
@@ -160,7 +162,8 @@ impl<'a> JoinRetries<'a> {
     }
 }
 
-/// Runs a step of the start that uses the registry, and may be repeated after any failure.
+/// Runs `step`, and repeats it after each retriable registry error until `JOIN_DEADLINE`. `step` must be safe
+/// to repeat after any failure.
 pub(crate) async fn retrying<T, F: Future<Output = Result<T, BrokerError>>>(
     start: &StartupContext<'_>,
     registry: &Registry,
@@ -184,7 +187,8 @@ async fn plan(
     let remembered =
         retrying(start, registry, || inspection::registry(start.options, registry, &surveyed)).await?;
 
-    // Bind the session, so that no reconnection reaches another cluster's registry than the plan assumes.
+    // Tie the session to this cluster id, so that a reconnection can't reach another cluster's registry, for
+    // which the plan would be wrong.
     if let Some(cluster_id) = &remembered.cluster_id {
         registry.session().bind_to_cluster(cluster_id);
     }
@@ -222,8 +226,9 @@ async fn register(
     }
 }
 
-/// One attempt to register. Can be repeated after any failure, because the directories have no new owner
-/// until the registration succeeds. `planned` keeps the id and the incarnation of an earlier attempt.
+/// One attempt to register the broker. Safe to repeat after any failure, because the log directories'
+/// `broker.json` names the new run only after the registration has succeeded. `planned` carries the broker id
+/// and the name of the new run from one attempt to the next.
 async fn try_register(
     start: &StartupContext<'_>,
     registry: &Registry,
@@ -250,7 +255,8 @@ async fn try_register(
     };
 
     let id = succession.identities[0].broker_id;
-    // A directory that never had this id gives precedence to the broker that had the id.
+    // These directories have never run under this id, and an earlier start was rejected because another
+    // broker had the id. That broker may only be restarting, so give it time to register first.
     let was_rejected =
         plan.open.iter().any(|dir| dir.found.rejection == Some(DuplicateIdRejection { broker_id: id }));
     if succession.is_newcomer && was_rejected {
@@ -258,20 +264,23 @@ async fn try_register(
     }
 
     renewing(registry, succession.bring_back(dirs, plan)).await?;
-    // If a partition is in several directories, move all copies but one to `stray/` first. Otherwise the new
-    // incarnation's name would make an outdated copy look current.
+    // If a partition is in several log directories, remove all copies but one first. The steps below mark
+    // every directory as current, which would make an outdated copy look as if it had all acknowledged
+    // records.
     renewing(registry, succession.remove_duplicates(dirs, registry)).await?;
 
     let files: Vec<_> = dirs.open.iter().map(|dir| IdentityFiles::new(dir.path())).collect();
     let mut registration = registration(start, succession.identities[0].clone());
     registration.end_previous(registry).await?;
     TopicDefaults::prepare_registration(registry, &cluster_id, &registration.topic_defaults).await?;
-    // The directories learn the incarnation's name before the registry does. Otherwise a crash in between
-    // would make the directories look replaced.
+    // Write the name of the new incarnation (this run) to the log directories before the registry gets it. In
+    // the other order, a crash in between would leave the registry with a name that no directory has, as if
+    // the disks had been replaced.
     succession.prepare(dirs, plan)?;
     registration.ignores_case = files.iter().any(IdentityFiles::ignores_case);
 
-    // Only the metadata shows which deferred logs must be recovered before the registration.
+    // If the recovery of some logs was deferred, load the cluster metadata now. Only the metadata shows which
+    // of those replicas could be elected, and so must be recovered before the broker registers.
     let read_metadata = || Metadata::start(registry.clone(), cluster_id.clone());
     let mut early_metadata = None;
     if dirs.deferred_count() > 0 {
@@ -281,14 +290,15 @@ async fn try_register(
     if early_metadata.is_some() {
         let unconfirmed = registration.custody.unconfirmed_topics(&registry.number(id).await?.life);
         if unconfirmed.is_none_or(|topics| !topics.is_empty()) {
-            // The registration changes partition states, which the first view must show.
+            // Registering will withdraw incomplete replicas from their ISRs. Drop the metadata that was
+            // loaded early, so that the broker starts from metadata that shows those changes.
             early_metadata = None;
         }
     }
 
-    // Keeping the leader epochs is safe if the stop has flushed every offset, and no replica has lost an
-    // offset since. A deferred log takes its end from the checkpoint, and so reuses no offset even if it
-    // proves corrupt.
+    // Keeping the leader epochs without elections is safe if the last shutdown has flushed every offset, and
+    // no replica has lost records since. A log that is not recovered yet takes its end offset from the
+    // checkpoint, and so reuses no offset even if it proves corrupt.
     let are_all_complete =
         ReplicaWithdrawal::due(id, &plan.remembered.incarnation, &registration.custody).is_none();
     if are_all_complete {
@@ -315,22 +325,25 @@ async fn try_register(
         }
         _ => read_metadata().await?,
     };
-    // This start may have completed the brokers' agreement on topic defaults, which the next broker to
-    // register must find.
+    // With this broker's registration, the brokers may now agree on the defaults for topic configs. Store the
+    // agreed values in the registry, where the next broker to register must find them.
     metadata.view().topic_defaults.record(registry).await?;
-    // Only a restart with other topic defaults is an operator's deliberate change. A replacement broker may
-    // simply lack the old defaults.
+    // Apply changed defaults for topic configs to the cluster only if the same broker was restarted with
+    // them, which is an operator's deliberate change. A new server that takes over the broker id may simply
+    // lack the old settings.
     if plan.is_restart() {
         let changed = metadata.view().topic_defaults.changed_by_restart(id, &plan.remembered.topic_defaults);
         renewing(registry, TopicDefaults::apply_change(registry, &metadata, &changed)).await?;
     }
 
-    // A partition may wait for a replica of an earlier incarnation. If that replica's directory is back, the
-    // replica has the awaited records and can be elected, even while other directories are still missing.
+    // A leaderless partition may wait for this broker's replica from an earlier run. If the log directory
+    // with that replica is back, make the replica electable, even while other directories of that run are
+    // still missing.
     let incarnation = succession.incarnation();
     replaced_directory::reclaim(registry, &metadata.view(), id, incarnation, &registration.custody).await?;
-    // The registry now reflects the incomplete replicas. A crash before this point only makes the next start
-    // write the same states again.
+    // The incomplete replicas have now been withdrawn from their ISRs in the registry, so remove each
+    // directory's marker file that says that its logs may have lost records. After a crash before this point,
+    // the next start just repeats the withdrawal.
     dirs.open.iter().try_for_each(|dir| dir.clear_suspicion())?;
     registration.custody.settle();
     if registration.continued_epoch.take().is_some() {
@@ -342,8 +355,8 @@ async fn try_register(
     Ok(ClusterMembership { registration, registered, epoch, session, metadata, balance_default })
 }
 
-/// Creates the cluster if the registry has none, and returns the cluster id. Binds all later sessions to that
-/// cluster.
+/// Creates the cluster if the registry has none, and returns the cluster id. From then on, the registry
+/// client refuses to connect to any other cluster.
 async fn enter_cluster(
     options: &BrokerOptions,
     registry: &Registry,
@@ -379,14 +392,15 @@ async fn broker_id(
 ) -> Result<(BrokerId, bool), BrokerError> {
     match (known, dirs.offline.first()) {
         (Some(id), _) => Ok((id, false)),
-        // The broker's id may be in a directory that is offline.
+        // Don't allocate a new id while a log directory is offline, since that directory may hold the
+        // broker's existing id.
         (None, Some(offline)) => Err(DirectoryError::UnknownId(offline.path.clone()).into()),
         (None, None) => Ok((registry.next_broker_id().await?, true)),
     }
 }
 
-/// The directories' contents, after recovering the deferred logs that could be elected according to
-/// `metadata`.
+/// Lists the logs in all directories, with their condition. `metadata` is given if the recovery of some logs
+/// was deferred. Those of them whose replicas could be elected are then recovered first.
 async fn custody(
     succession: &IncarnationChange,
     dirs: &LogDirs,
@@ -398,7 +412,8 @@ async fn custody(
         recover_contested(dir, metadata, id).await?;
     }
 
-    // A contested log that is still deferred may prove corrupt later, and so must not stay electable.
+    // A log that could be elected in place of another replica, but is still not recovered, may prove corrupt
+    // later. Mark it as corrupt now, so that it leaves the ISR.
     let mut custody = succession.custody(dirs);
     let view = metadata.view();
     for (dir, holding) in dirs.open.iter().zip(&mut custody.holdings) {
@@ -409,8 +424,8 @@ async fn custody(
     Ok(custody)
 }
 
-/// Writes the new incarnation's age to the directories after the registration, and returns the age. Waits for
-/// the disks.
+/// After the registration, writes `age.json` to each log directory, with the name of the new incarnation
+/// (this run) and no recorded stop. Returns what was written. Blocks on disk I/O.
 fn begin_incarnation(plan: &StartPlan, dirs: &LogDirs, incarnation: &str) -> DirectoryAge {
     let age = DirectoryAge {
         incarnation: incarnation.to_owned(),
@@ -429,7 +444,8 @@ fn begin_incarnation(plan: &StartPlan, dirs: &LogDirs, incarnation: &str) -> Dir
     age
 }
 
-/// Recovers the deferred logs that could be elected.
+/// Recovers those of the not yet recovered logs in `dir` whose replicas could be elected. A failure is an
+/// error only if such a log may have acknowledged records that no live leader has.
 async fn recover_contested(
     dir: &Arc<OnlineDirectory>,
     metadata: &Metadata,

@@ -17,8 +17,9 @@ const FILE: &str = "log-dirs.json";
 pub(super) struct MountPoints(BTreeMap<PathBuf, PathBuf>);
 
 impl MountPoints {
-    /// Reads the recorded mount points. Without the file, an unmounted disk counts as replaced, which loses
-    /// nothing.
+    /// Reads the mount points that are recorded in `dir`; none if the file is missing or corrupt. The empty
+    /// path of an unmounted disk is then taken for a new disk. That loses no records, since the broker leaves
+    /// the ISRs of the replicas that it lacks.
     pub fn read(dir: &Path) -> Self {
         fs::read(dir.join(FILE))
             .ok()
@@ -56,7 +57,8 @@ impl MountPoints {
     }
 }
 
-/// The highest ancestor on the device that `path` is on, or would be created on.
+/// The mount point of `path`: its highest ancestor on the same device. If `path` doesn't exist, its nearest
+/// existing ancestor determines the device.
 fn mount_point(path: &Path) -> &Path {
     let mut existing = path.ancestors().filter_map(|one| Some((one, fs::metadata(one).ok()?.dev())));
     let Some((nearest, device)) = existing.next() else { return path };

@@ -1,5 +1,8 @@
-//! Undoes a broker's removals and truncations since the incarnation that an older registry remembers. That
-//! registry may be an old copy, or the right registry after a run on an old copy; no broker can tell which.
+//! Handles a registry that is older than the log directories: undoes the replica removals and log truncations
+//! that the broker has made since the last run that the registry knows.
+//!
+//! The registry may be an old backup. It may also be the right registry, which is back after the broker has
+//! run against an old backup and removed data because of that. No broker can tell which.
 
 use std::collections::BTreeSet;
 
@@ -9,9 +12,10 @@ use super::incarnations::Incarnations;
 use crate::log::{LogError, Stray, StrayKind};
 use crate::log_dirs::{OnlineDirectory, ReplicaKey};
 
-/// Adopts the replicas that were moved to `stray/` since the incarnation `remembered`, and restores the
-/// records that were truncated later. Returns the partitions that still have a stray, whose logs may lack
-/// acknowledged records. Waits for the disk.
+/// Undoes what the broker has removed since `remembered`, its last incarnation (run) that the registry knows.
+/// Removed replicas and truncated records are kept in `stray/`, and are restored from there. Returns the
+/// partitions for which some records couldn't be restored, so that their logs may lack acknowledged records.
+/// Blocks on disk I/O.
 ///
 /// Nothing is lost: a replica that the registry doesn't assign goes to `stray/` again, and records that a
 /// leader lacks are truncated again.
@@ -20,25 +24,29 @@ pub(super) fn bring_back(
     incarnations: &Incarnations,
     remembered: &str,
 ) -> Result<BTreeSet<ReplicaKey>, LogError> {
-    // Recover all logs, since withdrawing the replicas needs every log's latest leader epoch.
+    // Recover all deferred logs now. The start will raise each partition's leader epoch in the old registry
+    // above the latest epoch in its log, which only recovery reveals.
     dir.recover(&dir.deferred())?;
 
     let since = incarnations.since(remembered);
     let is_due = |stray: &Stray| {
         let name = &stray.origin.incarnation;
-        // A truncation during `remembered` itself was routine: a broker restarts before truncating for a
-        // rolled-back registry.
+        // Don't undo a truncation from the run `remembered` itself, which was an ordinary follower
+        // truncation. A broker that sees the registry roll back restarts first, so truncations that a
+        // rollback has caused belong to later runs.
         let is_routine = stray.kind == StrayKind::Truncation && name == remembered;
         !name.is_empty() && since.contains(name) && !is_routine
     };
     let mut due = dir.list_strays();
     due.retain(is_due);
 
-    // Of a partition's several strays, the earliest is the replica that `remembered` had.
+    // If a partition was moved to `stray/` several times, restore the earliest copy. That is the replica that
+    // the broker had in `remembered`, the last run that the registry knows.
     due.sort_by_key(|stray| since.iter().position(|name| *name == stray.origin.incarnation));
     dir.adopt(&due, |_| true);
 
-    // One truncation may continue another, so retry the others after each restored truncation.
+    // Append the truncated records to their logs again. One truncated range may fit only after another has
+    // been restored, so repeat until a pass restores nothing.
     due.retain(|stray| stray.kind == StrayKind::Truncation);
     let mut count = usize::MAX;
     while due.len() < count {

@@ -15,8 +15,9 @@ use crate::features::BASELINE;
 const PAUSE: Duration = Duration::from_millis(200);
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Finds a live broker that lacks a feature of the [`BASELINE`]. A registration with the id `me` is left to
-/// `previous_session` and `duplicate_id`, since that registration ends before this broker registers.
+/// Finds a live broker that is too old to run beside this broker, because it lacks a feature of the
+/// [`BASELINE`]. A registration with this broker's own id, `me`, is ignored: it has to end before this broker
+/// can register anyway.
 pub(super) async fn find(
     registry: &Registry,
     me: Option<BrokerId>,
@@ -30,7 +31,8 @@ fn has_baseline(record: &BrokerRecord) -> bool {
     BASELINE.iter().all(|(name, _)| record.features().any(|feature| feature == *name))
 }
 
-/// Waits until no outdated broker is live. An operator has to act, so the wait has no deadline.
+/// Waits until no broker of 0.6.0 or older is registered. An operator has to stop or upgrade those brokers,
+/// so the wait has no deadline.
 pub(super) async fn await_departure(registry: &Registry, me: Option<BrokerId>) -> Result<(), RegistryError> {
     let mut log_at = Instant::now();
     loop {
@@ -45,7 +47,8 @@ pub(super) async fn await_departure(registry: &Registry, me: Option<BrokerId>) -
                 );
             }
             Ok(Some(_)) => {}
-            // Stopping the outdated servers may take the coordinator's quorum away for a long time.
+            // Keep retrying: while the operator stops the old servers, the coordinator may have no quorum for
+            // a long time.
             Err(error) if error.retriable() => tracing::debug!(%error, "can't read the registrations"),
             Err(error) => return Err(error),
         }

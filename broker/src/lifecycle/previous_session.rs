@@ -1,5 +1,5 @@
-//! Records the broker's registry session in a file, so that the next start need not wait for the session to
-//! expire. Holding the file's lock proves that the process that wrote the file has ended.
+//! Records the broker's registry session in a file, so that the next start can close that session instead of
+//! waiting for it to expire. Holding the file's lock proves that the process that wrote the file has ended.
 //!
 //! A copy of the directory must not end the original's session. So the file also records its device, its
 //! inode and the boot id, and is valid only if all are unchanged. Otherwise the start waits for the old
@@ -24,7 +24,8 @@ struct Record {
     inode: u64,
 }
 
-/// The locked session file. The lock ends with the process.
+/// The open and locked `session.json`, in which a broker records its registry session id for its next start.
+/// The operating system releases the lock when the process ends.
 #[derive(Debug)]
 pub struct PreviousSession {
     file: File,
@@ -56,8 +57,9 @@ impl PreviousSession {
         }
     }
 
-    /// The previous incarnation's session, if that session provably belonged to this directory and its
-    /// process has ended.
+    /// The registry session id that the previous broker process has stored, which is safe to close because
+    /// that process has released the file's lock. `None` if the file is unreadable, is a copy, or is from
+    /// before a reboot.
     pub fn session(&mut self) -> Option<i64> {
         let mut text = String::new();
         self.file.seek(SeekFrom::Start(0)).ok()?;

@@ -1,5 +1,5 @@
-//! Registers this broker in each new registry session, and renews the broker's lease with each response of
-//! the coordinator.
+//! Registers this broker in each new registry session. Also renews the broker's lease, the time until which
+//! its session can't have expired and it may act as a leader, with each response of the coordinator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ use crate::partition::ReplicaManager;
 use crate::tasks;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The shortest pause between two probes of the session.
+/// The shortest pause between two keep-alive requests for the registry session.
 const PROBE_PAUSE_MIN: Duration = Duration::from_millis(20);
 /// If the id stays registered for this long after this broker's session has ended, another broker probably
 /// has the id.
@@ -35,10 +35,13 @@ const DUPLICATE_AFTER: Duration = Duration::from_secs(10);
 /// What a broker needs to register with the coordinator, at its start and in each later session.
 #[derive(Clone)]
 pub struct BrokerRegistrant {
-    /// The broker's id, and the incarnations that its first directory holds, of which the last is current.
+    /// The identity of the first log directory: the broker id, the cluster id, and the names of the broker's
+    /// incarnations (registered runs). The last name is that of the current run.
     pub identity: DirectoryIdentity,
     pub(super) custody: ReplicaInventory,
-    /// The broker epoch whose leaderships this start continues. A later session continues no leaderships.
+    /// After a clean stop of the cluster's only server: the broker epoch whose partition leaderships this
+    /// start keeps without elections. Cleared after the first registration, so a later session needs
+    /// elections.
     pub(super) continued_epoch: Option<BrokerEpoch>,
     pub endpoints: Endpoints,
     /// The broker's credentials, for probing another broker that has its id.
@@ -59,8 +62,9 @@ pub struct BrokerRegistrant {
 }
 
 impl BrokerRegistrant {
-    /// Ends the registration of this directory's previous incarnation without waiting for its session to
-    /// expire. The file lock proves that the previous process has ended.
+    /// Ends the registration that the previous broker process on this data directory has left, without
+    /// waiting for its session to expire. Holding the lock on `session_file` proves that the previous process
+    /// has ended.
     pub async fn end_previous(&self, registry: &Registry) -> Result<(), RegistryError> {
         let last = self.session_file.as_ref().and_then(|file| file.lock().session());
         match last {
@@ -69,10 +73,13 @@ impl BrokerRegistrant {
         }
     }
 
-    /// Withdraws the incomplete replicas, and registers. Returns the broker epoch and the session id. Until
-    /// the call succeeds, nothing changes that a live broker depends on. Fails with `DuplicateId` if a live
-    /// broker has this id, and with `Interrupted` if the registry has rolled back from the `surveyed`
-    /// incarnation, for which the start was planned.
+    /// Withdraws the replicas that may lack acknowledged records from their ISRs, and registers the broker.
+    /// Returns the broker epoch and the session id. Until the call succeeds, nothing changes that a live
+    /// broker with this id depends on.
+    ///
+    /// `surveyed` is the broker's last incarnation (registered run) that the registry had when the start was
+    /// planned. Fails with `Interrupted` if the registry has since rolled back to an earlier incarnation, and
+    /// with `DuplicateId` if a live broker has this id.
     pub async fn register(
         &self,
         registry: &Registry,
@@ -92,7 +99,8 @@ impl BrokerRegistrant {
         }
     }
 
-    /// Whether `incarnation` precedes the current incarnation of these directories.
+    /// Whether `incarnation` names an earlier run of this broker on these log directories, and not the
+    /// current run.
     fn has_outlived(&self, incarnation: &str) -> bool {
         let incarnations = &self.identity.incarnations;
         incarnation != incarnations.last() && incarnations.contains(incarnation)
@@ -102,7 +110,8 @@ impl BrokerRegistrant {
     ///
     /// A registered broker can be elected wherever an ISR or ELR names it. So the broker first leaves the
     /// ISRs and ELRs of partitions whose records its directories may lack. The registration is conditional on
-    /// the id's incarnation count, and so fails if another directory has had the id since that decision.
+    /// the registry's count of this id's registrations, and so fails if another process has registered with
+    /// the id since those partitions were chosen.
     async fn try_to_register(
         &self,
         registry: &Registry,
@@ -134,7 +143,8 @@ impl BrokerRegistrant {
         };
 
         let Some(epoch) = registered else { return Ok(None) };
-        // If the session was replaced meanwhile, either session may hold the registration.
+        // If the client has opened a new session meanwhile, it is unknown which of the two sessions holds the
+        // registration. Let the caller try again.
         if registry.session().id() != session {
             return Ok(None);
         }
@@ -156,7 +166,8 @@ impl BrokerRegistrant {
     }
 }
 
-/// Keeps a broker registered and its lease valid.
+/// Keeps a broker registered, and renews its lease: the time until which its registry session can't have
+/// expired, so that the broker may act as a leader.
 pub struct LeaseRenewer {
     registration: BrokerRegistrant,
     registry: Registry,
@@ -180,15 +191,16 @@ impl LeaseRenewer {
         loop {
             if self.registry.session().id() != session {
                 self.table.lease().end();
-                // Restarting the keep-alive releases the old session, whose registration blocks a new
-                // registration.
+                // Restart the keep-alive, so that it drops its handle of the old session. Until that session
+                // ends, its registration blocks a new registration.
                 keep_alive.restart();
                 session = self.register_again().await;
                 keep_alive.restart();
             }
 
             match keep_alive.probe(session).await {
-                // The lease counts from when the probe was sent, so a late response can't prolong the lease.
+                // The broker may lead only while its session can't have expired. Count that lease from when
+                // the keep-alive was sent, so that a late response can't prolong the lease.
                 Ok(Some((sent, timeout))) => self.table.fencing().renew_lease(sent, timeout),
                 // A response for another session does not renew this registration.
                 Ok(None) => continue,
@@ -199,8 +211,9 @@ impl LeaseRenewer {
         }
     }
 
-    /// Never returns if the registry is older than this broker's view or incarnation. Only a restart can
-    /// determine the replicas' completeness against a rolled-back registry.
+    /// Never returns if the registry has rolled back: it is older than the metadata that this broker has
+    /// seen, or names an earlier run of this broker. The broker must then restart instead of registering
+    /// again, because only a start checks the replicas against a rolled-back registry.
     async fn stop_if_registry_has_gone_back(&self) -> Result<(), RegistryError> {
         self.registry.session().sync().await?;
         let last = self.registry.number(self.registration.identity.broker_id).await?.life;
@@ -227,8 +240,9 @@ impl LeaseRenewer {
                 self.registration.try_to_register(&self.registry).await
             };
             match attempt.await {
-                // With several directories, each applies the new epoch by itself, so that a hung disk doesn't
-                // delay the lease for the others.
+                // With several log directories, only set the new broker epoch here. Each directory's own task
+                // then updates its partitions' roles, so that a hung disk doesn't keep the partitions on
+                // other disks from being served.
                 Ok(Some((epoch, session))) if self.table.dirs().are_several() => {
                     self.table.set_epoch(epoch);
                     return session;

@@ -1,5 +1,6 @@
-//! Detects a failed or offline log directory that a restart would bring back. The check uses the start's own
-//! inspection and planning, so that no disk makes a running broker restart only to be refused.
+//! Detects that a failed or offline log directory works again, so that the broker can restart to use it. The
+//! check runs the same inspection and planning as a start, so that the broker doesn't restart only to have
+//! that start refused.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -112,9 +113,9 @@ impl RepairWatch {
         Ok(decide(&surveyed)?.open.into_iter().find(|dir| dir.path == path))
     }
 
-    /// Tests whether an offline directory opens, because a restart that can't open it would only disturb the
-    /// other directories. The test leaves the same state as a start that ends before its registration. Waits
-    /// for the disk.
+    /// Tests whether an offline log directory can be opened and recovered. If not, a restart of the broker
+    /// would only interrupt the other directories. The test is harmless, since it changes no more on disk
+    /// than a start that ends before registering. Blocks on disk I/O.
     fn recovers(&self, dir: &PlannedDirectory) -> bool {
         IdentityFiles::new(&dir.path).check_writable().is_ok()
             && directories::recover(dir, self.options.journal_dir.as_deref(), self.log_options).is_ok()

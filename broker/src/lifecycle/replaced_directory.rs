@@ -43,7 +43,8 @@ const STATES_MAX: usize = 400;
 /// The most topics that are logged by name.
 const LOGGED_MAX: usize = 20;
 
-/// What a broker has to change in the partition states before it registers.
+/// The changes that a starting broker must make to partition states before it registers: it leaves the ISRs
+/// of the replicas that may lack acknowledged records.
 pub struct ReplicaWithdrawal<'a> {
     me: BrokerId,
     last_incarnation: &'a str,
@@ -53,14 +54,18 @@ pub struct ReplicaWithdrawal<'a> {
 }
 
 impl<'a> ReplicaWithdrawal<'a> {
-    /// The withdrawal that is needed; `None` if each replica of the id's `last_incarnation` is complete.
+    /// Returns the withdrawal from ISRs that the broker `me` must make before registering. `None` if
+    /// `custody`, the inventory of its logs, shows that each replica has all the records from
+    /// `last_incarnation`, the broker's last registered run.
     pub fn due(me: BrokerId, last_incarnation: &'a str, custody: &'a ReplicaInventory) -> Option<Self> {
         let topics = custody.unconfirmed_topics(last_incarnation);
         let is_due = topics.as_ref().is_none_or(|topics| !topics.is_empty());
         is_due.then_some(Self { me, last_incarnation, custody, topics })
     }
 
-    /// A partition's state after the withdrawal; `None` if unchanged.
+    /// The state of the partition `key` after this broker has withdrawn its replica, if that may lack
+    /// acknowledged records. If the registry was rolled back, the leader epoch is also raised above the local
+    /// log's. `None` if the state stays unchanged.
     pub fn next_state(
         &self,
         key: ReplicaKey,
@@ -89,8 +94,10 @@ impl<'a> ReplicaWithdrawal<'a> {
         Some(next)
     }
 
-    /// The state without this broker's absent replica. Without another live leader, the state records the
-    /// `needed` incarnation, whose directory can be elected on its return.
+    /// Removes this broker, whose log for the partition is missing, from the ISR and the ELR in `state`. If
+    /// no other live broker leads, the state also records that the partition waits for `needed`, the run of
+    /// this broker that had the records. The broker is then elected when it returns with that run's log
+    /// directory.
     fn without_replica(
         &self,
         state: &PartitionState,
@@ -101,8 +108,9 @@ impl<'a> ReplicaWithdrawal<'a> {
             return election::disown(state, self.me, needed, is_alive);
         }
 
-        // Await a marked name: the directories of `needed` may all be here, but must not be elected without
-        // the replica.
+        // The registry was rolled back, and the broker may have deleted the replica since the run `needed`.
+        // Wait for a marked form of that run's name, which no registration lists. With the plain name, the
+        // controller would elect this broker just for having that run's directories.
         let awaited = incarnations::without_replica(needed);
         if state.awaited.get(&self.me).is_none_or(|known| *known == awaited) {
             return election::disown(state, self.me, &awaited, is_alive);
@@ -115,8 +123,9 @@ impl<'a> ReplicaWithdrawal<'a> {
     }
 }
 
-/// Writes a withdrawal while the id is vacant. Returns the incarnation count, or `None` if another
-/// registration came first and the caller must start again.
+/// Removes the broker's incomplete replicas from the partition states, provided that no broker is registered
+/// with its id. Returns the id's registration count, on which the caller must make its registration
+/// conditional. Returns `None` if another registration came first, and the caller must start again.
 pub(super) async fn withdraw(
     registry: &Registry,
     number: &BrokerNumber,
@@ -125,8 +134,9 @@ pub(super) async fn withdraw(
     debug_assert!(number.holder.is_none(), "a registered broker is disowned");
     let ReplicaWithdrawal { me, last_incarnation, custody, topics } = withdrawal;
 
-    // Fence first: an ISR change that a leader requested for the previous incarnation must not apply after
-    // these writes.
+    // First raise the id's registration count, which a leader's write checks when it adds this broker to an
+    // ISR. Otherwise a write that is still under way from the broker's previous run could add the broker
+    // again after the writes below.
     let Some(count) = registry.fence_lives(*me, number).await? else { return Ok(None) };
     let vacant = Registry::check_vacant(*me, count);
 
@@ -145,11 +155,12 @@ pub(super) async fn withdraw(
     Ok(Some(count))
 }
 
-/// For partitions whose awaited directory is back, replaces the awaited earlier incarnation, some of whose
-/// directories are still missing, by the registered `incarnation`. The controller then elects this broker.
+/// Makes this broker electable for leaderless partitions that wait for its replica from an earlier
+/// incarnation (run), if that replica is back but other log directories of that run are still missing. Such a
+/// partition is changed to wait for the current `incarnation`, and so the controller elects this broker.
 ///
-/// That is safe because the directory has the awaited records, and knows the new incarnation too. An
-/// unconfirmed replica is still awaited only as the last candidate.
+/// That is safe because the replica's directory has the awaited records, and now belongs to the current
+/// incarnation too. A partition waits for a replica that may lack records only if it has no other candidate.
 pub(super) async fn reclaim(
     registry: &Registry,
     view: &ClusterView,
@@ -172,7 +183,8 @@ pub(super) async fn reclaim(
             continue;
         }
 
-        // After a conflict the topic is read again, until it is written or deleted.
+        // If a partition state has changed since it was read, read the topic again. Repeat until the write
+        // succeeds or the topic is deleted.
         while let Some(topic) = registry.topic(&known.name).await? {
             let mut states = Vec::new();
             for (&partition, stored) in &topic.partitions {
@@ -241,13 +253,14 @@ pub fn running_state(
         return None;
     }
 
-    // A new leader epoch fences the ISR change with which the leader may be adding this replica.
+    // This replica is outside the ISR, but the leader may be adding it right now. Raise the leader epoch, so
+    // that the leader's ISR change fails.
     let mut next = state.clone();
     next.leader_epoch = state.leader_epoch.next();
     Some(next)
 }
 
-/// A summary of the partition states that a withdrawal has written, for the log message.
+/// What has changed when the broker removed its incomplete replicas from their ISRs. Used only for logging.
 #[derive(Default)]
 struct WithdrawalSummary {
     /// The number of partitions in which the broker can no longer be elected.
@@ -256,7 +269,9 @@ struct WithdrawalSummary {
     awaited: BTreeMap<TopicName, Vec<PartitionId>>,
 }
 
-/// Writes the states that `decide` gives in these topics; `None` if one of the `checks` has failed.
+/// Passes each partition state of the topics `names` to `decide`, and writes the states that `decide`
+/// returns. Each write is atomic with `checks`, and the result is `None` if one of those fails. `is_absent`
+/// only serves the summary: it tells whether the broker lacks a replica from the named run.
 async fn rewrite(
     registry: &Registry,
     me: BrokerId,
@@ -268,11 +283,12 @@ async fn rewrite(
     let is_candidate = |state: &PartitionState| state.isr.contains(&me) || state.elr.replicas.contains(&me);
     let mut departures = WithdrawalSummary::default();
     for name in names {
-        // After a conflict the topic is read again, until it is written or deleted.
+        // If a partition state has changed since it was read, read the topic again. Repeat until the write
+        // succeeds or the topic is deleted.
         while let Some(topic) = registry.topic(&name).await? {
             let stored = topic.partitions.iter().filter_map(|(id, one)| Some((*id, one.state.as_ref()?)));
-            // Read the brokers after the states: a broker that isn't registered now has not led under any of
-            // these states since.
+            // Read the live brokers after the partition states. A leader that these states name and that is
+            // missing from `live` has then really gone, and hasn't just registered between the two reads.
             let live = registry.brokers().await?;
 
             let mut states = Vec::new();
@@ -324,8 +340,8 @@ enum StateWriteResult {
     IdInUse,
 }
 
-/// Writes `states` in chunks, each atomically with the `vacant` checks. If a chunk is refused, the earlier
-/// chunks remain written.
+/// Writes `states` in chunks. Each chunk is one transaction with the operations `vacant`, which check that no
+/// broker is registered with this id. If a chunk is refused, the earlier chunks remain written.
 async fn write(
     registry: &Registry,
     states: &[NewState],

@@ -1,9 +1,9 @@
-//! Records which broker id belongs to which combined server, so that a replacement under the same name
-//! inherits the id.
+//! Records which broker id belongs to which combined server (a broker and a coordinator in one process), so
+//! that a replacement server with the same name inherits the id.
 //!
-//! The registry stores the mapping, because the ensemble forgets a server that a spare has replaced or a
-//! recovery has dropped. An inherited id is as safe as an id from `--broker-id`: a live holder keeps the id,
-//! and an empty directory leaves the ISRs before registering.
+//! The registry stores the mapping, because the ensemble's membership forgets a server that a standby has
+//! replaced or a quorum recovery has dropped. An inherited id is as safe as an id from `--broker-id`: a live
+//! broker with that id keeps it, and a broker with an empty directory leaves the ISRs before registering.
 
 use std::collections::BTreeMap;
 
@@ -26,8 +26,8 @@ impl ServerNames {
         id_of(&server.name).or_else(|| id_of(&server.joined_as))
     }
 
-    /// Records that the registered broker `id` runs in the combined `server`, or in none, and removes other
-    /// brokers' claims to that server's name.
+    /// Records in the registry that the broker `id` runs in the same process as the coordinator `server`, and
+    /// deletes the entries of other brokers with that server's name. With `None`, deletes the entry of `id`.
     pub async fn record(
         &self,
         registry: &Registry,

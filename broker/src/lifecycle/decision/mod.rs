@@ -1,6 +1,8 @@
-//! The second step of a start: [`decide`] either refuses the start, or plans which log directories open and
-//! which incarnations' data each still holds. [`ReplicaInventory::verdict`] derives each replica's
-//! completeness from that plan. docs/internals/starts.md has both decision tables. Pure.
+//! The second step of a broker's start, after the disks and the registry have been read. [`decide`] either
+//! refuses the start, or plans which log directories open, and for which earlier incarnations (registered
+//! runs of the broker) each still has all the data. From that plan, [`ReplicaInventory::verdict`] derives
+//! whether each replica has all its acknowledged records. docs/internals/starts.md has both decision tables.
+//! No I/O.
 
 #[cfg(test)]
 mod tests;
@@ -34,11 +36,12 @@ pub(crate) struct StartInspection {
     pub default_dir: DefaultDirectory,
     /// `--journal-dir`, with symbolic links resolved.
     pub journal_dir: Option<PathBuf>,
-    /// The directory `coordinator`, beside the default log directory.
+    /// The inode and creation time of the embedded coordinator's data directory, `coordinator`, if that
+    /// exists beside the default log directory.
     pub coordinator: Option<ObservedFile>,
     pub dirs: Vec<InspectedDirectory>,
-    /// `None` until the coordinator responds. A start that the disks alone rule out is refused without
-    /// waiting for the coordinator.
+    /// What was read from the registry; `None` until the coordinator responds. `decide` also runs without it,
+    /// so that a start that the disks alone rule out is refused without waiting for the coordinator.
     pub registry: Option<InspectedRegistry>,
 }
 
@@ -66,14 +69,15 @@ pub(crate) struct InspectedDirectory {
 pub(crate) enum DirectoryKind {
     /// A Loggos log directory, or an empty or missing directory.
     Logs(Box<DirectoryMetadata>),
-    /// A log directory whose journal is missing at this path.
+    /// A log directory whose journal (write-ahead log) is missing. The path is where the journal should be.
     WithoutJournal(PathBuf),
     Kafkas,
     DataDirectory,
     Unusable(LogDirFault),
 }
 
-/// The identity, the age and the journal's state of a log directory.
+/// What a start reads from a log directory without opening its logs: the identity files (`broker.json`), the
+/// last recorded start and stop (`age.json`), and whether the journal matches the directory.
 #[derive(Clone, Debug)]
 pub(crate) struct DirectoryMetadata {
     pub found: StoredIdentities,
@@ -96,18 +100,20 @@ pub(crate) struct InspectedRegistry {
 /// What the registry has recorded of a broker's earlier runs.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct BrokerHistory {
-    /// The name of the broker's last incarnation.
+    /// The random name of the broker's last incarnation (registered run).
     pub incarnation: String,
     /// How often the broker has registered.
     pub registrations: i32,
-    /// The broker epoch of the last registration, or the transaction id of a later attempt's fence.
+    /// The id (zxid) of the last transaction that changed the registry's record of the broker's runs. This is
+    /// the broker epoch of the last registration, unless a later start has changed the record to fence ISR
+    /// changes and has then failed to register.
     pub last_registration: BrokerEpoch,
-    /// Whether the last incarnation has stopped cleanly.
+    /// Whether the broker's last registered run has recorded a clean stop.
     pub has_stopped: bool,
-    /// The broker's incarnations that partitions wait for. Read only if a directory lacks the last
-    /// incarnation.
+    /// The broker's incarnations (registered runs) whose data some partition waits for before it elects a
+    /// leader. Read only if a log directory lacks the data of the last incarnation, and otherwise empty.
     pub awaited: BTreeSet<String>,
-    /// The topic defaults that the last incarnation was started with.
+    /// The defaults for topic configs that the broker was started with in its last registered run.
     pub topic_defaults: Configs,
 }
 
@@ -124,18 +130,20 @@ pub(crate) struct StartPlan {
     pub remembered: BrokerHistory,
     pub is_lone: bool,
     pub coordinator: Option<FileFingerprint>,
-    /// The broker epoch whose leaderships continue without elections, if recovery finds each replica
-    /// complete.
+    /// Set after a clean stop of the cluster's only server: the broker epoch whose partition leaderships the
+    /// broker keeps without elections, provided that recovery finds no replica that has lost records.
     pub continued_epoch: Option<BrokerEpoch>,
 }
 
 #[derive(Clone, Debug)]
 pub(crate) struct PlannedDirectory {
     pub path: PathBuf,
-    /// The directory's identities, reduced to the incarnations whose records the directory holds.
+    /// The directory's identity files. Their lists of incarnations (registered runs of the broker) are cut
+    /// down to those for which the directory is trusted to have all records.
     pub found: StoredIdentities,
     pub is_blank: bool,
-    /// The last incarnation that the registry knows, if the directory is newer than the registry.
+    /// Set if the registry is older than this directory, as after a restore from a backup: the name of the
+    /// broker's last incarnation (registered run) that the registry knows.
     pub registry_behind_at: Option<String>,
 }
 
@@ -169,8 +177,8 @@ impl StartPlan {
         self.open.iter().any(|dir| dir.registry_behind_at.is_some())
     }
 
-    /// Whether a directory holds the broker's last incarnation, so that this start is a restart and not a
-    /// replacement.
+    /// Whether a log directory holds the data of the broker's last incarnation (registered run). If so, this
+    /// start is a restart, and not a new server that takes over the broker id.
     pub fn is_restart(&self) -> bool {
         let mut identities = self.open.iter().flat_map(|dir| dir.found.known.iter().chain(&dir.found.next));
         identities.any(|identity| identity.incarnations.contains(&self.remembered.incarnation))
@@ -260,7 +268,8 @@ fn check_paths(survey: &StartInspection) -> Result<(), BrokerError> {
 
     for InspectedDirectory { path, contents, .. } in &survey.dirs {
         match contents {
-            // Recovery would find no segments in Kafka's log directory or in a whole data directory.
+            // Refuse an Apache Kafka log directory, or a whole Loggos data directory that was given as a log
+            // directory. Recovery would find no segments there, and take the directory for empty.
             DirectoryKind::Kafkas => return Err(BrokerError::KafkasLogDir(path.clone())),
             DirectoryKind::DataDirectory => return Err(BrokerError::DataDirAsLogDir(path.clone())),
             DirectoryKind::WithoutJournal(journal) => {
@@ -360,7 +369,9 @@ fn choose_directories(
     Ok(usable)
 }
 
-/// Accepts a first registration that succeeded, although its process ended before recording the success.
+/// Treats the pending identity (`broker.json.next`) as the directory's identity if there is no other, and the
+/// registry has its incarnation name. The broker's first registration has then succeeded, but the process
+/// ended before renaming the file.
 fn accept_unrecorded_registration(found: &mut StoredIdentities, registry: &InspectedRegistry) {
     if let (None, Some(next)) = (&found.known, &found.next)
         && !next.incarnations.last().is_empty()
@@ -373,16 +384,17 @@ fn accept_unrecorded_registration(found: &mut StoredIdentities, registry: &Inspe
     }
 }
 
-/// Refuses a registry whose cluster id differs from a directory's. Returns the id for a new cluster, if
-/// given.
+/// Refuses the start if a log directory belongs to another cluster than the registry's, or to a cluster while
+/// the registry has none. Returns the value of `--cluster-id` if this start may create the cluster with that
+/// id.
 fn check_cluster(
     survey: &StartInspection,
     registry: &InspectedRegistry,
     usable: &[UsableDirectory],
     are_all_usable: bool,
 ) -> Result<Option<String>, BrokerError> {
-    // A registry that has lost its data must get a new cluster id, or it would be mistaken for the registry
-    // that had the topics.
+    // Honor `--cluster-id` only if no log directory can have replicas. A registry that has lost its data must
+    // get a new cluster id, or brokers would mistake it for the registry that had their topics.
     let may_choose =
         survey.runs_coordinator && are_all_usable && usable.iter().all(|(_, parts)| !parts.may_have_replicas);
     let chosen = if may_choose { survey.cluster_id.clone() } else { None };
@@ -441,7 +453,8 @@ fn check_clones(open: &[PlannedDirectory]) -> Result<(), DirectoryError> {
     }
 }
 
-/// Compares the age of each log directory with the registry, the journal and the other directories.
+/// Detects whether a log directory is from another point in time than the registry, its own journal or the
+/// other log directories, as after one of them was restored from a backup.
 struct AgeComparison<'a> {
     remembered: &'a BrokerHistory,
     is_lone: bool,
@@ -451,21 +464,24 @@ struct AgeComparison<'a> {
 }
 
 impl AgeComparison<'_> {
-    /// The identity that the directory was last registered with; `None` for a blank directory, which holds no
-    /// data of that identity.
+    /// The identity (broker id, cluster id and list of runs) with which the directory was last registered.
+    /// `None` for a directory without a journal and a checkpoint: its identity file may have survived, but
+    /// its data is gone.
     fn identity_of<'p>(&self, parts: &'p DirectoryMetadata) -> Option<&'p DirectoryIdentity> {
         if parts.is_blank {
             return None;
         }
 
-        // The process may have ended after a registration, but before committing the identity file.
+        // Use the pending identity `next` if only that has the registry's last incarnation. The process may
+        // have ended after registering, but before renaming `broker.json.next` to `broker.json`.
         let known = parts.found.known.as_ref()?;
         let last = &self.remembered.incarnation;
         let next = parts.found.next.as_ref().filter(|next| next.incarnations.contains(last));
         Some(if known.incarnations.contains(last) { known } else { next.unwrap_or(known) })
     }
 
-    /// The directory's age; `None` if the age file is missing, or from an earlier incarnation.
+    /// The contents of the directory's `age.json`. `None` if the file is missing, or was written in an
+    /// earlier run of the broker than the last run that the directory's identity file names.
     fn age_of<'p>(&self, parts: &'p DirectoryMetadata) -> Option<&'p DirectoryAge> {
         let identity = self.identity_of(parts)?;
         parts.age.as_ref().filter(|age| age.incarnation == identity.incarnations.last())
@@ -478,7 +494,9 @@ impl AgeComparison<'_> {
         let age = self.age_of(parts);
 
         if !names.contains(last) {
-            // The registry's last incarnation may be so old that the directory has dropped its name.
+            // A directory keeps only the names of the broker's latest incarnations (runs). If that list is
+            // full, and the directory has counted more registrations than the registry, then the registry is
+            // so old that its last incarnation has dropped off the list.
             if names.is_full() && age.is_some_and(|age| age.registrations > self.remembered.registrations) {
                 return Some(AgeDifference::OlderRegistry);
             }
@@ -498,8 +516,9 @@ impl AgeComparison<'_> {
             return Some(AgeDifference::Journal { path: path.clone(), is_younger: *is_younger });
         }
 
-        // Copies from different moments of one run can't be told apart by age. So the directories and the
-        // coordinator's data match only if all were copied, or none.
+        // `age.json` records only starts and stops, so it is equal in all copies that were made during one
+        // run of the broker. After a run without a clean stop, the log directories and the coordinator's data
+        // therefore count as being from the same moment only if all are copies, or none is.
         let identities = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
         let mut provenances: Vec<FileProvenance> =
             identities.filter(|one| one.incarnations.contains(last)).map(|one| one.provenance).collect();
@@ -514,8 +533,9 @@ impl AgeComparison<'_> {
         Some(self.coordinator?.provenance(age.coordinator?))
     }
 
-    /// The broker epoch that a lone server may continue, because the directories and the registry are as the
-    /// clean stop left them.
+    /// The broker epoch whose partition leaderships this start may keep without elections. Requires that this
+    /// is the cluster's only server, and that all log directories and the registry are as its clean stop left
+    /// them.
     fn continued_epoch(&self) -> Option<BrokerEpoch> {
         let BrokerHistory { incarnation: last, has_stopped, .. } = self.remembered;
         let are_all_here = self.offline == 0 && self.usable.len() == incarnations::directories_of(last);
@@ -532,7 +552,8 @@ impl AgeComparison<'_> {
         let identity = self.identity_of(parts)?;
         let age = self.age_of(parts)?;
         let is_closed = !identity.incarnations.is_begun() && self.difference(parts).is_none();
-        // A copy needs new leader epochs, since the original may have continued writing in the old epochs.
+        // A copy of the log directory or of the coordinator's data needs new leader epochs, since the
+        // original may have been started meanwhile, and have written other records in the old epochs.
         let is_original =
             !identity.may_be_copy() && self.provenance_of_coordinator(age)? == FileProvenance::Original;
         if !(is_closed && is_original) {
@@ -542,9 +563,11 @@ impl AgeComparison<'_> {
         age.clean_stop?.continued_epoch(self.remembered.last_registration)
     }
 
-    /// Whether a directory with these `names`, which lack the last incarnation, takes the place of a
-    /// directory that had that incarnation. Otherwise the directory was merely absent during that
-    /// incarnation, or partitions wait for it.
+    /// Whether an outdated log directory has been put in the place of a current directory. `names` are the
+    /// incarnations (runs of the broker) whose data the directory has, and lack the last incarnation.
+    ///
+    /// False if all directories of the last incarnation are present or offline, since this directory was then
+    /// just unused in that run. Also false if partitions wait for this directory's data.
     fn stands_in_for_another(&self, names: &Incarnations) -> bool {
         let last = &self.remembered.incarnation;
         let identities = self.usable.iter().filter_map(|(_, other)| self.identity_of(other));
@@ -555,8 +578,9 @@ impl AgeComparison<'_> {
         !last.is_empty() && is_one_missing && !is_awaited
     }
 
-    /// The incarnation that partitions await from a directory that was absent when the registry was found to
-    /// be older.
+    /// Detects a log directory that was absent when an earlier start found the registry rolled back, so that
+    /// the directory has yet to restore the replicas that it has removed. Returns the incarnation (run of the
+    /// broker) that this directory knows and whose replicas partitions still wait for.
     fn missed_registry_change(&self, parts: &DirectoryMetadata) -> Option<String> {
         let names = &self.identity_of(parts)?.incarnations;
         if names.contains(&self.remembered.incarnation) {
@@ -568,7 +592,9 @@ impl AgeComparison<'_> {
         names.names().iter().find(is_awaited).cloned()
     }
 
-    /// A directory's identities, reduced to the incarnations whose records the directory holds.
+    /// The directory's identity files, with their lists of incarnations (runs of the broker) cut down to
+    /// those for which the directory is trusted to have all records. `difference` is how the directory's age
+    /// differs from the registry's, if at all.
     fn trusted(&self, parts: &DirectoryMetadata, difference: Option<&AgeDifference>) -> StoredIdentities {
         let is_outdated = difference == Some(&AgeDifference::CopiedWhileRunning);
         let trusted = |identity: &DirectoryIdentity| {
@@ -576,8 +602,9 @@ impl AgeComparison<'_> {
             if difference == Some(&AgeDifference::OlderRegistry) {
                 identity.incarnations.recall(&self.remembered.incarnation);
             }
-            // A lone server's copy stays trusted: its ages have matched by now, or the operator has declared
-            // that they do.
+            // A copy may lack the writes since its last clean shutdown, so drop the later incarnations (runs)
+            // from its list. A copy of the cluster's only server stays trusted: `decide` has found that it
+            // matches the registry, or the operator has accepted it by removing `age.json`.
             if is_outdated || (identity.may_be_copy() && !self.is_lone) {
                 identity.incarnations = identity.incarnations.in_copy();
             }

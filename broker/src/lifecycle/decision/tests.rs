@@ -1,4 +1,5 @@
-//! Tests the first table of docs/internals/starts.md, over all combinations of its inputs.
+//! Tests `decide`, which refuses or plans a broker's start, against the first table of
+//! docs/internals/starts.md, over all combinations of its inputs.
 
 use super::*;
 use crate::lifecycle::clean_stop::CleanStop;
@@ -214,7 +215,8 @@ fn no_part_from_another_moment_goes_unnoticed() {
         let Ok(plan) = decide(&survey(disks, tree, is_lone)) else { continue };
         let case = format!("{disks:?} on {tree:?}, lone: {is_lone}");
 
-        // A directory without an age file shows only its starts, not its stops.
+        // Whether a directory is detectably newer than the registry. Without `age.json`, a directory shows
+        // only which starts it has seen, and not which stops.
         let is_ahead =
             |(moment, has_age)| moment > remembered && (has_age || remembered == Moment::FirstStop);
         assert_eq!(plan.is_registry_behind(), moments(disks).any(is_ahead), "{case}");
@@ -328,7 +330,8 @@ fn a_clean_stop_counts_only_if_each_directory_has_it_and_no_registration_has_fol
     unlisted.dirs.truncate(1);
     assert_eq!(continued(&unlisted), None);
 
-    // A rebuilt registry has the same incarnation names, but new transaction ids.
+    // A registry that was rebuilt has the same names for the broker's runs, but new transaction ids. So the
+    // broker epoch in the record of the clean stop no longer matches.
     let mut rebuilt = stopped;
     let brokers = &mut rebuilt.registry.as_mut().expect("a registry").brokers;
     brokers.get_mut(&ME).expect("the broker").last_registration = BrokerEpoch::new(3);
