@@ -36,13 +36,14 @@ loggos_metrics::declare! {
         "Records that were deleted from the log before a share group had finished them";
 }
 
-/// How long a partition's expired records and locks are reported for diagnosis.
+/// How long the group's diagnostics keep reporting that a partition's records were deleted before they were
+/// processed, or that record locks have expired.
 const EXPIRED_TIME: Duration = Duration::from_secs(600);
-/// The minimum interval between two equal warnings about a group's locks.
+/// The minimum interval between two warnings of the same kind about a share group's expired record locks.
 const LOCK_WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Pairs each count of a tally with its metric. These metrics bypass the recorder, which can't remove the
-/// series of a deleted group.
+/// Pairs each count of record outcomes in `tally` with its metric. The caller exports these values itself,
+/// because the global metrics recorder can't remove the series of a deleted group.
 pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 9] {
     [
         (&ACCEPTED, tally.accepted),
@@ -61,15 +62,16 @@ pub fn counters(tally: &Tally) -> [(&'static Metric<Counter>, u64); 9] {
 pub(super) struct ShareGroupAccount {
     pub group: GroupId,
     pub is_over_budget: AtomicBool,
-    /// Whether the group only stores a redrive's position in a dead-letter topic, as of the view that
-    /// `config` is from.
+    /// Whether this group processes no records, and only stores how far a redrive (a redelivery of dead
+    /// letters) has read a dead-letter topic. Refreshed together with `config`.
     is_bookmark: AtomicBool,
-    /// The group's configs, with the version of the view that they are from.
+    /// The group's parsed configs, cached with the version of the cluster metadata that they were parsed
+    /// from.
     config: Mutex<Option<(u64, Arc<GroupConfig>)>>,
     memory: AtomicUsize,
     totals: Mutex<BTreeMap<TopicName, Tally>>,
-    /// For each partition, the number of records that were recently deleted unfinished, and the time of the
-    /// last deletion.
+    /// For each partition: how many records were recently deleted from the log before the group had processed
+    /// them, and when that last happened.
     expired: Mutex<BTreeMap<TopicPartition, (u64, Instant)>>,
     locks: Mutex<ExpiredLocks>,
     /// Rate-limits the warnings of all groups.
@@ -79,13 +81,14 @@ pub(super) struct ShareGroupAccount {
 /// The recently expired locks of a key-ordered share group.
 #[derive(Default)]
 struct ExpiredLocks {
-    /// Each partition's count, and when its last lock expired.
+    /// For each partition: the number of expired record locks, and when the last lock expired.
     by_partition: BTreeMap<TopicPartition, (u64, Instant)>,
     warned_of_expiry_at: Option<Instant>,
     warned_of_former_leader_at: Option<Instant>,
 }
 
-/// The configs that decide whether a group's locks expire, and so break the key order.
+/// The configs that influence whether record locks expire in a key-ordered group. An expired lock can let a
+/// key's records be processed out of order.
 fn lock_configs(config: &GroupConfig) -> (DeliveryOrder, Duration, u32) {
     (
         config.loggos_share_delivery_order,
@@ -142,16 +145,19 @@ impl ShareGroupAccount {
         let config = Arc::clone(&known.get_or_insert_with(parse).1);
         drop(known);
 
-        // Locks that expired under the old configs say nothing about the new configs.
+        // If a config that affects lock expiry has changed, reset the counts of expired locks. They would
+        // report a problem that the new configs may have solved.
         if outdated.is_some_and(|(_, outdated)| lock_configs(&outdated) != lock_configs(&config)) {
             *self.locks.lock() = ExpiredLocks::default();
         }
         config
     }
 
-    /// Adds `tally` to the group's counts, and logs the records that ended without being processed.
+    /// Adds `tally`, the counts of record outcomes in `partition`, to the group's totals. Logs the records
+    /// that were dropped or deleted without being processed.
     pub fn record(&self, partition: &Partition, tally: &Tally) {
-        // A redrive's bookmark group processes no records, and so loses none when dead letters are purged.
+        // Skip a group that only stores how far a redrive has read a dead-letter topic. Such a group
+        // processes no records, so deleted dead letters must not count as its losses.
         if self.is_bookmark.load(Relaxed) {
             return;
         }
@@ -180,8 +186,9 @@ impl ShareGroupAccount {
         }
     }
 
-    /// Warns that a key's records may have been processed out of order. A former leader's locks are not
-    /// reported for diagnosis, since no config and no worker is at fault.
+    /// Warns that record locks have expired in a key-ordered group, so that a key's records may have been
+    /// processed out of order. Locks that were held through a change of leader get a warning too, but are
+    /// left out of the group's diagnostics, since no config and no consumer is at fault.
     fn record_expired_locks(&self, partition: &Partition, tally: &Tally) {
         let group = &self.group;
         let topic = partition.topic();
@@ -243,7 +250,9 @@ impl SharePartitionManager {
             .collect()
     }
 
-    /// A group's queue settings and recent expiries for the console, limited to the topics that are visible.
+    /// Collects what the console shows about a share group: its queue settings, and the recent counts of
+    /// expired locks and of records that were deleted unprocessed. Leaves out the topics for which
+    /// `is_visible` is false.
     pub(crate) fn queue_facts(&self, group: &GroupId, is_visible: &dyn Fn(&str) -> bool) -> QueueFacts {
         let config = self.group_config(group);
         let mut facts = QueueFacts::default();
@@ -276,8 +285,8 @@ impl SharePartitionManager {
 
             let view = self.table.view();
             self.accounts.lock().retain(|group, account| {
-                // `groups` is sorted. An account that is missing from `groups` is newer than the registry's
-                // response, and stays.
+                // Keep a group that first appeared after `groups`, which is sorted, was collected: the
+                // registry wasn't asked about that group.
                 let exists = existing.contains(group) || groups.binary_search(group).is_err();
                 account.totals.lock().retain(|topic, _| exists && view.topics.contains_key(topic));
                 account.expired.lock().retain(|_, (_, at)| exists && at.elapsed() < EXPIRED_TIME);

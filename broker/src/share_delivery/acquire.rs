@@ -22,7 +22,8 @@ use crate::partition::remote_log::cold::{ColdReads, RemoteReadError};
 use crate::partition::{FetchOrigin, LogReadResult, Partition, ReadRequest};
 use crate::planted::Bug;
 
-/// The most bytes that one read covers, since their checksums may have to be verified first.
+/// The most bytes that one read of the log returns. The limit bounds the delay from verifying the batches'
+/// checksums before they are delivered.
 const READ_BYTES: usize = 1 << 20;
 /// The most reads for one response. Each read may keep a segment's file open.
 const READS_MAX: usize = 128;
@@ -37,10 +38,11 @@ pub struct ShareFetchBudget {
     /// The bytes of the records acquired so far.
     pub bytes: usize,
     reads: usize,
-    /// Whether the member gets no more records in this response, so that a suspected poison record is
-    /// isolated.
+    /// Whether the member gets no more records in this response, because it holds a suspected poison record
+    /// or must finish its other records to get one. A crash on that record then harms no other record.
     pub(super) is_withheld: bool,
-    /// Whether the broker waits for acknowledgements, which clients don't send while their fetch waits.
+    /// Whether the fetch must return without waiting for more records. Set when the broker needs the member's
+    /// acknowledgements, which clients don't send while their fetch is outstanding.
     pub must_respond_soon: bool,
 }
 
@@ -63,8 +65,9 @@ impl ShareFetchBudget {
         self.must_respond_soon = true;
     }
 
-    /// Begins another pass over the session's partitions. The member may have acknowledged records since the
-    /// last pass.
+    /// Begins another pass of a waiting fetch over the session's partitions. A member that was denied further
+    /// records because of a suspected poison record is checked anew, since it may have acknowledged its
+    /// records since the last pass.
     pub const fn begin_round(&mut self) {
         self.is_withheld = false;
     }
@@ -79,18 +82,19 @@ impl ShareFetchBudget {
 pub struct ShareDelivery {
     pub records: Vec<Part<LogSlice>>,
     pub acquired: Vec<Acquired>,
-    /// The claim that holds the records' locks.
+    /// The share partition in which these records are locked for the member.
     pub(super) claim: Option<Arc<SharePartitionClaim>>,
 }
 
-/// Collects the offset ranges and the bytes that `walk` acquires from a window.
+/// Where `walk`, which acquires records from the batches of one log read, puts its results: the acquired
+/// offset ranges, and the byte ranges of the batches to send.
 struct WalkOutput<'a> {
     acquired: &'a mut Vec<Acquired>,
     pieces: &'a mut Vec<AcquiredBatches>,
 }
 
-/// A verified slice of the log, starting with the batch that covers `offset`. Any offsets before the first
-/// batch have no record.
+/// The batches from one read of the log at `offset`, with their checksums verified. If the first batch begins
+/// after `offset`, the offsets in between have no record.
 pub(super) struct ReadWindow {
     pub offset: Offset,
     pub slice: LogSlice,
@@ -131,9 +135,10 @@ pub(super) fn read(
 }
 
 impl SharePartitionManager {
-    /// Acquires a partition's records for a session, lowest offsets first. An error is returned only if no
-    /// record was acquired; otherwise the next fetch meets the error again. The caller must then call
-    /// [`SharePartitionManager::wait_for_locks`].
+    /// Acquires a partition's records for a share session, lowest offsets first. An error is returned only if
+    /// no record was acquired; otherwise the next fetch meets the error again. Before sending the records,
+    /// the caller must call [`SharePartitionManager::wait_for_locks`], which waits until a key-ordered
+    /// group's record locks are stored.
     pub async fn acquire(
         &self,
         session: &ShareSession,
@@ -153,18 +158,21 @@ impl SharePartitionManager {
         }
 
         let bytes_before = budget.bytes;
-        // Deliver the available records even if reading further keys fails.
+        // For a key-ordered group, `prepare` reads the keys of further records. Even if that fails, deliver
+        // the records that are already available.
         let prepared = self.prepare(&claim, budget).await;
         let filled = self.fill_isolating_suspects(session, &claim, budget, &mut delivery).await;
         if delivery.acquired.is_empty() {
             return match filled.and(prepared) {
-                // This broker still leads, so the fetch retries, with a new claim if the old claim has ended.
+                // The share partition's state was dropped, but this broker still leads. Let the fetch retry,
+                // which loads the state again, instead of returning an error to the client.
                 Err(RemoteReadError::Failed(LOST)) if claim.is_current() => Err(RemoteReadError::Pending),
                 result => result.map(|()| delivery),
             };
         }
 
-        // During this call, a drain may have begun, or the session may have ended and released its records.
+        // Undo the acquisition if, during this call, the partition has stopped delivering for a leadership
+        // handover or a shutdown, or the session has ended and released its records.
         let is_too_late = self.is_draining(&claim) || session.has_ended();
         delivery.claim = Some(claim);
         if is_too_late {
@@ -175,8 +183,9 @@ impl SharePartitionManager {
         Ok(delivery)
     }
 
-    /// Reads the keys that a key-ordered fetch needs, and computes the fetch's share of the partition's
-    /// available records.
+    /// For a key-ordered group, reads the keys of further records, so that the fetch finds records whose keys
+    /// aren't locked. Also sets how many of the available records this fetch may take, given the other
+    /// sessions on the partition.
     async fn prepare(
         &self,
         claim: &Arc<SharePartitionClaim>,
@@ -223,7 +232,8 @@ impl SharePartitionManager {
         Ok(())
     }
 
-    /// Reads and verifies the batches at the offset that `next` chooses from the state.
+    /// Reads batches from the log and verifies their checksums. `next` chooses the start offset from the
+    /// share partition's state. Returns `None` if there is nothing to read.
     pub(super) async fn window(
         &self,
         claim: &Arc<SharePartitionClaim>,
@@ -249,7 +259,8 @@ impl SharePartitionManager {
             matches!(claim.account.config(&self.table).share_isolation_level, IsolationLevel::ReadCommitted);
         let LogReadResult { slice, aborted, .. } =
             match read(&self.cold, claim, offset, READ_BYTES, read_committed) {
-                // Retention has just moved the log start, which wakes the fetch.
+                // Retention has just deleted this offset. Let the fetch wait: the change of the log start
+                // offset wakes it, and it then reads from the new start.
                 Err(RemoteReadError::Failed(ErrorCode::OFFSET_OUT_OF_RANGE)) => {
                     return Err(RemoteReadError::Pending);
                 }
@@ -269,13 +280,15 @@ impl SharePartitionManager {
                 tokio::task::spawn_blocking(check)
             };
             slice = checked.await.or(Err(ErrorCode::KAFKA_STORAGE_ERROR))??;
-            // The lease may have expired while the batches were verified.
+            // Verifying may have taken long. Check that this broker still has its lease, without which
+            // another broker may have become the leader.
             claim.partition.leader.check_leased(claim.epoch()).or(Err(RemoteReadError::Pending))?;
         }
         Ok(Some(ReadWindow { offset, slice, aborted }))
     }
 
-    /// Acquires records from a window's batches. Returns the offset at which the fetch may continue.
+    /// Goes through the batches in `window`, the result of one log read, and acquires their available records
+    /// for the session's member. Returns the offset for the next read, or `None` if the fetch should stop.
     async fn walk(
         &self,
         window: &ReadWindow,
@@ -295,12 +308,14 @@ impl SharePartitionManager {
             let offsets = header.base_offset..header.next_offset();
             let leader_epoch = header.leader_epoch;
             let is_deliverable = window.is_deliverable(&header);
-            // No member will acknowledge gaps, markers or aborted records, so they are finished here.
+            // Mark offsets without a record, transaction markers and aborted records as done here, since no
+            // member will ever acknowledge them.
             let skipped = position..if is_deliverable { offsets.start } else { offsets.end };
             let batch = LogBatch { offsets: offsets.clone(), leader_epoch };
 
-            // Find the batch's compaction gaps: librdkafka doesn't acknowledge an offset that is missing from
-            // its batch, which would block that offset's key.
+            // For a key-ordered group, decode which offsets compaction has removed from inside this batch, so
+            // that they aren't acquired. librdkafka never acknowledges such an offset, so it would stay
+            // locked and block later records with its key.
             let mut decoded = None;
             if is_deliverable && i64::from(header.record_count) < len(&offsets) && claim.is_ordered() {
                 let slice = window.slice.narrow(bytes.clone());
@@ -362,8 +377,8 @@ impl SharePartitionManager {
 }
 
 impl ReadWindow {
-    /// Makes the next read verify the bytes and report their corruption. Returns the error for the current
-    /// read.
+    /// Called when the batches can't be parsed. Marks their bytes as unverified, so that the next read checks
+    /// them and reports the corruption. Returns the error for the current read.
     pub fn invalidate(&self) -> ErrorCode {
         self.slice.invalidate();
         ErrorCode::KAFKA_STORAGE_ERROR

@@ -1,15 +1,16 @@
 //! A *claim* is one share group's delivery state of one partition (Kafka's share partition), while this
 //! broker leads the partition. Every change goes through [`SharePartitionClaim::change`], which queues the
-//! write, sets the timer and wakes the fetches. A panic ends the claim, and the next fetch or sweep loads a
-//! new claim from the registry.
+//! write to the registry, sets the timer and wakes the fetches. A panic ends the claim, and a new claim is
+//! loaded from the registry when it is next needed.
 //!
 //! The state is stored in one node of the registry. A claim numbers its writes of that node from 1, and such
 //! a number is a *sequence*. An acknowledgement is confirmed only once its sequence is durable, so a claim
 //! may end at any time: unwritten changes at worst cause records to be delivered again.
 //!
-//! Two leaders can't both confirm. Each write requires the node's last version, and the first write, which
-//! *claims* the node, also requires the partition's leadership (see `store`). After a new leader's first
-//! write or a reset of the offsets, this claim's next write therefore fails, which ends the claim.
+//! Two leaders can't both confirm acknowledgements. Each write requires the node's last version, and the
+//! first write, which *claims* the node, also requires the partition's leadership (see `store`). After a new
+//! leader's first write or a reset of the offsets, this claim's next write therefore fails, which ends the
+//! claim.
 
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
@@ -35,9 +36,11 @@ use crate::partition::{HandoverHold, Partition};
 
 /// How long an acknowledgement waits for the registry; less than the request timeout of clients.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(15);
-/// The sequence of the write that claims the node.
+/// The sequence number of a leader's first write to the share partition's registry node. That write fences
+/// the earlier leaders.
 const FIRST_WRITE: u64 = 1;
-/// The retriable error with which a claim ends if a new claim is worth trying.
+/// The retriable error for waiting requests when a share partition's in-memory state is dropped, and loading
+/// it again from the registry may succeed.
 pub(super) const LOST: ErrorCode = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 
 /// The error code and message for a share request, or for one of its partitions.
@@ -72,7 +75,7 @@ impl From<AcknowledgeError> for ShareRequestError {
     }
 }
 
-/// The state of a claim's attempts to write records to the group's dead-letter topic.
+/// The status of the attempts to write one share partition's failed records to the group's dead-letter topic.
 #[derive(Default)]
 pub(super) struct DeadLetterAttempts {
     pub error: Option<String>,
@@ -80,9 +83,11 @@ pub(super) struct DeadLetterAttempts {
     pub failed_at: Option<Instant>,
 }
 
-/// The write queue, timers and accounting that all claims of a broker share.
+/// The write queue, timers and accounting that are common to all share partitions (claims) that this broker
+/// leads.
 pub(super) struct ClaimContext {
-    /// The queue of claims with a pending write. A claim is queued at most once.
+    /// The share partitions with changes to write to the registry. Each is queued at most once, which bounds
+    /// the queue.
     pub writes: mpsc::UnboundedSender<Arc<SharePartitionClaim>>,
     pub timers: Timers<ClaimKey>,
     pub memory: ShareStateMemory,
@@ -97,11 +102,13 @@ pub(super) fn subject(group: &GroupId, partition: &Partition) -> QuarantineSubje
     )
 }
 
-/// A share session's use of a claim. An idle claim is removed some time after its last attachment is dropped.
+/// A share session's reference to a share partition (`claim`), which keeps the partition's state loaded. An
+/// idle state is unloaded some time after its last attachment is dropped.
 pub(super) struct ClaimAttachment {
     pub claim: Arc<SharePartitionClaim>,
-    /// The write that must be durable before the session acquires records. That write proves that the group's
-    /// offsets were not reset while the group had no members, or was paused.
+    /// The sequence number of the registry write that must succeed before the session acquires records. The
+    /// write is conditional on the node's version, and so proves that the group's offsets were not reset
+    /// while the group had no members, or was paused.
     pub sequence: u64,
 }
 
@@ -114,21 +121,25 @@ impl Drop for ClaimAttachment {
 
 #[derive(Default)]
 struct Inner {
-    /// The share partition's state and its node's path; `None` while loading, and after the claim has ended.
+    /// The share partition's state, and the path of the registry node that stores it. `None` while the state
+    /// is loading, and after it has been dropped.
     loaded: Option<(SharePartition, String)>,
-    /// Whether the claim is in [`ClaimContext::writes`].
+    /// Whether this share partition is in [`ClaimContext::writes`], the queue for writes to the registry.
     is_queued: bool,
     /// Whether the timer is already set, so that the next change need not set it.
     is_scheduled: bool,
     reported_at: Option<Instant>,
-    /// The bytes that this claim contributes to [`ClaimContext::memory`].
+    /// The size of this share partition's state in bytes, as last added to the broker's total in
+    /// [`ClaimContext::memory`].
     memory: usize,
     sessions: usize,
-    /// The highest write sequence that a session waits for.
+    /// The sequence number of the last registry write that a session must wait for before it acquires
+    /// records. The completion of a write up to this number wakes the fetches.
     awaited: u64,
     watches: Vec<Weak<FetchWatch>>,
-    /// Delays a leadership handover while the state awaits acknowledgements that a change of leader would
-    /// lose.
+    /// While set, delays a handover of the partition's leadership. Set while members of a key-ordered group
+    /// hold records, or their acknowledgements aren't stored yet. A new leader would block those records'
+    /// keys until the locks expire.
     handover_hold: Option<HandoverHold>,
 }
 
@@ -136,22 +147,24 @@ struct Inner {
 pub struct SharePartitionClaim {
     pub(super) group: GroupId,
     pub partition: Arc<Partition>,
-    /// The leader epoch in which the claim began.
+    /// The partition's leader epoch when this broker began to load the share partition.
     first_epoch: LeaderEpoch,
     pub(super) account: Arc<ShareGroupAccount>,
     /// The [`Uptime`] at which a member last fetched or acknowledged.
     used_at: AtomicI64,
-    /// The version of the settings from which the claim's policy was built.
+    /// The version of the cluster metadata, combined with a bit for exceeding the memory budget, for which
+    /// the group's configs were last applied to this share partition.
     pub(super) configured_at: AtomicU64,
     pub(super) letters: Mutex<DeadLetterAttempts>,
-    /// The producer id for the claim's dead letters, and that producer's next sequence; `None` while a batch
-    /// is pending.
+    /// The producer id with which this share partition writes to the dead-letter topic, and that producer's
+    /// next sequence number. `None` while a batch is in flight, or if a new producer id is needed.
     pub(super) producer: Mutex<Option<(ProducerId, Sequence)>>,
-    /// Held by the only fetch that may read keys ahead at a time.
+    /// In a key-ordered group, a fetch holds this lock while it reads the keys of undelivered records from
+    /// the log, so that concurrent fetches don't repeat that work.
     pub(super) key_reader: tokio::sync::Mutex<()>,
     inner: Mutex<Inner>,
-    /// The last durable sequence, which is 0 until the node is claimed; or the error with which the claim has
-    /// ended.
+    /// The sequence number of the last write of the state that the registry has confirmed, or 0 before the
+    /// first. Becomes an error once the in-memory state is dropped.
     durable: watch::Sender<Result<u64, ErrorCode>>,
     queues: Arc<ClaimContext>,
 }
@@ -179,8 +192,9 @@ impl SharePartitionClaim {
         })
     }
 
-    /// Runs `work` under the claim's lock. A panic ends the claim before the lock is released, so a
-    /// half-changed state is never written or delivered from.
+    /// Runs `work` under the share partition's lock. If `work` panics, the in-memory state is dropped before
+    /// the lock is released, so that a half-changed state is never written to the registry or used for
+    /// delivery.
     fn step<T>(&self, work: impl FnOnce(&mut Inner) -> T) -> Result<T, ErrorCode> {
         let inner = &mut *self.inner.lock();
         match self.queues.quarantine.catch(|| work(inner)) {
@@ -192,7 +206,8 @@ impl SharePartitionClaim {
         }
     }
 
-    /// Runs a background task's `work` for this claim, without the claim's lock. A panic ends the claim.
+    /// Runs a background task's `work` without this share partition's lock, and catches a panic. After a
+    /// panic the in-memory state is dropped, to be loaded again from the registry.
     pub(super) fn contain(&self, work: impl FnOnce()) {
         if self.queues.quarantine.catch(work).is_err() {
             self.end_after_panic(&mut self.inner.lock());
@@ -206,10 +221,11 @@ impl SharePartitionClaim {
         self.drop_state(inner, LOST);
     }
 
-    /// Runs `change` on the state. `change` must not wait for the disk.
+    /// Runs `change` on the share partition's state, under its lock, so `change` must not block on disk I/O.
+    /// Then queues a registry write, sets the timer and wakes waiting fetches, as far as needed.
     ///
     /// # Errors
-    /// The error with which the claim has ended, or `INVALID_RECORD_STATE` while the claim loads.
+    /// The reason why the state was dropped, or `INVALID_RECORD_STATE` while the state is loading.
     pub(super) fn change<T>(
         self: &Arc<Self>,
         change: impl FnOnce(&mut SharePartition) -> T,
@@ -226,8 +242,8 @@ impl SharePartitionClaim {
             return Err(self.durable().err().unwrap_or(ErrorCode::INVALID_RECORD_STATE));
         };
 
-        // Wake the waiting fetches if the first acquirable offset falls: a record was released, a key became
-        // free, or a full window has room again.
+        // Wake the waiting fetches if the change lowers the first offset that can be acquired: a record was
+        // released, a key is no longer locked, or the number of records in flight has fallen below its limit.
         let first_wanted = |state: &SharePartition| state.first_wanted().unwrap_or(OFFSET_MAX);
         let wanted_before = first_wanted(state);
         let result = change(state);
@@ -245,7 +261,8 @@ impl SharePartitionClaim {
             inner.handover_hold = Some(self.partition.leader.hold_handover());
         }
 
-        // Only unfinished records take memory. The timer expires their locks, and reports the tally.
+        // Set the timer if there are records in flight, whose locks must expire, or counts of record outcomes
+        // (`tally`) to report. Only records in flight take memory, so `memory > 0` tests for them.
         let memory = state.memory();
         let needs_timer = memory > 0 || state.tally != Tally::default();
         if needs_timer && !inner.is_scheduled {
@@ -279,8 +296,9 @@ impl SharePartitionClaim {
         self.queues.timers.schedule(&self.key(), delay);
     }
 
-    /// Runs the timer's `work`, whose own changes don't set the timer, and then sets the timer for the next
-    /// due task.
+    /// Runs `work` when this share partition's timer fires, and then sets the timer for whatever is due next.
+    /// Meanwhile `is_scheduled` is true, so that the changes that `work` makes don't set the timer
+    /// themselves.
     pub(super) fn on_timer(self: &Arc<Self>, work: impl FnOnce()) {
         self.inner.lock().is_scheduled = true;
         work();
@@ -292,8 +310,9 @@ impl SharePartitionClaim {
         inner.is_scheduled = false;
         let state = inner.loaded.as_ref().map(|(state, _)| state);
         let is_unreported = state.is_some_and(|state| state.tally != Tally::default());
-        // The timer is needed to expire a lock or a back-off, to retry dead letters, to report the tally, and
-        // to remove a claim without sessions.
+        // Set the timer for the earliest of: the expiry of a record lock or of a retry back-off, a retry of
+        // writing dead letters, the report of record counts, and the unloading of a share partition without
+        // sessions.
         let delays = [
             state
                 .and_then(|state| state.next_expiry_ms(now()))
@@ -306,7 +325,8 @@ impl SharePartitionClaim {
         }
     }
 
-    /// Expires locks and back-offs, and finishes the records that retention has deleted.
+    /// Expires the record locks and retry back-offs that are due, and moves the share partition's start
+    /// offset past the records that retention has deleted.
     pub(super) fn advance(self: &Arc<Self>) {
         let log_start = self.log_start();
         let _ = self.change(|state| {
@@ -317,7 +337,8 @@ impl SharePartitionClaim {
         });
     }
 
-    /// Applies acknowledgements, and returns the sequence that must be durable before they are confirmed.
+    /// Applies a member's acknowledgements in memory. Returns the sequence number of the registry write that
+    /// must be durable before the client is told that they succeeded.
     pub fn acknowledge(
         self: &Arc<Self>,
         member: &MemberId,
@@ -334,7 +355,8 @@ impl SharePartitionClaim {
         Ok(applied??)
     }
 
-    /// Reopens finished offsets for another delivery, and waits until the change is durable.
+    /// Makes the already finished records in `ranges` available for another delivery, and waits until the
+    /// registry has stored that change. The timeout counts from `arrived`, when the request came in.
     pub async fn redrive(
         self: &Arc<Self>,
         ranges: &Acknowledgements,
@@ -348,15 +370,17 @@ impl SharePartitionClaim {
         }
 
         if let Some(first) = ranges.ranges().next() {
-            // Extend the holds first, because retention may be using a start offset from before the redrive.
+            // First tell retention to keep the records from this offset on. For a group that holds back
+            // retention, it may still be using the group's earlier, higher start offset, and would delete the
+            // reopened records.
             self.partition.retention.extend_holds(first.start);
         }
         let sequence = self.change(|state| state.redrive(ranges, now()))??;
         Ok(self.wait_until_durable(sequence, arrived).await?)
     }
 
-    /// Waits until the write `sequence` is durable. Fails if the claim ends, or `WRITE_TIMEOUT` after the
-    /// request `arrived`.
+    /// Waits until the registry has stored this share partition's write number `sequence`. Fails if the
+    /// in-memory state is dropped first, or `WRITE_TIMEOUT` after the request `arrived`.
     pub async fn wait_until_durable(&self, sequence: u64, arrived: Instant) -> Result<(), ErrorCode> {
         let mut durable = self.durable.subscribe();
         let is_decided = |durable: &Result<u64, ErrorCode>| !matches!(durable, Ok(last) if *last < sequence);
@@ -370,12 +394,13 @@ impl SharePartitionClaim {
         *self.durable.borrow()
     }
 
-    /// The number of share sessions that use this claim.
+    /// The number of share sessions that fetch from this share partition.
     pub(super) fn sessions(&self) -> usize {
         self.inner.lock().sessions
     }
 
-    /// Attaches a share session to this claim, and registers the session's `watch` for wake-ups.
+    /// Registers a share session as a user of this share partition. `watch` wakes the session's waiting fetch
+    /// when records become available.
     pub(super) fn attach(self: Arc<Self>, watch: &Arc<FetchWatch>) -> ClaimAttachment {
         let mut inner = self.inner.lock();
         inner.sessions += 1;
@@ -389,13 +414,15 @@ impl SharePartitionClaim {
             inner.awaited = inner.awaited.max(sequence);
             sequence
         });
-        // An empty change queues the write that `recheck` has made due.
+        // `recheck` has requested a registry write, to detect a reset of the group's offsets. `change` queues
+        // any requested write, so call it with an empty closure.
         let _ = self.change(|_| ());
-        // Nothing becomes durable in a claim that has ended.
+        // `rechecked` is an error if the state was dropped after a panic. `u64::MAX` is then a write that
+        // never completes, so the session acquires nothing from this state.
         ClaimAttachment { claim: self, sequence: rechecked.unwrap_or(u64::MAX) }
     }
 
-    /// Installs the state that was loaded from the node at `path`.
+    /// Puts the share partition into service with `state`, which was loaded from the registry node at `path`.
     pub(super) fn activate(self: &Arc<Self>, mut state: SharePartition, path: String) {
         if let Some(counts) = self.queues.close_counts.take(&self.key()) {
             state.restore_close_counts(counts);
@@ -409,12 +436,14 @@ impl SharePartitionClaim {
         inner.awaited = state.durable() + 1;
         inner.loaded = Some((state, path));
         drop(inner);
-        // An empty change queues the first write.
+        // Queue the first registry write, which fences earlier leaders. `change` queues any write that is
+        // due, so call it with an empty closure.
         let _ = self.change(|_| ());
     }
 
-    /// The next write, and the path of its node. Lost records are reported before the write, so that no crash
-    /// hides a loss.
+    /// Takes the share partition's next write to the registry, with the path of its node. First logs and
+    /// counts any records that were given up unprocessed, so that a crash after the write can't leave that
+    /// loss unreported.
     pub fn take_write(&self) -> Option<(Write, String)> {
         let taken = self.step(|inner| {
             inner.is_queued = false;
@@ -427,12 +456,13 @@ impl SharePartitionClaim {
         taken.ok().flatten()
     }
 
-    /// Records that the registry has stored the write `sequence`, which confirms that write's
-    /// acknowledgements.
+    /// Records that the registry has stored this share partition's write number `sequence`. The
+    /// acknowledgements in that write can now be confirmed to the clients.
     pub fn written(self: &Arc<Self>, sequence: u64) {
         let confirmed = self.change(|state| {
             state.written(sequence);
-            // Publish under the lock, so as not to overwrite the error of a claim that has just ended.
+            // Notify the waiters inside `change`, which holds the lock and runs only while the state is
+            // loaded. Otherwise this could overwrite the error that a concurrent `end` has just published.
             let _ = self.durable.send_replace(Ok(sequence));
         });
         if confirmed.is_ok() {
@@ -443,7 +473,8 @@ impl SharePartitionClaim {
         }
     }
 
-    /// Ends the claim: drops the state, and fails the waiting acknowledgements with `code`.
+    /// Takes this share partition out of service: drops its in-memory state, and fails the waiting
+    /// acknowledgements with `code`.
     pub fn end(self: &Arc<Self>, code: ErrorCode) {
         if !self.is_current() {
             self.count_locks_left_behind();
@@ -464,14 +495,16 @@ impl SharePartitionClaim {
         self.schedule(TICK);
     }
 
-    /// Counts the locks that are still held when this broker stops leading, since the next leader can't
-    /// report them.
+    /// For a key-ordered group, counts the locks on redelivered records that members still hold when this
+    /// broker stops leading. Those can break the key order, and the next leader can't report them, since it
+    /// takes them for retry back-offs.
     pub(super) fn count_locks_left_behind(self: &Arc<Self>) {
-        // A claim without a state has no locks.
+        // `change` fails only if the state isn't loaded, and then there are no locks to count.
         let _ = self.change(SharePartition::count_locks_left_behind);
     }
 
-    /// Adds the state's tally since the last call to the group's counts.
+    /// Adds the record outcomes (accepted, released and so on) that this share partition has counted since
+    /// the last call to the group's totals.
     pub(super) fn report(self: &Arc<Self>) {
         if let Ok(tally) = self.change(|state| std::mem::take(&mut state.tally))
             && tally != Tally::default()
@@ -498,29 +531,32 @@ impl SharePartitionClaim {
         self.durable().is_err()
     }
 
-    /// Whether this broker has led ever since the claim began. The leader epoch may have risen meanwhile, as
-    /// in a reassignment.
+    /// Whether this broker has led the partition without interruption since it began to load this share
+    /// partition. The leader epoch may have risen meanwhile, as in a reassignment.
     pub(super) fn is_current(&self) -> bool {
         self.partition.leader.epoch_if_led_since(self.first_epoch).is_some()
     }
 
-    /// The leader epoch in which the claim acts: the current epoch if the claim is current, and otherwise an
-    /// outdated epoch.
+    /// The leader epoch to use for this share partition's reads and writes. That is the current epoch if this
+    /// broker has led ever since loading the state. Otherwise it is the outdated epoch from that time, so
+    /// that epoch checks fail.
     pub fn epoch(&self) -> LeaderEpoch {
         self.partition.leader.epoch_if_led_since(self.first_epoch).unwrap_or(self.first_epoch)
     }
 
-    /// The partition's log start offset. Only a serving leader knows the offset, since another replica's log
-    /// may start after records that remote storage has.
+    /// The partition's log start offset, or `None` unless this broker is serving as the leader. Only the
+    /// leader knows the true offset: another replica's local log may start later than the records in remote
+    /// storage.
     pub(super) fn log_start(&self) -> Option<Offset> {
         let epoch = self.partition.leader.check_committed(self.epoch()).ok()?;
         let log_start = self.partition.log_start();
-        // The leadership may have ended during the read.
+        // Check the leadership again, since it may have ended while the log start offset was read.
         self.partition.leader.check_committed(epoch).ok()?;
         Some(log_start)
     }
 
-    /// Whether nothing is locked, archiving or unwritten.
+    /// Whether the share partition has no locked record, no record waiting for its dead letter to be written,
+    /// and no change that the registry lacks. False while the state is loading.
     pub(super) fn is_idle(&self) -> bool {
         self.inner.lock().loaded.as_ref().map_or_else(|| self.has_ended(), |(state, _)| state.is_idle())
     }
@@ -533,8 +569,8 @@ impl Drop for SharePartitionClaim {
 }
 
 impl Inner {
-    /// Wakes the sessions' fetches. A woken fetch checks all its partitions, so the watch's token doesn't
-    /// matter.
+    /// Wakes the waiting fetches of all attached share sessions. The argument of `advanced` would identify
+    /// the partition, but is always 0, since a woken share fetch checks all its partitions.
     fn wake(&mut self) {
         self.watches.retain(|watch| {
             let Some(watch) = watch.upgrade() else { return false };

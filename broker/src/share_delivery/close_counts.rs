@@ -1,8 +1,9 @@
-//! Remembers how often members closed cleanly while holding a record, for share partitions that are not
-//! loaded.
+//! Remembers how often members closed their session cleanly while holding a record, for share partitions
+//! whose state is not in memory. Repeated closes mark a record as a possible poison record, which is then
+//! delivered alone.
 //!
-//! A claim ends soon after its last session. Without these counts, a lone worker that closes because of a
-//! poison record and restarts would never have that record isolated.
+//! A share partition's state is unloaded soon after its last session. Without these counts, a group's only
+//! consumer that closes because of a poison record and restarts would never have that record isolated.
 
 use std::collections::BTreeMap;
 
@@ -20,8 +21,8 @@ pub(super) struct UnloadedCloseCounts(Mutex<BTreeMap<ClaimKey, CloseCounts>>);
 impl UnloadedCloseCounts {
     pub fn keep(&self, key: ClaimKey, counts: CloseCounts) {
         let mut kept = self.0.lock();
-        // Clearing drops the counts of abandoned groups. Active groups only need a few more closes to isolate
-        // a record.
+        // When the map is full, forget all counts, which gets rid of those of abandoned groups. That costs an
+        // active group little: it needs a few more session closes before a poison record is isolated.
         if kept.len() >= SHARE_PARTITIONS_MAX {
             kept.clear();
         }

@@ -30,10 +30,11 @@ use crate::planted::Bug;
 use crate::transaction::PeerError;
 
 const BATCH_LETTERS: usize = 2000;
-/// The most bytes in a batch of letters. A single letter may be larger.
+/// The most bytes in a batch for the dead-letter topic. A single larger record may exceed this in a batch of
+/// its own.
 const BATCH_BYTES: usize = 512 << 10;
-/// The most headers of a copied record. A decoded header takes 32 times the bytes of an empty header in a
-/// batch.
+/// A record with more headers than this is not copied into its dead letter. The limit bounds memory, since an
+/// empty header takes 32 times as many bytes decoded as in a batch.
 const HEADERS_MAX: usize = 100_000;
 
 #[derive(Debug, thiserror::Error)]
@@ -61,7 +62,7 @@ pub enum LetterError {
 }
 
 impl LetterError {
-    /// Whether any other batch for this target would fail too.
+    /// Whether the dead-letter partition is unavailable, so that any other batch for it would fail too.
     pub(super) fn is_outage(&self) -> bool {
         matches!(self, Self::Unreachable(_)) || matches!(self, Self::Rejected(_, code) if code.retriable())
     }
@@ -77,21 +78,22 @@ pub struct LetterLimits {
 }
 
 impl LetterLimits {
-    /// The largest uncompressed batch that also fits after the target compresses it, whatever its records
-    /// are.
+    /// The largest uncompressed batch that is certain to stay within `max.message.bytes` after the
+    /// dead-letter topic's leader has compressed it. Compression can make data larger.
     fn plain_bytes_max(self) -> usize {
-        /// More than the header and trailer of any codec.
+        /// An upper bound on the bytes that any compression codec adds as its header and trailer.
         const FRAME_BYTES: usize = 128;
 
         if self.compression.is_none_or(|setting| setting.codec == Compression::None) {
             return self.max_bytes;
         }
-        // Snappy has the worst bound on expansion: one sixth.
+        // Leave room for incompressible data to grow. Snappy is the worst codec, and adds up to one sixth.
         self.max_bytes.saturating_sub(FRAME_BYTES) / 6 * 5
     }
 
-    /// The batch options for a single large letter. The target stores that batch unchanged, so its final size
-    /// is known.
+    /// The options for a batch with a single large dead letter. The batch is compressed here with the
+    /// dead-letter topic's codec, or else zstd. The topic then stores it unchanged, so its size can be
+    /// checked against the limit before sending.
     fn options_of_single(self) -> BatchOptions {
         let CompressionSetting { codec, level } =
             self.compression.unwrap_or(CompressionSetting { codec: Compression::Zstd, level: None });
@@ -102,8 +104,8 @@ impl LetterLimits {
 pub struct LetterBatch {
     pub batch: Batch,
     letters: Letters,
-    /// The outcome for each record of the batch. A record whose letter lacks the configured copy counts as
-    /// lost.
+    /// For each dead letter in the batch, how the original record will be counted: as dead-lettered, or as
+    /// lost if the group is configured to copy records and the letter has no copy.
     fates: Vec<Fate>,
 }
 
@@ -116,8 +118,10 @@ impl LetterBatch {
         }
     }
 
-    /// Stores the batch as pending. Returns the write that must be durable before the batch is sent, or
-    /// `None` if the batch is outdated.
+    /// Gives the batch its producer id and sequence, and records them in the share partition's state, so that
+    /// a retry by any leader is recognized as a duplicate. Returns the number of the registry write that must
+    /// be durable before the batch is sent, or `None` if the batch is outdated, as when one of its records
+    /// was reopened for delivery meanwhile.
     pub fn prepare(
         &mut self,
         claim: &Arc<SharePartitionClaim>,
@@ -146,34 +150,38 @@ impl LetterBatch {
         match &outcome {
             Ok(()) => self.confirm(claim),
             Err(LetterError::Rejected(..)) if Bug::ConfirmsUnsentLetters.is_planted() => self.confirm(claim),
-            // The target may have the batch, so the batch stays pending, and is sent again with the same
-            // sequence.
+            // The dead-letter topic may have stored the batch despite the error. Keep the batch recorded in
+            // the state, so that it is sent again with the same producer sequence, and deduplicated.
             Err(error) if error.is_outage() => {}
             Err(_) => _ = claim.change(SharePartition::abort_letters),
         }
         outcome
     }
 
-    /// Finishes the records, once the target has the batch.
+    /// Marks the original records as archived, once the dead-letter topic has stored this batch.
     fn confirm(&self, claim: &Arc<SharePartitionClaim>) {
-        // Only the claim that allocated a producer id numbers new batches with it, so no new batch is
+        // Keep the producer id for the next batch, unless this batch was a resend. The id of a resend may be
+        // a former leader's, who may have used later sequence numbers too, so that a new batch would be
         // mistaken for a duplicate.
         let next = (self.batch.header.producer_id, self.batch.header.last_sequence().plus(1));
         *claim.producer.lock() = self.letters.pending.is_none().then_some(next);
 
-        // If the claim has ended, the records stay unfinished, and the next claim sends their letters again.
+        // This fails if the share partition's state was dropped meanwhile. The records then stay unarchived
+        // in the registry, and their dead letters are sent again once the state is loaded anew.
         let _ = claim.change(|state| state.archive_letters(&self.letters, &self.fates));
     }
 }
 
-/// The group's dead-letter topic. Records of that topic itself get no dead letter, which would loop forever.
+/// The topic that gets the group's dead letters for records of the partition `source`. `None` if none is
+/// configured, or if `source` belongs to that topic itself, where dead letters would loop forever.
 pub(super) fn target(config: &GroupConfig, source: &Partition) -> Option<TopicName> {
     let name = config.errors_deadletterqueue_topic_name.as_str();
     (!name.is_empty() && name != source.topic().as_str()).then(|| TopicName::new(name))
 }
 
-/// A claim's next dead letters, at most `most`. A leader without a lease leaves the letters to its possible
-/// successor.
+/// Up to `most` records of the share partition that wait to be written to the dead-letter topic. `None` if
+/// there are none, or if this broker's lease has lapsed, since another broker may then be the leader and
+/// write them.
 pub(super) fn due(claim: &Arc<SharePartitionClaim>, most: usize) -> Option<Letters> {
     let letters = claim.change(|state| state.letters(most)).ok()?;
     (!letters.records.is_empty() && claim.partition.leader.check_leased(claim.epoch()).is_ok())
@@ -181,8 +189,9 @@ pub(super) fn due(claim: &Arc<SharePartitionClaim>, most: usize) -> Option<Lette
 }
 
 impl SharePartitionManager {
-    /// Builds a claim's next batch of dead letters: up to `batch_bytes`, or a single letter within `limits`.
-    /// Waits for the disk.
+    /// Builds the share partition's next batch for the dead-letter topic. The batch has at most
+    /// `batch_bytes`, unless it holds a single larger record or repeats an earlier attempt. Blocks on disk
+    /// I/O.
     pub fn build_letters(
         &self,
         claim: &Arc<SharePartitionClaim>,
@@ -192,8 +201,9 @@ impl SharePartitionManager {
         let Some(mut letters) = due(claim, BATCH_LETTERS) else { return Ok(None) };
         let is_repeated = letters.pending.is_some();
         let batch_bytes = if is_repeated { BATCH_BYTES } else { batch_bytes.min(BATCH_BYTES) };
-        // The target may have kept the earlier attempt, so a record whose copy that attempt lacked still
-        // counts as lost.
+        // When a batch is sent again, reuse each record's outcome from the earlier attempt. The dead-letter
+        // topic may have stored that attempt, and drop this one as a duplicate. So a record that wasn't
+        // copied then must still count as lost.
         let earlier = letters.pending.iter().flat_map(|pending| &pending.fates);
         let earlier = earlier.flat_map(|(offsets, fate)| (0..len(offsets)).map(move |_| *fate));
         let copies = claim.account.config(&self.table).errors_deadletterqueue_copy_record_enable;
@@ -219,8 +229,9 @@ impl SharePartitionManager {
             } else {
                 match self.read_batch(claim, offset) {
                     Ok(source) => draft.copy(&source),
-                    // A repeated batch must be whole to count as a duplicate. A new batch may end early, and
-                    // leaves the rest to the next batch.
+                    // A record can't be read. A batch that is sent again must have all its original records
+                    // to be recognized as a duplicate, so fail. A new batch can end here if it isn't empty,
+                    // and leave the rest to the next batch.
                     Err(error) if is_repeated || draft.fates.is_empty() => return Err(error),
                     Err(_) => break,
                 }
@@ -229,22 +240,25 @@ impl SharePartitionManager {
 
         let LetterBatchBuilder { builder, single, fates, .. } = draft;
         if fates.len() < letters.records.len() {
-            // After a change of configs, a pending batch may no longer fit.
+            // Not all records fit. If this batch repeats an earlier attempt, whose size limits have changed
+            // since, it is no duplicate of that attempt any more. Send it as a new batch.
             letters.pending = None;
         }
         Ok(Some(LetterBatch { batch: single.unwrap_or_else(|| builder.build()), letters, fates }))
     }
 
-    /// The first batch that ends after `offset`.
+    /// Reads the log batch that contains `offset`, or the next batch if compaction has removed that offset.
     fn read_batch(&self, claim: &SharePartitionClaim, offset: Offset) -> Result<Batch, RemoteReadError> {
-        // Just after an election, the high watermark may be behind.
+        // The read may return nothing just after an election, when the high watermark can still be below
+        // `offset`. The error makes the caller retry.
         let mut slice = acquire::read(&self.cold, claim, offset, 1, false)?
             .slice
             .ok_or(ErrorCode::OFFSET_NOT_AVAILABLE)?;
         claim.partition.check(&mut slice)?;
 
         let batch = Batch::from_bytes(&slice.read().or(Err(ErrorCode::KAFKA_STORAGE_ERROR))?).ok();
-        // Verify the source, so that the letter's new checksum can't hide a corruption.
+        // Verify the source batch's checksum. Its records are copied into a batch with a new checksum, which
+        // would hide a corruption.
         let batch = batch.filter(|batch| batch.check_crc().is_ok() && batch.header.next_offset() > offset);
         batch.ok_or_else(|| {
             slice.invalidate();
@@ -256,16 +270,20 @@ impl SharePartitionManager {
 /// A batch of dead letters that is being built.
 struct LetterBatchBuilder<'a> {
     claim: &'a SharePartitionClaim,
-    /// The letters that may still be added.
+    /// The records whose dead letters have yet to be added: each record's offset, its delivery count, and why
+    /// the group gave up on it.
     left: &'a [(Offset, u16, Cause)],
-    /// The records' outcomes in the earlier attempt, if this batch repeats a pending batch.
+    /// If this batch repeats an attempt that may have been stored: whether each record was copied or lost in
+    /// that attempt. Otherwise empty.
     earlier: Vec<Fate>,
-    /// All letters share one timestamp, so that a repeated batch is no larger.
+    /// The timestamp of all dead letters in the batch. Timestamp deltas are then zero, so that a batch that
+    /// is rebuilt for a retry is no larger than the first attempt.
     timestamp: Timestamp,
     batch_bytes: usize,
     limits: LetterLimits,
     builder: BatchBuilder,
-    /// A large letter, which is sent in a batch of its own.
+    /// A batch with just one dead letter, which was too large for `builder`. If set, this is sent instead of
+    /// the batch of `builder`.
     single: Option<Batch>,
     fates: Vec<Fate>,
 }
@@ -275,7 +293,8 @@ impl LetterBatchBuilder<'_> {
         self.left.first().map(|(offset, ..)| *offset)
     }
 
-    /// Adds the letters up to the end of a source batch.
+    /// Adds a dead letter, with a copy of the record, for each waiting offset up to the end of the log batch
+    /// `source`.
     fn copy(&mut self, source: &Batch) {
         let end = source.header.next_offset();
         let Ok(mut stream) = RecordStream::new(source, DEFAULT_RECORDS_LIMIT) else {
@@ -286,7 +305,8 @@ impl LetterBatchBuilder<'_> {
         while self.next_offset().is_some_and(|next| next < end) {
             match stream.next_record() {
                 Ok(Some(record)) => {
-                    // Compaction has removed the records before this offset.
+                    // Any waiting offsets before this record are missing from the batch, because compaction
+                    // has removed them. Their dead letters get no copy.
                     self.lose(record.offset, Fate::Expired);
                     if self.next_offset() == Some(record.offset) {
                         self.push(Some(&record), Fate::DeadLettered);
@@ -298,14 +318,16 @@ impl LetterBatchBuilder<'_> {
         }
     }
 
-    /// Adds the letters before `end`, without copies of their records.
+    /// Adds a dead letter without a copy of the record for each waiting offset before `end`. `fate` says how
+    /// those records are counted.
     fn lose(&mut self, end: Offset, fate: Fate) {
         while self.next_offset().is_some_and(|next| next < end) {
             self.push(None, fate);
         }
     }
 
-    /// Adds the next letter, or ends the batch if the letter doesn't fit.
+    /// Adds the dead letter for the next waiting offset, with a copy of `record` if given. `fate` says how
+    /// the record is counted. If the letter doesn't fit, ends the batch instead.
     fn push(&mut self, record: Option<&RawRecord<'_>>, fate: Fate) {
         let (offset, count, cause) = self.left[0];
         let (record, fate) = match self.earlier.get(self.fates.len()) {

@@ -1,9 +1,9 @@
 //! Writes records to dead-letter topics (KIP-1191). A record stays in the state `archiving` until all in-sync
-//! replicas of the target partition have its dead letter.
+//! replicas of the dead-letter partition have its dead letter.
 //!
-//! Each target partition has one task, which serves the claims in turn, so a hung target blocks no other. A
-//! batch's producer id and sequence are stored before the batch is sent, so no retry or failover adds a
-//! duplicate.
+//! Each dead-letter partition (a *target*) has one task, which serves the share partitions in turn, so a hung
+//! target blocks no other. A batch's producer id and sequence are stored in the registry before the batch is
+//! sent, so no retry or failover adds a duplicate.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -29,16 +29,18 @@ use crate::tasks;
 
 /// The most batches that are built concurrently. Each needs the memory of one source batch and one record.
 const BUILDERS: usize = 2;
-/// The bytes that are divided among the targets, each of which has one batch in flight.
+/// The total size of the dead-letter batches in flight. Each dead-letter partition has one batch in flight,
+/// and gets an equal share.
 const ALL_BATCHES_BYTES: usize = 16 << 20;
-/// How long a target's task lives without any dead letters to write.
+/// The task that writes to a dead-letter partition ends after this long without any dead letters.
 const IDLE_TIME: Duration = Duration::from_secs(600);
 const PRODUCE_TIMEOUT: Duration = Duration::from_millis(2500);
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 
 type Target = (TopicName, PartitionId);
 
-/// Builds and produces the batches of dead letters for all target partitions.
+/// Builds and produces the batches of dead letters. Shared by the tasks that each write to one dead-letter
+/// partition.
 struct DeadLetterWriter {
     shares: Arc<SharePartitionManager>,
     services: Arc<ShareServices>,
@@ -48,7 +50,8 @@ struct DeadLetterWriter {
 
 pub(super) struct DeadLetters {
     writer: Arc<DeadLetterWriter>,
-    /// A claim is in at most one queue, and only once.
+    /// For each dead-letter partition, the queue of share partitions that have records for it. A share
+    /// partition is in at most one queue, and only once, which bounds the queues.
     queues: HashMap<Target, mpsc::UnboundedSender<Arc<SharePartitionClaim>>>,
     tasks: JoinSet<()>,
 }
@@ -64,7 +67,8 @@ impl DeadLetters {
         Self { writer: Arc::new(writer), queues: HashMap::new(), tasks: JoinSet::new() }
     }
 
-    /// Queues a claim for its target's task, if the claim has dead letters to write.
+    /// If the share partition `claim` has dead letters to write, queues it for the task that writes to its
+    /// dead-letter partition.
     pub fn poll(&mut self, claim: &Arc<SharePartitionClaim>) {
         let table = &self.writer.shares.table;
         let mut attempts = claim.letters.lock();
@@ -140,13 +144,15 @@ impl DeadLetterWriter {
                     end_turn(&claim, error.as_ref());
                 }
                 Ok(None) => return,
-                // Claims that were queued just before the close are still served.
+                // The task has been idle for `IDLE_TIME`. Close the queue instead of returning, so that the
+                // loop still serves anything that was queued at the last moment.
                 Err(_) => claims.close(),
             }
         }
     }
 
-    /// Sends the claim's pending batch of dead letters again, or else its next batch.
+    /// Writes one batch of a share partition's dead letters to the given dead-letter partition. If the
+    /// outcome of the last batch is unknown, sends that batch again instead of a new one.
     async fn write_next(
         &self,
         (name, partition): &Target,
@@ -182,8 +188,8 @@ impl DeadLetterWriter {
         let shares = Arc::clone(&self.shares);
         let claim = Arc::clone(claim);
         let batch_bytes = ALL_BATCHES_BYTES / self.targets.load(Ordering::Relaxed).max(1);
-        // Don't propagate a panic to the task: a client's record that causes a panic would crash each of the
-        // partition's leaders in turn.
+        // Turn a panic in `build_letters` into an error. Otherwise a client's record that causes a panic
+        // would crash each broker that becomes the partition's leader.
         let built = tokio::task::spawn_blocking(move || shares.build_letters(&claim, batch_bytes, limits));
         built.await.or(Err(LetterError::Read(ErrorCode::UNKNOWN_SERVER_ERROR)))?.map_err(
             |error| match error {

@@ -1,4 +1,5 @@
-//! Decodes and caches record batches, from which share fetches cut the acquired records (*excerpts*).
+//! Decodes and caches record batches, so that a share fetch can send only the records that it has acquired,
+//! instead of the whole batch.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, VecDeque};
@@ -16,11 +17,13 @@ use crate::log::LogSlice;
 /// Decoded batches are kept for the next fetches up to this size and this age, and then decoded again.
 pub(super) const CACHE_BYTES: usize = 32 << 20;
 const CACHE_TIME: Duration = Duration::from_secs(5);
-/// A batch is sent whole, instead of as an excerpt, if a record has more headers than this.
+/// If a record has more headers than this, its batch is not decoded. The member then gets the whole batch,
+/// instead of only its acquired records.
 const HEADERS_MAX: usize = 1000;
-/// A batch is decompressed as a stream, and kept in windows of this size.
+/// A large batch is cached in pieces (windows) of about this many decoded bytes, so that it never has to be
+/// in memory whole.
 const WINDOW_BYTES: usize = 4 << 20;
-/// The approximate memory of a cached window, apart from its records.
+/// The approximate memory overhead of one cache entry, apart from its decoded records.
 const ENTRY_BYTES: usize = 384;
 
 /// Identifies a batch in the cache, with the size limit for decoding. The checksum distinguishes the batch
@@ -32,7 +35,8 @@ pub(super) struct DecodedBatchKey {
     next_offset: Offset,
     crc: u32,
     decompressed_max: usize,
-    /// Whether the batch is decoded only to find its offset gaps, into a single window.
+    /// Whether the batch is decoded only to find the offsets that have no record. The result then has no
+    /// records, and covers the whole batch in one cache entry.
     is_only_gaps: bool,
 }
 
@@ -65,8 +69,10 @@ pub(super) struct DecodedWindow {
 }
 
 impl DecodedWindow {
-    /// Decodes the window that contains `offset`. A batch's window boundaries don't depend on which window is
-    /// decoded first, since key-ordered delivery needs the records in any order. Waits for the disk.
+    /// Decodes the part (window) of the batch in `slice` that contains `offset`. Blocks on disk I/O.
+    ///
+    /// A batch is always cut at the same boundaries, counted from its start. So cached windows never overlap,
+    /// although key-ordered delivery asks for records in any order.
     pub fn decode(source: DecodedBatchKey, slice: &LogSlice, offset: Offset) -> Self {
         Self::try_decode(source, slice, offset)
             .unwrap_or_else(|| Self { records: None, ..Self::empty(source.base_offset..source.next_offset) })
@@ -78,7 +84,8 @@ impl DecodedWindow {
 
     fn try_decode(source: DecodedBatchKey, slice: &LogSlice, offset: Offset) -> Option<Self> {
         let batch = Batch::from_bytes(&slice.read().ok()?).ok()?;
-        // Verify the batch, so that the excerpt's new checksum can't hide a corruption.
+        // Verify the batch's checksum. Its records are later copied into a batch with a new checksum, which
+        // would hide a corruption.
         batch.check_crc().ok()?;
 
         let open = if source.is_only_gaps { RecordStream::keys } else { RecordStream::new };
@@ -120,7 +127,7 @@ impl DecodedWindow {
         }
     }
 
-    /// The window's records in `range`; `None` if the batch can't be decoded.
+    /// The decoded records whose offsets are in `range`; `None` if the batch couldn't be decoded.
     pub fn records_in(&self, range: &Offsets) -> Option<&[Record]> {
         let records = self.records.as_ref()?;
         let position = |offset| records.partition_point(|record| record.offset < offset);
@@ -132,21 +139,21 @@ impl DecodedWindow {
         &self.gaps
     }
 
-    /// The gaps that overlap `range`.
+    /// The ranges of offsets without a record, as after compaction, that overlap `range`.
     pub fn gaps_in(&self, range: &Offsets) -> impl Iterator<Item = Offsets> {
         let first = self.gaps.partition_point(|gap| gap.end <= range.start);
         self.gaps[first..].iter().take_while(|gap| gap.start < range.end).cloned()
     }
 }
 
-/// A window's batch, and the window's first offset.
+/// The cache key of a decoded part (window) of a batch: the batch, and the part's first offset.
 type WindowKey = (DecodedBatchKey, Offset);
 
-/// The recently decoded windows of batches, limited by size and age.
+/// A cache of recently decoded records, in parts (windows) of batches. Limited by total size and by age.
 #[derive(Default)]
 pub(super) struct DecodedBatchCache {
     windows: BTreeMap<WindowKey, Arc<DecodedWindow>>,
-    /// When each window was decoded, oldest first.
+    /// The key of each cache entry with the time when it was decoded, oldest first.
     ages: VecDeque<(Instant, WindowKey)>,
     bytes: usize,
 }
@@ -170,7 +177,8 @@ impl DecodedBatchCache {
         }
     }
 
-    /// Drops the expired windows, and returns the time until the next window expires.
+    /// Drops the cache entries that are older than `CACHE_TIME`. Returns the time until the next entry
+    /// expires, or `None` if the cache is empty.
     pub fn expire(&mut self) -> Option<Duration> {
         loop {
             let (decoded_at, _) = self.ages.front()?;

@@ -2,8 +2,9 @@
 //! partition delivers no more records, and waits for members to acknowledge the records that they hold. The
 //! next leader would otherwise block those records' keys until the locks expire.
 //!
-//! A handover drains once its successor has caught up, and waits while a claim has a handover hold on the
-//! partition's leader. A shutdown waits in [`SharePartitionManager::drain`].
+//! In a handover, draining begins once the next leader has caught up, and each share partition with
+//! unacknowledged records delays the handover through a `HandoverHold`. A shutdown waits in
+//! [`SharePartitionManager::drain`].
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -17,7 +18,8 @@ use crate::partition::replication::ACKNOWLEDGEMENT_WAIT_MS;
 const CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 impl SharePartitionManager {
-    /// Drains all partitions for a shutdown. Returns when no acknowledgement is awaited, or after a timeout.
+    /// For a shutdown: stops delivering to key-ordered share groups, and waits until their members have
+    /// acknowledged the records that they hold, or until a timeout.
     pub(crate) async fn drain(&self) {
         self.drains_all.store(true, Ordering::SeqCst);
         let deadline = Instant::now() + Duration::from_millis(ACKNOWLEDGEMENT_WAIT_MS.unsigned_abs());
@@ -33,14 +35,17 @@ impl SharePartitionManager {
         }
     }
 
-    /// Whether a claim must deliver no more records. A fetch checks again after acquiring, so that either the
-    /// drain sees the fetch's locks, or the fetch sees the drain.
+    /// Whether a key-ordered share partition must deliver no more records, because a shutdown or a leadership
+    /// handover waits for the outstanding acknowledgements. A fetch checks this again after acquiring, so
+    /// that either the waiting side sees the fetch's record locks, or the fetch sees this flag and gives its
+    /// records back.
     pub(super) fn is_draining(&self, claim: &SharePartitionClaim) -> bool {
         claim.is_ordered()
             && (self.drains_all.load(Ordering::SeqCst) || claim.partition.leader.has_ready_successor())
     }
 
-    /// Wakes a draining claim's fetches, because clients send no acknowledgement while their fetch waits.
+    /// If a shutdown or a leadership handover waits for this share partition's acknowledgements, wakes its
+    /// waiting fetches so that they return. Clients send no acknowledgement while their fetch is outstanding.
     pub(super) fn wake_if_draining(&self, claim: &SharePartitionClaim) {
         if self.is_draining(claim) {
             claim.wake_fetches();

@@ -1,5 +1,6 @@
-//! Re-encodes the acquired records of a batch as an *excerpt*, so that a member that acquires one record
-//! doesn't receive a thousand. Excerpts are the only exception to decision 0003.
+//! Re-encodes the acquired records of a batch as a smaller batch, an *excerpt*, so that a member that
+//! acquires one record doesn't receive a thousand. This is the only exception to the rule that the broker
+//! sends batches as they are stored (decision 0003).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,9 +19,11 @@ use crate::log::LogSlice;
 use crate::partition::Partition;
 use crate::planted::Bug;
 
-/// Smaller batches are sent whole, unless they are acquired sparsely.
+/// A batch up to this size is sent whole, even if the member has acquired only some of its records.
+/// Key-ordered groups are exempt, and get only their acquired records.
 const LARGE_BATCH_BYTES: usize = 64 << 10;
-/// A batch that decompresses to more than this multiple of its size is sent whole, unless acquired sparsely.
+/// A batch that decompresses to more than this multiple of its size is sent whole, instead of being cut down
+/// to the acquired records. Key-ordered groups are exempt from this limit.
 const EXPANSION_MAX: usize = 12;
 /// The most batches that are decoded concurrently.
 const DECODERS: usize = 2;
@@ -35,11 +38,11 @@ pub(super) struct BatchExcerpt {
 }
 
 impl BatchExcerpt {
-    /// Returns `None` if the whole batch is to be sent: the batch is small, or at least a quarter of it is
-    /// acquired.
+    /// Plans to send only the `acquired` records of a batch. Returns `None` if the whole batch is to be sent:
+    /// the batch is small, or at least a quarter of it is acquired.
     ///
-    /// With key order, each batch is delivered in many fetches. So with `is_sparse`, every partly acquired
-    /// batch gets an excerpt.
+    /// `is_sparse` is set for key-ordered groups, which take a batch's records in many separate fetches. Then
+    /// every partly acquired batch is cut down, whatever its size.
     pub fn of(header: BatchHeader, acquired: impl Iterator<Item = Offsets>, is_sparse: bool) -> Option<Self> {
         if !is_sparse && header.total_len() <= LARGE_BATCH_BYTES {
             return None;
@@ -61,8 +64,8 @@ impl BatchExcerpt {
     }
 }
 
-/// Whether `excerpt`, read as a client would, has exactly the `acquired` offsets, except for the `gaps` of
-/// the source batch. Both lists are ascending.
+/// Whether the re-encoded batch `excerpt`, read as a client would, has exactly the `acquired` offsets, apart
+/// from `gaps`, the offsets that have no record in the original batch. Both lists are ascending.
 fn has_exactly(excerpt: &Batch, acquired: &[Offsets], gaps: &[Offsets]) -> bool {
     let is_gap = |offset: &Offset| {
         let first = gaps.partition_point(|gap| gap.end <= *offset);
@@ -75,7 +78,8 @@ fn has_exactly(excerpt: &Batch, acquired: &[Offsets], gaps: &[Offsets]) -> bool 
     records.map(|record| record.ok().map(|(offset, _)| offset)).eq(expected)
 }
 
-/// Encodes excerpts of batches, with a cache of decoded batches.
+/// Builds excerpts: batches that have only the records that a member has acquired from a stored batch. Caches
+/// the decoded batches for later fetches.
 pub(super) struct ExcerptEncoder {
     cache: Mutex<DecodedBatchCache>,
     pub decoders: Arc<Semaphore>,
@@ -88,7 +92,8 @@ impl Default for ExcerptEncoder {
 }
 
 impl ExcerptEncoder {
-    /// A batch with only the excerpt's records; `None` if the whole batch, `slice`, must be sent after all.
+    /// Encodes a new batch with only the acquired records, which `excerpt` lists, of the stored batch in
+    /// `slice`. Returns `None` if the whole stored batch must be sent after all.
     pub async fn encode(
         &self,
         partition: &Partition,
@@ -140,9 +145,10 @@ impl ExcerptEncoder {
             batch.restamp_append_time(header.max_timestamp);
         }
 
-        // Verify the excerpt, because a client acknowledges a missing acquired offset as a gap, which
-        // finishes the record. The fallback is the whole batch, which lacks no offset. Releasing the records
-        // instead would use up their delivery attempts if the next excerpt were wrong too.
+        // Check that the new batch has every acquired record. A client acknowledges a missing offset as a
+        // gap, and that record would never be delivered. On a mismatch, send the whole stored batch.
+        // Releasing the records instead would use up their delivery attempts if the next encoding were wrong
+        // too.
         if !is_wrong && !has_exactly(&batch, &excerpt.ranges, &gaps) {
             tracing::error!(topic = %partition.topic(), partition = %partition.id(), offset = %header.base_offset, "an excerpt of a batch differs from the acquired records; sending the whole batch");
             return None;
@@ -150,7 +156,8 @@ impl ExcerptEncoder {
         Some(batch.to_bytes())
     }
 
-    /// Decodes the offset gaps of the batch in `slice`, as a window without records.
+    /// Finds the offsets that have no record in the batch in `slice`, as after compaction. The result has
+    /// only those gaps, and no records.
     pub async fn decode_gaps(
         &self,
         partition: &Partition,
@@ -162,7 +169,7 @@ impl ExcerptEncoder {
         self.window(source.only_gaps(), slice, header.base_offset).await
     }
 
-    /// The decoded window that contains `offset`, from the cache if possible.
+    /// The decoded part (window) of the batch in `slice` that contains `offset`, from the cache if possible.
     async fn window(
         &self,
         source: DecodedBatchKey,
@@ -175,7 +182,8 @@ impl ExcerptEncoder {
         }
 
         let permit = Arc::clone(&self.decoders).acquire_owned().await;
-        // Another member's fetch may have decoded the window meanwhile.
+        // Look in the cache again: while this fetch waited for a permit, another fetch may have decoded the
+        // same records.
         if let Some(window) = cached() {
             return Some(window);
         }

@@ -28,13 +28,15 @@ const EXPIRIES_PER_PRUNING: usize = 1000;
 pub(super) async fn run(shares: &SharePartitionManager, services: &ShareServices) {
     let table = &*shares.table;
 
-    // The assignor assigns partitions with a backlog to further members of their group.
+    // Periodically tell the group coordinator which share partitions have a backlog, so that the assignor
+    // gives those partitions to more members of their group.
     let lend = async {
         let mut logs = BTreeMap::new();
         let mut partitions = 0;
         loop {
             tokio::time::sleep(INTERVAL + INTERVAL_PER_PARTITION * partitions).await;
-            // A group that panics again is quarantined, and so can't abort every check.
+            // Catch a panic, and try again at the next check. A group that causes repeated panics is
+            // quarantined (taken out of service), and so can't abort every check.
             let survey = find_backlogs(shares, services, &mut logs);
             partitions = services.groups.quarantine.catch_async(survey).await.unwrap_or(0);
         }
@@ -61,8 +63,9 @@ pub(super) async fn run(shares: &SharePartitionManager, services: &ShareServices
     tokio::join!(lend, expire);
 }
 
-/// Finds backlogs by comparing the states with the `logs` offsets of the last check, and then refreshes
-/// `logs`. Returns the number of states.
+/// Reports each share group's backlogs to the group coordinator: the records that were already in the log at
+/// the last check, and still wait for delivery. `logs` has each partition's offset range from the last check,
+/// and is refreshed for the next. Returns the number of share partitions examined.
 async fn find_backlogs(
     shares: &SharePartitionManager,
     services: &ShareServices,
@@ -95,8 +98,9 @@ async fn find_backlogs(
     count
 }
 
-/// Removes the records that wait behind an earlier record of their key from the backlogs. Keys aren't stored,
-/// so only the leaders know these records. A backlog stays whole if its leader doesn't report on it.
+/// For a key-ordered group, lowers each backlog to the records that another member could acquire, leaving out
+/// those that wait behind an earlier record of their key. The registry doesn't store keys, so this asks the
+/// partitions' leaders. A backlog stays unchanged if its leader doesn't report on it.
 async fn keep_free_records(
     shares: &SharePartitionManager,
     peers: &BrokerConnectionPool,
@@ -115,7 +119,8 @@ async fn keep_free_records(
     backlogs.retain(|_, records| *records > 0);
 }
 
-/// The records that further members could get, in each partition that `leader` delivers to `group`.
+/// Asks `leader` how many records of each partition it could deliver to additional members of the key-ordered
+/// `group`, because their keys aren't locked.
 async fn free_records(
     shares: &SharePartitionManager,
     peers: &BrokerConnectionPool,
@@ -149,7 +154,8 @@ async fn expire_if_abandoned(
     group: &GroupId,
     oldest: Timestamp,
 ) -> Option<()> {
-    // A redrive's group also stays if the group whose dead letters it redrives has configs.
+    // A redrive, which delivers a group's dead letters again, keeps its position in a helper group named
+    // after that group. Keep the helper group too if the original group has its own configs.
     let owner = group.as_str().strip_suffix(redrive::GROUP_SUFFIX).map(GroupId::new);
     if owner
         .iter()
@@ -166,19 +172,21 @@ async fn expire_if_abandoned(
 
     let mut finished = BTreeMap::new();
     for (key, state) in states {
-        // An unreadable state or an unresponsive leader keeps the group. Without a state, delivery has never
-        // begun.
+        // Don't expire the group if a state can't be read, or, below, if a partition's leader didn't respond.
+        // Skip a partition without a stored state, where delivery has never begun.
         let Some(stored) = state.ok()? else { continue };
 
-        // `runs` are the unfinished records before `end`, the offset that delivery has reached. The lag
-        // wouldn't do, since it omits deleted records that are yet to be counted.
+        // Keep the group if it has unfinished records: `runs` lists those before `end`, the offset that
+        // delivery has reached, and the log may have more after `end`. A lag of zero wouldn't prove enough,
+        // since the lag omits records that retention has deleted but that aren't counted as lost yet.
         if !stored.runs.is_empty() || stored.end < logs.get(&key)?.end {
             return None;
         }
         finished.insert(key, stored);
     }
 
-    // The call checks again, under the group's lock, that the group has been empty since `oldest`.
+    // A member may have joined meanwhile. So `expire_share_group` checks again, under the group's lock, that
+    // the group has been empty since the time `oldest`.
     let has_expired = services.groups.expire_share_group(group, oldest, paths, finished).await.ok()?;
     if !has_expired {
         return None;

@@ -7,7 +7,7 @@
 //!
 //! A former leader may still write after the read. The first write then fails, because it requires the
 //! version that was read, and nothing is delivered before that write. If a claim ends with `LOST`, the next
-//! fetch or sweep begins a new claim.
+//! fetch, or the background scan in `sweep`, begins a new claim.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,10 +29,10 @@ use crate::partition::remote_log::cold::{ColdReads, RemoteReadError};
 use crate::planted::Bug;
 use crate::tasks;
 
-/// The most claims that one registry request reads. Each may have a base of a few hundred KiB.
+/// The most share partitions whose states one registry request reads. Each state may have a few hundred KiB.
 const ROUND_CLAIMS: usize = 64;
-/// How long a claim whose disk hangs delays the next claim. The slow claim then finishes loading in the
-/// background.
+/// How long the loader waits for one share partition's disk reads before it goes on to the next share
+/// partition. The slow one, whose disk may hang, finishes loading in the background.
 const DISK_WAIT: Duration = Duration::from_millis(100);
 
 struct Nodes {
@@ -78,8 +78,8 @@ pub(super) async fn run(
                     if lines.take(Instant::now()) {
                         tracing::warn!(path = nodes.path, %error, "can't deliver to a share group; if this lasts, reset its offsets");
                     }
-                    // A write between the reads of the two nodes also gives `OtherBase`, so that error is
-                    // retried.
+                    // A large state is stored in two nodes, and `OtherBase` means that they don't match. A
+                    // write between the two reads can cause that too, so fail with the retriable `LOST`.
                     claim.end(if error == StoredError::OtherBase {
                         LOST
                     } else {
@@ -91,7 +91,8 @@ pub(super) async fn run(
     }
 }
 
-/// Reads each claim's nodes; `None` if the group coordinator has not created them.
+/// Reads the registry nodes that store each share partition's state. An entry is `None` if the group
+/// coordinator has not created that share partition's node.
 async fn read(
     registry: &Registry,
     claims: &[Arc<SharePartitionClaim>],
@@ -124,7 +125,8 @@ async fn read(
 }
 
 impl SharePartitionManager {
-    /// Activates a claim with the state that was read from `node`. Waits for the disk.
+    /// Puts a share partition into service with `stored`, the state that was read from the registry node at
+    /// `path`. Without a stored state, delivery starts as `share.auto.offset.reset` says. Blocks on disk I/O.
     pub fn activate(
         &self,
         claim: &Arc<SharePartitionClaim>,
@@ -171,7 +173,8 @@ impl SharePartitionManager {
     }
 }
 
-/// Applies `share.auto.offset.reset`.
+/// The offset at which a group without a stored state starts in this partition, according to
+/// `share.auto.offset.reset`.
 fn resolve_start(
     cold: &ColdReads,
     claim: &SharePartitionClaim,
@@ -198,15 +201,17 @@ fn fit(cold: &ColdReads, claim: &SharePartitionClaim, mut stored: Stored) -> Res
     let partition = &claim.partition;
     let mut end = partition.log().log_end();
 
-    // The log may have grown again since a truncation. As for a follower, the log agrees with the delivered
-    // records only up to its end offset for the last delivered record's epoch.
+    // The log may have been truncated and have grown again, so its end offset proves nothing. Use a
+    // follower's truncation check: the log still has the delivered records only up to the end offset of
+    // `end_epoch`, the leader epoch of the last delivered record.
     if stored.end_epoch > LeaderEpoch::NONE && stored.end_epoch < claim.epoch() {
         end = end.min(cold.epoch_end(partition, stored.end_epoch)?.1);
     }
 
     if end < stored.end {
-        // Truncate only on a confirmed leader: a leader that is about to hand over to a longer log doesn't
-        // know the true end.
+        // Cut the share state back only if this broker is confirmed as the current leader, and knows the high
+        // watermark. A leader that is about to hand over to a replica with a longer log would wrongly take
+        // the missing records as truncated.
         partition.leader.check_latest(claim.epoch()).or(Err(RemoteReadError::Pending))?;
         if !partition.replica.knows_high_watermark() {
             return Err(RemoteReadError::Pending);

@@ -12,12 +12,14 @@ use super::claim::SharePartitionClaim;
 use super::{SharePartitionManager, ShareSession, now};
 use crate::planted::Bug;
 
-/// The write may take the lock's duration divided by this number. The limit is tight, because the member
-/// counts on the whole duration, and the key's next record is delivered when the lock expires.
+/// Storing a fetch's record locks in the registry may take at most the lock duration divided by this number.
+/// The limit is tight, because the locks already run during the write, while the member counts on having the
+/// whole duration. When a lock expires, the key's next record may be delivered.
 const LOCK_PARTS: u32 = 10;
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
-/// The registry write that stores the locks of a [`ShareDelivery`].
+/// The registry write that stores the record locks of a [`ShareDelivery`], the records that one fetch has
+/// acquired in one partition.
 pub struct LockWrite {
     pub claim: Arc<SharePartitionClaim>,
     pub sequence: u64,
@@ -26,11 +28,12 @@ pub struct LockWrite {
 }
 
 impl ShareDelivery {
-    /// Restarts the locks' timers, and returns the write that must be durable before the response. A group
-    /// without key order needs no write.
+    /// Restarts the timeouts of the acquired records' locks, and requests a registry write that stores the
+    /// locks. That write must be durable before the fetch responds. A group without key order needs no write.
     ///
     /// # Errors
-    /// If the member has lost a lock already. The caller must then `take_back` the rest.
+    /// If the member has lost a lock already. The caller must then call `take_back`, which releases the other
+    /// records.
     pub fn store_locks(&self, session: &ShareSession) -> Result<Option<LockWrite>, ErrorCode> {
         let Some(claim) = &self.claim else { return Ok(None) };
         if Bug::SendsUnstoredLocks.is_planted() {
@@ -48,23 +51,27 @@ impl ShareDelivery {
         Ok(sequence.map(write))
     }
 
-    /// Empties a delivery that the member won't get, and makes its records available again.
+    /// Undoes the acquisition of records that won't be sent to the member after all: empties this result, and
+    /// makes its records available again.
     pub fn take_back(&mut self, session: &ShareSession) {
         let Self { claim, acquired, .. } = std::mem::take(self);
         if let Some(claim) = claim {
-            // An error means that the claim has ended, and its locks with it.
+            // This fails only if the share partition's in-memory state was dropped, and then its record locks
+            // are gone too.
             let _ = claim.change(|state| state.take_back(&session.member, &acquired));
         }
     }
 }
 
 impl LockWrite {
-    /// Waits until the write is durable. The error is `REQUEST_TIMED_OUT`, or why the claim has ended.
+    /// Waits until the registry has stored the record locks. Fails with `REQUEST_TIMED_OUT`, or with the
+    /// reason why the share partition's state was dropped.
     async fn wait(&self) -> Result<(), ErrorCode> {
         let waiting = self.claim.wait_until_durable(self.sequence, self.began);
         let outcome = timeout_at(self.began + self.timeout, waiting).await;
         match outcome {
-            // A suspended process may find the write durable, but only after the timeout.
+            // Check the elapsed time even after a success. If the process was suspended, the write can be
+            // found complete long after the timeout, when the record locks may be about to expire.
             Ok(result) if self.began.elapsed() <= self.timeout => result,
             _ => Err(ErrorCode::REQUEST_TIMED_OUT),
         }
@@ -72,8 +79,10 @@ impl LockWrite {
 }
 
 impl SharePartitionManager {
-    /// Waits until the deliveries of one response may be sent, and empties the deliveries whose locks weren't
-    /// stored in time. If the cause persists, the member's next fetch gets the error.
+    /// For a key-ordered group, waits until the registry has stored the locks of the records that one fetch
+    /// has acquired. `deliveries` has those records by partition. A delivery whose locks weren't stored in
+    /// time is emptied, and its records are released. No error is returned: if the cause persists, the
+    /// member's next fetch gets it.
     pub async fn wait_for_locks(
         &self,
         session: &ShareSession,
@@ -91,7 +100,8 @@ impl SharePartitionManager {
             }
         }
 
-        // A session that was closed meanwhile has released its records, and another member may have them.
+        // If the session was closed during the wait, don't send the records. Closing has released them, and
+        // another member may have them by now.
         if !durable.is_empty() && session.has_ended() {
             durable.into_iter().for_each(|delivery| delivery.take_back(session));
         }

@@ -1,6 +1,6 @@
 //! Delivers records to share groups (KIP-932). A partition's leader locks the delivered records, and keeps
 //! the state of unfinished records in the registry (decision 0052). The rules are in the pure crate
-//! `loggos_share`.
+//! `loggos_share`. A *claim* is one group's state of one partition, loaded on that partition's leader.
 //!
 //! | File | Job |
 //! |---|---|
@@ -73,12 +73,15 @@ pub use claim::{SharePartitionClaim, ShareRequestError};
 pub use lock_write::LockWrite;
 pub use session::{ShareSession, ShareSessionGuard};
 
-/// With key order, this many records of a partition may wait even if the group is over its memory budget.
-/// Healthy backlogs can exceed the budget, and one slow job must not stop its partition then.
+/// With key order, the broker reads records ahead, to find some whose key isn't locked. It may keep this many
+/// waiting records of a partition in memory even if the group is over its memory budget. An ordinary backlog
+/// can exceed the budget, and one slow record must not block all other keys of its partition then.
 const READ_AHEAD_MIN: i64 = 200;
-/// The timer resolution for locks and back-offs, and the pause before an ended claim is tried again.
+/// The timer resolution for record locks and retry back-offs. Also the pause before a share partition whose
+/// state was dropped can be loaded again.
 const TICK: Duration = Duration::from_millis(50);
-/// How often a busy claim records its metrics, and how long an unused claim is kept.
+/// How often a busy share partition updates its metrics, and how long an unused share partition stays in
+/// memory.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A partition from which share groups fetch, by topic id and partition.
@@ -97,20 +100,23 @@ pub struct ShareStatus {
 }
 
 impl ShareStatus {
-    /// The records of the log that were neither delivered nor read ahead.
+    /// The number of records up to the high watermark that the share partition hasn't reached: they were
+    /// neither delivered, nor read to learn their keys.
     pub fn unread(&self) -> i64 {
         loggos_share::len(&(self.status.end.max(self.partition.log_start())..self.partition.high_watermark()))
     }
 
-    /// With key order, the number of records that further members could acquire, as far as the keys are
-    /// known.
+    /// For a key-ordered group, the number of records that additional members could acquire now, because
+    /// their keys aren't locked. Records whose keys are not read yet count too, if there is room to read
+    /// them. `None` without key order.
     pub fn free(&self) -> Option<i64> {
         let order = self.status.order?;
         Some(order.free + if order.can_read_ahead { self.unread() } else { 0 })
     }
 }
 
-/// The receiving ends of the queues of claims whose states must be loaded from or written to the registry.
+/// The receiving ends of two queues of share partitions: those whose state must be loaded from the registry,
+/// and those with changes to write to the registry.
 pub struct ClaimReceivers {
     pub loads: mpsc::UnboundedReceiver<Arc<SharePartitionClaim>>,
     pub writes: mpsc::UnboundedReceiver<Arc<SharePartitionClaim>>,
@@ -129,12 +135,14 @@ pub(crate) struct ShareServices {
 pub struct SharePartitionManager {
     table: Arc<ReplicaManager>,
     cold: Arc<ColdReads>,
-    /// Whether a shutdown has begun to wait for outstanding acknowledgements.
+    /// Whether a shutdown has stopped the delivery to key-ordered groups, to wait for their outstanding
+    /// acknowledgements.
     drains_all: AtomicBool,
     is_stopping: AtomicBool,
     accounts: Mutex<BTreeMap<GroupId, Arc<ShareGroupAccount>>>,
     claims: Mutex<BTreeMap<ClaimKey, Arc<SharePartitionClaim>>>,
-    /// The queue of claims to load. A claim is queued at most once.
+    /// The share partitions whose state must be loaded from the registry. Each is queued at most once, which
+    /// bounds the queue.
     loads: mpsc::UnboundedSender<Arc<SharePartitionClaim>>,
     queues: Arc<ClaimContext>,
     sessions: session::ShareSessionCache,
@@ -181,7 +189,8 @@ impl SharePartitionManager {
         let services = Arc::new(services);
         let registry = &services.registry;
 
-        // Run the upkeep in a separate task, so that its scans delay no acknowledgement.
+        // Run the periodic scans of share groups in a separate task, so that they don't delay the registry
+        // writes that acknowledgements wait for.
         let mut upkeep = tokio::task::JoinSet::new();
         let shares = Arc::clone(&self);
         let own = Arc::clone(&services);
@@ -207,7 +216,8 @@ impl SharePartitionManager {
         self.is_stopping.store(true, Ordering::Release);
     }
 
-    /// Reports the counts that the timer has not reported yet, and the locks that are still held at shutdown.
+    /// At shutdown, adds each share partition's not yet reported record counts to the metrics and the log.
+    /// Also warns of the record locks that members of key-ordered groups still hold.
     pub(crate) fn report_at_shutdown(&self) {
         let claims = Vec::from_iter(self.claims.lock().values().cloned());
         for claim in claims {
@@ -216,7 +226,7 @@ impl SharePartitionManager {
         }
     }
 
-    /// The partitions that this broker delivers to `group`.
+    /// The delivery status of each of `group`'s share partitions that this broker leads and has loaded.
     pub fn statuses(&self, group: &GroupId) -> Vec<ShareStatus> {
         let claims: Vec<_> = {
             let all = self.claims.lock();
@@ -242,8 +252,8 @@ impl SharePartitionManager {
         claims.iter().filter(|claim| claim.is_current()).filter_map(status).collect()
     }
 
-    /// Returns the group's claim on the partition for this broker's current leadership. A new claim begins to
-    /// load.
+    /// Returns the share partition (claim) of `group` and `partition`. If there is none from this broker's
+    /// current leadership, creates one, and queues the loading of its state from the registry.
     pub fn claim(
         &self,
         group: &GroupId,
@@ -256,6 +266,7 @@ impl SharePartitionManager {
             return Ok(Arc::clone(claim));
         }
         if self.queues.quarantine.contains(&claim::subject(group, partition), Instant::now()) {
+            // This share partition is out of service for a while, because it has caused repeated panics.
             // Clients retry this error, as for an offline partition.
             return Err(ErrorCode::KAFKA_STORAGE_ERROR);
         }
@@ -276,8 +287,9 @@ impl SharePartitionManager {
         Ok(claim)
     }
 
-    /// The claim that acknowledgements apply to. Acknowledgements need no lease, because their write is
-    /// fenced.
+    /// Returns the already created share partition (claim), to apply acknowledgements to. Unlike a fetch,
+    /// this doesn't check the leader's lease: an acknowledgement is confirmed only after a conditional
+    /// registry write, which fails once a new leader has taken over the state.
     pub fn existing_claim(
         &self,
         group: &GroupId,
@@ -301,11 +313,13 @@ impl SharePartitionManager {
         )
     }
 
-    /// Updates a claim's policy if the group's configs or its memory shortage may have changed.
+    /// Applies the group's configs to a share partition again if they may have changed, or if the group has
+    /// crossed its memory budget in either direction.
     fn configure(&self, claim: &Arc<SharePartitionClaim>) {
         let limit = self.table.configs().loggos_share_state_max_bytes;
-        // One version covers both: the view's version in the upper bits, and the memory shortage in the
-        // lowest bit.
+        // Combine both inputs into one number, so that one comparison detects a change of either: the cluster
+        // metadata's version in the upper bits, and whether the group is over its memory budget in the lowest
+        // bit.
         let version =
             2 * self.table.view().version + u64::from(self.queues.memory.check(&claim.account, limit));
         if claim.configured_at.swap(version, Ordering::Relaxed) != version {
@@ -344,7 +358,8 @@ impl SharePartitionManager {
         }
     }
 
-    /// Visits each claim whose timer is due. A claim without unfinished records has no timer.
+    /// Runs the timed work, such as lock expiry and writing dead letters, of each share partition whose timer
+    /// is due. A share partition with nothing to do sets no timer, and so costs nothing here.
     async fn run_timer(&self, mut letters: DeadLetters) {
         loop {
             let max_wait = self.excerpts.expire().unwrap_or(Duration::MAX);
@@ -355,7 +370,9 @@ impl SharePartitionManager {
         }
     }
 
-    /// Runs a claim's timed work, and passes the claim to `write_letters`.
+    /// Runs the timed work of the share partition `key`: applies config changes, expires record locks, and
+    /// calls `write_letters` to start writing its dead letters. Unloads the share partition instead if it is
+    /// no longer needed.
     pub fn visit(&self, key: &ClaimKey, write_letters: &mut dyn FnMut(&Arc<SharePartitionClaim>)) {
         if let Some(claim) = self.retain_claim(key) {
             claim.contain(|| {
@@ -368,8 +385,9 @@ impl SharePartitionManager {
         }
     }
 
-    /// After each new view, triggers the timers of the claims that a new leader or config may affect, without
-    /// waiting for their next fetch.
+    /// After each change of the cluster metadata, fires the timers of the share partitions that are busy or
+    /// that this broker no longer leads. They then react to a new leader or config without waiting for their
+    /// next fetch.
     async fn follow_views(&self) {
         let mut applied = self.table.applied();
         while applied.changed().await.is_ok() {
@@ -382,12 +400,13 @@ impl SharePartitionManager {
         }
     }
 
-    /// Returns the claim for `key`, or removes the claim if it has ended, belongs to an earlier leadership,
-    /// or is idle and unused.
+    /// Returns the share partition for `key` if it is still needed. Otherwise removes it, and returns `None`:
+    /// its state was dropped, it belongs to an earlier leadership, or it is idle and unused.
     fn retain_claim(&self, key: &ClaimKey) -> Option<Arc<SharePartitionClaim>> {
         let mut claims = self.claims.lock();
         let claim = claims.get(key)?;
-        // Sessions and queues hold references. Under the lock, nobody can clone a new reference from the map.
+        // Sessions and queues hold clones of the `Arc`, so a count of 1 means that only the map refers to
+        // this share partition. The count can't rise meanwhile, since the map is locked.
         let is_unused = Arc::strong_count(claim) == 1 && claim.is_idle() && !claim.has_ended();
         if !is_unused && !claim.has_ended() && claim.is_current() {
             return Some(Arc::clone(claim));
@@ -400,7 +419,8 @@ impl SharePartitionManager {
         if !is_unused && code == claim::LOST {
             self.sweep_again(&claim.partition);
         }
-        // End the claim, so that no session keeps using it: the broker may lead again in the same epoch.
+        // Drop the state explicitly, so that no session that still refers to it keeps using it. A session's
+        // epoch check isn't enough, since this broker may lead again in the same leader epoch.
         claim.end(code);
         None
     }

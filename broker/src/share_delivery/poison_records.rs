@@ -3,8 +3,8 @@
 //! prefetched records. So a member that holds a suspect gets no other record from any partition of this
 //! broker.
 //!
-//! Other brokers may still give that member records. To limit the harm, brokers take turns at the extra
-//! attempts.
+//! Other brokers may still give that member records. To limit the harm, brokers deliver their suspects in
+//! different time slots when they grant the extra attempts of `loggos.share.extra.attempts`.
 
 use std::sync::Arc;
 
@@ -17,7 +17,9 @@ use super::session::ShareSession;
 use crate::partition::remote_log::cold::RemoteReadError;
 
 impl SharePartitionManager {
-    /// Fills a delivery, unless the member holds a suspect, or must first finish its records to get one.
+    /// Acquires records into `delivery`, but keeps a suspected poison record apart from all others. Acquires
+    /// nothing while the member holds such a record. If such a record is next, the member gets nothing more
+    /// until it has finished its other records.
     pub(super) async fn fill_isolating_suspects(
         &self,
         session: &ShareSession,
@@ -30,8 +32,9 @@ impl SharePartitionManager {
             return Ok(());
         }
 
-        // Assume at first that the member holds records: finding out takes a scan of all locks, which is done
-        // only if a suspect is next.
+        // Only a member that holds no record may get a suspected poison record. Finding out takes a scan of
+        // all locks, so first assume that the member holds records. Scan, and acquire again, only if a
+        // suspected poison record turns out to be next.
         budget.portion.may_hold_records = true;
         let mut filled = self.fill(session, claim, budget, delivery).await;
         if budget.portion.suspect == Some(Suspect::Next) && !session.holds_records() {

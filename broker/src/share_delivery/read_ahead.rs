@@ -15,20 +15,23 @@ use super::{SharePartitionManager, now};
 use crate::partition::remote_log::cold::RemoteReadError;
 use crate::planted::Bug;
 
-/// One step decodes whole batches until it has this many records.
+/// Keys are read from the log in steps. One step decodes whole batches until it has this many records.
 const STEP_RECORDS: usize = 1000;
-/// After this many steps, a fetch acquires the available records, and leaves further keys to the next fetch.
-/// Otherwise the first job in a backlog of large records would wait until gigabytes are read.
+/// After this many reads of keys from the log, a fetch stops reading if it has found any record to acquire,
+/// and leaves further keys to the next fetch. Otherwise, in a backlog of large records, the first delivery
+/// would wait until gigabytes are read.
 const STEPS_WHILE_FREE: usize = 8;
-/// The most records that a step decodes from one batch: as many as may wait in a share partition.
+/// The most records whose keys are decoded from one batch at a time. Equals the most records that a share
+/// partition can keep waiting in memory.
 const BATCH_RECORDS_MAX: usize = WAITING_MAX as usize;
-// A partly decoded batch must end its step, or its remainder would be mistaken for a gap before the next
-// batch.
+// Decoding stops after a batch once `STEP_RECORDS` keys are read. This ensures that it also stops after a
+// batch that was cut off at `BATCH_RECORDS_MAX`. Otherwise the rest of that batch would be mistaken for
+// offsets without records, and be skipped.
 const _: () = assert!(BATCH_RECORDS_MAX >= STEP_RECORDS);
 
 type Keys = Vec<(Offset, Option<KeyHash>)>;
 
-/// The record keys that one step has decoded.
+/// The record keys that were decoded from one read of the log.
 #[derive(Default)]
 struct DecodedKeys {
     batches: Vec<KeyedBatch>,
@@ -37,15 +40,17 @@ struct DecodedKeys {
 }
 
 impl SharePartitionManager {
-    /// Reads keys until a fetch finds enough available records, given that `sessions` share the partition, or
-    /// until no more records may wait.
+    /// Reads the keys of further records into the share partition's state, until the fetch has enough records
+    /// whose keys aren't locked, or the state has no room for more. `sessions` is the number of share
+    /// sessions among which the available records are divided.
     pub(super) async fn read_ahead(
         &self,
         claim: &Arc<SharePartitionClaim>,
         sessions: usize,
         budget: &mut ShareFetchBudget,
     ) -> Result<(), RemoteReadError> {
-        // A new record wakes all fetches. The lock lets one fetch read the record's key for all.
+        // A new record wakes all waiting fetches of the partition. With this lock, only the first reads the
+        // record's key from the log, and the others find it in the state.
         let _reader = claim.key_reader.lock().await;
 
         let portion = budget.portion;
@@ -83,10 +88,11 @@ impl SharePartitionManager {
     }
 }
 
-/// Decodes the first batches of a window. Waits for the disk.
+/// Decodes the record keys in the first batches of `window`, the result of one log read. Blocks on disk I/O.
 ///
-/// The state finishes each offset that the result covers without a record. So a `KeyedBatch` covers only
-/// decoded offsets, from the end of the previous batch or from the window's offset.
+/// The share partition skips for good each offset that is in a `KeyedBatch`'s range but not among its
+/// records. So a range ends where decoding has stopped. It starts at the end of the previous range, or at the
+/// offset of the read.
 fn decode(window: &ReadWindow) -> Result<DecodedKeys, ErrorCode> {
     let mut decoded = DecodedKeys::default();
     let mut position = window.offset;
@@ -101,8 +107,8 @@ fn decode(window: &ReadWindow) -> Result<DecodedKeys, ErrorCode> {
             batch.check_crc().map_err(|_| window.invalidate())?;
 
             if let Err(error) = read_keys(&batch, position, &mut records) {
-                // The batch's remaining records are delivered without key order, since a member may be able
-                // to decode them.
+                // The batch can't be decoded from here on. Add its remaining offsets without keys, so that
+                // they are delivered in no particular order: a member may still be able to decode them.
                 let first = records.last().map_or(position.max(header.base_offset), |(last, _)| last.next());
                 let rest =
                     (first.raw()..header.next_offset().raw()).map(|offset| (Offset::new(offset), None));

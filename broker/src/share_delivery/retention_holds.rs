@@ -1,5 +1,6 @@
-//! Tells the partitions, before each retention check, which records share groups still need. The groups'
-//! start offsets come from the registry, so a hold works without members, and follows a reset of the offsets.
+//! Tells the partitions, before each retention check, which records share groups still need, so that
+//! retention keeps them (a *hold*). The groups' start offsets come from the registry, so a hold works while a
+//! group has no members, and follows a reset of the offsets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,8 +19,8 @@ use crate::partition::retention_holds::RetentionHold;
 use crate::partition::{Partition, ReplicaManager};
 use crate::tasks;
 
-/// After this time, retention continues without the unread states, and keeps every record that their groups
-/// may hold.
+/// The time limit for reading the share groups' start offsets from the registry. Retention then continues,
+/// and assumes that a group whose offsets weren't read needs every record.
 const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn refresh(registry: &Registry, table: &ReplicaManager, partitions: &[Arc<Partition>]) {
@@ -66,7 +67,8 @@ pub(crate) async fn refresh(registry: &Registry, table: &ReplicaManager, partiti
     }
 }
 
-/// Those of the `local` partitions whose retention waits for a group with this `config`.
+/// Those of the `local` partitions in which retention must keep a share group's unprocessed records, because
+/// the group's `config` lists their topic in `loggos.share.retention.hold.topics`.
 pub fn held_partitions(
     config: &GroupConfig,
     table: &ReplicaManager,
@@ -77,8 +79,9 @@ pub fn held_partitions(
     ids.filter_map(|id| Some((id, local.get(&id)?.clone()))).collect()
 }
 
-/// A group's retention hold on one partition; `None` if the group needs no record there. `states` is `None`
-/// if the group's states couldn't be read.
+/// The offset from which retention must keep the records of the partition `key` for a share group, with the
+/// group's limits on age and size. `None` if the group needs no record there. `states` has the group's stored
+/// share states, and is `None` if they couldn't be read.
 pub fn hold_on(
     key: SharePartitionKey,
     group: &GroupId,
@@ -90,11 +93,12 @@ pub fn hold_on(
         // The group has no state in this partition.
         Some(None) => return None,
         Some(Some(Ok(None))) if matches!(config.share_auto_offset_reset, OffsetReset::Latest) => {
-            // The group has yet to start, and will skip the existing records.
+            // The group has no start offset yet, and will start at the latest offset. So it needs none of the
+            // existing records.
             return None;
         }
         Some(Some(Ok(Some(stored)))) => stored.start(),
-        // The start is unknown, so the group may need every record.
+        // The group's start offset is unreadable or not chosen yet, so the group may need every record.
         _ => Offset::ZERO,
     };
 

@@ -22,7 +22,8 @@ use crate::partition::purgatory::FetchWatch;
 use crate::partition::remote_log::cold::RemoteReadError;
 use crate::planted::Bug;
 
-/// A session may name this many partitions more than the broker has replicas.
+/// A share session may list at most this many partitions more than this broker has replicas. That bounds the
+/// memory for partitions that don't exist here.
 const UNKNOWN_PARTITIONS_MAX: usize = 1000;
 
 /// This broker's share sessions, by group and member.
@@ -31,10 +32,12 @@ pub(super) type ShareSessionCache = Mutex<HashMap<(GroupId, MemberId), Arc<Share
 #[derive(Default)]
 struct Entry {
     claim: Option<ClaimAttachment>,
-    /// Whether the partition has left the session, and stays only because the member may hold records.
+    /// Whether the client has removed this partition from the session. The entry stays only because the
+    /// member may still hold records there, which must be released when the session ends.
     is_forgotten: bool,
     last_error: Option<ErrorCode>,
-    /// The view's `group_configs_read_at` when the session last attached to the partition's claim.
+    /// Identifies the version of the group's configs with which the session last attached to this share
+    /// partition. If the cluster metadata's `group_configs_read_at` differs, the session attaches again.
     configs_read_at: Option<u64>,
 }
 
@@ -69,8 +72,9 @@ pub struct ShareSessionGuard {
 
 impl Drop for ShareSessionGuard {
     fn drop(&mut self) {
-        // A broker that stops, or whose disk has failed or hangs, closes connections itself, which is not the
-        // member's fault.
+        // Decide whether the closed connection counts against the member's records as a failed delivery. It
+        // doesn't if the broker is stopping, or has a hung disk or only failed disks, since the broker then
+        // closes connections itself.
         let dirs = &self.shares.table.dirs().open;
         let is_own_doing = (self.shares.is_stopping.load(Ordering::Acquire)
             && !Bug::CountsOwnStop.is_planted())
@@ -97,8 +101,9 @@ impl SharePartitionManager {
             return Err(ShareRequestError::new(ErrorCode::SHARE_SESSION_LIMIT_REACHED, message));
         }
 
-        // The new session fetches only the partitions that it names, but must release the old session's
-        // records when it ends.
+        // Take over the partitions of the member's old session, but marked as forgotten. The new session then
+        // fetches only the partitions that it names, and still releases the records from the old session when
+        // it ends.
         let replaced = sessions.get(&key);
         let suspect = replaced.and_then(|replaced| replaced.state.lock().suspect);
         let mut entries = replaced.map(|replaced| replaced.end()).unwrap_or_default();
@@ -183,16 +188,18 @@ impl SharePartitionManager {
         Ok(())
     }
 
-    /// The claim from which a session may acquire now. Acquiring needs the lease, or else a replaced leader
-    /// would keep delivering records that its successor has finished.
+    /// Returns the share partition (claim) from which `session` may acquire records now, or `Pending` if the
+    /// fetch has to wait. Requires this broker's lease on its leaderships, or else a replaced leader would
+    /// keep delivering records that were already acknowledged to its successor.
     pub(super) fn ready_claim(
         &self,
         session: &ShareSession,
         partition: &Arc<Partition>,
     ) -> Result<Arc<SharePartitionClaim>, RemoteReadError> {
-        // A paused group's members keep their sessions while the offsets are reset, and a claim notices a
-        // reset only when writing. So nothing is delivered during a pause, and a session attaches again after
-        // any change of the group's configs, which makes the claim write.
+        // Deliver nothing while the group is paused. Its offsets may be reset during a pause, while its
+        // members keep their sessions, and the loaded state notices a reset only when its next registry write
+        // fails. So after any change of the group's configs, such as the end of a pause, the session attaches
+        // again below, which forces such a write.
         let view = self.table.view();
         if view.group_paused_until(&session.group, clock::now).is_some() {
             return Err(RemoteReadError::Pending);
@@ -214,8 +221,9 @@ impl SharePartitionManager {
 
         let ClaimAttachment { claim, sequence } = entry.claim.as_ref().ok_or(RemoteReadError::Pending)?;
 
-        // Wait for the attachment's write, whose success shows that the group's offsets were not reset before
-        // this session attached. A lost claim is replaced at the next call.
+        // Deliver only after the registry write that attaching has requested. Its success shows that the
+        // group's offsets were not reset before this session attached. With `LOST`, the in-memory state was
+        // dropped, and the next call loads it again.
         match claim.durable() {
             Ok(durable) if durable >= *sequence => Ok(Arc::clone(claim)),
             Ok(_) | Err(LOST) => Err(RemoteReadError::Pending),
@@ -234,8 +242,9 @@ impl ShareSession {
         let first = state.turn.checked_rem(keys.len()).unwrap_or(0);
         keys.rotate_left(first);
 
-        // Put the suspected poison record's partition first: a member that first got other records would
-        // never be free for that record.
+        // If a suspected poison record is next in a partition, put that partition first. Only a member that
+        // holds no other record may get such a record, which would never happen if other partitions were
+        // served first.
         if let Some((suspects_key, Suspect::Next)) = state.suspect {
             keys.sort_by_key(|key| *key != suspects_key);
         }
@@ -257,7 +266,8 @@ impl ShareSession {
     pub(super) fn holds_suspect(&self) -> bool {
         let Some((_, Suspect::Taken)) = self.state.lock().suspect else { return false };
 
-        // Any held record is the suspect: the member held nothing before, and has acquired nothing since.
+        // If the member holds any record, that is the suspected poison record: the member held nothing when
+        // it acquired that record, and has been given nothing since.
         let holds_suspect = self.holds_records();
         if !holds_suspect {
             self.state.lock().suspect = None;
@@ -270,7 +280,7 @@ impl ShareSession {
         self.held_partitions().next().is_some()
     }
 
-    /// The claims in which the member holds a record.
+    /// The share partitions in which the member holds an acquired record.
     fn held_partitions(&self) -> impl Iterator<Item = Arc<SharePartitionClaim>> {
         let claim_of = |entry: &Entry| entry.claim.as_ref().map(|attached| Arc::clone(&attached.claim));
         let claims = Vec::from_iter(self.state.lock().entries.values().filter_map(claim_of));
@@ -291,7 +301,8 @@ impl ShareSession {
     }
 
     fn attach(&self, claim: Arc<SharePartitionClaim>) -> ClaimAttachment {
-        // A woken fetch checks all its partitions, so they share the token 0.
+        // Register to be woken by new records, replacing any earlier registration. The token that would
+        // identify the partition is always 0, since a woken share fetch checks all its partitions.
         claim.partition.unwatch(&self.watch, 0);
         claim.partition.watch(&self.watch, 0, false);
         claim.attach(&self.watch)
@@ -312,9 +323,11 @@ impl ShareSession {
             sessions.remove(&key);
         }
 
-        // Release under the lock, so that the release can't affect records of the member's next session.
+        // Release the member's records while `sessions` is still locked. The member then can't open a new
+        // session meanwhile, whose records this would release too.
         for attached in self.end().into_values().filter_map(|entry| entry.claim) {
-            // This fails only for a claim that is loading or has ended, in which the member holds no record.
+            // This fails only if the share partition's state is still loading or was dropped, and then the
+            // member holds no record there.
             let _ = attached.claim.change(|state| state.release_all(&self.member, end, now()));
         }
     }

@@ -20,16 +20,18 @@ const EARLIEST: i64 = -2;
 const LATEST: i64 = -1;
 /// The most nodes that one registry request reads.
 const READS: usize = 128;
-/// The most attempts to read a state whose leader keeps replacing the base node.
+/// The most attempts to read a large share state, which is stored in two registry nodes. An attempt fails if
+/// the leader rewrites the nodes between the two reads.
 const ATTEMPTS: usize = 5;
 
-/// A group's stored states by partition. A state is `None` until its start offset is resolved. A partition
-/// without a node is left out.
+/// A share group's states in the registry, by partition. A state is `None` until a leader has chosen its
+/// start offset. A partition without a registry node is left out.
 pub(crate) type StoredShareStates = BTreeMap<SharePartitionKey, Result<Option<Stored>, StoredError>>;
 /// Partition ids, grouped by topic id.
 pub(super) type PartitionsByTopic = BTreeMap<TopicId, Vec<PartitionId>>;
 
-/// Those of `groups` that have had share partitions.
+/// Those of `groups` that have a registry node for share partitions' states, which shows that they are or
+/// were share groups.
 pub(super) async fn share_groups(
     session: &Session,
     groups: &[GroupId],
@@ -42,7 +44,8 @@ pub(super) async fn share_groups(
     Ok(found)
 }
 
-/// Reads a group's states in `partitions`, whichever brokers lead them.
+/// Reads a share group's stored states for `partitions` from the registry, whichever brokers lead those
+/// partitions.
 pub(super) async fn of_group(
     session: &Session,
     group: &GroupId,
@@ -57,7 +60,8 @@ pub(super) async fn of_group(
     read(session, &paths).await
 }
 
-/// Reads states that include every acknowledgement confirmed so far.
+/// Reads the share states at `paths` from the registry. Syncs first, so that the states include every
+/// acknowledgement that was confirmed to a client before this call.
 pub(crate) async fn read(
     session: &Session,
     paths: &[(SharePartitionKey, String)],

@@ -27,17 +27,18 @@ loggos_metrics::declare! {
 
 const ROUND_NODES_MIN: usize = 48;
 const ROUND_NODES: usize = 512;
-/// A round takes no more writes once it has this many bytes.
+/// Writes of share states are batched into one registry `multi`, a *round*. A round takes no more writes once
+/// it has this many bytes.
 const ROUND_BYTES: usize = 64 << 10;
-/// The node writes per second that all brokers share, so that the registry has time left for leases and
-/// elections.
+/// The limit on writes of share states to the registry, in nodes per second, which the brokers divide
+/// equally. The limit leaves the registry time for session keep-alives and leader elections.
 const CLUSTER_BUDGET: f64 = 40_000.0;
-/// A shorter pause for the rate limit is carried over to the next round, since a timer can't wait that
-/// briefly.
+/// If the rate limit asks for a shorter pause than this, the writer doesn't sleep, since a timer can't wait
+/// that briefly. The owed time adds to the pause after the next write.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A claim's write that waits for the registry's response.
+/// A write of one share partition's state, which waits for the registry's response.
 struct PendingStateWrite {
     claim: Arc<SharePartitionClaim>,
     write: Write,
@@ -81,8 +82,8 @@ pub(super) async fn run(
             }
         }
 
-        // Offset commits wait behind a round, so keep rounds only a little larger than the budget needs at
-        // this latency.
+        // Size the next `multi`. Offset commits queue behind it in the registry, so keep it small: 1.5 times
+        // the nodes that `CLUSTER_BUDGET` allows in the time that this `multi` took.
         round_nodes = ((1.5 * CLUSTER_BUDGET * began.elapsed().as_secs_f64()) as usize)
             .clamp(ROUND_NODES_MIN, ROUND_NODES);
         WRITE_SECONDS.handle().record(began.elapsed().as_secs_f64());
@@ -96,8 +97,8 @@ pub(super) async fn run(
     }
 }
 
-/// Sends a round once, and removes the writes whose outcome is then known. A repetition is safe, because each
-/// write needs its node's version.
+/// Sends the writes in `round` as one `multi`, and removes those whose outcome is then known. Sending the
+/// rest again is safe, because each write is conditional on its node's version.
 async fn attempt(registry: &Registry, round: &mut Vec<PendingStateWrite>) -> Result<(), RegistryError> {
     let session = registry.session();
     let mut ops = Vec::new();
@@ -116,15 +117,18 @@ async fn attempt(registry: &Registry, round: &mut Vec<PendingStateWrite>) -> Res
         Err(error) => return Err(error),
     };
 
-    // An earlier attempt may have succeeded without a response, and other nodes may have changed as well.
+    // The `multi` was refused, but the error names only one operation. Read all nodes to learn each write's
+    // outcome: an earlier attempt may have succeeded without a response, and other nodes may have been
+    // changed too.
     session.sync().await?;
     let paths: Vec<_> = round.iter().map(|pending| pending.path.clone()).collect();
     let nodes = session.get_many(&paths).await?;
     for (at, (pending, node)) in std::mem::take(round).into_iter().zip(nodes).enumerate() {
         match pending.write.outcome(node.as_ref().map(|node| (node.version, &node.data[..]))) {
             Outcome::Written => pending.claim.written(pending.write.sequence),
-            // The refused write is never repeated, even if its node is unchanged, as after a failed check of
-            // the leadership. So each refusal shortens the round.
+            // Retry the writes that failed only because they shared the `multi` with the refused write. Never
+            // retry the refused write, even if its node is unchanged, as after a failed leadership check. So
+            // each refusal removes a write, and the retries end.
             Outcome::NotWritten if at != refused && pending.claim.is_current() => round.push(pending),
             Outcome::NotWritten | Outcome::Fenced => pending.claim.end(LOST),
         }
@@ -136,7 +140,8 @@ impl PendingStateWrite {
     fn ops(&self) -> impl Iterator<Item = Op> {
         let Self { claim, write, path } = self;
         let node = Op::Set { path: path.clone(), data: write.node.clone(), version: Some(write.version) };
-        // The base needs no version, because it changes only in one `multi` with its node.
+        // A large state keeps its snapshot in a child node, the base. Writes to the base need no version
+        // check, because they are always in one `multi` with the version-checked write of the parent node.
         let base = match &write.base {
             BaseChange::None => None,
             BaseChange::Create(data) => Some(Op::create(path::share_base(path), data.clone())),
@@ -151,12 +156,14 @@ impl PendingStateWrite {
 }
 
 impl SharePartitionClaim {
-    /// The condition on `write` that this broker still leads. Only the first write needs the condition: that
-    /// write raises the node's version, which fences the writes of every earlier leader.
+    /// The registry operation that makes `write` fail unless this broker still leads the partition. Only a
+    /// leader's first write of the share state needs that check: the write raises the node's version, which
+    /// fences the writes of every earlier leader.
     pub fn leadership_check(&self, write: &Write) -> Option<Op> {
         write.is_claim.then(|| {
             let role = self.partition.replica.role();
-            // A claim of an earlier epoch must fail, so ask for a version that no node has.
+            // If this share state is from an earlier leadership, the check must fail. So require a version
+            // that the partition's state node never has.
             let version = if role.leader_epoch == self.epoch() { role.version } else { i32::MAX };
             Op::Check { path: path::state(self.partition.topic(), self.partition.id()), version }
         })

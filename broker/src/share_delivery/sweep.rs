@@ -24,9 +24,10 @@ use super::{SharePartitionManager, ShareServices};
 use crate::partition::Partition;
 use crate::planted::Bug;
 
-/// The pause before each sweep, which outlasts a small failover.
+/// The pause before each scan of the share groups' stored states. It lets a small failover finish first.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The pause after a sweep, for each group that the sweep has examined.
+/// After a scan of the share groups' stored states, the next scan waits this long for each group that was
+/// examined. That limits the load on the registry.
 const PAUSE_PER_GROUP: Duration = Duration::from_millis(2);
 const LIST_GROUPS_VERSION: i16 = 5;
 
@@ -56,7 +57,8 @@ pub(super) async fn run(shares: &SharePartitionManager, services: &ShareServices
     }
 }
 
-/// Lists at least the share groups that the live brokers coordinate; `None` unless all brokers respond.
+/// Lists the share groups by asking each live broker for those that it coordinates. The list may include
+/// other groups too. `None` unless all brokers respond.
 async fn list_groups(shares: &SharePartitionManager, services: &ShareServices) -> Option<Vec<GroupId>> {
     let mut groups = services.groups.share_group_ids().await.ok()?;
 
@@ -74,7 +76,9 @@ async fn list_groups(shares: &SharePartitionManager, services: &ShareServices) -
     Some(groups)
 }
 
-/// Sweeps `partitions`, and refreshes the set of `known` share groups. Returns the number of groups examined.
+/// Reads every share group's stored state for `partitions`, and loads the states that have records deleted by
+/// retention, or dead letters to write. `known` has the share groups of the last call, and is refreshed.
+/// Returns the number of groups examined.
 async fn sweep(
     shares: &SharePartitionManager,
     services: &ShareServices,
@@ -88,7 +92,8 @@ async fn sweep(
         Some(groups) => groups,
         None => services.registry.groups().group_ids().await?,
     };
-    // Include the known groups, since a group that is moving to another coordinator may be in no listing.
+    // Also check the groups that the last scan found (`known`), since no broker may list a group while it
+    // moves to another coordinator.
     let session = services.registry.session();
     let all = Vec::from_iter(&BTreeSet::from_iter(listed) | &*known);
     *known = states::share_groups(session, &all).await?;
@@ -124,14 +129,15 @@ impl SharePartitionManager {
             }
 
             partition.swept_start.store(start, Ordering::Release);
-            // No group has anything to do in a partition that never had a record.
+            // Skip a partition that never had a record: no share group can have deleted records or dead
+            // letters there.
             partition.log().log_end().raw() > 0
         });
         partitions
     }
 
-    /// Claims a stored state that has deleted records or unwritten dead letters. The claim's timer does the
-    /// work.
+    /// Loads the share partition if its `stored` state has records that retention has deleted, or dead
+    /// letters to write. Once loaded, its timer counts the deleted records and writes the dead letters.
     pub fn sweep(&self, group: &GroupId, partition: &Arc<Partition>, stored: &Stored) {
         if stored.needs_leader(partition.log_start()) && !Bug::NeverSweeps.is_planted() {
             match self.claim(group, partition) {
@@ -142,7 +148,8 @@ impl SharePartitionManager {
     }
 
     pub(super) fn sweep_again(&self, partition: &Partition) {
-        // No log starts at -1, so `take_unswept` returns the partition again.
+        // Reset the log start offset that the last scan saw. No log starts at -1, so `take_unswept` sees a
+        // change, and returns the partition for another scan.
         partition.swept_start.store(-1, Ordering::Release);
         self.table.log_starts.notify_one();
     }
