@@ -30,7 +30,8 @@ loggos_metrics::declare! {
 const STEP_BYTES: usize = 1 << 20;
 /// The pause between attempts while a move waits for the throttle, a disk or the registry.
 const PAUSE: Duration = Duration::from_millis(50);
-/// How long a leader's switch waits for the followers, both before and after the switch.
+/// When a leader replica switches over to its copy in the new log directory: the longest wait for the
+/// followers to fetch all records before the switch, and again for the copy to accept appends after it.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The task that moves replicas into the log directory `target`.
@@ -93,15 +94,16 @@ impl LogDirMover {
             .extract_if(.., |key, one| !requested.contains_key(key) || one.partition.is_closed())
             .collect();
         for (_, copying) in ended {
-            // Ignore the result: discarding can fail only for a complete copy, and this copy is incomplete.
+            // Ignore the result. Discarding a future log can fail only once it has been finalized for the
+            // switch-over, and this one was still being copied.
             let _ = copying.run(FutureLog::discard).await;
         }
 
         for &key in requested.keys() {
             match self.table.get_by_id(key.0, key.1) {
                 _ if copies.contains_key(&key) => {}
-                // The replica is assigned here but not open: its recovery is pending, or it is switching to
-                // another directory.
+                // The replica is assigned to this broker but not open: its recovery is pending, or it is
+                // switching to another directory. Keep the request for a later call.
                 None if self.table.is_assigned(&self.table.view(), key.0, key.1) => {}
                 Some(partition) if !self.target.owns(partition.log()) => {
                     let target = Arc::clone(&self.target);
@@ -125,16 +127,17 @@ impl LogDirMover {
         let rate = self.table.configs().replica_alter_log_dirs_io_max_bytes_per_second as f64;
 
         self.table.may_move(partition)
-            // Require the lease, because after its switch a leader must write a new epoch to the registry.
+            // Copy only while the broker has its lease, and so a working registry session. A leader replica
+            // that has moved can't lead again until it has written a new leader epoch to the registry.
             && self.table.lease().holds(clock::moment())
             && self.throttle.lock().has_token(rate, Instant::now())
     }
 
-    /// Copies some batches, and switches to the copy once it has caught up. Returns whether the replica has
-    /// moved.
+    /// Copies the next batches to the future log. Once that has caught up, replaces the source log with it.
+    /// Returns whether the move is finished.
     async fn step(&self, copying: &mut ReplicaCopy) -> Result<bool, LogError> {
-        // Give up if either directory has failed. A failed source directory could not delete its log after
-        // the switch.
+        // Give up if either log directory has failed. Even a readable source won't do: the move ends by
+        // deleting the source log, which a failed directory can't do.
         if let Some(error) =
             self.table.dirs().of(copying.partition.log()).failure().or_else(|| self.target.failure())
         {
@@ -160,8 +163,9 @@ impl LogDirMover {
             return Ok(false);
         }
         if !copying.has_caught_up {
-            // Checkpoint now, so that the checkpoint during the switch, which blocks appends, has little to
-            // do.
+            // The future log has just caught up. Checkpoint the target directory now, while appends continue.
+            // The switch-over to the future log blocks appends and needs a checkpoint too, which then has
+            // little left to flush.
             let target = Arc::clone(&self.target);
             blocking(LogError::Closed, move || target.checkpoint()).await?;
             copying.has_caught_up = true;
@@ -180,8 +184,8 @@ impl LogDirMover {
         Ok(true)
     }
 
-    /// Switches a leader replica while its producers are paused, so that no request fails unless the
-    /// followers lag.
+    /// Replaces a leader's log with its caught-up future log. Produce requests are held back meanwhile, so
+    /// that none fails unless the followers lag.
     async fn switch_leader(&self, copying: &ReplicaCopy) -> Result<(), LogError> {
         let source = &copying.partition;
         let log = source.log();
@@ -193,8 +197,8 @@ impl LogDirMover {
         settle(|| source.high_watermark() >= log.log_end() && !awaits_flush()).await;
         self.switch(copying).await?;
 
-        // Keep the producers paused until the moved replica accepts appends, which it does once a follower
-        // has compared its log.
+        // Keep holding back Produce requests until the moved replica accepts appends. That is once a follower
+        // has fetched from it, and so checked that their logs agree.
         if let Some(moved) = self.table.get_by_id(source.topic_id(), source.id()) {
             settle(|| moved.leader.check_writable(LeaderEpoch::NONE).is_ok()).await;
         }
@@ -215,9 +219,10 @@ impl LogDirMover {
         let copy = match completed.await {
             Ok(copy) => copy,
             Err(error) => {
-                // The source stays frozen until the copy is deleted, because a restart would prefer the copy.
-                // If the target disk has failed, this lasts until the restart, and the replica leaves the ISR
-                // with that disk's other replicas.
+                // The switch-over has failed. Let the source log take appends again only once the copy is
+                // deleted: a restart would prefer the copy, and lose those appends. If the target disk has
+                // failed, this loop lasts until the restart, and the replica leaves the ISR with that disk's
+                // other replicas.
                 while copying.run(FutureLog::discard).await.is_err() {
                     sleep(PAUSE).await;
                 }
@@ -237,7 +242,8 @@ impl LogDirMover {
                     return Ok(());
                 }
                 Err(error) if error.takes_offline() => {
-                    // The source's deletion may already be durable, so the copy must be kept.
+                    // A disk has failed while the source log was being deleted. Keep the copy, since that
+                    // deletion may already be durable, and the copy is then the only log.
                     tracing::error!(log = %partition.log().id(), %error, "a disk failed at the end of a move; the replica is offline until the broker restarts");
                     self.table.update_move(partition.key(), &self.target, None);
                     return Ok(());
@@ -247,12 +253,13 @@ impl LogDirMover {
         }
     }
 
-    /// Raises the leader epoch past `ended`, if this broker is the leader. This is safe: leader, ISR and ELR
-    /// stay the same, and the write is conditional on the state that they were read from, so it undoes no
-    /// other change.
+    /// After a replica has moved to another log directory, raises the partition's leader epoch above `ended`,
+    /// the epoch in which the old replica was closed. Does nothing unless this broker is the leader. The
+    /// reopened replica must not lead in `ended`, because it has forgotten the ISR changes that were in
+    /// flight.
     ///
-    /// The moved replica must not lead in the epoch `ended`, because it has forgotten the ISR changes that
-    /// were in flight.
+    /// The write is safe: leader, ISR and ELR stay the same, and the write is conditional on the state that
+    /// they were read from, so it undoes no other change.
     async fn renew_leadership(&self, moved: &Partition, ended: LeaderEpoch) {
         loop {
             let view = self.table.view();
@@ -286,8 +293,8 @@ impl LogDirMover {
     }
 }
 
-/// Waits until `is_settled` holds, for at most `SETTLE_TIMEOUT`. The first pause lets requests in progress
-/// reach the log.
+/// Waits until `is_settled` returns true, for at most `SETTLE_TIMEOUT`. Sleeps before the first check too, so
+/// that Produce requests that are already being handled reach the log first.
 async fn settle(is_settled: impl Fn() -> bool) {
     let began = Instant::now();
     loop {

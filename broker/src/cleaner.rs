@@ -15,7 +15,8 @@ use crate::log_dirs::OnlineDirectory;
 use crate::partition::{Partition, ReplicaManager};
 use crate::tasks;
 
-/// The name of the thread that compacts. A panic in a pass only pauses that partition's compaction.
+/// The name of the log cleaner's thread. A panic on this thread while it compacts a partition only pauses the
+/// compaction of that partition.
 pub const CLEANER_THREAD: &str = "log-cleaner";
 
 loggos_metrics::declare! {
@@ -29,20 +30,22 @@ loggos_metrics::declare! {
         "Age of the oldest record that is not compacted yet";
 }
 
-/// How long a round of compaction waits for the checkpoint that its passes need.
+/// The longest that one run of the cleaner waits for the log directory's next checkpoint, which a partition
+/// may need before its segments can be rewritten.
 const CHECKPOINT_DEADLINE: Duration = Duration::from_secs(10);
 const CHECKPOINT_POLL: Duration = Duration::from_millis(20);
 /// The shortest pause between rounds, whatever `log.cleaner.backoff.ms` says.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 
-/// The partitions' first segments that still contain deleted records, each with the time when that was first
-/// seen.
+/// The first segments that still contain records below the log start offset, by partition and base offset.
+/// Each has the time when the cleaner first saw it in that state.
 #[derive(Default)]
 struct PartlyDeleted(HashMap<(TopicId, PartitionId, Offset), Instant>);
 
 impl PartlyDeleted {
-    /// The partitions whose first segment has contained deleted records for `delay`. The delay avoids
-    /// rewriting a segment that retention is about to delete.
+    /// The partitions whose first segment has contained records below the log start offset for at least
+    /// `delay`, and should be rewritten without them. The delay avoids rewriting a segment that retention is
+    /// about to delete.
     fn due(&mut self, partitions: &[Arc<Partition>], delay: Duration) -> Vec<Arc<Partition>> {
         let before = std::mem::take(&mut self.0);
         let mut due = Vec::new();
@@ -134,13 +137,15 @@ fn round(table: &ReplicaManager, partitions: &[Arc<Partition>], paused: Option<&
     has_backlog
 }
 
-/// Rewrites each partition's first segment without its deleted records.
+/// Rewrites each partition's first segment without the records below the log start offset, so that deleted
+/// records no longer exist on disk.
 fn erase(table: &ReplicaManager, mut partitions: Vec<Arc<Partition>>) {
     let deadline = Instant::now() + CHECKPOINT_DEADLINE;
     loop {
         partitions.retain(|partition| match partition.log().cleaner().erase_deleted(&mut throttle(table, partition)) {
             Ok(is_done) => !is_done,
-            // Don't warn about missing offsets, which the repair task reports.
+            // Give up on this partition without a warning if its log is closed, or has lost offsets to
+            // corruption. The repair task reports lost offsets.
             Err(LogError::Closed | LogError::Missing { .. }) => false,
             Err(error) => {
                 tracing::warn!(topic = %partition.topic(), partition = %partition.id(), %error, "can't erase deleted records; retrying");

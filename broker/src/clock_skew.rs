@@ -1,5 +1,6 @@
-//! Detects clock skew by comparing this broker's wall clock with the other brokers' clocks. The result sets
-//! the time reference of the whole process (decision 0055).
+//! Detects clock skew by comparing this broker's wall clock with the other brokers' clocks. The result tells
+//! the whole process whether it can trust its clock: nothing expires by time unless a majority of the brokers
+//! agrees with the clock (decision 0055).
 
 use std::time::Duration;
 
@@ -22,8 +23,8 @@ loggos_metrics::declare! {
 
 /// The pause between two checks for a jump of the wall clock.
 const PAUSE: Duration = Duration::from_secs(1);
-/// The longest that startup waits for the majority's time. The wait is short because brokers that start
-/// together can't answer each other yet.
+/// The longest that startup waits to learn the time on which a majority of the brokers agrees. The wait is
+/// short because brokers that start together can't answer each other yet.
 const START_DEADLINE: Duration = Duration::from_millis(200);
 const START_PAUSE: Duration = Duration::from_millis(2);
 
@@ -45,7 +46,8 @@ pub fn record(agreement: &mut Agreement, wall: Timestamp, is_confirmed: bool) {
     }
 }
 
-/// What the broker checks its wall clock against.
+/// The result of comparing clocks with the other brokers: the cluster's time, if known, against which this
+/// process checks its own wall clock. A bug that tests can plant skips the check.
 pub fn reference_of(agreement: &Agreement) -> Reference {
     if Bug::TrustsOwnClock.is_planted() { Reference::Unchecked } else { agreement.reference() }
 }
@@ -60,7 +62,8 @@ pub(crate) fn start(
     run(me, metadata, peers)
 }
 
-/// Waits briefly for the first comparison of clocks, so that the broker's first timestamps are right too.
+/// Waits up to `START_DEADLINE` until this broker's clock has been compared with the other brokers' clocks,
+/// so that a wrong local clock doesn't affect the first timestamps that the broker assigns.
 pub(crate) async fn await_first() {
     let known = async {
         while clock::reference() == Reference::Unknown {
@@ -90,7 +93,8 @@ async fn run(me: BrokerId, metadata: Metadata, peers: BrokerConnectionPool) {
             }
         }
 
-        // Peers that are starting refuse connections for a moment.
+        // If too few brokers have responded to determine the cluster's time, retry soon. Brokers that are
+        // starting too refuse connections for a moment.
         if agreement.reference() == Reference::Unknown && backoff < PAUSE {
             tokio::time::sleep(backoff).await;
             backoff = backoff * 3 / 2;
@@ -121,7 +125,8 @@ async fn wall_clock_of(peers: &BrokerConnectionPool, broker: BrokerId) -> Option
     Some((Facts::from_bytes(fields.get(&facts::TAG)?)?.now, is_confirmed))
 }
 
-/// Sets the gauge, logs a change, and returns whether the clock is confirmed.
+/// Reports whether a majority of the brokers agrees with this broker's clock: sets the gauge, and logs if
+/// that differs from `was_confirmed`. Returns the new value.
 fn report(reference: Reference, was_confirmed: bool) -> bool {
     let now = clock::reading();
     let is_confirmed = reference.confirmed(now).is_some();

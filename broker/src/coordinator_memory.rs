@@ -1,5 +1,5 @@
-//! Finds the smallest memory among the coordination servers, from which the default limit on stored offsets
-//! is derived.
+//! Finds the smallest memory limit among the coordination servers. Each holds all committed consumer offsets
+//! in memory, so the default limit on the number of those offsets is derived from that value.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -26,7 +26,8 @@ pub(crate) async fn run(registry: Registry, groups: Arc<GroupCoordinator>) {
         if registry.session().is_external() {
             groups.set_coordinator_memory(CoordinatorMemory::Unreported);
         } else if let Ok(ensemble) = registry.ensemble().await {
-            // Skip witnesses, which have no client address and don't store the registry.
+            // Skip witnesses: servers that only vote, and so have no client address and don't store the
+            // registry.
             let serving = ensemble.servers.iter().filter(|server| server.address.is_some());
             let reported = serving.map(|server| (server.id, server.memory.map(|(_, limit)| limit)));
             members = updated(&members, reported);
@@ -42,8 +43,9 @@ pub(crate) async fn run(registry: Registry, groups: Arc<GroupCoordinator>) {
     }
 }
 
-/// Merges new reports into `known`. A server that is down keeps its last value, because it must hold the
-/// registry again when it returns.
+/// Returns each coordination server's memory limit from `reported`, or else from `known`, the previous
+/// result. A server that is down thus keeps its last value, because it must hold the registry in memory again
+/// when it returns.
 fn updated(known: &MemberMemory, reported: impl Iterator<Item = (i32, Option<u64>)>) -> MemberMemory {
     reported.map(|(id, bytes)| (id, bytes.or_else(|| known.get(&id).copied().flatten()))).collect()
 }

@@ -9,7 +9,8 @@ use std::sync::Arc;
 
 use crate::security::{ClientIdentity, Principal};
 
-/// Separates the broker's own client id from the user.
+/// In the client id of a request that a broker sends for a console user, separates the broker's own client id
+/// from that user's address and name.
 const SEPARATOR: &str = " console ";
 
 /// The client id with which a broker acts for `principal` at `host`. `own` is the broker's own client id.
@@ -22,8 +23,9 @@ pub fn client_id(own: &str, principal: &Principal, host: IpAddr) -> String {
     }
 }
 
-/// The identity and the address with which a request is authorized: the delegated user's, or else the
-/// connection's.
+/// The identity and the address with which a request is authorized. If a server of the cluster has sent the
+/// request and names a user in `client_id`, these are that user's. Otherwise they are the connection's own
+/// `identity` and `peer`.
 pub(crate) fn sender(
     identity: Arc<ClientIdentity>,
     peer: SocketAddr,
@@ -34,7 +36,8 @@ pub(crate) fn sender(
     }
     let Some((_, user)) = client_id.and_then(|id| id.split_once(SEPARATOR)) else { return (identity, peer) };
 
-    // A user that can't be parsed must not get the server's rights.
+    // If the user in the client id can't be parsed, treat the request as unauthenticated, so that it doesn't
+    // get the rights of the server that sent it.
     let (principal, host) = parse(user).unwrap_or((Principal::Unauthenticated, peer.ip()));
     (
         Arc::new(ClientIdentity { principal, mechanism: "console", ..ClientIdentity::clone(&identity) }),

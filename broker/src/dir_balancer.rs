@@ -54,7 +54,8 @@ async fn move_replica(table: &ReplicaManager, key: ReplicaKey, target: &OnlineDi
             && may_receive(table, target)
             && !is_nearly_full(target);
         if !may_continue {
-            // Cancel the move. If its final switch has already begun, the move still completes.
+            // Cancel the move. If the copy has caught up and is already replacing the source log, the move
+            // still completes.
             table.update_move(key, target, None);
         }
         sleep(MOVE_CHECK_INTERVAL).await;

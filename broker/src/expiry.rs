@@ -16,8 +16,9 @@ pub(crate) async fn expire_records(
     loop {
         tokio::time::sleep(table.configs().log_retention_check_interval).await;
         let partitions = table.all_in(&dir);
-        // Expire only the partitions listed above. A partition that is added meanwhile has not yet loaded the
-        // share groups' holds on its retention.
+        // Load the offsets from which share groups need records kept, and then apply retention only to the
+        // partitions listed above. A partition that is added meanwhile has no such offsets yet, and could
+        // lose records that a group needs.
         share_delivery::retention_holds::refresh(&registry, &table, &partitions).await;
         let table = Arc::clone(&table);
         let _ = tasks::spawn_blocking(move || table.expire(partitions)).await;

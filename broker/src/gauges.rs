@@ -35,8 +35,8 @@ loggos_metrics::declare! {
 
 const SPACE_INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL: Duration = Duration::from_secs(5);
-/// While no log and no role changes, the gauges are refreshed after the first duration per partition, but at
-/// least once per the second duration.
+/// How often the gauges are refreshed while nothing is appended and the metadata doesn't change. The interval
+/// is the first duration times the number of partitions, and at most the second duration.
 const IDLE_INTERVAL: (Duration, Duration) = (Duration::from_millis(10), Duration::from_secs(60));
 
 pub(crate) async fn run(table: Arc<ReplicaManager>, quarantine: Arc<Quarantine>) {
@@ -52,7 +52,8 @@ pub(crate) async fn run(table: Arc<ReplicaManager>, quarantine: Arc<Quarantine>)
             due = Instant::now()
                 + tasks::spawn_in_background(move || set_gauges(&table)).await.unwrap_or_default();
         }
-        // Always update this gauge, because stray logs appear and disappear without a change of `state`.
+        // Update this gauge in every iteration. It counts logs that were set aside on disk and aren't served,
+        // which appear and disappear without an append or a metadata change.
         STRAY_BYTES.set(stray_bytes(&table) as f64);
         quarantine.set_metrics(Instant::now());
         tokio::time::sleep(INTERVAL).await;

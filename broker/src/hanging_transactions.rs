@@ -44,9 +44,10 @@ pub(crate) async fn run(table: Arc<ReplicaManager>, transactions: Arc<Transactio
             continue;
         }
 
-        // Age alone never ends a transaction: the transaction records in the registry decide, with an outcome
-        // for each entry of `open`. `end_orphan` refuses if the producer has since written or received a
-        // marker.
+        // Age alone never ends a transaction. `find_orphans` checks each against the transaction
+        // coordinator's records in the registry, and returns commit or abort only for those that no
+        // coordinator will end. Ending one is then refused if its producer has since written a batch or
+        // received a marker.
         let open: Vec<_> = overdue.iter().map(OverdueTransaction::as_open_transaction).collect();
         match transactions.find_orphans(&open).await {
             Ok(outcomes) => {

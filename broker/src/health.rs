@@ -29,7 +29,8 @@ loggos_metrics::declare! {
 
 /// How often the gauges are set while the cluster metadata doesn't change.
 const INTERVAL: Duration = Duration::from_secs(5);
-/// The least pause after a metadata change, since more changes usually follow from elections.
+/// The shortest pause between a metadata change and recounting the partitions, since more changes usually
+/// follow from elections.
 const DEBOUNCE: Duration = Duration::from_millis(500);
 /// The pause after a metadata change is this many times as long as counting the partitions took, so that
 /// counting doesn't slow down elections.
@@ -45,8 +46,8 @@ pub fn problems() -> Vec<String> {
     PROBLEMS.lock().clone()
 }
 
-/// Partition counts by state. The counts that cover only the partitions led here can be summed over the
-/// brokers.
+/// The numbers of partitions in each state, for the metrics. Counts such as `under_replicated` cover only the
+/// partitions that this broker leads, so that their sum over all brokers is the cluster's count.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct PartitionStateCounts {
     led: usize,
@@ -63,8 +64,9 @@ struct PartitionStateCounts {
 }
 
 impl PartitionStateCounts {
-    /// Updates broker `me`'s counts from the metadata `before` to `view`. `min_isr` gives a topic's
-    /// `min.insync.replicas`, and must be the same function that `before` was counted with.
+    /// Updates broker `me`'s partition counts incrementally. They were computed for the metadata `before`,
+    /// and are changed to match `view`. `min_isr` gives a topic's `min.insync.replicas`, and must be the same
+    /// function that `before` was counted with.
     fn update(
         &mut self,
         before: &ClusterView,
@@ -139,8 +141,8 @@ impl PartitionStateCounts {
     }
 }
 
-/// The brokers that have the records that a partition's next leader needs, but are offline or on another data
-/// directory.
+/// The brokers that a leaderless partition waits for: those in the ISR or ELR that are offline, and those
+/// that have come back without the data directory that had the partition's records.
 fn awaited(view: &ClusterView, partition: &PartitionView) -> BTreeSet<BrokerId> {
     let candidates = partition.isr.iter().chain(&partition.elr.replicas);
     let offline = candidates.filter(|broker| !view.brokers.contains_key(broker));
@@ -223,8 +225,9 @@ pub async fn run(
     let mut configs = table.configs();
     loop {
         let view = Arc::clone(&views.borrow_and_update());
-        // Recount after a config change, because a topic must be subtracted with the same
-        // `min.insync.replicas` that it was added with.
+        // Recount from scratch after a change of the broker's configs. An incremental update subtracts a
+        // topic's old counts, which is right only with the `min.insync.replicas` that they were computed
+        // with.
         if !Arc::ptr_eq(&configs, &table.configs()) {
             states = PartitionStateCounts::default();
             counted = Arc::default();
@@ -258,7 +261,8 @@ pub async fn run(
         *PROBLEMS.lock() =
             leaderless.iter().cloned().chain(disks).chain(links).chain(shared).chain(recovering).collect();
 
-        // Elections take time, so only a problem that lasts for two checks is logged.
+        // Log a change in the leaderless partitions only if two checks in a row agree, so that partitions in
+        // the middle of an ordinary election aren't reported.
         if leaderless == before && leaderless != logged {
             match &leaderless {
                 Some(message) => tracing::warn!("{message}"),

@@ -5,7 +5,8 @@ use tokio::sync::watch;
 
 use crate::api::BrokerContext;
 
-/// The task that probes the links until `stopping` changes.
+/// Returns the task that keeps testing the network connections to the other brokers, until `stopping`
+/// changes.
 pub(crate) fn task(
     context: &BrokerContext,
     mut stopping: watch::Receiver<bool>,

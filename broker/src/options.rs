@@ -24,13 +24,14 @@ pub struct BrokerOptions {
     pub data_dir: PathBuf,
     /// The log directories; empty for `data_dir` alone.
     pub log_dirs: Vec<PathBuf>,
-    /// The volume for the log directories' journals; `None` keeps each journal in its log directory.
+    /// The directory, usually on a separate volume, for the log directories' journals (write-ahead logs).
+    /// `None` keeps each journal in its log directory.
     pub journal_dir: Option<PathBuf>,
     /// The address on which the broker listens for clients; port 0 takes a free port.
     pub listen: SocketAddr,
-    /// The address advertised to clients. With `None`, the broker advertises the listen address, or `host` if
-    /// that is a wildcard. A single server on a wildcard gives each client the address that the client
-    /// connected to.
+    /// The address advertised to clients. With `None`, the broker advertises its listen address, or the field
+    /// `host` if it listens on a wildcard address. The only server of a cluster, if it listens on a wildcard,
+    /// instead gives each client the address that the client connected to.
     pub advertise: Option<(String, u16)>,
     /// This machine's name or address, which is registered if the broker listens on a wildcard address.
     pub host: Option<String>,
@@ -62,7 +63,8 @@ pub struct BrokerOptions {
     pub log_levels: Option<LogLevels>,
     /// The ensemble's `jute.maxbuffer`, if it is known.
     pub registry_request_bytes_max: Option<usize>,
-    /// The topics of the server's `--apply` file, which aren't auto-created until it is applied.
+    /// The topics that the configuration file given with `--apply` declares. Until that file has been
+    /// applied, clients can't auto-create them.
     pub declared_topics: DeclaredTopics,
 }
 
@@ -108,7 +110,8 @@ impl BrokerOptions {
         self.tier.clone().map_or_else(|| store::open_directory(&self.data_dir.with_file_name("tier")), Ok)
     }
 
-    /// The store's URL without credentials, or its absolute path.
+    /// The URL of the tiered storage's object store without credentials, or the absolute path if the store is
+    /// a directory.
     pub(crate) fn store_url(&self) -> String {
         let path = match &self.tier {
             Some(_) if self.tier_url.contains("://") => return store::redacted(&self.tier_url),

@@ -1,5 +1,5 @@
-//! Queries the other brokers' disk health, which decides whether a partition is better off on another broker
-//! (decision 0029).
+//! Asks the other brokers about their disks' health. A broker whose disk stalls hands its partitions over
+//! only to brokers whose disks are healthy (decision 0029).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -29,8 +29,9 @@ impl PeerDisks {
         let mut healthy = BTreeSet::new();
         for (broker, states) in reports {
             let has = |state: DiskState| states.contains(&state);
-            // A failed or full directory doesn't disqualify a broker: its replicas leave the ISRs, and so
-            // never take over a partition.
+            // A broker with a failed or full log directory still counts as healthy if it has a healthy one.
+            // The replicas in the faulty directory leave their ISRs anyway, so no leadership is handed to
+            // them.
             if has(DiskState::Healthy) && !has(DiskState::Slow) && !has(DiskState::Hung) {
                 healthy.insert(*broker);
             }

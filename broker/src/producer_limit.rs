@@ -18,14 +18,16 @@ loggos_metrics::declare! {
         "Producer states that were evicted at loggos.producer.states.max";
 }
 
-/// The producer states are recounted whenever they have grown by the limit divided by this.
+/// The broker recounts its producer states, and evicts some if needed, whenever their number has grown by
+/// `loggos.producer.states.max` divided by this.
 const STEPS: usize = 8;
 /// The producer states are also recounted at this interval, because expiry, recovery and config changes
 /// affect them without appends.
 const INTERVAL: Duration = Duration::from_secs(60);
 const WARNING_INTERVAL: Duration = Duration::from_secs(600);
-/// The memory limit needed per allowed producer state. A state takes about 256 bytes, recent producers may
-/// add four times as many states, and all states together may take an eighth of the memory.
+/// The default limit on producer states is at most the process's memory limit divided by this. A state takes
+/// about 256 bytes. Recently active producers may take the count up to five times the limit. All states
+/// together may take an eighth of the memory.
 const MEMORY_PER_STATE: u64 = 256 * 5 * 8;
 
 pub(crate) async fn run(table: Arc<ReplicaManager>) {
@@ -53,9 +55,9 @@ pub(crate) async fn run(table: Arc<ReplicaManager>) {
     }
 }
 
-/// The effective limit on producer states. A memory limit lowers only the built-in default. The default is
-/// not shared across the cluster, because the value of a large broker would exhaust the memory of a small
-/// broker.
+/// The limit on this broker's producer states. A configured `loggos.producer.states.max` applies as it is,
+/// while the built-in default is lowered to fit the process's memory limit. Each broker computes that for
+/// itself, because the value of a large broker would exhaust the memory of a small broker.
 fn limit_under(configs: &BrokerConfig) -> usize {
     let limit = configs.loggos_producer_states_max;
     if configs.sources().is_built_in(loggos_producer_states_max, limit) {

@@ -35,14 +35,15 @@ loggos_metrics::declare! {
 /// The most bytes that one repair fetch requests.
 const CHUNK_BYTES: usize = 1 << 20;
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
-/// How often holes that can't be repaired are logged.
+/// How often the corrupt or missing offsets that no other replica can supply are logged.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause before retrying to create a log whose directory could not be created.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 pub(crate) const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) const FETCH_VERSION: i16 = 17;
-/// Kafka's debugging replica id, which may read from any replica. A broker of an earlier release ignores the
-/// repair tag, and serves only what a consumer may see.
+/// Kafka's debugging replica id, with which a fetch may read from any replica. Repair fetches use it, and
+/// also carry the tagged field `REPAIR_TAG`. A broker of an earlier release ignores that field, and serves
+/// only what a consumer may see.
 const DEBUGGING_REPLICA_ID: i32 = -2;
 
 /// The task that repairs a log directory's corrupt logs, and retries the logs whose directories could not be
@@ -56,7 +57,8 @@ pub struct CorruptionRepairTask {
     pub dialer: Dialer,
 }
 
-/// The connections to other brokers during one round; `None` for a broker that has failed in this round.
+/// The connections to other brokers during one pass over the corrupt logs. `None` marks a broker that has
+/// failed in this pass, and isn't tried again until the next.
 type Connections = BTreeMap<BrokerId, Option<Connection>>;
 
 impl CorruptionRepairTask {
@@ -73,7 +75,8 @@ impl CorruptionRepairTask {
             }
 
             let mut partitions = self.table.awaiting_repair(&self.dir);
-            // Leave the ISRs first, because a repair never truncates a replica that could still be elected.
+            // Remove the corrupt replicas from their ISRs first. A repair may have to truncate a log, and
+            // refuses to do so while the replica could still be elected.
             self.leave_isr(&partitions).await;
 
             let mut connections = Connections::new();

@@ -44,7 +44,8 @@ struct Scrubber {
 }
 
 impl Scrubber {
-    /// Waits for `loggos.scrub.interval.ms`, which may change meanwhile, but no longer than `limit`.
+    /// Sleeps for `loggos.scrub.interval.ms`, but no longer than `limit`. A change of that config takes
+    /// effect during the sleep.
     async fn pause(&self, limit: Duration) {
         let began = Instant::now();
         let mut applied = self.table.applied();
@@ -77,7 +78,8 @@ impl Scrubber {
             tokio::task::coop::consume_budget().await;
         }
 
-        // The next pass is hours away, so a transient error gets a second attempt.
+        // Retry the logs that couldn't be scrubbed once, after a pause. The error may be transient, and the
+        // next pass is hours away.
         if !failed.is_empty() {
             self.pause(RETRY_PAUSE).await;
         }
@@ -87,8 +89,9 @@ impl Scrubber {
         self.save(None).await;
     }
 
-    /// Scrubs one log from the given position. Returns the position to retry from after a failure. The log is
-    /// held only during each read, so that deleting the log frees its space.
+    /// Rereads one log from the offset `at` to find corruption. Returns the position to retry from after a
+    /// failure. Keeps a reference to the log only during each read, so that a deleted log's disk space is
+    /// freed without waiting for the scrubber.
     async fn scrub(&mut self, (topic_id, partition, mut at): ScrubPosition) -> Option<ScrubPosition> {
         let mut end = None;
         let mut surveyed = None;
@@ -119,7 +122,9 @@ impl Scrubber {
                     let cost = bytes.max(READ_COST_BYTES);
                     sleep(loggos_scheduler::pause_after(device, began.elapsed(), cost, Some(rate))).await;
                 }
-                // The scan after the read has recorded the hole, so the next read skips the corrupt batch.
+                // `survey`, called after the read, has recorded the corrupt offsets, so continue: the next
+                // read skips them. If the same offset is reported twice in a row, give up on this log
+                // instead.
                 Ok(Ok(ScrubResult::Corrupt(offset))) if surveyed.replace(offset) != Some(offset) => {}
                 Ok(Ok(_) | Err(LogError::Closed)) | Err(_) => return None,
                 // Retention or a truncation has removed the offset meanwhile.
@@ -143,8 +148,9 @@ impl Scrubber {
     }
 }
 
-/// Orders the sorted `starts` of all logs so that an interrupted pass is completed first. The logs that the
-/// interrupted pass had covered come last, but are included because they may have been corrupted while the
+/// The order in which a pass scrubs the logs. `starts` has the first position of each log, sorted.
+/// `interrupted` is where the last pass had got to when the broker stopped, and this pass resumes there. The
+/// logs before that position come last. They aren't skipped, because they may have been corrupted while the
 /// broker was down.
 fn order(mut starts: Vec<ScrubPosition>, interrupted: Option<ScrubPosition>) -> Vec<ScrubPosition> {
     let done = starts.partition_point(|start| Some(*start) <= interrupted);

@@ -1,8 +1,9 @@
 //! Connects a broker to the registry, and follows the cluster's security mode and secret.
 //!
-//! The mode and the secret form the *policy*. In a combined server, the coordinator applies the policy. A
-//! standalone broker reads the policy from the registry. Either way, the broker reports the policy's epoch,
-//! which `loggos security` waits for.
+//! The mode and the secret form the *policy*. If a coordinator runs in the broker's process (a combined
+//! server), that coordinator applies the policy. A standalone broker reads the policy from the registry.
+//! Either way, the broker writes the epoch (version) of its policy to the registry, so that `loggos security`
+//! can wait until all brokers have applied a change.
 
 use std::time::{Duration, Instant};
 
@@ -16,13 +17,15 @@ use crate::options::BrokerOptions;
 use crate::tasks;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The pause after a failure that a reconnect doesn't fix.
+/// The pause before the broker tries again to apply the cluster's security policy, after an error that
+/// reconnecting to the registry doesn't fix.
 const FAILURE_PAUSE: Duration = Duration::from_secs(10);
-/// How long the broker of a combined server waits for a session. The wait is long because the coordinator's
-/// address can't be wrong, and the coordinator doesn't respond while it catches up, for example after
-/// rejoining the ensemble.
+/// How long a broker waits for a registry session if a coordinator runs in its own process. The wait is long
+/// because that coordinator's address can't be wrong, and the coordinator doesn't respond while it catches
+/// up, for example after rejoining the ensemble.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a standalone broker keeps retrying while the coordinator is reachable but new sessions fail.
+/// How long a broker without a coordinator in its own process keeps retrying, while the coordinator is
+/// reachable but new sessions fail.
 const STANDALONE_TIMEOUT: Duration = Duration::from_secs(60);
 
 async fn open_session(
@@ -78,7 +81,9 @@ fn has_secret(trust: &Trust) -> bool {
     trust.credentials().is_some_and(|own| !own.secret().is_witness())
 }
 
-/// Applies the cluster's security policy on a standalone broker. The call may be repeated after any failure.
+/// Reads the cluster's security mode and secret (the policy) from the registry, and applies them to this
+/// broker. Does nothing if a coordinator runs in this process, since that coordinator does it. Safe to repeat
+/// after any failure.
 pub(crate) async fn adopt(
     options: &BrokerOptions,
     trust: &Trust,
@@ -97,14 +102,16 @@ pub(crate) async fn adopt(
             .await?
             .is_some_and(|record| Policy::claimed_mode(&record) == Some(Mode::Required))
     {
-        // Without the secret, the policy record can't be verified. Trusting it is still safe, because a
-        // forged record can only prevent a start.
+        // The registry's record says that the cluster requires security, and this broker has no secret.
+        // Without the secret the record can't be verified, but believing it is safe: a forged record can only
+        // prevent a start.
         return Err(BrokerError::SecretMissing);
     }
     Ok(())
 }
 
-/// On an external ZooKeeper, `--secure` takes effect if no broker runs and no policy is stored.
+/// Applies `--secure` to a new cluster on an external ZooKeeper: stores a policy that requires security,
+/// provided that no broker is registered and no policy is stored yet.
 async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     let Some(own) = trust.policy() else { return Ok(()) };
     if !trust.options().secure || !registry.session().is_external() {
@@ -118,7 +125,7 @@ async fn secure_new_cluster(registry: &Registry, trust: &Trust) -> Result<(), Br
             .set_policy(&own, &Policy { epoch: own.epoch + 1, mode: Mode::Required, ..own.clone() })
             .await
         {
-            // Another broker has started at the same time.
+            // Another broker that is starting at the same time has stored a policy first. Keep that one.
             Err(loggos_registry::RegistryError::Conflict) => {}
             stored => stored?,
         }
@@ -131,7 +138,8 @@ async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     let Some(record) = registry.policy().await? else { return Ok(()) };
     let Some(own) = own else { return Ok(()) };
 
-    // Only a holder of the secret can seal a record, so access to the registry can't forge a policy.
+    // Open the registry's policy record, which is sealed with the cluster secret. So write access to the
+    // registry isn't enough to forge a policy.
     let policy =
         Policy::open_as(&record, &own.secret, trust.exchange_key()).ok_or(BrokerError::SecretMismatch)?;
     let trust = trust.clone();
@@ -144,7 +152,9 @@ async fn apply(registry: &Registry, trust: &Trust) -> Result<(), BrokerError> {
     stored.map_err(BrokerError::StorePolicy)
 }
 
-/// Applies changes of the security policy and reports its epoch, until the task is aborted.
+/// Polls for changes of the cluster's security mode and secret (the policy), and applies them on a standalone
+/// broker. Also records in the registry which epoch (version) of the policy this broker uses. Runs until the
+/// task is aborted.
 pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_standalone: bool) {
     let mut reported = None;
     while trust.mode() != Mode::Local {
@@ -175,8 +185,9 @@ pub(crate) async fn follow(id: BrokerId, registry: Registry, trust: Trust, is_st
     }
 }
 
-/// Reports the policy's epoch. On an external ZooKeeper, the znode ACLs are updated first, so that an
-/// interrupted update is repeated.
+/// Records in the registry that broker `id` uses this `epoch` (version) of the security policy. On an
+/// external ZooKeeper, first updates the znode ACLs for a new epoch. In that order, an interrupted ACL update
+/// leaves the epoch unrecorded, and so is repeated.
 async fn report(id: BrokerId, registry: &Registry, epoch: u64) -> Result<(), BrokerError> {
     if registry.session().is_external()
         && registry.reported_policy_epoch(id).await?.map_or(0, |(_, last)| last) != epoch

@@ -22,7 +22,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// What a broker's stop would cost a partition, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StopRisk {
-    /// Only this broker has some acknowledged records, and its silent followers won't fetch them in time.
+    /// Some acknowledged records exist only on this broker, and its followers have stopped fetching, so they
+    /// wouldn't get those records during a shutdown.
     LosesRecords,
     /// The partition would reject `acks=all`, or have no leader, unless another replica catches up first.
     TooFewInSync,
@@ -39,8 +40,8 @@ pub struct PartitionsAtRisk {
     pub risk: StopRisk,
 }
 
-/// Checks whether this broker can stop safely. Drop the check before the shutdown, because it keeps the
-/// metadata watches running.
+/// Checks whether this broker can stop without harming a partition. Drop this value before the broker shuts
+/// down, because its `metadata` handle keeps the registry watches running.
 #[derive(Clone)]
 pub struct StopCheck {
     pub(crate) me: BrokerId,
@@ -78,8 +79,9 @@ impl StopCheck {
             .collect()
     }
 
-    /// The failing links between two other brokers. This broker may be the only broker that reaches both ends
-    /// of such a link. A broker at an end of a failing link may stop, as some repairs require.
+    /// The failing network links between two other brokers. These count against stopping this broker, which
+    /// may be the only one that reaches both ends. This broker's own failing links are left out, since
+    /// repairing them may require its stop.
     pub fn bad_links_between_others(&self) -> Vec<BadLink> {
         let mut links = self.metadata.view().bad_links();
         links.retain(|link| link.is_failing && link.from != self.me && link.to != self.me);
@@ -87,8 +89,9 @@ impl StopCheck {
     }
 }
 
-/// Groups by risk the `unreplicated` partitions, and the partitions whose ISR includes `me` and too few of
-/// the responding `others`.
+/// The partitions that stopping broker `me` would harm, grouped by the kind of harm. `unreplicated` are those
+/// with acknowledged records that only `me` has. Also at risk is each partition whose ISR has `me`, but too
+/// few of `others`, the brokers that respond, to meet `min.insync.replicas`.
 fn at_risk(
     view: &ClusterView,
     me: BrokerId,
@@ -111,8 +114,9 @@ fn at_risk(
                 continue;
             }
 
-            // Judge by the target replicas: a reassignment in progress may add a spare replica, or remove
-            // this broker's replica.
+            // Decide whether waiting could make the stop safe. Use the replicas that the partition will have
+            // after any reassignment in progress, which may add a spare replica, or remove this broker's
+            // replica.
             let target = partition.target();
             let has_none_to_spare = target.contains(&me) && target.len() <= min_in_sync;
             let are_others_in_sync = left + 1 >= target.len();

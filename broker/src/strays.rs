@@ -1,6 +1,7 @@
-//! Deletes a log directory's stray logs once that is proven safe: their topic was deleted, or the partition's
-//! leader has their batches. Other stray logs are kept until the replica is assigned to this broker again, or
-//! an operator deletes them.
+//! Deletes a log directory's *stray logs*: removed replicas and truncated records that were set aside on
+//! disk, and aren't served. A stray log is deleted once that is proven safe: its topic was deleted, or the
+//! partition's leader has its batches. Other stray logs are kept until the replica is assigned to this broker
+//! again, or an operator deletes them.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,13 +28,15 @@ use crate::repair::{FETCH_TIMEOUT, FETCH_VERSION, request_for};
 use crate::tasks::spawn_blocking;
 use crate::tier_tasks::is_tiered;
 
-/// The pause between rounds doubles from `PAUSE_MIN` to `PAUSE_MAX`, and starts over with each new stray log.
+/// The pause between attempts to delete the stray (set-aside) logs doubles from `PAUSE_MIN` to `PAUSE_MAX`,
+/// and starts over with each new stray log.
 const PAUSE_MIN: Duration = Duration::from_millis(250);
 const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// Once the pause between rounds is this long, each round lists the stray logs on disk again.
+/// Once the pause between attempts to delete the stray (set-aside) logs is this long, each attempt lists them
+/// from the disk again, instead of using the list in memory.
 const LISTING_PAUSE_MIN: Duration = Duration::from_secs(8);
-/// A comparison with the leader can read the whole stray log, so comparisons with the same leader back off
-/// exponentially.
+/// A stray (set-aside) log is deleted if the partition's leader has all its batches. That comparison can read
+/// the whole log, so within one leader epoch it is repeated with exponential backoff between these bounds.
 const COMPARISON_PAUSE_MIN: Duration = Duration::from_secs(1);
 const COMPARISON_PAUSE_MAX: Duration = Duration::from_secs(24 * 60 * 60);
 
@@ -45,14 +48,16 @@ pub(crate) struct StraySweeper {
     pub dialer: Dialer,
 }
 
-/// When a stray log is next compared with the leader of `epoch`.
+/// When a stray (set-aside) log may next be compared with the partition's leader, to see whether the leader
+/// has its batches. Applies only while the leader epoch is `epoch`.
 struct ComparisonBackoff {
     epoch: LeaderEpoch,
     pause: Duration,
     due: Instant,
 }
 
-/// The connections to other brokers during one round; `None` for a broker that has failed in this round.
+/// The connections to other brokers during one pass over the stray logs. `None` marks a broker that has
+/// failed in this pass, and isn't tried again until the next.
 type Connections = BTreeMap<BrokerId, Option<Connection>>;
 
 impl StraySweeper {
@@ -61,8 +66,8 @@ impl StraySweeper {
         let listener = Arc::clone(&new_strays);
         self.dir.listen_for_strays(move || listener.notify_one());
 
-        // Wait until the first metadata is applied, which reopens the stray logs that are assigned to this
-        // broker.
+        // Wait until the cluster metadata has been applied once. That puts the stray (set-aside) logs of
+        // replicas that are assigned to this broker back into service, so that they aren't deleted here.
         let _ = self.table.applied().wait_for(|version| *version > 0).await;
         let mut attempts = BTreeMap::new();
         let mut pause = PAUSE_MIN;
@@ -77,8 +82,8 @@ impl StraySweeper {
                 continue;
             }
 
-            // A tail that a routine truncation has set aside needs no polling, since it waits only for its
-            // topic's deletion.
+            // Records that an ordinary follower truncation has set aside are kept until their topic is
+            // deleted. A metadata change announces that, so such records need no periodic check.
             let is_routine = |stray: &Stray| {
                 !stray.needs_attention()
                     && stray.kind == StrayKind::Truncation
@@ -96,7 +101,9 @@ impl StraySweeper {
         }
     }
 
-    /// Runs one round of deletions. Returns the stray logs that are left.
+    /// Deletes each stray (set-aside) log whose deletion is proven safe, and returns those that are left.
+    /// With `lists_all`, lists them from the disk again first. `attempts` has the backoff of each log's
+    /// comparison with the leader.
     async fn sweep(
         &self,
         view: &ClusterView,
@@ -156,8 +163,8 @@ impl StraySweeper {
         }
     }
 
-    /// Compares a stray log with the partition's leader on a blocking thread, and sends the fetches that the
-    /// comparison asks for. The stray log is deleted if the leader has its batches.
+    /// Deletes a stray (set-aside) replica if the partition's leader has all its batches. The comparison runs
+    /// on a blocking thread, and this task fetches from the leader for it.
     async fn compare(&self, stray: Stray, view: &ClusterView, connections: &mut Connections) {
         let Some(id) = stray.id.clone() else { return };
         let Some((topic, partition)) = view.topic_by_id(id.topic_id).zip(partition_of(view, &id)) else {
@@ -183,8 +190,9 @@ impl StraySweeper {
             let mut read = self.read(connections, partition.leader, &local).await;
             if is_tiered(topic) && read.as_ref().is_some_and(|read| offset < read.log_start) {
                 read = self.read(connections, partition.leader, &from_tier(local)).await;
-                // An empty result here means that the offset is out of range, so retention has removed it
-                // from tiered storage too.
+                // Correct `log_start`, which tells the comparison which records the leader has deleted. If
+                // the fetch from tiered storage has returned records, the leader still has `offset`. If it is
+                // empty, the offset was out of range, so retention has removed it there too.
                 if let Some(read) = &mut read {
                     read.log_start =
                         if read.records.is_empty() { read.log_start.max(offset.next()) } else { offset };
@@ -229,7 +237,8 @@ impl StraySweeper {
     }
 }
 
-/// Turns a repair fetch into a consumer's fetch, which the leader also serves from tiered storage.
+/// Turns a fetch with the repair tag, which reads only the leader's local log, into a consumer's fetch, which
+/// the leader also serves from tiered storage.
 fn from_tier(mut request: FetchRequest) -> FetchRequest {
     request.unknown_tagged_fields.clear();
     request.with_min_bytes(1).with_max_wait_ms(FETCH_TIMEOUT.as_millis() as i32 / 2)
@@ -239,7 +248,8 @@ fn partition_of<'a>(view: &'a ClusterView, id: &LogId) -> Option<&'a PartitionVi
     view.topic_by_id(id.topic_id)?.partitions.get(&id.partition)
 }
 
-/// Whether a stray log should be compared with its leader now. If so, records the attempt for the backoff.
+/// Whether a stray (set-aside) replica should now be compared with the partition's leader, to see if it can
+/// be deleted. If so, records the attempt in `attempts`, so that the next one waits twice as long.
 fn is_due(
     attempts: &mut BTreeMap<PathBuf, ComparisonBackoff>,
     stray: &Stray,
@@ -260,8 +270,8 @@ fn is_due(
     true
 }
 
-/// Whether a stray log's topic has been deleted since `before`, or a stray replica's partition has a new
-/// leader epoch.
+/// Whether the metadata has changed from `before` to `now` in a way that may allow deleting one of `strays`,
+/// the set-aside logs: its topic was deleted, or, for a whole replica, its partition has a new leader epoch.
 fn has_news(strays: &[Stray], before: &ClusterView, now: &ClusterView) -> bool {
     if now.topic_changes(before).next().is_none() {
         return false;

@@ -1,5 +1,5 @@
-//! Supervises the broker's background tasks by name. A broker that has lost a task would keep its lease and
-//! look healthy, so the end of any task is reported as a failure.
+//! Supervises the broker's background tasks by name. A broker that has lost a task would stay registered and
+//! look healthy, so the unexpected end of any task is reported as a failure.
 //!
 //! A panic in work that a task starts through this module counts as that task's failure. The same work on
 //! behalf of a client's request fails only that request, so that no client can bring the server down. For the
@@ -91,7 +91,8 @@ pub(crate) fn blocking_child<T>(work: impl FnOnce() -> T) -> impl FnOnce() -> T 
 
 /// Runs a part of the current task's work on a thread that may block.
 pub(crate) fn spawn_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> JoinHandle<T> {
-    // Boxed, so that tokio's task is compiled for each result type and not for each closure.
+    // Box the closure, so that tokio's generic task code is compiled once for each result type, and not for
+    // each closure.
     let work: Box<dyn FnOnce() -> T + Send> = Box::new(work);
     tokio::task::spawn_blocking(blocking_child(work))
 }
@@ -119,8 +120,8 @@ pub(crate) struct SupervisedTasks {
 }
 
 impl SupervisedTasks {
-    /// `on_failure` is called on the thread of the failing task, so it doesn't depend on any other task's
-    /// progress.
+    /// Creates an empty set of tasks. `on_failure` is called when a task panics or ends unexpectedly. It runs
+    /// on the thread of the failing task, so it doesn't depend on any other task's progress.
     pub fn new(on_failure: Box<dyn Fn(TaskFailure) + Send + Sync>) -> Self {
         let supervisor = Arc::new(Supervisor { on_failure, phase: Mutex::new(Phase::Running) });
         Self { running: JoinSet::new(), supervisor }
@@ -140,7 +141,8 @@ impl SupervisedTasks {
         self.spawn_boxed(name, false, Box::pin(work));
     }
 
-    /// This function isn't generic, so that tokio's task code is compiled only once.
+    /// Spawns `work`, and reports its panic as a failure. With `is_endless`, its return is a failure too.
+    /// Takes a boxed future instead of a generic one, so that tokio's task code is compiled only once.
     fn spawn_boxed(
         &mut self,
         name: &'static str,
@@ -159,7 +161,8 @@ impl SupervisedTasks {
         })
     }
 
-    /// From now on tasks may return. A panic is still a failure.
+    /// Marks the start of the shutdown: from now on, a task that returns is not reported as a failure. A
+    /// panic still is.
     pub fn begin_shutdown(&self) {
         *self.supervisor.phase.lock() = Phase::Stopping;
     }
@@ -177,8 +180,9 @@ impl Drop for SupervisedTasks {
     }
 }
 
-/// For tests: in a debug build, each file in the directory `LOGGOS_FAIL_POINTS` makes the fail point of the
-/// same name panic once.
+/// For tests, in debug builds only: returns the hook that decides whether a named fail point in the code
+/// panics. A fail point panics if the directory in the environment variable `LOGGOS_FAIL_POINTS` has a file
+/// of that name. The file is removed, so it causes one panic.
 pub(crate) fn fail_points() -> Option<FailPoints> {
     if !cfg!(debug_assertions) {
         return None;

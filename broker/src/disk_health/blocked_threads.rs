@@ -10,18 +10,21 @@ use tokio::runtime::Handle;
 use crate::partition::ReplicaManager;
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The network threads count as blocked after this many checks, if a single disk operation has lasted
-/// throughout. Checks are counted instead of time, so that a pause of the whole process isn't mistaken for a
-/// stall.
+/// If the network threads haven't run a test task for this many checks, and one disk operation has been in
+/// flight all that time, they count as blocked. Checks are counted instead of time, so that a pause of the
+/// whole process isn't mistaken for a stall.
 const CHECKS_WITH_STALL: u32 = 3;
-/// After this many checks, the network threads count as blocked even without a stalled disk operation.
+/// If the network threads haven't run a test task for this many checks, they count as blocked even without a
+/// stalled disk operation.
 const CHECKS_MAX: u32 = 40;
 
-/// Runs on the coordination thread, and blocks that thread on purpose to stop the heartbeats. Logs nothing,
-/// because logging may block too.
+/// Keeps testing whether the `network` runtime still runs tasks. While it doesn't, this function blocks its
+/// own thread on purpose. That thread also sends the registry session's heartbeats, so the session expires.
+/// Logs nothing, because logging may block too.
 pub(crate) async fn run(table: Arc<ReplicaManager>, network: Handle) {
     loop {
-        // The channel disconnects as soon as a network thread has run the task.
+        // Spawn a test task that only drops the sender. `has_run` thus disconnects as soon as a network
+        // thread has run the task.
         let (run, has_run) = mpsc::channel::<()>();
         network.spawn(async { drop(run) });
 

@@ -31,7 +31,8 @@ pub(crate) struct DiskDemotionTask {
 impl DiskDemotionTask {
     pub async fn run(self) {
         let mut samples = self.shared.fault.subscribe();
-        // The fault, metadata version and healthy peers for which nothing was left to do.
+        // The last combination of disk fault, metadata version and healthy other brokers in which this broker
+        // had no ISR left to leave. Nothing is checked again until that changes.
         let mut handled = None;
         let mut has_disconnected = false;
         while samples.changed().await.is_ok() {
@@ -67,7 +68,8 @@ impl DiskDemotionTask {
         }
     }
 
-    /// Leaves the ISRs that this broker can leave. Returns `true` if the metadata showed no such ISR.
+    /// Removes this broker from the ISRs of the faulty directory's partitions, where other replicas can take
+    /// over. Returns `true` if the metadata showed no such partition, so that nothing is left to do.
     async fn leave(&self, fault: DiskState, healthy: &BTreeSet<BrokerId>) -> bool {
         let view = self.metadata.view();
         let configs = self.table.configs();

@@ -45,8 +45,8 @@ pub(crate) fn usage(dir: &OnlineDirectory) -> (f64, u64) {
     (disk.used as f64 / disk.used.saturating_add(disk.available).max(1) as f64, disk.total)
 }
 
-/// The new states of the partitions that broker `me` leaves while its disk has the `fault` of
-/// [`DiskDiagnosis::fault`].
+/// The new leader and ISR of each partition whose ISR broker `me` should leave, because its disk has `fault`,
+/// as reported in [`DiskDiagnosis::fault`].
 ///
 /// A replica on a failed or full disk leaves wherever another live replica is in sync. A replica on a hung
 /// disk may still be useful, so it leaves only where `min.insync.replicas` replicas remain on brokers with
@@ -89,7 +89,8 @@ mod tests {
     use crate::config::Configs;
     use crate::health::tests::view;
 
-    /// The leader and the size of the ISR after broker 1 has left; `None` if broker 1 stays.
+    /// Applies `departures` to a partition with this `leader` and `isr`, when broker 1 has the disk `fault`.
+    /// Returns the new leader and the size of the new ISR, or `None` if broker 1 stays in the ISR.
     fn after(
         fault: DiskState,
         live: &[i32],

@@ -17,24 +17,27 @@ use loggos_storage::journal::Lsn;
 
 use crate::log::DiskStatus;
 
-/// The interval between probes of an idle or faulty disk.
+/// The interval between test writes (probes) to an idle or faulty disk.
 const PROBE_EVERY_MS: i64 = 1000;
-/// The shorter probe interval while the journal waits for space, because only a probe distinguishes a full
-/// disk from a full journal.
+/// The shorter interval between test writes while appends wait for space in the journal (the write-ahead
+/// log). Only a test write shows whether the disk is full, or just the journal.
 const PROBE_STARVING_MS: i64 = 200;
 /// A write that takes this many times the timeout means a hung disk, however slow the other brokers' disks
 /// are.
 const TIMEOUTS_MAX: u32 = 5;
 const PAUSE: loggos_limits::Backoff = loggos_limits::Backoff::from_millis(1_000, 60_000);
-/// A fault within this time of the previous fault is a relapse, which lengthens the pause.
+/// If a disk has a fault within this time of its previous fault, it must then work twice as long as last time
+/// before it is used again.
 const RELAPSE_WITHIN: Duration = Duration::from_secs(600);
 
-/// How long a disk must work after a fault before it is used again. The time doubles with each relapse.
+/// Computes how long a disk must work after a fault before it is used again. The time doubles with each fault
+/// that follows within `RELAPSE_WITHIN`.
 #[derive(Debug, Default)]
 pub struct DiskFaultBackoff(Option<(Moment, Duration)>);
 
 impl DiskFaultBackoff {
-    /// The pause after a fault that begins `now`.
+    /// Records a fault that begins `now`, and returns how long the disk must then work before it is used
+    /// again.
     pub fn after_fault(&mut self, now: Moment) -> Duration {
         let last = self.0.filter(|(at, _)| now < at.plus(RELAPSE_WITHIN));
         let pause = last.map_or(PAUSE.first, |(_, pause)| PAUSE.after(pause));
@@ -53,7 +56,8 @@ pub struct DiskDiagnosis {
     /// The fault that the disk has right now. While there is a fault, the broker should leave its partitions'
     /// ISRs.
     pub fault: Option<DiskState>,
-    /// Whether [`LogDir::probe`](crate::log::LogDir::probe) is due.
+    /// Whether the caller should now make a test write to the disk, with
+    /// [`LogDir::probe`](crate::log::LogDir::probe).
     pub wants_probe: bool,
 }
 
@@ -65,8 +69,8 @@ pub struct DiskHealthMonitor {
     /// Each disk operation in flight from [`DiskStatus::waits`], and how long that operation has lasted.
     waits: [(Option<u64>, Duration); 3],
     slow_until: Moment,
-    /// When the disk last showed a symptom. A faulty disk must show none for `probation` before it is used
-    /// again.
+    /// When the disk last had a fault, or an operation that took half the disk timeout. After a fault, the
+    /// disk is used again only once `probation` has passed since this time.
     symptom_at: Moment,
     probation: Duration,
     backoff: DiskFaultBackoff,
@@ -76,7 +80,7 @@ pub struct DiskHealthMonitor {
 }
 
 impl DiskHealthMonitor {
-    /// A monitor for a disk that has just been recovered.
+    /// A monitor that starts in the healthy state, for a disk whose logs have just been recovered.
     pub fn new(now: Moment) -> Self {
         Self {
             health: DiskHealth::default(),
@@ -102,8 +106,9 @@ impl DiskHealthMonitor {
     ) -> DiskDiagnosis {
         let stall = self.longest_wait(signs, timeout, now);
         if stall >= timeout / 4 {
-            // Keep reporting the disk as slow for a while, so that the report outlasts the slow operations
-            // that other brokers' disks began at the same time.
+            // Keep reporting the disk as slow for a while after the operation. If all brokers' disks stall
+            // together, a broker whose operation takes longer must still see this disk as slow. Otherwise it
+            // would conclude that only its own disk hangs.
             self.slow_until = self.slow_until.max(now.plus(stall.clamp(timeout, timeout * TIMEOUTS_MAX)));
         }
 
@@ -158,7 +163,9 @@ impl DiskHealthMonitor {
     fn is_probe_due(&mut self, signs: &DiskStatus, now: Moment) -> bool {
         let has_written = self.journal_end != signs.journal_end;
         self.journal_end = signs.journal_end;
-        // The journal overwrites its files, so its writes say nothing about free space.
+        // A write to the journal shows that the disk works, and so postpones the next test write. That
+        // doesn't hold for a full disk: the journal overwrites existing files, so only a test write shows
+        // that space is free again.
         if has_written && !signs.is_full {
             self.written_at = now;
         }

@@ -32,7 +32,8 @@ const SAMPLE_EVERY: Duration = Duration::from_millis(100);
 /// journal.
 const SAMPLE_IDLE_EVERY: Duration = Duration::from_millis(500);
 const IDLE_SAMPLES: u32 = 100;
-/// The network threads count as blocked when a test task has not run for this many samples.
+/// The network threads count as blocked when a test task has not run for this many samples in which the disk
+/// had a fault. The client connections are then closed.
 const BLOCKED_SAMPLES: u32 = 15;
 
 /// The state that a disk's watchdog shares with the task that makes the broker leave the ISRs.
@@ -133,8 +134,8 @@ impl Sampler {
                 let (_, samples) = canary.get_or_insert_with(|| (self.runtime.spawn(async {}), 0));
                 *samples = samples.saturating_add(u32::from(seen.fault.is_some()));
                 if *samples == BLOCKED_SAMPLES {
-                    // Step past the threshold. Otherwise each further sample without a fault would disconnect
-                    // again.
+                    // Move the count past the threshold, so that clients are disconnected only once. A sample
+                    // without a fault leaves the count unchanged, and would match the threshold again.
                     *samples += 1;
                     (self.shared.disconnect)();
                 }

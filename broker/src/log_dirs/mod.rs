@@ -39,14 +39,17 @@ pub struct OnlineDirectory {
     pub name: String,
     logs: Arc<LogDir>,
     pub(crate) health: watch::Sender<DiskHealth>,
-    /// How many of the directory's logs still have holes after the last attempt to repair them.
+    /// How many of the directory's logs still have corrupt or missing offsets after the last attempt to
+    /// repair them.
     pub(crate) corrupt_logs: AtomicUsize,
     space: Mutex<Option<DiskSpace>>,
     backpressure: AppendBackpressure,
-    /// The queue in which delayed Produce requests wait, in order. `queued_bytes` is their total size.
+    /// Produce requests that backpressure delays wait for this lock, which is fair and so keeps them in
+    /// order. `queued_bytes` is their total size.
     queue: tokio::sync::Mutex<()>,
     queued_bytes: AtomicUsize,
-    /// The logs whose recovery is deferred and that a request has asked for. They are recovered first.
+    /// The logs that are not recovered yet after the start, and that a client's request has asked for. They
+    /// are recovered before the others.
     requested_logs: Mutex<BTreeSet<ReplicaKey>>,
 }
 
@@ -62,8 +65,8 @@ pub struct LogDirs {
     /// The open directories; never empty.
     pub open: Vec<Arc<OnlineDirectory>>,
     pub offline: Vec<OfflineDirectory>,
-    /// Whether the broker has or had several log directories. If so, a directory that was in use during a run
-    /// of the broker may still lack some replicas of that run.
+    /// Whether the broker has or had several log directories. If so, the replicas were spread over them, so
+    /// that finding one directory intact doesn't prove that the broker still has all its replicas.
     pub is_shared: bool,
 }
 
@@ -92,15 +95,16 @@ impl OnlineDirectory {
         *self.space.lock() = space;
     }
 
-    /// Moves a log to the front of the recovery queue, if its recovery is deferred in this directory. Never
-    /// blocks on the disk.
+    /// If this directory has the log `key` but hasn't recovered it yet, has the background recovery take that
+    /// log first. Never blocks on the disk.
     pub(crate) fn request_recovery(&self, key: ReplicaKey) {
         if self.is_deferred(key.0, key.1) {
             self.requested_logs.lock().insert(key);
         }
     }
 
-    /// Takes up to `count` of the logs whose recovery was requested, in order.
+    /// Takes up to `count` of the logs that `request_recovery` has queued, in order of topic id and
+    /// partition.
     pub(crate) fn take_requested_logs(&self, count: usize) -> Vec<ReplicaKey> {
         let mut requested = self.requested_logs.lock();
         std::iter::from_fn(|| requested.pop_first()).take(count).collect()
@@ -132,7 +136,8 @@ impl OnlineDirectory {
         self.backpressure.has_capacity() && !self.isolation().is_crowded()
     }
 
-    /// Whether a [small append](Log::is_small_append) may proceed without waiting for the disk.
+    /// Whether a [small append](Log::is_small_append) may proceed without waiting for the disk. Unlike
+    /// `has_capacity`, this applies only the journal's (write-ahead log's) backpressure.
     pub(crate) fn has_journal_capacity(&self) -> bool {
         self.backpressure.has_journal_capacity() && !self.isolation().is_crowded()
     }
@@ -158,8 +163,9 @@ impl OnlineDirectory {
         self.queued_bytes.fetch_add(bytes, Ordering::Relaxed);
         let _queued = QueuedBytesGuard { total: &self.queued_bytes, bytes };
         loop {
-            // A healthy disk that is merely saturated drains its queue, so its producers are only delayed,
-            // never rejected.
+            // Reject the request if the disk hangs, or is unhealthy and its waiting requests take over half
+            // of the memory budget. A healthy disk that is merely saturated drains its queue, so its
+            // producers are only delayed, never rejected.
             let takes_too_much = self.state() != DiskState::Healthy
                 && self.queued_bytes.load(Ordering::Relaxed) > Budget::of_process().limit() / 2;
             if self.isolation().is_hung() || takes_too_much {
@@ -258,7 +264,8 @@ impl LogDirs {
 
     /// Divides a limit of open segment files among the directories.
     pub(crate) fn limit_open_files(&self, limit: usize) {
-        // Skip an unhealthy directory of several, because closing a file may block on its disk.
+        // With several directories, skip those that are unhealthy. Lowering the limit closes files, which may
+        // block on a faulty disk and delay the other directories.
         for dir in self.open.iter().filter(|dir| !self.are_several() || dir.state() == DiskState::Healthy) {
             dir.limit_open_files(limit / self.open.len());
         }

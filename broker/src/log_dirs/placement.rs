@@ -11,7 +11,7 @@ use loggos_storage::space::DiskSpace;
 
 use super::ReplicaKey;
 
-/// The most preferred directories that are remembered for replicas that don't exist yet.
+/// The limit on remembered AlterReplicaLogDirs requests for replicas that don't exist on this broker yet.
 const PREFERENCES_MAX: usize = 100_000;
 
 /// A directory that may get a new replica.

@@ -15,8 +15,8 @@ const NEGLIGIBLE_DIVISOR: u64 = 100;
 /// The space and the movable replicas of a readable log directory.
 pub(crate) struct LogDirUsage<K> {
     pub index: usize,
-    /// The directory's file system. Directories on the same file system have the same figures, so no replica
-    /// moves between them.
+    /// The size and free space of the directory's file system. Two directories on one file system are always
+    /// equally full, so no replica is moved between them.
     pub disk: Disk,
     pub may_receive: bool,
     /// The replicas that may move, and their bytes.

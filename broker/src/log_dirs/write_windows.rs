@@ -3,10 +3,11 @@
 
 use loggos_storage::sizing::{WINDOW_BYTES_MIN, largest_window_bytes};
 
-/// The write windows of slow disks together take at most the memory limit divided by this.
+/// Each log directory normally gets a minimum allowance of unflushed bytes. That minimum is lowered if
+/// needed, so that the minimums of all directories together take at most the memory limit divided by this.
 const MEMORY_DIVISOR: u64 = 32;
 
-/// The largest write window of each log directory, if there are `dirs` directories.
+/// The most unflushed bytes that each log directory may have, if the broker has `dirs` directories.
 pub(crate) fn bytes_max(dirs: usize) -> usize {
     divide(dirs.max(1), largest_window_bytes(), loggos_budget::fitted(usize::MAX, MEMORY_DIVISOR))
 }

@@ -34,8 +34,8 @@ pub(crate) struct OffsetsTopic {
     table: Arc<ReplicaManager>,
     creating: Mutex<()>,
     has_reader: Notify,
-    /// How many requests have asked for the topic to catch up. `completed` is how many of them have been
-    /// served.
+    /// How many requests have asked to wait until `__consumer_offsets` has all earlier offset commits.
+    /// `completed` is how many of those waits are over.
     requested: AtomicU64,
     completed: watch::Sender<u64>,
 }
@@ -60,8 +60,8 @@ impl OffsetsTopic {
         }
     }
 
-    /// If `name` is `__consumer_offsets`, creates that topic in place of the placeholder that Metadata lists.
-    /// After a failure, the next request tries again.
+    /// If `name` is `__consumer_offsets`, creates that topic unless it exists. Metadata responses list the
+    /// topic even before that, so that clients try to read it. After a failure, the next request tries again.
     pub(crate) async fn create_if_named(&self, name: &str) {
         if name != TOPIC {
             return;
@@ -73,7 +73,8 @@ impl OffsetsTopic {
         }
     }
 
-    /// Records that the topic has a reader, which keeps the writer running for a while.
+    /// Records that a client reads `__consumer_offsets`. That starts, or keeps running, the task that copies
+    /// offset commits from the registry into the topic.
     pub(crate) async fn note_reader(&self) {
         self.create_if_named(TOPIC).await;
         self.has_reader.notify_one();
@@ -102,8 +103,8 @@ impl OffsetsTopic {
         let mut checked = self.admin.check_topic(&spec).await?;
         checked.topic.id = ID;
 
-        // Keep the leader that Metadata has reported for the placeholder, since clients already know that
-        // leader.
+        // Metadata responses have listed this topic with a leader before it existed. Make that broker the
+        // real leader, since clients are already sending their requests there.
         let leader = shown.partitions[&PARTITION].leader;
         for replicas in checked.topic.replicas.values_mut() {
             let at = replicas.iter().position(|replica| *replica == leader).unwrap_or(0);

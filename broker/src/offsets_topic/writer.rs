@@ -19,8 +19,8 @@ use crate::tasks;
 
 /// How long the writer keeps running after the last read of the topic. This is longer than a fetch can wait.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long changes are collected before they are written, which bounds how often one offset is read from the
-/// registry.
+/// How long offset commits are collected before they are written to the topic. An offset that is committed
+/// many times within this period is read from the registry only once.
 const LINGER: Duration = Duration::from_millis(100);
 /// How often the writer looks for deleted topics and a lost leadership.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,13 +69,15 @@ impl OffsetsTopic {
         }
     }
 
-    /// Releases the requests that wait for the topic to catch up, because this broker can't write it.
+    /// Ends the wait of the requests that wait for `__consumer_offsets` to have the latest commits. Called
+    /// when this broker can't write the topic, so that they get what the topic has.
     fn release_requests(&self) {
         self.completed.send_replace(self.requested.load(Ordering::Acquire));
     }
 
-    /// Writes changes until there are no more readers, or until retention has removed records that must be
-    /// written again.
+    /// Copies offset commits from the registry to `partition`. Returns when the topic has had no reader for
+    /// `IDLE_TIMEOUT`, or when the log start offset has moved, since the deleted records may have to be
+    /// written again by a new call.
     async fn write(&self, partition: &Partition, is_failing: &mut bool) -> Result<(), WriteError> {
         let epoch = partition.leader.check_committed(LeaderEpoch::NONE).map_err(WriteError::Partition)?;
         let log = Arc::clone(partition.log());
@@ -86,8 +88,9 @@ impl OffsetsTopic {
 
         let mut read_at = Instant::now();
         while read_at.elapsed() < IDLE_TIMEOUT && partition.log().log_start() == log_start {
-            // Read the counter before collecting the changes, so that each counted request sees all commits
-            // that preceded it.
+            // `requested` counts the requests that wait for the topic to have all earlier commits. Read it
+            // before collecting the commits from the registry, so that the requests released below see every
+            // commit that preceded them.
             let requested = self.requested.load(Ordering::Acquire);
             let is_awaited = requested > *self.completed.borrow();
             partition.leader.check_committed(epoch).map_err(WriteError::Partition)?;

@@ -17,7 +17,8 @@ const NAME_MAX: usize = 255;
 /// would pile up.
 const POSITIONS_MAX: usize = 100_000;
 
-/// The statistics of one client connection, which owns this value.
+/// The statistics of one client connection. The connection holds the only lasting strong reference, so they
+/// disappear when it closes.
 #[derive(Debug, Default)]
 pub(crate) struct ConnectionStats(Mutex<Activity>);
 

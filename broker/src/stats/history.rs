@@ -14,7 +14,7 @@ use loggos_protocol::facts::{Points, Series};
 use loggos_protocol::ids::Timestamp;
 
 const HOUR_MS: i64 = 3_600_000;
-/// The time over which a coarse sample averages.
+/// The long-term (coarse) history stores one average for each period of this length.
 const COARSE_STEP_MS: i64 = 300_000;
 /// The resolution that stores every sample.
 const FINE: Resolution = Resolution { name: "fine", file_ms: HOUR_MS };
@@ -29,7 +29,7 @@ pub(super) type HistorySample = BTreeMap<Series, f64>;
 /// Appends samples to the history files in a directory, and averages them for the coarse resolution.
 #[derive(Debug, Default)]
 pub(super) struct HistoryWriter {
-    /// The start of the coarse step that `sums` and `count` belong to.
+    /// The start time of the `COARSE_STEP_MS` period that is being averaged in `sums` and `count`.
     step: i64,
     /// For each series, the sum of its values and the number of samples that included it.
     sums: BTreeMap<Series, (f64, u32)>,
@@ -104,7 +104,8 @@ struct Resolution {
 }
 
 impl Resolution {
-    /// The previous file and the current one.
+    /// The paths of this resolution's two history files: that of the previous period, and that of the period
+    /// that contains the time `at`.
     fn files(&self, dir: &Path, at: i64) -> [PathBuf; 2] {
         [1, 0].map(|back| dir.join(format!("{}-{}.tsv", self.name, at / self.file_ms - back)))
     }
@@ -123,7 +124,8 @@ impl Resolution {
             }
         }
 
-        // The line end comes first, so that a torn line doesn't spoil the next.
+        // Write the newline before each line, not after it. A line that a crash has cut short then can't run
+        // into the next line.
         let mut line = format!("\n{at}");
         for (series, value) in sample.iter().filter(|(series, value)| **value > 0.0 || !is_traffic(series)) {
             let _ = write!(line, "{}{}", label(series), value.ceil());

@@ -52,7 +52,8 @@ impl TrafficMeter {
         }
     }
 
-    /// Brings the totals up to date.
+    /// Moves each partition's traffic counters into the totals, and recomputes the list of topics and their
+    /// sizes on disk.
     pub(super) fn drain(&mut self, table: &ReplicaManager) {
         self.drain_traffic(table);
         self.version = *table.applied().borrow();

@@ -54,7 +54,8 @@ pub use self::meter::{TopicTotals, Totals};
 
 /// How many samples of each group's lag are kept in memory.
 const TREND_POINTS: usize = 20;
-/// A sample of the history has at most this many topics, the busiest, and this many groups, the most lagging.
+/// Each sample in the history files covers at most this many topics, those with the most traffic, and this
+/// many groups, those with the most lag.
 const HISTORY_ITEMS_MAX: usize = 1000;
 
 /// One measurement of a consumer group's lag.
@@ -171,8 +172,9 @@ impl Collector {
         self.table.configs().loggos_facts_interval
     }
 
-    /// Whether the broker reaches a quorum of the coordination servers. A valid lease counts too, so that a
-    /// short leader election among those servers doesn't show as a lost quorum.
+    /// Whether the broker reaches a quorum of the coordination servers. A disconnected broker still counts as
+    /// reaching it while its session can't have expired yet (its lease), so that a short leader election
+    /// among those servers doesn't show as a lost quorum.
     pub fn has_quorum(&self) -> bool {
         self.table.lease().holds(clock::moment()) || self.registry.session().is_connected()
     }

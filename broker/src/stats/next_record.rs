@@ -13,19 +13,21 @@ use crate::partition::Partition;
 
 /// The most control, aborted or empty batches that a search skips before it gives up.
 const SKIPPED_MAX: usize = 64;
-/// A batch whose timestamps span less than this isn't decoded, because its header's timestamp is precise
-/// enough.
+/// If a batch's timestamps span less than this, its records aren't decoded: the header's maximum timestamp is
+/// precise enough to compute a consumer's lag.
 const PRECISION_MS: i64 = 500;
 
 /// The cache key of a record. The key includes the leader epoch, so that it can't refer to a different record
 /// after a truncation.
 type NextRecordKey = (TopicId, PartitionId, LeaderEpoch, Offset);
 
-/// Finds consumers' next records, and caches their timestamps. Idle groups are probed at the same offsets
-/// again and again, and reopening old segments each time would evict the open files of busy partitions.
+/// Finds the record that a consumer gets next, whose timestamp gives the lag in seconds. Caches those
+/// timestamps: the lag of an idle group is measured at the same offsets again and again, and reopening old
+/// segments each time would evict the open files of busy partitions.
 #[derive(Default)]
 pub(super) struct NextRecords {
-    /// The cached timestamps in two generations: used since the last sample, and used in the interval before.
+    /// The cached timestamps in two generations: those used since the last call of `age`, and those used only
+    /// in the period before, which the next call drops.
     times: Mutex<[HashMap<NextRecordKey, Timestamp>; 2]>,
 }
 
@@ -71,8 +73,9 @@ impl NextRecords {
     }
 }
 
-/// The next record, and whether that answer is final. It is not final for a transactional record, whose
-/// transaction might still abort.
+/// Finds the first record from offset `from` up to `end` that a consumer would get. The flag says whether the
+/// answer may be cached. It is false for a transactional record, whose transaction might still abort. `None`
+/// if the search fails or gives up.
 fn search(log: &Log, mut from: Offset, end: Offset) -> Option<(NextRecord, bool)> {
     for _ in 0..SKIPPED_MAX {
         let Some(slice) = log.read(from, end, (1, true)).ok()? else {

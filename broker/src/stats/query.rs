@@ -19,8 +19,9 @@ use crate::config::TopicConfig;
 
 /// The most history series in one query, because each series costs a pass over the history.
 const SERIES_MAX: usize = 8;
-/// The most fetching connections reported for one probe. With more than one, it is unclear anyway which is
-/// the consumer in question.
+/// When a tool asks about a consumer's position in a partition (a probe), at most this many connections with
+/// that consumer's client id and host are reported. With more than one, it is unclear anyway which is the
+/// consumer in question.
 const FETCHERS_MAX: usize = 8;
 
 pub(crate) type MayDescribe = Box<dyn Fn(Resource<'_>) -> bool + Send + Sync>;
@@ -107,9 +108,9 @@ impl Collector {
         extra
     }
 
-    /// The log start offset that each partition would have under the retention limits of its trial. A
-    /// partition with tiered records is omitted, because tiered objects expire at other boundaries than
-    /// segments.
+    /// A dry run of retention: for each of `trials`, which names a partition and limits on age and size, the
+    /// log start offset that those limits would give. A partition with records in tiered storage is omitted,
+    /// because tiered objects expire at other boundaries than segments.
     async fn trial_starts(
         &self,
         trials: &[RetentionTrial],
@@ -205,8 +206,9 @@ impl Collector {
         probes.iter().take(ITEMS_MAX).map(|probe| result(probe).unwrap_or_default()).collect()
     }
 
-    /// The offset at which each probe's client began to fetch. If several consumers share the client's name,
-    /// returns the highest offset, which can't raise a false alert.
+    /// For each of `probes`, which names a partition and a client (by id and host), the offset of that
+    /// client's first fetch of the partition. If several connections match, returns the highest offset, so
+    /// that a lag computed from it is never too high, and raises no false alert.
     fn first_fetches(&self, probes: &[Probe], may: &MayDescribe) -> Vec<Option<Offset>> {
         let clients = self.clients.by_name();
         let first_fetch = |probe: &Probe| {

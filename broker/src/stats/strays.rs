@@ -1,4 +1,6 @@
-//! Lists the stray logs that need an operator's attention, each with the reason why it is kept.
+//! Lists the stray logs that need an operator's attention, each with the reason why it is kept. A stray log
+//! is a removed replica or a truncated range of records that stays on disk, unserved, because deleting it
+//! isn't proven safe.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -11,14 +13,16 @@ use crate::log_dirs::OnlineDirectory;
 use crate::metadata::ClusterView;
 use crate::partition::ReplicaManager;
 
-/// A stray log, with its log directory and the description that tools get.
+/// A stray log (records that were set aside on disk, and aren't served), with its log directory and the
+/// description that is sent to admin tools.
 pub(crate) struct KeptStray {
     pub dir: Arc<OnlineDirectory>,
     pub stray: Stray,
     pub facts: StrayFacts,
 }
 
-/// The stray logs that need attention, in all open log directories. Never blocks on a disk.
+/// The stray logs (records that were set aside on disk, and aren't served) that need an operator's attention,
+/// in all open log directories. Never blocks on a disk.
 pub(crate) fn needing_attention(table: &ReplicaManager) -> Vec<KeptStray> {
     let view = table.view();
     let mut kept = Vec::new();
@@ -31,7 +35,8 @@ pub(crate) fn needing_attention(table: &ReplicaManager) -> Vec<KeptStray> {
     kept
 }
 
-/// The stray log in `directory`, if it needs attention. Never blocks on a disk.
+/// The stray log (records that were set aside on disk, and aren't served) at the absolute path `directory`,
+/// if it needs an operator's attention. Never blocks on a disk.
 pub(crate) fn in_directory(table: &ReplicaManager, directory: &str) -> Option<KeptStray> {
     table.dirs().open.iter().find_map(|dir| {
         let path = dir.path().join(Path::new(directory).strip_prefix(&dir.name).ok()?);
