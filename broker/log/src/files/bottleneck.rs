@@ -1,37 +1,46 @@
 //! Detects whether a disk's bottleneck is bandwidth or I/O operations (write-path.md). Pure.
 //!
-//! The journal saves operations but writes each byte twice, while a bypass writes each byte once. A short
-//! probe can't choose between them, because a cloud volume lets any burst through. So when the journal holds
+//! Flushing through the journal (the write-ahead log that all partitions share) saves operations, but writes
+//! each byte twice. A *bypass* syncs each log's segment instead, and writes each byte once. A short probe
+//! can't choose between them, because a cloud volume lets any burst through. So when the journal holds
 //! producers back, the directory starts a *trial* of the bypass, and stays with the bypass while its rate is
 //! higher.
 
 use std::time::Duration;
 
-/// Multiples of the journal's rate. A trial ends below `KEPT_FROM`, and must reach `GAIN_MIN` after
-/// `GAIN_DUE_AFTER`.
+/// Thresholds for a trial of bypassing the journal, as multiples of the throughput through the journal. A
+/// sample counts as slow below `KEPT_FROM`, and also below `GAIN_MIN` once the trial is older than
+/// `GAIN_DUE_AFTER`. `MISSES_MAX` slow samples in a row end the trial.
 const KEPT_FROM: f64 = 0.9;
 const GAIN_MIN: f64 = 1.1;
-/// How long a trial may run without a gain. At first, the producers may still wait for another directory or
-/// for a follower, whose own trial can only gain while this trial lasts.
+/// How long a trial of bypassing the journal may run without raising the throughput. At first, the producers
+/// may be limited by another log directory or by a follower. That disk's own trial can only show a gain while
+/// this trial is still running.
 const GAIN_DUE_AFTER: Duration = Duration::from_secs(4);
-/// A trial that has lasted this long counts as a success, whatever ends it.
+/// A trial of bypassing the journal that has lasted this long counts as a success, whatever ends the trial,
+/// so the next trial needs no back-off.
 const PROVEN_AFTER: Duration = Duration::from_secs(8);
-/// A trial ends after this many slow samples in a row. A single slow sample may be due to a checkpoint.
+/// A trial of bypassing the journal ends after this many slow throughput samples in a row. A single slow
+/// sample may be due to a checkpoint.
 const MISSES_MAX: u32 = 3;
-/// Only a journal write ends a sample, so a sample of this length shows that the producers have paused.
+/// A throughput sample that lasts this long counts as idle. A sample ends only at a journal write, so such a
+/// long sample shows that the producers have paused.
 const IDLE_FROM: Duration = Duration::from_millis(1500);
-/// A trial ends after this time, so that the journal's rate is measured again.
+/// A trial of bypassing the journal ends after this time at the latest, so that the throughput through the
+/// journal is measured again.
 const VALID_FOR: Duration = Duration::from_secs(60);
-/// The pause after a failed trial doubles with each failure, within these bounds.
+/// The pause after a failed trial of bypassing the journal doubles with each failure, within these bounds.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
 const BACKOFF_MAX: Duration = Duration::from_secs(120);
 
-/// The bytes that a log directory has written in one period, by route.
+/// The bytes that a log directory has written in one period, divided into those that went through the journal
+/// and those that bypassed the journal by a sync of their segment.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ThroughputSample {
     pub period: Duration,
     pub journalled: u64,
-    /// The part of `journalled` that came from logs whose backlog was worth a sync of its own.
+    /// The part of `journalled` from logs with so many unflushed bytes that syncing their segments, instead
+    /// of journalling, would have been worthwhile.
     pub backlogged: u64,
     /// The bytes written back to segments, which are the second copies of journalled bytes.
     pub written_back: u64,
@@ -42,8 +51,9 @@ pub(super) struct ThroughputSample {
 }
 
 impl ThroughputSample {
-    /// The bytes of records per second that the disk could keep up. Each copy of a journalled byte counts as
-    /// half, so that writeback which lags or catches up doesn't distort the rate.
+    /// The sustainable throughput in this sample, in bytes of records per second. A journalled byte is
+    /// written twice, to the journal and later to its segment. Each write counts as half a byte, so that a
+    /// segment writeback which lags or catches up doesn't distort the rate.
     fn rate(&self) -> f64 {
         let bytes = self.bypassed + (self.journalled + self.written_back) / 2;
         bytes as f64 / self.period.as_secs_f64()
@@ -59,14 +69,17 @@ impl ThroughputSample {
 /// the journal.
 #[derive(Debug, Default)]
 pub(super) struct BottleneckDetector {
-    /// The running trial of the bypass. `None` while I/O operations count as the bottleneck.
+    /// The running trial, during which busy logs sync their segments instead of using the journal. `None`
+    /// while I/O operations, not bandwidth, count as the bottleneck.
     trial: Option<BypassTrial>,
-    /// The length of the last pause between trials. `pause` is the time that remains of that pause.
+    /// The length of the last pause between two trials of bypassing the journal. `pause` is the time that
+    /// remains of that pause.
     backoff: Duration,
     pause: Duration,
 }
 
-/// A period in which backlogged logs bypass the journal, to measure whether that is faster.
+/// A period in which logs with many unflushed bytes sync their segments instead of using the journal, to
+/// measure whether that is faster.
 #[derive(Debug, Default)]
 struct BypassTrial {
     /// The rate through the journal before the trial. `best_rate` is the highest rate during the trial.
@@ -77,8 +90,9 @@ struct BypassTrial {
 }
 
 impl BypassTrial {
-    /// An estimate of the disk's bandwidth, of which the journal route gets half. The journal's measured rate
-    /// may have been lower, while the journal was preparing new files.
+    /// An estimate of the disk's bandwidth: the best rate during the trial, or twice the rate through the
+    /// journal, which writes each byte twice. The journal's rate alone may be too low, if it was measured
+    /// while the journal was preparing new files.
     fn bandwidth(&self) -> f64 {
         self.best_rate.max(2.0 * self.journal_rate)
     }
@@ -92,8 +106,9 @@ impl BottleneckDetector {
     pub(super) fn observe(&mut self, sample: &ThroughputSample) {
         self.pause = self.pause.saturating_sub(sample.period);
 
-        // An idle sample describes a burst that is over. Such a sample begins no trial, and ends a running
-        // trial without counting a failure.
+        // A sample this long means that the producers have paused, so its figures describe a burst that is
+        // over. Such a sample begins no trial of bypassing the journal, and ends a running trial without
+        // counting a failure.
         if sample.period >= IDLE_FROM {
             let ended = self.trial.take();
             if ended.is_some_and(|trial| trial.age >= PROVEN_AFTER) {
@@ -141,7 +156,8 @@ mod tests {
     const PERIOD: Duration = Duration::from_millis(500);
     const MB: u64 = 1_000_000;
 
-    /// The MB per period that producers offer, and that the disk can take by each route.
+    /// The MB per period that producers offer, and that the disk can take through the journal (`by_journal`)
+    /// and by syncs of the segments (`by_syncs`).
     struct Load {
         offered: u64,
         by_journal: u64,
@@ -226,7 +242,8 @@ mod tests {
 
     #[test]
     fn a_burst_that_is_over_begins_no_trial() {
-        // The times of overlapping writes add up, so a short burst can be congested for seconds.
+        // `congested` sums the durations of overlapping journal writes, so a short burst followed by a pause
+        // can yield a sample that looks congested for all of its three seconds.
         let mut scarcity = BottleneckDetector::default();
         scarcity.observe(&congested(Duration::from_secs(3)));
         assert!(!scarcity.is_bandwidth_scarce());

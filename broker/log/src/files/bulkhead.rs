@@ -3,11 +3,11 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-/// A directory with this many threads in writes is crowded, and further writers wait without a thread. This
-/// bounds the threads that a hung disk can block.
+/// Once this many threads are writing to a log directory, further writers wait asynchronously instead of
+/// occupying a thread. This bounds the threads that a hung disk can block.
 const WRITERS_MAX: usize = 16;
-/// A directory with this many calls waiting for its disk is saturated. The value is a quarter of tokio's
-/// blocking pool.
+/// Once this many calls wait for a log directory's disk, consumers' reads from that directory are rejected.
+/// The value is a quarter of tokio's blocking pool.
 const BLOCKED_MAX: usize = 128;
 
 /// Counts the threads that wait for one log directory's disk, so that callers can keep a hung disk from
@@ -47,7 +47,7 @@ impl DiskBulkhead {
     }
 
     /// Whether so many calls wait for the disk that consumers' reads are rejected. Otherwise each connection
-    /// could block a thread on the disk before the watchdog's timeout.
+    /// could block a thread on the disk before the disk is detected as hung.
     #[inline]
     pub fn is_saturated(&self) -> bool {
         self.blocked.load(Ordering::Relaxed) >= BLOCKED_MAX

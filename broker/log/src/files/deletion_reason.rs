@@ -1,11 +1,12 @@
 //! The reasons for which records may be deleted. Every deletion of a file with records must name a reason.
 //!
 //! Only the code that has checked a fact constructs the matching [`DeletionReason`]. Other crates can't name
-//! a variant, and get a value from a function that does the check. Within this crate, `tidy` lists the files
-//! that may name each variant.
+//! a variant, and get a value from a function that does the check. Within this crate, the test suite
+//! `tests/tidy` lists the files that may name each variant.
 //!
 //! These facts don't justify a deletion: absence from the registry or from a checkpoint, a directory's name,
-//! and a later leader epoch. Records about which no more is known are kept as [strays](crate::Stray).
+//! and a later leader epoch. Records about which no more is known are kept on disk without being served, as
+//! [strays](crate::Stray).
 
 use loggos_protocol::kafka::strays::StrayFacts;
 use loggos_protocol::registry::deletion::Deletion;
@@ -40,17 +41,19 @@ pub enum DeletionReason {
     /// The records are an unfinished copy, whose source is intact.
     #[non_exhaustive]
     UnfinishedCopy,
-    /// The records are truncated, and are copied to `aside/` wherever decision 0015 requires a copy.
+    /// The records were truncated from the log. Those that may have been acknowledged were first copied to
+    /// the log directory's `aside/` folder (decision 0015).
     #[non_exhaustive]
     Truncated,
-    /// The records lie after the flushed end after a crash, and don't continue the log.
+    /// Crash recovery found the records after the last flushed offset, and they don't form a valid
+    /// continuation of the log.
     #[non_exhaustive]
     NeverFlushed,
     /// The files have no record.
     #[non_exhaustive]
     Empty,
-    /// An earlier run began the deletion for another reason, as a journal entry or a marker file in the
-    /// directory shows.
+    /// An earlier run of the broker had a reason for this deletion and began it, as a journal entry or a
+    /// marker file in the directory shows.
     #[non_exhaustive]
     Decided,
     /// An operator has named the records, and has asked for their deletion.
@@ -59,13 +62,15 @@ pub enum DeletionReason {
 }
 
 impl DeletionReason {
-    /// The reason to delete a log or a stray, if `deletion` is that of the same topic id.
+    /// The reason to delete the records of `log`, if the topic that `deletion` has deleted has the log's
+    /// topic id.
     pub fn of_deletion(log: &LogId, deletion: Deletion) -> Option<Self> {
         (deletion.topic_id() == log.topic_id).then_some(Self::TopicDeleted)
     }
 
-    /// The reason to delete a stray at an operator's request, if the stray as `found` now is exactly what the
-    /// request has `listed`.
+    /// The reason to delete a stray (records that are kept but not served) at an operator's request. `listed`
+    /// is the stray as the request describes it, and `found` is the stray as it is now. `None` if the two
+    /// differ.
     pub fn of_request(listed: &StrayFacts, found: &StrayFacts) -> Option<Self> {
         (listed == found).then_some(Self::Operator)
     }

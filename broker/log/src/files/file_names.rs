@@ -8,13 +8,16 @@ pub(crate) const ABORTED_SUFFIX: &str = ".aborted";
 pub(crate) const CLEANED_SUFFIX: &str = ".cleaned";
 pub(crate) const SWAP_SUFFIX: &str = ".swap";
 pub(crate) const FENCE_SUFFIX: &str = ".fence";
-/// The unfinished copy of a segment that shares its file with Kafka.
+/// The extension of the temporary copy that replaces a segment file before the first write, if that file was
+/// imported from Kafka as a hard link.
 pub(crate) const COPY_EXTENSION: &str = "copy";
 
 pub(crate) const REPLICA_FILE: &str = "replica.json";
-/// The name of `replica.json` once the replica's deletion is in the journal.
+/// The name to which `replica.json` is renamed once the replica's deletion is in the journal. After a crash,
+/// this file shows that the directory may be removed.
 pub(crate) const DELETED_FILE: &str = "deleted.json";
-/// The file that records why and when a replica became a stray.
+/// The file that records why and when a replica became a stray: a directory that is kept on disk, but not
+/// served.
 pub(crate) const STRAY_FILE: &str = "stray.json";
 
 const OFFSET_DIGITS: usize = 20;
@@ -43,7 +46,8 @@ pub(crate) fn has_records(name: &str) -> bool {
 
 /// Whether `name` is one of the JSON files that identify a replica's directory.
 pub(crate) fn is_description(name: &str) -> bool {
-    // A crash can leave the temporary file of a replacement.
+    // These files are replaced by writing `<name>.new` and renaming it. A `.new` file that a crash has left
+    // counts too.
     let name = name.trim_suffix(".new");
     [REPLICA_FILE, STRAY_FILE, DELETED_FILE].contains(&name)
 }

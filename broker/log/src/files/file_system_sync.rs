@@ -29,7 +29,8 @@ impl FileSystemSync {
         }
     }
 
-    /// Whether a sync can make the file or directory at `path` durable.
+    /// Whether a sync of this file system can make the file or directory at `path` durable: `path` is on this
+    /// file system, and no such sync has failed.
     pub(crate) fn covers(&self, path: &Path) -> bool {
         !self.has_failed() && self.file_system.contains(path)
     }

@@ -6,7 +6,7 @@
 //! | `file_names` | the names of the files in a log directory |
 //! | `open_files`, `file_system_sync` | the segments' files, of which a bounded number is open; one sync for all files |
 //! | `removal`, `deletion_reason` | the only code that deletes files, and the checked reasons that it requires |
-//! | `stray_tracker` | the records that are kept for lack of such a reason |
+//! | `stray_tracker` | strays: records that are not served, but are kept for lack of such a reason |
 //! | `replay_fence` | the journal position before which nothing is replayed |
 //! | `throughput`, `bottleneck` | what the disk sustains, and whether it lacks bandwidth or operations |
 //! | `bulkhead` | keeps a hung disk from blocking the threads of other log directories |

@@ -36,9 +36,9 @@ pub(crate) fn map<T: Send, R: Send>(
     slots.into_iter().filter_map(|(_, result)| result)
 }
 
-/// Repeats `step` on up to `depth()` threads, each until `step` returns false. The caller's thread is the
-/// first. Each finished step adds one more thread, so short work starts few threads, and a rising depth takes
-/// effect.
+/// Calls `step` repeatedly on up to `depth()` threads, including the caller's. Each thread stops when `step`
+/// returns false. A thread is added only after a step has finished, so short work starts few threads, and the
+/// number of threads follows if `depth()` rises.
 pub(crate) fn overlap(depth: impl Fn() -> usize + Sync, step: impl Fn() -> bool + Sync) {
     let overlap = Overlap { depth: &depth, step: &step, threads: Mutex::new(1) };
     thread::scope(|scope| overlap.run(scope));

@@ -1,5 +1,5 @@
 //! The only module through which a broker deletes files. Deleting records requires a [`DeletionReason`],
-//! which is logged. `tidy` forbids other removals in the broker.
+//! which is logged. The test suite `tests/tidy` forbids other removals in the broker.
 
 use std::io;
 use std::path::Path;
@@ -32,8 +32,8 @@ pub(crate) fn remove_replica(disk: &dyn Disk, dir: &Path, evidence: DeletionReas
     };
     let (mut ours, foreign): (Vec<_>, Vec<_>) = entries.into_iter().partition(is_replica_file);
 
-    // The files that identify the directory are removed last, so that a crash leaves no records without an
-    // identity.
+    // Remove `replica.json` and the other identifying files last, so that a crash never leaves segments whose
+    // topic and partition are unknown.
     ours.sort_by_key(|entry| is_description(&entry.name));
     for entry in ours {
         unless_absent(disk.remove_file(&dir.join(entry.name)))?;

@@ -23,7 +23,8 @@ pub(crate) fn read(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Lsn>> {
     Ok(find(&disk.list(dir)?))
 }
 
-/// The position of the fence file among the entries of a directory, if there is a fence.
+/// The journal position in the name of the `<position>.fence` file among a directory's `entries`, if there is
+/// such a file. Recovery applies no journal entry before that position.
 pub(crate) fn find(entries: &[DirEntry]) -> Option<Lsn> {
     let parse = |name: &str| u128::from_str_radix(name.strip_suffix(FENCE_SUFFIX)?, 16).ok();
     entries.iter().find_map(|entry| parse(&entry.name)).map(|number| Lsn::from_bytes(number.to_be_bytes()))
@@ -33,10 +34,10 @@ pub(crate) fn remove(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
     read(disk, dir)?.map_or(Ok(()), |position| remove_metadata(disk, &dir.join(name(position))))
 }
 
-/// Moves the fence, durably.
+/// Durably sets the replay fence in `dir` to `position`, so that recovery applies no earlier journal entry.
 ///
 /// The segments must durably hold the effect of all entries before `position`: callers take it from a durable
-/// checkpoint. The fence is renamed, so a directory never has two.
+/// checkpoint. An existing fence file is renamed, so a directory never has two.
 pub(crate) fn write(disk: &dyn Disk, dir: &Path, position: Lsn) -> io::Result<()> {
     let path = dir.join(name(position));
     match read(disk, dir)? {

@@ -1,5 +1,6 @@
-//! The state that a directory's logs share for tracking strays: the broker's current incarnation, and the
-//! listener that is told of new strays.
+//! The state that a log directory's logs share for tracking strays, which are records that are kept on disk
+//! but not served: the id of the broker's current run (its incarnation), and the listener that is told of new
+//! strays.
 
 use std::path::PathBuf;
 use std::sync::OnceLock;
@@ -7,22 +8,27 @@ use std::sync::OnceLock;
 use loggos_sync::Mutex;
 use serde::{Deserialize, Serialize};
 
-/// The broker incarnation in which records became strays, and whether an outdated registry was the cause.
+/// How records became a stray (kept on disk, but not served): in which run of the broker, and whether
+/// outdated cluster metadata was the cause.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StrayOrigin {
-    /// The broker's incarnation. Empty if the incarnation is unknown, or the records were not a replica's
-    /// current copy.
+    /// The id of the broker's run in which the records became a stray (kept, but not served). Empty if that
+    /// run is unknown, or the records were not a replica's current copy.
     pub incarnation: String,
-    /// Whether a registry that was older than the logs is the cause.
+    /// Whether the records stopped being served because the registry (the cluster's metadata) was older than
+    /// the logs, as after a restore from a backup.
     pub is_registry_behind: bool,
 }
 
-/// Gives new strays their origin, and tells a listener when strays or truncated copies change.
+/// Holds the `origin` that is recorded in each new stray (records that are kept but not served). Calls
+/// `listener` when a replica becomes a stray, and when a saved copy of truncated records is created or
+/// removed.
 #[derive(Default)]
 pub(crate) struct StrayTracker {
     pub origin: Mutex<StrayOrigin>,
     pub listener: OnceLock<Box<dyn Fn() + Send + Sync>>,
-    /// The truncated copies that were created or removed since the listener last looked.
+    /// The paths of the saved copies of truncated records, in `aside/`, that were created or removed since
+    /// the listener last emptied this list.
     pub changed_truncations: Mutex<Vec<PathBuf>>,
 }
 

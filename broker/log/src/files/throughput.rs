@@ -12,19 +12,21 @@ use loggos_sync::{Instant, Mutex};
 
 use super::bottleneck::{BottleneckDetector, ThroughputSample};
 
-/// A sample lasts this long, or has this many bytes, so that it outlasts the burst that a throttled volume
-/// lets through.
+/// A throughput sample lasts `SAMPLE_PERIOD`, or ends earlier once `SAMPLE_BYTES` have bypassed the journal.
+/// Either is long enough to outlast the burst that a throttled cloud volume lets through.
 const SAMPLE_PERIOD: Duration = Duration::from_millis(500);
 const SAMPLE_BYTES: u64 = 128 << 20;
-/// A journal write that takes this long has waited for the disk's bandwidth.
+/// A journal write that takes this long is taken as a sign that the disk's bandwidth is exhausted.
 const CONGESTED_FROM: Duration = Duration::from_millis(3);
 /// How long the highest measured rate counts as the disk's bandwidth. The rate expires because a volume's
 /// burst credits run out.
 const BANDWIDTH_VALID_FOR: Duration = Duration::from_secs(600);
-/// From this rate on, copying into the page cache costs more than reading from the disk again.
+/// A disk with at least this throughput counts as fast, and large appends may use direct I/O. At such rates,
+/// copying appends into the page cache costs more than reading them back from the disk.
 const FAST_BYTES_PER_SECOND: u64 = 300_000_000;
-/// A window holds the bytes that the disk writes in this time. Flushes take less time, so a window that
-/// limits the rate grows.
+/// The limit on the bytes in flight to the disk (the window) is what the disk was measured to write in this
+/// time. A flush takes less time. So if the window is what limits the throughput, the next measurement is
+/// higher, and the window grows.
 const WINDOW_MILLIS: u64 = 64;
 
 /// The measured throughput of a log directory's disk.
@@ -43,7 +45,8 @@ pub(crate) struct DiskThroughput {
     is_bandwidth_scarce: AtomicBool,
 }
 
-/// The bytes written by each route since the last [`ThroughputSample`].
+/// The bytes written since the last [`ThroughputSample`], which has fields of the same names: through the
+/// journal, by writeback of segments, and by segment syncs that bypass the journal.
 #[derive(Default)]
 pub(crate) struct WrittenByteCounts {
     pub journalled: ByteCount,
@@ -80,8 +83,9 @@ impl DiskThroughput {
         Self { is_journal_shared, window_bytes_max, ..Self::default() }
     }
 
-    /// For simulations: a fixed result for a fast disk, or for a disk whose bandwidth is scarce. The caller
-    /// must not report journal writes to the result.
+    /// For simulations: a throughput that is fixed instead of measured. The disk counts as fast, or with
+    /// `is_bandwidth_scarce` as limited by its bandwidth. The caller must not call `note_journal_write` on
+    /// the result.
     pub(crate) fn assumed(is_bandwidth_scarce: bool) -> Self {
         let assumed = Self::new(false, usize::MAX);
         if is_bandwidth_scarce {
@@ -118,8 +122,9 @@ impl DiskThroughput {
     pub(crate) fn note_journal_write(&self, write: WriteReport, now: Instant) {
         let mut history = self.history.lock();
 
-        // A fast drive finishes even the largest write quickly. On such a drive, only a write of the maximum
-        // size shows that producers wait.
+        // Count the time of the journal writes that made producers wait: slow writes, and writes of the
+        // maximum size. A fast drive finishes even the largest write quickly, so there only the size shows
+        // that producers wait.
         if write.took >= CONGESTED_FROM || write.is_full {
             history.congested += write.took;
         }
@@ -135,8 +140,8 @@ impl DiskThroughput {
         let mut rate = (flushed as f64 / sample.period.as_secs_f64()) as u64;
         let sync_micros = self.sync_micros.swap(0, Ordering::Relaxed);
         if sample.bypassed >= SAMPLE_BYTES / 2 {
-            // Also count the rate during the syncs alone: the page cache itself may limit the overall rate,
-            // while the disk is mostly idle.
+            // Also compute the rate over just the time spent in syncs, and take the higher rate. Copying into
+            // the page cache may limit the overall rate while the disk is mostly idle.
             rate = rate.max(sample.bypassed * 1_000_000 / sync_micros.max(1));
         }
 
@@ -173,7 +178,8 @@ impl DiskThroughput {
 mod tests {
     use super::*;
 
-    /// Whether a second of back-to-back journal writes, all for backlogged logs, begins a trial.
+    /// Simulates a second of back-to-back journal writes for busy logs. Each write lasts `took`, and has the
+    /// maximum size if `is_full`. Returns whether the disk then starts a trial of bypassing the journal.
     fn begins_a_trial(took: Duration, is_full: bool) -> bool {
         const WRITE_BYTES: u64 = 1 << 20;
         let throughput = DiskThroughput::new(true, usize::MAX);

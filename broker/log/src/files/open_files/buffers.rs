@@ -1,8 +1,9 @@
 //! Joins a busy segment's small appends in memory, so that one write takes many batches (write-path.md).
 //!
 //! A buffered batch is acknowledged like any other: when the journal has it, or after a sync of its segment.
-//! Every sync writes the buffer first, and the journal is released only after such a sync. So a killed
-//! process loses no more than a power cut does, and the next start restores the batch in the same way.
+//! Every sync writes the buffer first, and the journal discards its copy of a batch only after such a sync.
+//! So a killed process loses no more than a power cut does, and the next start restores the batch in the same
+//! way.
 
 use std::io;
 use std::sync::atomic::Ordering;
@@ -21,7 +22,7 @@ const POOL_BYTES: usize = 3 << 20;
 /// The write buffers of a log directory.
 pub(super) struct WriteBuffers {
     pool: Arc<ChunkPool>,
-    /// The files that may have a buffer, each at most once.
+    /// The segment files that may currently have a write buffer. Each file is listed at most once.
     holders: Mutex<Vec<Weak<SegmentFile>>>,
 }
 
@@ -46,7 +47,8 @@ impl OpenFiles {
 
         let mut errors = Vec::new();
         for file in holders.iter().filter_map(Weak::upgrade) {
-            // Cleared first, so that an append during the release lists the file again.
+            // Clear the flag before the write, so that a concurrent append that takes a new buffer adds the
+            // file to `holders` again.
             file.is_buffer_listed.store(false, Ordering::Relaxed);
             if let Err(error) = file.write_buffer_before(u64::MAX) {
                 errors.push(LogError::io("append to", file.path(), error));
@@ -57,8 +59,9 @@ impl OpenFiles {
 }
 
 impl SegmentFile {
-    /// Copies an append into the buffer of the open `file`, after writing a buffer that is full. Returns
-    /// false if the append has to be written by itself.
+    /// Copies an append, given as consecutive `parts`, into the write buffer of the open `file`. A full
+    /// buffer is first written to the file. Returns false if no buffer can take the append, so that the
+    /// caller has to write it directly.
     pub(crate) fn buffer(self: &Arc<Self>, file: &WriteBehind, parts: &[&[u8]]) -> io::Result<bool> {
         let WriteBuffers { pool, holders } = &self.files.buffers;
         let mut is_buffered = file.try_buffer(parts, self.len(), pool);
@@ -74,8 +77,8 @@ impl SegmentFile {
         Ok(is_buffered)
     }
 
-    /// Writes the buffer to the page cache if the buffer has bytes from before `end`. The caller may be a
-    /// network thread.
+    /// Writes this file's write buffer to the page cache, if the buffer has bytes from before the file
+    /// position `end`. May be called from an async network thread.
     pub(crate) fn write_buffer_before(&self, end: u64) -> io::Result<()> {
         if !self.if_open().is_some_and(|file| file.is_buffered_before(end)) {
             return Ok(());

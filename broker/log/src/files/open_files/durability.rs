@@ -11,7 +11,8 @@ use loggos_storage::write_behind::WriteBehind;
 use super::SegmentFile;
 use crate::files::file_system_sync::FileSystemSync;
 
-/// A file's length and rewrite count from just before a sync of the file system began.
+/// A file's length, and its count of truncations and overwrites, from just before a sync of the whole file
+/// system began. If the count is unchanged afterwards, that sync has made `len` bytes durable.
 #[derive(Clone, Copy)]
 pub(crate) struct FileSyncPoint {
     len: u64,
@@ -19,15 +20,17 @@ pub(crate) struct FileSyncPoint {
 }
 
 impl SegmentFile {
-    /// Whether a sync of the file system can make this file durable. The file's path is looked up only once.
+    /// Whether a sync of the file system can make this file durable. The file's path needn't be looked up
+    /// again once the file has relied on such a sync.
     pub(crate) fn is_covered_by(&self, file_system: &FileSystemSync) -> bool {
         // A file that has ever awaited a sync of the file system is known to be on that file system.
         let was_covered = self.awaited_sync.load(Ordering::Acquire) > 0;
         if was_covered { !file_system.has_failed() } else { file_system.covers(&self.path) }
     }
 
-    /// Runs `change` on the open `file`. If a direct write is in flight, the change has to wait for the disk,
-    /// and so runs as blocking work.
+    /// Runs `change` on the open `file`. If a direct I/O write to the file is in flight, the change has to
+    /// wait for the disk, and so runs through `OpenFiles::blocking`, which keeps the thread's other async
+    /// tasks running.
     pub(crate) fn after_direct_write<T>(&self, file: &WriteBehind, change: impl FnOnce() -> T) -> T {
         if file.is_writing() { self.files.blocking(change) } else { change() }
     }
@@ -74,7 +77,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Moves queued appends into the page cache.
+    /// Writes the appends that are still buffered in this process's memory to the file, through the page
+    /// cache.
     pub(crate) fn drain(&self) -> io::Result<()> {
         let Some(file) = self.if_open() else { return Ok(()) };
         self.after_direct_write(&file, || file.drain_buffered()).inspect_err(|error| self.invalidate(error))
@@ -93,7 +97,7 @@ impl SegmentFile {
             return Ok(());
         }
 
-        // The file isn't closed while this lock is held.
+        // Hold `syncing` for the whole sync: that also keeps the cache of open files from closing this file.
         let _syncing = self.syncing.lock();
         self.check()?;
         let len = self.len();
@@ -103,7 +107,8 @@ impl SegmentFile {
             return Ok(());
         }
 
-        // A closed file was synced when it was closed, or by `sync_while_closed` above.
+        // Only an open file needs a sync here. A closed file was synced when it was closed, or by
+        // `sync_while_closed` above.
         if let Some(file) = self.if_open() {
             file.drain_direct(self.device())
                 .and_then(|()| file.sync_data())
@@ -113,8 +118,8 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Makes the bytes durable that were unsynced when the file was closed. If that fails, the bytes have to
-    /// be written again.
+    /// If the file was closed with unsynced bytes, makes those bytes durable by a sync of the whole file
+    /// system. If that sync fails, the bytes have to be written again.
     pub(crate) fn sync_while_closed(&self) -> io::Result<()> {
         let number = self.awaited_sync.load(Ordering::Acquire);
         let Some(file_system) = &self.files.file_system else { return Ok(()) };
@@ -136,7 +141,9 @@ impl SegmentFile {
         self.written_back.fetch_max(len, Ordering::AcqRel);
     }
 
-    /// Before a sync of the file system: hands all appends to the kernel. `None` if the file has failed.
+    /// Prepares this file for a sync of the whole file system, by handing all buffered appends to the kernel.
+    /// Returns the state that the sync will make durable, or `None` if a write or sync of the file has
+    /// failed.
     pub(crate) fn begin_shared_sync(&self) -> Option<FileSyncPoint> {
         let rewrites = self.syncing.lock();
         self.check().ok()?;
@@ -147,8 +154,9 @@ impl SegmentFile {
         Some(FileSyncPoint { len, rewrites: *rewrites })
     }
 
-    /// Records that a sync of the file system has succeeded. Returns false if the file still needs its own
-    /// sync.
+    /// Records that a sync of the whole file system has succeeded. `before` is the result of
+    /// `begin_shared_sync`. Returns false if the file was truncated or overwritten meanwhile, or has failed,
+    /// and so still needs its own sync.
     pub(crate) fn end_shared_sync(&self, before: FileSyncPoint) -> bool {
         let rewrites = self.syncing.lock();
         let is_covered = *rewrites == before.rewrites && self.check().is_ok();
@@ -163,12 +171,14 @@ impl SegmentFile {
     /// marks the pages clean.
     pub(crate) fn invalidate(&self, error: &io::Error) {
         self.rewritten.store(true, Ordering::Release);
-        // Only a full disk is transient.
+        // After a full disk, the file can recover by having its `lost` bytes written again. Any other error
+        // leaves the file `broken` for good.
         let flag = if is_full(error) { &self.lost } else { &self.broken };
         flag.store(true, Ordering::Release);
     }
 
-    /// Fails if a sync has failed.
+    /// Fails if an earlier write or sync of this file has failed, unless the lost bytes have been written
+    /// again.
     pub(crate) fn check(&self) -> io::Result<()> {
         if self.broken.load(Ordering::Acquire) {
             return Err(io::Error::other("an earlier sync of it failed"));

@@ -36,9 +36,11 @@ pub(crate) struct OpenFiles {
     pub device: Device,
     pub file_system: Option<FileSystemSync>,
     limit: AtomicUsize,
-    /// The open files in eviction order; some may have been closed or removed meanwhile.
+    /// The open files, with the next candidate for closing at the front. Some may have been closed or removed
+    /// meanwhile.
     queue: Mutex<VecDeque<Weak<SegmentFile>>>,
-    /// How many files have left the queue, but stay open until their sync returns.
+    /// How many files were taken from `queue` to be closed, but are still open, for example until their sync
+    /// returns.
     closing: AtomicUsize,
     run_blocking: OnceLock<RunBlocking>,
     pub isolation: DiskBulkhead,
@@ -59,7 +61,8 @@ pub(crate) struct SegmentFile {
     /// durable.
     awaited_sync: AtomicU64,
     used: AtomicBool,
-    /// Whether the directory lists this file for the next release of write buffers.
+    /// Whether this file is in `WriteBuffers::holders`, the list of files whose write buffers are written out
+    /// and freed periodically.
     is_buffer_listed: AtomicBool,
     /// Whether the file was opened read-only, because it has a second hard link or belongs to another user.
     is_shared: AtomicBool,
@@ -96,7 +99,8 @@ impl OpenFiles {
         let _ = self.run_blocking.set(run);
     }
 
-    /// Does work that waits for the disk, on behalf of a caller that may be a network thread.
+    /// Runs `work`, which waits for the disk. The caller may be an async network thread, so the work goes
+    /// through the `RunBlocking` hook, if set, which keeps the thread's other tasks running.
     pub(crate) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
         let Some(run) = self.run_blocking.get() else { return work() };
         let _blocked = self.isolation.count_blocked();
@@ -137,8 +141,8 @@ impl OpenFiles {
     /// Closes files until at most `max_open` are open, except for those in use.
     fn close_down_to(&self, max_open: usize) {
         let mut queue = self.queue.lock();
-        // Each file is visited at most twice: the first visit takes away its second chance, and the second
-        // closes the file unless it is in use.
+        // Clock eviction. Each file is visited at most twice: the first visit clears the file's `used` flag,
+        // and the second closes the file unless it is in use.
         let mut visits = queue.len() * 2;
         while queue.len() + self.closing.load(Ordering::Relaxed) > max_open && visits > 0 {
             visits -= 1;
@@ -183,7 +187,8 @@ impl SegmentFile {
         })
     }
 
-    /// Makes all reads go to `file`, which has no path and is never closed.
+    /// Makes this segment file use the given `file`, such as a file in memory, instead of opening its path.
+    /// The cache of open files never closes `file`.
     pub(crate) fn hold(&self, file: Arc<dyn DiskFile>) {
         *self.slot.lock() = Some(Arc::new(WriteBehind::new(file)));
     }
@@ -209,18 +214,21 @@ impl SegmentFile {
         self.open_as(OpenMode::default())
     }
 
-    /// As [`SegmentFile::open`], for a caller that may be a network thread.
+    /// As [`SegmentFile::open`], for a caller that may be an async network thread: if the file has to be
+    /// opened, the thread's other tasks keep running meanwhile.
     pub(crate) fn open_to_read(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.used.store(true, Ordering::Relaxed);
         self.if_open().map_or_else(|| self.blocking(|| self.open()), Ok)
     }
 
-    /// Opens the file for the log's writer, which must keep the handle until it has recorded its write.
+    /// Opens the file for writing. The caller must keep the handle until it has recorded its write, as with
+    /// `appended`. Otherwise the file could be closed as if it had no unsynced bytes.
     pub(crate) fn open_to_write(self: &Arc<Self>) -> io::Result<Arc<WriteBehind>> {
         self.open_unshared(self.len())
     }
 
-    /// As [`OpenFiles::blocking`].
+    /// Runs `work`, which waits for the disk, without stalling the thread's other async tasks. See
+    /// [`OpenFiles::blocking`].
     pub(crate) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
         self.files.blocking(work)
     }
@@ -243,8 +251,9 @@ impl SegmentFile {
         }
 
         let opened = self.open_own(&self.path, mode);
-        // A hard link imported from Kafka still belongs to Kafka's user after Kafka has deleted its own link,
-        // so a denied permission also means a shared file.
+        // A file that is shared with Kafka by a hard link is opened read-only, and copied before the first
+        // write. Treat a denied permission the same way: an imported file still belongs to Kafka's user after
+        // Kafka has deleted its own link.
         let is_shared = opened.as_ref().is_err_and(|error| {
             !mode.create
                 && matches!(error.kind(), io::ErrorKind::TooManyLinks | io::ErrorKind::PermissionDenied)
@@ -267,8 +276,8 @@ impl SegmentFile {
     fn close(&self) -> bool {
         let Some(slot) = self.slot.try_lock().map(|slot| slot.clone()) else { return false };
         let Some(file) = slot else { return true };
-        // `slot` is unlocked during the sync, so that no reader or writer waits for the sync. An idle file
-        // has two references: the slot's and this function's.
+        // `slot` stays unlocked during the sync below, so that no reader or writer waits for the sync. Nobody
+        // else uses the file if it has just two references: in `slot`, and `file` here.
         let is_idle = || Arc::strong_count(&file) == 2;
         if !is_idle() || self.write_buffer_before(u64::MAX).is_err() {
             return false;
@@ -293,7 +302,9 @@ impl SegmentFile {
             return false;
         }
         let Some(mut slot) = self.slot.try_lock() else { return false };
-        // No other thread can get the file while the slot is locked, so all writes through it are recorded.
+        // Check again under the lock of `slot`. No other thread can get the file now, and a writer records
+        // its write before it drops its handle. So an idle file that counts as synced really has no unsynced
+        // bytes.
         let may_close = slot.is_some() && is_idle() && !self.is_unsynced() && self.check().is_ok();
         if may_close {
             *slot = None;

@@ -16,13 +16,15 @@ use crate::files::removal::{self, DeletionReason};
 const COPY_BYTES: u64 = 1 << 20;
 
 impl SegmentFile {
-    /// Opens the file for writing. A shared file is first replaced by a copy of its first `len` bytes.
+    /// Opens the file for writing. A file that is shared with Kafka (a second hard link, or another owner) is
+    /// first replaced by a copy of its first `len` bytes.
     pub(super) fn open_unshared(self: &Arc<Self>, len: u64) -> io::Result<Arc<WriteBehind>> {
         let file = self.open()?;
         if self.is_shared() { self.files.blocking(|| self.unshare(&file, len)) } else { Ok(file) }
     }
 
-    /// Whether the file was shared when it was last opened.
+    /// Whether the file had a second hard link or another owner when it was last opened, and so is open
+    /// read-only.
     pub(crate) fn is_shared(&self) -> bool {
         self.is_shared.load(Ordering::Acquire)
     }
@@ -61,8 +63,8 @@ impl SegmentFile {
         Ok(copy)
     }
 
-    /// Opens a file for writing, and fails if the file is shared. A shared file that is to be truncated to
-    /// zero is unlinked and created anew instead, so that its other link keeps the data.
+    /// Opens a file for writing, and fails if the file has a second hard link. Such a file that is to be
+    /// truncated to zero is unlinked and created anew instead, so that its other link keeps the data.
     pub(super) fn open_own(&self, path: &Path, mode: OpenMode) -> io::Result<Arc<dyn DiskFile>> {
         let mode = OpenMode { unshared: true, ..mode };
         match self.files.open(path, mode) {

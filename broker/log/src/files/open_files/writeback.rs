@@ -11,11 +11,12 @@ use loggos_storage::write_behind::WriteBehind;
 use super::SegmentFile;
 use crate::files::throughput::ByteCount;
 
-/// One writeback has at most this many steps, each of at most `WRITEBACK_STEP_BYTES_MAX`, because timed
-/// flushes may wait for the writeback.
+/// One call of `write_back` makes at most this many writes to the disk, each of at most
+/// `WRITEBACK_STEP_BYTES_MAX`, because flushes that `flush.ms` makes due may have to wait for that call.
 const WRITEBACK_STEPS: u64 = 4;
 const WRITEBACK_STEP_BYTES_MAX: u64 = 1 << 20;
-/// How often the write-out before a sync catches up with the appends that have arrived meanwhile.
+/// The most passes that `write_out_within_budget` makes over a file before its sync. Each pass writes the
+/// appends that arrived during the previous pass.
 const WRITE_OUT_PASSES_MAX: usize = 4;
 
 impl SegmentFile {
@@ -44,8 +45,9 @@ impl SegmentFile {
         self.write_out_before(&file, self.len())
     }
 
-    /// Writes back most of a large dirty range in steps, and reports the bytes of each step. A volume serves
-    /// its queue in order, so one large write would stall the journal for seconds.
+    /// Writes back most of a large dirty range in several small writes, and calls `on_step` with the size of
+    /// each. A volume serves its queue in order, so one large write would stall the journal's writes for
+    /// seconds.
     pub(crate) fn write_out_in_steps(&self, on_step: &dyn Fn(u64)) -> io::Result<()> {
         let Some(file) = self.if_open() else { return Ok(()) };
         let backlog = self.written_back.load(Ordering::Acquire)..self.len();
@@ -58,8 +60,9 @@ impl SegmentFile {
         Ok(())
     }
 
-    /// Writes a batch to the page cache. The kernel keeps a large write in large folios and writes a folio
-    /// back as a whole, so while the device's budget applies, no single write exceeds a step.
+    /// Writes a batch to the page cache. While the device throttles bulk writes, the batch is split into
+    /// writes of `STEP_BYTES`. The kernel keeps a large write in large folios (groups of pages), and writes
+    /// each folio to the disk as a whole, which would defeat the throttle.
     pub(crate) fn write_batch(
         &self,
         file: &WriteBehind,
@@ -82,8 +85,9 @@ impl SegmentFile {
         })
     }
 
-    /// Writes out the unsynced bytes in steps, within the device's I/O budget. Otherwise the following sync
-    /// would hand the disk all the bytes at once.
+    /// Writes the unsynced bytes to the disk in small steps, each of which waits for the device's throttle on
+    /// bulk I/O. Otherwise the following sync would hand the disk all the bytes at once, and delay small
+    /// appends.
     pub(crate) fn write_out_within_budget(&self) -> io::Result<()> {
         let Some(file) = self.if_open() else { return Ok(()) };
         let _syncing = self.syncing.lock();
@@ -93,14 +97,15 @@ impl SegmentFile {
             let len = self.len();
             let mut position = self.written_back.load(Ordering::Acquire);
             let has_caught_up = pass > 0 && len < position + STEP_BYTES as u64;
-            // Appends that are queued for direct I/O are left to the sync, which writes them within the
-            // budget too.
+            // Stop when less than one step is left. Appends that are queued for direct I/O are left to the
+            // sync, which obeys the device's throttle too.
             if has_caught_up || file.awaits_direct_write() {
                 break;
             }
 
             while position < len {
-                // A step that is aligned like this ends between two folios.
+                // Align the write to `STEP_BYTES`, so that it ends on a boundary between folios: groups of
+                // pages that the kernel only writes as a whole.
                 let start = position - position % STEP_BYTES as u64;
                 let step = self.device().begin_step(Bulk::Write, (len - start) as usize);
                 position = start + step.bytes() as u64;
@@ -118,8 +123,9 @@ impl SegmentFile {
         Ok(end.saturating_sub(before))
     }
 
-    /// Writes back appended bytes in whole steps, one step at a time, so that a journal write waits for at
-    /// most one step. A disk that falls behind gets larger steps. Returns whether more steps are due.
+    /// Writes dirty pages to the disk in a few steps of limited size, one step at a time, so that a journal
+    /// write queues behind at most one step. The steps grow with the amount of dirty data, and a last partial
+    /// step is left unwritten. Adds the bytes to `written`, and returns whether whole steps remain.
     pub(crate) fn write_back(&self, written: &ByteCount) -> io::Result<bool> {
         let Some(file) = self.if_open() else { return Ok(false) };
         let len = self.len();
