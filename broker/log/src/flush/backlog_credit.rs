@@ -1,19 +1,22 @@
-//! Decides whether a log counts as backlogged, and so is worth its own sync while disk bandwidth is scarce
-//! (write-path.md). Pure.
+//! Decides whether a log counts as backlogged: it has so many unflushed bytes (its backlog) that, while disk
+//! bandwidth is scarce, syncing its segment is better than copying the bytes to the journal (write-path.md).
+//! Pure.
 //!
 //! Each produce response empties a log's backlog, and the next requests refill it. So a log keeps counting as
-//! backlogged for some more bytes, but only briefly: otherwise a lone record after a burst would wait for a
-//! round of syncs that no other log joins.
+//! backlogged for some more bytes, but only briefly. Backlogged logs are synced in groups, and a lone record
+//! after a burst must not wait for a group that no other log joins.
 
 use std::time::Duration;
 
-/// The smallest backlog that is worth a sync: three of the Java producer's default batches.
+/// The fewest unflushed bytes for which a log's own segment sync is worthwhile, instead of a copy in the
+/// journal: three of the Java producer's default batches.
 pub(crate) const BACKLOGGED_FROM: usize = 44 << 10;
 const CREDIT_BYTES: usize = 256 << 10;
 const CREDIT_TIME: Duration = Duration::from_millis(50);
 
-/// For how many more bytes, and until when, a log counts as backlogged. Times are measured from any fixed
-/// moment, and are read only when needed, so that a quiet log reads no clock.
+/// For how many more appended bytes, and until when, a log still counts as backlogged (busy enough to be
+/// worth its own segment sync) after it last had `BACKLOGGED_FROM` unflushed bytes. Times are measured from
+/// any fixed moment, and are read only when needed, so that a quiet log reads no clock.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BacklogCredit {
     bytes: usize,
@@ -21,12 +24,15 @@ pub(crate) struct BacklogCredit {
 }
 
 impl BacklogCredit {
-    /// Whether the log counted as backlogged at its last append.
+    /// Whether the log counted as backlogged (busy enough to be worth its own segment sync) at its last
+    /// append.
     pub(crate) const fn is_left(&self) -> bool {
         self.bytes > 0
     }
 
-    /// Renews or spends the credit at an append. `backlog` includes the appended `bytes`.
+    /// Updates how long the log still counts as backlogged, at an append of `bytes`. `backlog` is the log's
+    /// unflushed bytes, including this append. A large backlog renews the allowance, and otherwise the append
+    /// uses up a part of it.
     pub(crate) fn note_append(&mut self, bytes: usize, backlog: usize, now: impl FnOnce() -> Duration) {
         if backlog >= BACKLOGGED_FROM {
             self.bytes = CREDIT_BYTES;
@@ -38,8 +44,9 @@ impl BacklogCredit {
         }
     }
 
-    /// Extends the credit if a large `backlog` has lasted until its sync returned, because the log's
-    /// producers can refill the backlog only after their responses.
+    /// Called when a segment sync returns, with the log's unflushed bytes as `backlog`. If the backlog was
+    /// large, restarts the time for which the log counts as backlogged, because the log's producers can send
+    /// more only after they have got their responses.
     pub(crate) fn note_sync(&mut self, backlog: usize, now: impl FnOnce() -> Duration) {
         if backlog >= BACKLOGGED_FROM {
             self.expires_at = now() + CREDIT_TIME;

@@ -33,8 +33,9 @@ loggos_metrics::declare! {
         "The duration of one flushed write of the commit journal";
 }
 
-/// The backlog from which a log bypasses the journal. At about this size, writing the bytes a second time
-/// into the journal costs as much as a separate sync of the segment.
+/// A log with at least this many unflushed bytes syncs its segment instead of copying the bytes to the
+/// journal. At about this size, writing the bytes a second time into the journal costs as much as a separate
+/// sync of the segment.
 const BYPASS_BYTES: usize = 256 << 10;
 /// Batches go to the journal in pieces of about this size, which is well below the size of the smallest
 /// journal file.
@@ -49,7 +50,8 @@ pub(crate) struct GroupCommitter {
     journal: Journal,
     pub reserve: Reserve,
     syncs: Arc<SyncPool>,
-    /// The backlog from which a log bypasses the journal.
+    /// A log with at least this many unflushed bytes syncs its segment instead of copying the bytes to the
+    /// journal.
     pub bypass_threshold: usize,
     pub throughput: Arc<DiskThroughput>,
     pub producer_growth: Arc<ProducerGrowth>,
@@ -57,20 +59,23 @@ pub(crate) struct GroupCommitter {
     pub keeping: StrayTracker,
     /// The replay fence: recovery never applies a journal entry before this position to the segments.
     fence: Mutex<Lsn>,
-    /// Bytes that have bypassed the journal since the last checkpoint.
+    /// The bytes that were flushed by segment syncs, without a copy in the journal, since the last
+    /// checkpoint.
     bypassed: AtomicUsize,
     journalled_total: loggos_metrics::Counter,
     bypassed_total: loggos_metrics::Counter,
-    /// Logs that wait for a timed flush.
+    /// The logs with unflushed records, which `tick` flushes once their `flush.ms` has passed.
     watched: Mutex<Vec<Weak<dyn FlushTarget>>>,
-    /// Logs that wait for a writeback. A log is in this list at most once, as in `watched`.
+    /// The logs whose dirty pages are to be written to the disk in the background. A log is in this list at
+    /// most once, as in `watched`.
     dirty: Mutex<VecDeque<Weak<dyn FlushTarget>>>,
     failed: OnceLock<LogError>,
-    /// Whether a write found the disk full, and no probe has found space since.
+    /// Whether a write found the disk full, and no check of the free space has succeeded since.
     is_full: AtomicBool,
     /// Whether a log waits for a checkpoint.
     wants_checkpoint: AtomicBool,
-    /// Whether a log's replication stands still until a checkpoint.
+    /// Whether a checkpoint is to be written without the usual pause, because a follower can't fetch again
+    /// until a checkpoint has flushed its log.
     wants_urgent_checkpoint: AtomicBool,
     /// The logs that need a repair. A log may stay listed for a while after its repair.
     pub to_repair: Mutex<BTreeSet<ReplicaIncarnation>>,
@@ -95,14 +100,15 @@ impl AppendBackpressure {
         self.0.syncs.has_capacity() && self.has_journal_capacity()
     }
 
-    /// Whether a [small append](crate::Log::is_small_append) needn't wait.
+    /// Whether the journal's queue has room, which is all that a [small append](crate::Log::is_small_append)
+    /// waits for. Also true on a full disk, where the append is refused at once.
     #[inline]
     pub fn has_journal_capacity(&self) -> bool {
         self.0.journal.has_capacity() || self.0.is_full()
     }
 
-    /// Waits until the sync pool, and then the journal, has had capacity. Other appends may have used the
-    /// capacity up again by the return.
+    /// Waits until the queue of segment syncs has room, and then until the journal's queue has room. Other
+    /// appends may have filled either queue again by the time this returns.
     pub async fn wait(&self) {
         self.0.syncs.wait_for_capacity().await;
         if !self.has_journal_capacity() {
@@ -160,8 +166,8 @@ impl GroupCommitter {
         })
     }
 
-    /// The time since the log directory was opened. The clock stands still in an inline directory, so that
-    /// seeded tests are deterministic.
+    /// The time since the log directory was opened. The clock stands still in inline mode (no background
+    /// threads, for simulations), so that seeded tests are deterministic.
     pub(crate) fn now(&self) -> Duration {
         if self.is_inline { Duration::ZERO } else { self.opened_at.elapsed() }
     }
@@ -194,11 +200,13 @@ impl GroupCommitter {
         &self.syncs
     }
 
-    /// Whether a log that was created or last truncated at `reset_at` may sync its segments instead of
-    /// journalling. If not, requests the checkpoint that will allow it.
+    /// Whether a log may flush by syncing its segments, instead of copying its batches to the journal.
+    /// `reset_at` is the journal position of the log's creation or last truncation. If the answer is no,
+    /// requests the checkpoint that will allow it.
     ///
-    /// A replay of that creation or truncation discards the later batches, and the journal could not restore
-    /// those that have bypassed it. So the replay fence must have passed `reset_at`.
+    /// Replaying that creation or truncation after a crash discards all later batches, and only those with a
+    /// copy in the journal come back. So a checkpoint must first have moved the start of replay past
+    /// `reset_at`.
     pub(crate) fn may_bypass(&self, reset_at: Lsn) -> bool {
         let is_checkpointed = self.is_checkpointed(reset_at);
         if !is_checkpointed {
@@ -211,7 +219,8 @@ impl GroupCommitter {
         *self.fence.lock() >= lsn
     }
 
-    /// Notes that a checkpoint at `lsn` and its replay fence are durable.
+    /// Notes that a checkpoint at the journal position `lsn` is durable, as is the fence file that keeps
+    /// recovery from replaying earlier entries.
     pub(crate) fn checkpointed(&self, lsn: Lsn) {
         debug_assert!(lsn <= self.journal.durable_end(), "a checkpoint names a durable position");
         debug_assert!(lsn <= self.journal.released(), "the fence follows the checkpoint");
@@ -236,8 +245,8 @@ impl GroupCommitter {
         self.append(core, entries, end, bytes);
     }
 
-    /// Journals references to batches that are already durable in their segments. The batches count as
-    /// flushed when the journal's write returns.
+    /// Journals references (position and header, without the records) to batches that are already durable in
+    /// their segments. The batches count as flushed when the journal's write returns.
     pub(crate) fn journal_references(&self, core: &Arc<LogCore>, batches: HeldBatches) {
         let Some((end, bytes)) = extent(&batches) else { return };
         self.bypassed_total.increment(bytes as u64);
@@ -249,17 +258,19 @@ impl GroupCommitter {
         self.append(core, entries, end, backlog);
     }
 
-    /// Journals a log's entries up to `end`, which count as `backlog` bytes until they are written.
+    /// Queues one log's `entries` for the journal. When they are durable, the log is flushed up to offset
+    /// `end`. Until then, `backlog` bytes are added to the log's `journal_backlog`.
     ///
-    /// Only the last piece advances the flushed end, which acknowledges the records. The journal reports an
-    /// append as durable only when all earlier ones are, so the other pieces are durable by then.
+    /// The entries are queued in pieces of about `PIECE_BYTES`. Only the last piece advances the flushed
+    /// offset, which acknowledges the records. The journal reports a piece as durable only when all earlier
+    /// pieces are.
     fn append(&self, core: &Arc<LogCore>, mut entries: Entries, end: Offset, backlog: usize) {
         assert!(!entries.is_empty(), "the flushed end advances only with a journal entry");
         debug_assert!(backlog > 0, "the backlog shows whether a log has entries in the queue");
         debug_assert!(end <= core.end(), "a batch is in its segment before it is journalled");
 
-        // Only errors outside the journal need this check: a journal that has failed rejects the append by
-        // itself.
+        // Fail the log if the log directory has had a disk error outside the journal. A failure of the
+        // journal itself needs no check here, because the journal then rejects the append.
         if let Some(error) = self.failed.get() {
             core.fail(error);
             return;
@@ -286,7 +297,7 @@ impl GroupCommitter {
         self.activity.note();
     }
 
-    /// Performs the timed flushes that are due; returns whether any log still waits.
+    /// Starts the flushes that `flush.ms` has made due. Returns whether any log still waits for such a flush.
     pub(crate) fn tick(&self) -> bool {
         let mut waiting = std::mem::take(&mut *self.watched.lock());
         waiting.retain(|log| log.upgrade().is_some_and(|log| log.tick()));
@@ -322,8 +333,8 @@ impl GroupCommitter {
         }
     }
 
-    /// Records that the disk is no longer full: the reserve file has its whole size, and there is more free
-    /// space.
+    /// Records that the disk is no longer full: the reserve file (space set aside for emergencies) is back at
+    /// its whole size, and there is free space beyond that.
     pub(crate) fn note_space(&self) {
         self.is_full.store(false, Ordering::Release);
     }
@@ -333,8 +344,9 @@ impl GroupCommitter {
         self.is_full.load(Ordering::Acquire)
     }
 
-    /// Refuses new records and logs while the disk is full. They would use up the space that the reserve has
-    /// released, and would fill the journal while no checkpoint may be able to free it.
+    /// Refuses new records and logs while the disk is full. They would use up the emergency space that
+    /// shrinking the reserve file has freed. They would also fill the journal, which only a checkpoint
+    /// empties, and a checkpoint may fail on a full disk.
     #[inline]
     pub(crate) fn check_space(&self) -> Result<(), LogError> {
         if self.is_full() { Err(self.full_error()) } else { Ok(()) }
@@ -350,7 +362,8 @@ impl GroupCommitter {
 
     /// Finishes the queued work and stops the threads.
     pub(crate) fn close(&self) {
-        // The syncs end first, because each of them still appends to the journal.
+        // Close the pool of segment syncs before the journal, because each finished sync still appends an
+        // entry to the journal.
         self.syncs.close();
         self.journal.close();
     }
@@ -392,7 +405,8 @@ fn extent(batches: &[UnjournalledBatch]) -> Option<(Offset, usize)> {
     ))
 }
 
-/// How many of the entries go into the next append to the journal.
+/// How many of the leading `entries` go into the next append to the journal: enough to reach `PIECE_BYTES`,
+/// or else all.
 fn first_piece(entries: &[journal::Entry]) -> usize {
     let mut bytes = 0;
     let fills = |entry: &journal::Entry| {

@@ -39,8 +39,8 @@ pub(crate) enum LogChange {
         /// The batch as it is stored.
         batch: Bytes,
     },
-    /// A batch is at this position, and needn't be restored: its segment was synced, or earlier entries hold
-    /// its fragments.
+    /// A batch is at this position of the segment, but this entry has only the batch's header. Replay needs
+    /// no more: either the segment was synced, or earlier `Fragment` entries hold the batch's bytes.
     Reference {
         segment: Offset,
         position: u64,
@@ -81,11 +81,13 @@ pub(crate) struct UnjournalledBatch {
     pub time: Timestamp,
 }
 
-/// The batches of a log that wait for a flush. Usually each is flushed by itself, and needs no allocation.
+/// The batches of a log that wait for a flush. Usually only one batch waits, which the `SmallVec` stores
+/// without an allocation.
 pub(crate) type HeldBatches = SmallVec<UnjournalledBatch, 1>;
 
 impl UnjournalledBatch {
-    /// Adds the entries from which replay can restore the batch, none with a body above `body_max` bytes.
+    /// Adds to `entries` the journal entries from which replay can restore this batch. A batch whose payload
+    /// exceeds `body_max` bytes is split into several `Fragment` entries.
     pub(super) fn copy_into(self, entries: &mut journal::Entries, id: &LogId, body_max: usize) {
         let payload = &self.batch.payload;
         if payload.len() <= body_max {
@@ -103,12 +105,13 @@ impl UnjournalledBatch {
         }
 
         debug_assert_eq!(position, self.position + self.batch.len() as u64, "the fragments cover the batch");
-        // Fragments restore only bytes. The reference makes a replay add the batch to the log, so the
-        // reference comes last.
+        // Replaying a `Fragment` entry only writes bytes into the segment file. The `Reference` entry makes
+        // replay add the batch to the log, and so must follow all fragments.
         entries.push(self.into_reference(id));
     }
 
-    /// The entry for a batch whose bytes replay needn't restore.
+    /// The journal entry that has only this batch's position and header. For a batch whose bytes are already
+    /// durable, in its segment or in earlier `Fragment` entries.
     pub(super) fn into_reference(self, id: &LogId) -> journal::Entry {
         if self.batch.header.is_control() {
             // A transaction marker is journalled whole, because only its record says whether the transaction
@@ -168,7 +171,8 @@ fn head(kind: u8, id: &LogId, a: i64, b: u64) -> journal::EntryHead {
     bytes
 }
 
-/// Identifies one incarnation of a partition's replica, in journal entries and in the log directory.
+/// Identifies a partition's replica, in journal entries and in the log directory. A replica that is deleted
+/// and created again gets another `incarnation` number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct ReplicaIncarnation {
     pub topic_id: TopicId,

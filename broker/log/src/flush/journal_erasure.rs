@@ -1,6 +1,6 @@
 //! Erases deleted records from the journal, where only new writes would otherwise overwrite them. The journal
-//! moves to a new file, a checkpoint releases the older files, and the next write removes those files. No
-//! step waits for the journal, because the maintenance thread must never do so.
+//! moves to a new file, a checkpoint makes the older files unnecessary for recovery, and the next write
+//! removes those files. No step waits for the journal, because the maintenance thread must never do so.
 
 use std::sync::Arc;
 
@@ -16,23 +16,27 @@ struct ErasureProgress {
     step: ErasureStep,
 }
 
-/// How far the running erasure of the journal has come.
+/// The progress of erasing deleted records from the journal, which is done by switching to a new journal file
+/// and then removing the older files.
 #[derive(Clone, Copy, Default)]
 enum ErasureStep {
     #[default]
     Idle,
     Moving,
-    /// The journal has moved to a new file, whose first group of entries ends at this position.
+    /// The journal has switched to a new file, and the first write to that file ends at this position. The
+    /// older files can be removed once a checkpoint has passed this position.
     Moved(Lsn),
 }
 
 impl JournalErasure {
-    /// Requests an erasure, because records were removed from the segments.
+    /// Requests the removal of the current journal files, because they may have copies of records that were
+    /// removed from the segments.
     pub(crate) fn request(&self) {
         self.0.lock().is_requested = true;
     }
 
-    /// Begins an erasure if one is requested and none is running; returns whether it did.
+    /// Begins an erasure of deleted records by making the journal switch to a new file, if an erasure is
+    /// requested and none is running. Returns whether an erasure began.
     pub(crate) fn begin(&self, journal: &Journal) -> bool {
         {
             let mut state = self.0.lock();
@@ -52,8 +56,8 @@ impl JournalErasure {
         true
     }
 
-    /// Ends an erasure whose old journal files are released. Returns whether the erasure still waits for a
-    /// checkpoint.
+    /// Ends the running erasure by removing the old journal files, if a checkpoint has made those files
+    /// unnecessary. Returns whether the erasure still waits for such a checkpoint.
     pub(crate) fn finish(&self, journal: &Journal) -> bool {
         let ErasureStep::Moved(end) = self.0.lock().step else { return false };
         if journal.released() < end {
@@ -61,7 +65,8 @@ impl JournalErasure {
         }
 
         self.0.lock().step = ErasureStep::Idle;
-        // Any journal write removes the released files, so an empty append is enough.
+        // Every journal write also removes the journal files that a checkpoint has made unnecessary, so an
+        // empty append triggers their removal.
         let _ = journal.append(Vec::new(), Box::new(drop));
         false
     }

@@ -5,8 +5,8 @@
 //!
 //! | lock | protects | may be held while a change is written |
 //! |---|---|---|
-//! | `strays.changing` | which strays exist | yes |
-//! | `deferred.recovering` | the recovery of deferred logs | by their checkpoint |
+//! | `strays.changing` | which strays (directories that are kept but not served) exist | yes |
+//! | `deferred.recovering` | the recovery of the logs that were skipped at startup | by their checkpoint |
 //! | `checkpointing` | the checkpoint file | by the checkpoint |
 //! | `structure` | which logs exist | yes |
 //! | `recorded`, then `logs` | the last checkpoint's states; the map of logs | no |
@@ -30,10 +30,11 @@ use loggos_sync::{Instant, Mutex, MutexGuard};
 use super::group_commit::GroupCommitter;
 use crate::LogError;
 
-/// How long a change waits for journal space. The caller has other partitions to serve, and retries later.
+/// How long a change to a log, such as a truncation, waits for journal space. The caller has other partitions
+/// to serve, and retries later.
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// How often a waiting change retries. Space can also appear without a checkpoint: when the disk has space
-/// again, or the log's earlier entries are written.
+/// How often a change that found the journal full, such as a truncation, is tried again. Space can also
+/// appear without a checkpoint: when the disk has space again, or the log's earlier entries are written.
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 thread_local! {
@@ -93,7 +94,8 @@ impl<T> DerefMut for CheckpointGuard<'_, T> {
     }
 }
 
-/// The permission to write changes to the journal. It is obtained before any lock is taken.
+/// The permission to journal a change, such as a truncation or a log's creation. Only `with_room` hands it to
+/// callers, before they take any lock, so that no lock is held while waiting for journal space.
 pub(crate) struct JournalReservation<'a> {
     commit: &'a GroupCommitter,
     claim: Claim,
@@ -128,8 +130,8 @@ impl GroupCommitter {
         let deadline = Instant::now() + TIMEOUT;
 
         loop {
-            // Read before the attempt, so that space which is released during the attempt ends the wait at
-            // once.
+            // Read how far checkpoints have freed the journal before trying `change`. If a checkpoint frees
+            // more during the attempt, the wait below then returns at once.
             let released = self.journal().released();
             match change(&JournalReservation { commit: self, claim }) {
                 Err(LogError::Journal(JournalError::NoRoom)) => {}
@@ -137,7 +139,8 @@ impl GroupCommitter {
             }
 
             self.want_checkpoint();
-            // An inline directory has no thread that would write the checkpoint.
+            // In inline mode (simulations), no background thread would write the checkpoint, so waiting is
+            // pointless.
             if self.is_inline || Instant::now() >= deadline {
                 return Err(self.full_error());
             }
@@ -154,7 +157,8 @@ impl GroupCommitter {
         let room = JournalReservation { commit: self, claim: Claim::Unbounded };
         match room.write(Vec::new(), Order::Last) {
             Err(LogError::Journal(JournalError::NoRoom)) => Err(self.full_error()),
-            // An inline journal closes when a full disk refuses even an overwrite.
+            // In inline mode (simulations), the journal closes when a full disk refuses even to overwrite
+            // allocated space. Report that as a full disk.
             Err(LogError::Journal(JournalError::Closed)) if self.is_inline => Err(self.full_error()),
             written => written.map(drop),
         }

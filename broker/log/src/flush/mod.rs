@@ -7,8 +7,8 @@
 //! | `journal_entry`, `group_commit` | journal entries, and their commit for all logs |
 //! | `journal_reservation` | the lock order, and how a change gets room in the journal |
 //! | `journal_erasure` | removes deleted records from the journal |
-//! | `backlog_credit` | whether a log counts as backlogged |
-//! | `sync_pool`, `round_pacing` | the threads that sync appends which bypass the journal; when their next round may begin |
+//! | `backlog_credit` | whether a log has enough unflushed bytes to be worth its own segment sync |
+//! | `sync_pool`, `round_pacing` | the threads that sync appends which bypass the journal; when the next group of syncs may begin |
 //! | `maintenance_signal` | wakes the maintenance thread of an idle log directory |
 
 pub(super) mod backlog_credit;
@@ -25,13 +25,13 @@ use loggos_storage::contention::Device;
 
 use crate::LogError;
 
-/// A log as the group committer and the sync pool see it. Both queue logs, and call back on their own
-/// threads.
+/// The operations that `GroupCommitter` and `SyncPool` need from a log. Both keep queues of logs, and call
+/// these methods on background threads.
 pub(crate) trait FlushTarget: Send + Sync {
     /// The device that holds the log's segments.
     fn device(&self) -> Device;
 
-    /// Starts a timed flush if one is due. Returns whether records still wait for a timed flush.
+    /// Starts a flush if `flush.ms` has made one due. Returns whether records still wait for such a flush.
     fn tick(&self) -> bool;
 
     /// Writes back the dirty pages of the log's segments. Waits for the disk.
@@ -43,9 +43,11 @@ pub(crate) trait FlushTarget: Send + Sync {
     /// Writes the log's waiting batches to the disk ahead of a sync. Makes nothing durable.
     fn write_out_held_ahead(&self);
 
-    /// The first half of a bypass: makes the waiting batches durable in their segments.
+    /// The first step of a flush that bypasses the journal: syncs the segments that hold the log's unflushed
+    /// batches. `finish_sync` is the second step.
     fn sync_held(&self) -> Result<(), LogError>;
 
-    /// The second half of a bypass: acknowledges the synced batches, or handles the sync's error.
+    /// The second step of a flush that bypasses the journal, given the result of `sync_held`: journals the
+    /// positions of the synced batches, which acknowledges them, or handles the sync's error.
     fn finish_sync(&self, synced: Result<(), LogError>);
 }

@@ -1,4 +1,5 @@
-//! Tells the task that limits producer states when a log directory's appends have added enough states.
+//! Wakes the task that enforces the limit on the number of producer states, once appends in a log directory
+//! have added a given number of new producers.
 
 use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering};

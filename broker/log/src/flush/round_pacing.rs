@@ -1,39 +1,44 @@
-//! Decides when the next round of segment syncs may begin: once producers have refilled the backlog
-//! (write-path.md). Pure.
+//! Decides when the next round of segment syncs may begin (write-path.md). A round syncs all waiting logs
+//! together, and begins once producers have again sent about as many unflushed bytes (the backlog) as usual.
+//! Pure.
 
 use std::time::Duration;
 
 use loggos_sync::Instant;
 
-/// How long producers get to refill the backlog after a round, and how often that is checked.
+/// After a round of segment syncs, the next round waits at most `REFILL_TIMEOUT` for producers to send more
+/// data. The amount of data is checked every `REFILL_CHECK`.
 const REFILL_TIMEOUT: Duration = Duration::from_millis(12);
 const REFILL_CHECK: Duration = Duration::from_millis(1);
-/// A round with this many bytes per log is efficient, and doesn't wait for more.
+/// A round of segment syncs is efficient with this many unflushed bytes per log, and begins without waiting
+/// for more.
 const AMPLE_BYTES_PER_LOG: usize = 192 << 10;
-/// A round of fewer logs counts as this many, because it still costs the I/O operations of a file system
-/// commit.
+/// When computing how many bytes make a round of segment syncs efficient, assume at least this many logs. A
+/// round of fewer logs still costs the I/O operations of a whole file system commit.
 const ROUND_LOGS_MIN: usize = 12;
 
 #[derive(Default)]
 pub(super) struct RoundPacing {
-    /// The backlog that producers have recently kept in flight. The next round waits for that backlog until
-    /// `refill_until`.
+    /// The recent peak of the bytes that wait for a sync. The next round of syncs is delayed until that many
+    /// bytes wait again, but not beyond `refill_until`.
     usual_backlog: usize,
     refill_until: Option<Instant>,
 }
 
 impl RoundPacing {
-    /// `None` if a round of this many `logs` with `backlog` bytes may begin now. Otherwise the time at which
-    /// to ask again.
+    /// `None` if a round of segment syncs may begin now, given that this many `logs` wait with `backlog`
+    /// unflushed bytes in total. Otherwise the time at which to ask again.
     pub(super) fn delayed_until(&self, logs: usize, backlog: usize, now: Instant) -> Option<Instant> {
         let ample = AMPLE_BYTES_PER_LOG * logs.max(ROUND_LOGS_MIN);
         let is_refilled = backlog >= self.usual_backlog.min(ample);
         if !is_refilled && self.refill_until > Some(now) { Some(now + REFILL_CHECK) } else { None }
     }
 
-    /// Records the end of a round. `backlog` still includes the bytes that the round has synced.
+    /// Records the end of a round of segment syncs. `backlog` is the unflushed bytes of all logs, still
+    /// including the bytes that the round has synced.
     pub(super) fn note_end(&mut self, backlog: usize, now: Instant) {
-        // The peak decays, so that rounds soon stop waiting for producers that have left.
+        // Remember the highest backlog, less 1/64 per round, so that rounds soon stop waiting for the data of
+        // producers that have left.
         let peak = self.usual_backlog.max(backlog);
         self.usual_backlog = peak - peak / 64;
         self.refill_until = Some(now + REFILL_TIMEOUT);

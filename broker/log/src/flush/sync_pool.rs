@@ -32,16 +32,19 @@ loggos_metrics::declare! {
         "The duration of one write and sync that bypasses the journal";
 }
 
-/// The least and the most syncs in flight at once. A round always uses the maximum.
+/// The bounds of the limit on concurrent segment syncs. When logs are synced together in a round, the limit
+/// is always `DEPTH_MAX`.
 const DEPTH_MIN: usize = 3;
 const DEPTH_MAX: usize = 16;
-/// One sync may be in flight per this many bytes of the window. Each sync takes 2 MiB of memory for its
-/// direct writes.
+/// One concurrent sync is allowed per this many bytes of the window, which is the amount of data in flight
+/// that keeps the disk busy. Each sync takes 2 MiB of memory for its direct I/O writes.
 const WINDOW_BYTES_PER_SYNC: usize = 4 << 20;
-/// Producers wait while the bytes that await a sync exceed this many windows.
+/// Producers wait while the bytes that await a sync exceed this multiple of the window, which is the amount
+/// of data in flight that keeps the disk busy.
 const BACKLOG_WINDOWS_MAX: usize = 2;
 
-/// A log whose segment sync has returned, with the result, but whose references are not journalled yet.
+/// A log whose segment sync has returned, and the sync's result. `finish_sync` has yet to acknowledge the
+/// log's batches.
 type SyncedLog = (Arc<dyn FlushTarget>, Result<(), LogError>);
 
 /// Syncs the segments of queued logs on its own threads. Each log is in the queue at most once.
@@ -59,7 +62,8 @@ struct SyncQueue {
     queue: VecDeque<Arc<dyn FlushTarget>>,
     round: Option<SyncRound>,
     pacing: RoundPacing,
-    /// Whether a thread is waiting for the time at which the next round may begin.
+    /// Whether a thread is waiting for the time at which the next round (a group of logs that are synced
+    /// together) may begin.
     has_timer: bool,
     /// The pool's threads, which are started as they are needed.
     threads: Vec<JoinHandle<()>>,
@@ -67,19 +71,22 @@ struct SyncQueue {
     /// returned.
     begun: u64,
     running: BTreeSet<u64>,
-    /// In an inline pool: the sync whose second half the next step runs.
+    /// Only in a pool without threads (simulations): the log that `step` has just synced, with the result.
+    /// The next `step` calls `finish_sync` on that log.
     unfinished: Option<SyncedLog>,
-    /// The producers that wait for capacity. Dropping a sender wakes its producer.
+    /// The producers that wait for the unsynced bytes to drop below their limit. Dropping a sender wakes its
+    /// producer.
     capacity_waiters: Vec<oneshot::Sender<()>>,
     is_closed: bool,
 }
 
-/// The logs that are synced together in one round, by the stage that each log has reached.
+/// A round: a group of logs that are synced together, so that they share one file system commit and one
+/// journal write. Each list has the logs at one stage of the round.
 #[derive(Default)]
 struct SyncRound {
     size: usize,
-    /// While the device throttles bulk writes: the logs that have yet to be written out. `written` has the
-    /// logs that are done.
+    /// Used only while the device throttles bulk writes: the logs whose dirty pages have yet to be written to
+    /// the disk before any sync begins. `written` has the logs for which that is done.
     unwritten: Vec<Arc<dyn FlushTarget>>,
     written: Vec<Arc<dyn FlushTarget>>,
     /// The logs whose sync may begin. `synced` has the logs whose sync has returned.
@@ -91,7 +98,8 @@ struct SyncRound {
 type SyncQueueGuard<'a> = MutexGuard<'a, SyncQueue>;
 
 impl SyncPool {
-    /// An inline pool has no threads, and is driven by [`SyncPool::step`].
+    /// Starts the pool. With `is_inline` (simulations), the pool has no threads, and the caller runs the
+    /// syncs by calling [`SyncPool::step`].
     pub(crate) fn start(throughput: Arc<DiskThroughput>, is_inline: bool) -> io::Result<Arc<Self>> {
         let pool = Arc::new(Self {
             throughput,
@@ -114,10 +122,12 @@ impl SyncPool {
         Ok(())
     }
 
-    /// How many syncs may be in flight outside a round.
+    /// How many syncs may run at once while logs are synced individually, and not together in a round.
     fn depth(&self) -> usize {
         let window_bytes = self.throughput.window_bytes();
-        // Log directories that share little memory can't each afford the buffers for `DEPTH_MIN` syncs.
+        // Allow fewer than `DEPTH_MIN` concurrent syncs if `window_bytes` is below its usual minimum. That
+        // happens when several log directories share little memory, and can't each afford the buffers for so
+        // many syncs.
         let least = (DEPTH_MIN * window_bytes / WINDOW_BYTES_MIN).clamp(1, DEPTH_MIN);
         (window_bytes / WINDOW_BYTES_PER_SYNC).clamp(least, DEPTH_MAX)
     }
@@ -132,8 +142,8 @@ impl SyncPool {
 
         debug_assert!(!state.queue.iter().any(|other| Arc::ptr_eq(other, &log)), "a log is queued once");
         state.queue.push_back(log);
-        // No thread needs waking: the thread that waits for the next round, or ends the current round, looks
-        // at the queue next.
+        // No thread needs waking if a round (a group of logs synced together) is running or is being waited
+        // for. The thread that ends the round, or waits for it, looks at the queue next.
         if state.has_timer || state.round.is_some() {
             return true;
         }
@@ -157,8 +167,8 @@ impl SyncPool {
                 self.sync_in_round(state, log);
                 continue;
             }
-            // Exiting is safe: the thread that begins a round also finishes it, and `close` syncs the logs
-            // that are still queued.
+            // Exiting is safe: the thread that begins a round (a group of logs synced together) doesn't get
+            // here while logs of that round are left, and `close` syncs the logs that are still queued.
             if state.is_closed {
                 return;
             }
@@ -176,14 +186,16 @@ impl SyncPool {
 
     fn sync_alone(&self, state: &mut SyncQueueGuard<'_>) {
         let Some(log) = state.queue.pop_front() else { return };
-        // Wake another thread, because logs that were queued during a round have woken none.
+        // Wake another thread for the remaining logs: `request` wakes no thread for a log that is queued
+        // while a round of syncs is running.
         if !state.queue.is_empty() {
             self.requested.notify_one();
         }
         watched(state, move || log.finish_sync(self.timed_sync(&*log)));
     }
 
-    /// Waits until the next round may begin, and begins the round with all logs that are queued by then.
+    /// Begins a round, in which all queued logs are synced together. If the round isn't due yet, only waits
+    /// briefly and returns, so that the caller tries again.
     fn begin_round(self: &Arc<Self>, state: &mut SyncQueueGuard<'_>) {
         let backlog = self.backlog.load(Ordering::Acquire);
         if let Some(due) = state.pacing.delayed_until(state.queue.len(), backlog, Instant::now()) {
@@ -213,7 +225,8 @@ impl SyncPool {
         self.requested.notify_all();
     }
 
-    /// Writes out one log of the round. The thread that finishes the last log lets all syncs begin.
+    /// Writes the dirty pages of one log in the current round of syncs to the disk. The thread that finishes
+    /// the round's last log lets the syncs of all its logs begin.
     fn write_out_in_round(&self, state: &mut SyncQueueGuard<'_>, log: Arc<dyn FlushTarget>) {
         watched(state, || {
             let began = Instant::now();
@@ -229,7 +242,8 @@ impl SyncPool {
         }
     }
 
-    /// Syncs one log of the round. The thread that finishes the last log journals the references of all logs.
+    /// Syncs one log of the current round (a group of logs synced together). The thread that finishes the
+    /// last log calls `finish_sync` for all logs, so that one journal write can acknowledge them all.
     fn sync_in_round(&self, state: &mut SyncQueueGuard<'_>, log: Arc<dyn FlushTarget>) {
         let result = watched(state, || self.timed_sync(&*log));
         let round = state.round.as_mut().expect("a round lasts until all its syncs have returned");
@@ -266,8 +280,9 @@ impl SyncPool {
         self.state.lock().running.first().copied()
     }
 
-    /// Runs half of a bypass, so that a simulation can put any event between the halves. Returns false if
-    /// there is nothing to do.
+    /// Runs one step on the calling thread: either `sync_held` for the next queued log, or `finish_sync` for
+    /// the log that the previous call has synced. So a simulation can put any event between the two. Returns
+    /// false if there is nothing to do.
     pub(crate) fn step(&self) -> bool {
         let mut state = self.state.lock();
         if let Some((log, synced)) = state.unfinished.take() {
@@ -283,7 +298,8 @@ impl SyncPool {
         true
     }
 
-    /// Updates the pool's backlog, because one log's waiting bytes have changed from `before` to `after`.
+    /// Updates the total of the bytes that wait for a sync, because one log's share has changed from `before`
+    /// to `after`. Wakes the waiting producers if the total has dropped to its limit.
     pub(crate) fn change_backlog(&self, before: usize, after: usize) {
         debug_assert!(self.backlog.load(Ordering::Acquire) >= before, "the backlog has each log's share");
         if after > before {
@@ -300,7 +316,7 @@ impl SyncPool {
         self.backlog.load(Ordering::Acquire) <= BACKLOG_WINDOWS_MAX * self.throughput.window_bytes()
     }
 
-    /// Waits until the backlog has dropped below its limit.
+    /// Waits until the total of the bytes that await a sync is within its limit.
     pub(super) async fn wait_for_capacity(&self) {
         if self.has_capacity() {
             return;
@@ -308,7 +324,8 @@ impl SyncPool {
 
         let (wake, woken) = oneshot::channel();
         self.state.lock().capacity_waiters.push(wake);
-        // The backlog may have shrunk before the waiter was listed, and then nobody would wake it.
+        // Check again: the unsynced bytes may have dropped below the limit before this waiter was added to
+        // the list, and then nobody would wake the waiter.
         if !self.has_capacity() {
             let _ = woken.await;
         }
