@@ -10,7 +10,8 @@ use loggos_storage::contention;
 use loggos_storage::disk::{self, DiskFile};
 
 const STEP_BYTES: usize = 256 << 10;
-/// Within a device's budget the kernel reads nothing ahead, so each step waits for the disk's whole latency.
+/// The size of each read while the device throttles bulk reads. The kernel's read-ahead is off then, so each
+/// read waits for the disk's whole latency, and should be large.
 const BUDGETED_STEP_BYTES: usize = 1 << 20;
 
 /// The result of verifying the next batch in a range of a file.

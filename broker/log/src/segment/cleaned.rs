@@ -11,18 +11,19 @@ use loggos_protocol::ids::Timestamp;
 use super::{BatchPosition, Segment};
 
 /// The positions of two consecutive empty batches, among the bytes that were written or verified since the
-/// broker started. kafka-go can't parse such a pair, so a slice for kafka-go's Fetch versions ends before the
-/// pair.
+/// broker started. kafka-go can't parse such a pair, so a response in the Fetch versions that kafka-go uses
+/// ends before the pair.
 #[derive(Debug, Default)]
 pub(crate) struct EmptyPairs {
-    /// The bytes of the last empty batch that was noted.
+    /// The byte range in the segment file of the last batch without records that `note` has seen.
     last: Option<Range<u64>>,
-    /// The position of each pair's first batch.
+    /// The file position of the first batch of each pair of consecutive batches without records.
     positions: BTreeSet<u64>,
 }
 
 impl EmptyPairs {
-    /// Notes a batch; batches must be noted in order.
+    /// Records a pair if this batch has no records and directly follows another such batch. Batches must be
+    /// passed in file order.
     pub(crate) fn note(&mut self, located: &BatchPosition) {
         if located.header.record_count == 0 {
             let previous = self.last.replace(located.position..located.end());
@@ -34,8 +35,9 @@ impl EmptyPairs {
         }
     }
 
-    /// Adds the pairs that were found in a verified range. An empty batch at the range's end may be followed
-    /// by another empty batch, and so counts as a pair too.
+    /// Adds the pairs of consecutive empty batches that `checked` has found while a range of the file was
+    /// verified. `end` is the position at which that range ends. An empty batch at the range's end may be
+    /// followed by another empty batch, and so counts as a pair too.
     pub(crate) fn merge(&mut self, checked: Self, end: u64) {
         self.positions.extend(checked.positions);
         if let Some(last) = checked.last
@@ -56,14 +58,16 @@ impl EmptyPairs {
 }
 
 impl Segment {
-    /// Notes a batch that is being written.
+    /// Remembers a batch that is being written if it has no records, to detect two such batches in a row,
+    /// which kafka-go can't parse.
     pub(crate) fn note_if_empty(&self, located: &BatchPosition) {
         if located.header.record_count == 0 {
             self.empty_pairs.lock().note(located);
         }
     }
 
-    /// Notes that the cleaner has written and synced the file, under another name.
+    /// Records that the log cleaner has written and synced this segment's `len` bytes, in a temporary file
+    /// that will be renamed to the segment's path. `changed` counts as the time of the segment's appends.
     pub(crate) fn set_written(&self, len: u64, changed: Timestamp) {
         assert_eq!(self.len(), 0, "a replacement is written once");
         self.file.set_synced(len);
@@ -83,7 +87,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Undoes [`Segment::detach`] after a swap that didn't happen.
+    /// Undoes [`Segment::detach`] when the compacted file has failed to replace this segment, so that the
+    /// segment's paths are still its own.
     pub(crate) fn reinstate(&self) {
         self.index.lock().detached = None;
     }

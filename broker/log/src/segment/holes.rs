@@ -28,7 +28,7 @@ pub(crate) struct Hole {
 }
 
 impl Segment {
-    /// The segment's known holes, in order.
+    /// The segment's known holes (ranges of corrupt or missing batches), in order.
     pub(crate) fn holes(&self) -> Vec<Hole> {
         self.holes.lock().clone()
     }
@@ -53,7 +53,7 @@ pub(crate) struct SegmentScanner<'a> {
     buffer: Bytes,
     buffer_position: u64,
     /// Whether a failed read is retried. Retries stop after the first range that stays unreadable, so that a
-    /// scan waits only once.
+    /// scan sits through the pauses between retries only once.
     retries: bool,
     has_failed_read: bool,
 }
@@ -64,8 +64,8 @@ impl<'a> SegmentScanner<'a> {
         Self { segment, len, buffer: Bytes::new(), buffer_position: 0, retries: true, has_failed_read: false }
     }
 
-    /// Like [`SegmentScanner::new`], but without retries. For finding and rereading holes, where the caller
-    /// has its own back-off.
+    /// Like [`SegmentScanner::new`], but without retries. For finding and rereading corrupt ranges (holes),
+    /// where the caller has its own back-off.
     pub(crate) fn without_retries(segment: &'a Segment, len: u64) -> Self {
         Self { retries: false, ..Self::new(segment, len) }
     }
@@ -75,7 +75,8 @@ impl<'a> SegmentScanner<'a> {
         self.has_failed_read
     }
 
-    /// Scans the whole segment, which should hold the offsets up to `end`, and returns the holes.
+    /// Scans the whole segment, which should hold the offsets up to `end`, and returns the holes: the ranges
+    /// of corrupt or missing batches. A batch for which `has_right_epoch` is false counts as corrupt.
     pub(crate) fn find_holes(
         mut self,
         end: Offset,
@@ -113,7 +114,8 @@ impl<'a> SegmentScanner<'a> {
         Ok(holes)
     }
 
-    /// Brings `count` bytes into the buffer and returns their range in it; `None` beyond the end.
+    /// Reads the `count` bytes at `position` into `buffer`, unless they are there already, and returns their
+    /// range within `buffer`. `None` if they reach beyond the end of the scanned bytes.
     fn load(&mut self, position: u64, count: usize) -> io::Result<Option<Range<usize>>> {
         let end = position + count as u64;
         if end > self.len {
@@ -178,8 +180,9 @@ impl<'a> SegmentScanner<'a> {
         batch.ok_or_else(|| LogError::Corrupt { path: segment.path().to_owned(), position })
     }
 
-    /// The first intact batch from `position` on, and the batch's position. The batch begins at the start of
-    /// `offsets`, or lies within `offsets` after a hole.
+    /// The first intact batch from file position `position` on, and the batch's position. `offsets` are the
+    /// offsets that the rest of the segment should have. The batch begins at the first of those offsets, or,
+    /// if corrupt bytes had to be skipped, lies anywhere within them.
     pub(crate) fn next_intact(
         &mut self,
         position: u64,
@@ -193,8 +196,8 @@ impl<'a> SegmentScanner<'a> {
             return Ok(Some((position, batch)));
         }
 
-        // The corrupt batch's own length is tried before any search, which could find a batch inside a
-        // record's value.
+        // Look for the next intact batch where the corrupt batch's length field points, before searching byte
+        // by byte. Such a search could mistake a batch inside a record's value for a real one.
         let following_at = self.header_at(position)?.map(|header| position + header.total_len() as u64);
         for at in [position].into_iter().chain(following_at).chain(position + 1..self.len) {
             let Some(header) = self.header_at(at)? else { continue };
@@ -204,12 +207,14 @@ impl<'a> SegmentScanner<'a> {
                 continue;
             }
 
-            // The checksum doesn't cover the base offset, so the following batch has to confirm that offset.
+            // A candidate's checksum doesn't cover its base offset. So accept the candidate only if the
+            // following batch's base offset continues it.
             let is_confirmed = match self.header_at(end)? {
                 Some(following) => following.base_offset == next,
-                // The batch is the segment's last. If it is right at `position`, its unexpected base offset
-                // may itself be the corruption, so the batch must end exactly where the segment's offsets
-                // end.
+                // The candidate is the segment's last batch, so no following header can confirm its base
+                // offset. Accept it if it comes after skipped corrupt bytes. If it is right at `position`,
+                // its unexpected base offset may itself be the corruption, so its offsets must end exactly at
+                // `offsets.end`.
                 None if end == self.len => at > position || next == offsets.end,
                 None => Some(at) == following_at,
             };

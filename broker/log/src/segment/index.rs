@@ -19,7 +19,8 @@ use loggos_protocol::ids::Timestamp;
 use loggos_storage::contention;
 use loggos_storage::disk::{Disk, DiskFile, OpenMode};
 
-/// The size of an index entry in bytes, which is also the size of the seal.
+/// The size of an index entry in bytes, which is also the size of the seal: the trailer with a checksum that
+/// ends the index file of a closed segment.
 pub(super) const ENTRY: usize = 16;
 /// Once a binary search has narrowed the candidates down to this many entries, it reads them all at once.
 const ENTRIES_PER_READ: usize = 256;
@@ -30,7 +31,7 @@ const SEAL_MAGIC: u32 = 0x4c47_4958;
 pub(crate) struct IndexEntry {
     /// A batch's base offset minus the segment's.
     pub relative: u32,
-    /// Where that batch begins in the file.
+    /// The byte position in the segment file of the batch whose offset is `relative`.
     pub position: u32,
     /// The maximum timestamp of all earlier batches in the segment, or `i64::MIN`.
     pub max_before: i64,
@@ -51,7 +52,8 @@ impl IndexEntry {
     }
 }
 
-/// A search would have to wait for the disk.
+/// The error of an index search that must not block: the index file isn't cached, so the search would have to
+/// wait for the disk.
 pub(super) struct NotCached;
 
 /// A segment's sparse index. The older entries are in its file, and the newest are only in memory.
@@ -61,7 +63,8 @@ pub(crate) struct SegmentIndex {
     /// How many entries the index file holds. The file is opened for each use, and never kept open.
     stored: usize,
     sealed: bool,
-    /// Whether a sealed file was compared with its seal since the broker started.
+    /// Whether the index file of a closed segment was verified against its seal (the trailer with the
+    /// checksum) since the broker started.
     checked: bool,
     /// The entries that follow those in the file, and are only in memory.
     tail: Vec<IndexEntry>,
@@ -108,7 +111,8 @@ impl SegmentIndex {
     }
 
     /// The last entry for which `before` is true. `before` must be true for a prefix of the entries. `len` is
-    /// the segment's length, which a seal must match.
+    /// the segment's length, which must match the length in the seal (the trailer of a closed segment's index
+    /// file).
     ///
     /// # Errors
     /// Disk errors, and `InvalidData` if the seal doesn't match. The index must then be rebuilt.
@@ -151,7 +155,8 @@ impl SegmentIndex {
         self.search_file(read, before)
     }
 
-    /// An index of only the stored entries, unless the segment is sealed.
+    /// A copy of this index with only the entries that are in its file, which can be searched without the
+    /// index's lock. `None` if the segment is sealed (closed).
     pub(super) fn stored_if_active(&self) -> Option<Self> {
         (!self.sealed).then(|| Self { stored: self.stored, ..Self::new(self.path.clone()) })
     }
@@ -205,7 +210,8 @@ impl SegmentIndex {
         Ok(())
     }
 
-    /// Stores all entries and appends the seal: the segment won't grow any more.
+    /// Writes all entries to the index file, and appends the seal: a trailer with the entries' count and
+    /// checksum, and the segment's length `len`. For a segment that won't grow any more.
     pub(crate) fn seal(&mut self, disk: &dyn Disk, len: u64) -> io::Result<()> {
         if self.sealed {
             return Ok(());
@@ -222,7 +228,8 @@ impl SegmentIndex {
             SEAL_MAGIC.to_be_bytes(),
             u32::try_from(self.stored).unwrap_or(u32::MAX).to_be_bytes(),
             crc32fast::hash(&bytes).to_be_bytes(),
-            // The segment's length is included, so that a seal from before a truncation doesn't match.
+            // The trailer includes the segment's length, so that an index file from before a truncation of
+            // the segment is recognised as outdated.
             (len as u32).to_be_bytes(),
         ]
         .concat();
@@ -250,7 +257,7 @@ impl SegmentIndex {
         self.checked = true;
     }
 
-    /// The entries that only memory has.
+    /// The entries that were not written to the index file yet.
     pub(crate) fn into_unstored(self) -> Vec<IndexEntry> {
         self.tail
     }
@@ -276,8 +283,8 @@ fn stored_entry(file: &dyn DiskFile, at: usize) -> io::Result<IndexEntry> {
     Ok(IndexEntry::decode(&bytes))
 }
 
-/// The number of entries in a sealed index file, if the seal matches the entries and a segment of `len`
-/// bytes.
+/// The number of entries in a closed segment's index file. Fails with `InvalidData` unless the file's seal
+/// (its trailer) matches the entries' count and checksum, and the segment's length `len`.
 fn sealed_entries(file: &dyn DiskFile, len: u64) -> io::Result<usize> {
     let mut bytes = vec![0; file.len()? as usize];
     read_from_start(file, &mut bytes)?;

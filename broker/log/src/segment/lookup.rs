@@ -18,13 +18,14 @@ use super::index::{IndexEntry, NotCached, SegmentIndex, is_before};
 use crate::files::removal::remove_metadata;
 use crate::policy::SegmentSummary;
 
-/// How many bytes a walk over small batches reads at once. For the first batch, and after a large batch, the
-/// walk reads only one header.
+/// How many bytes `walk`, which visits consecutive batch headers, reads at once among small batches. For the
+/// first batch, and after a large batch, it reads only one header.
 const WALK_BYTES: usize = 32 << 10;
-/// The size of a walk's first read among small batches, which covers the default index interval.
+/// The size of the first read with which `walk`, which visits consecutive batch headers, fetches several
+/// small batches. This covers the default `index.interval.bytes`, so most lookups need no further read.
 const WALK_BYTES_MIN: usize = (4 << 10) + HEADER_LEN;
-/// A lookup that walks this far beyond the index interval triggers a rebuild of the index, because an
-/// imported segment has few index entries.
+/// A lookup that has to scan this many bytes more than `index.interval.bytes` triggers a rebuild of the
+/// index. That happens in segments imported from Kafka, which have few index entries.
 const WALK_BYTES_MAX: u64 = 1 << 20;
 
 /// A segment's index and timestamps.
@@ -37,10 +38,11 @@ pub(crate) struct SegmentIndexState {
     pub first_timestamp: Option<Timestamp>,
     /// The maximum timestamp of all records in the segment, or `NONE`.
     pub max_timestamp: Timestamp,
-    /// Whether the timestamps here and in the index come from the records. False if an older version read
-    /// only the batch headers.
+    /// Whether the timestamps here and in the index come from the records. False if an older version of
+    /// Loggos took them from the batch headers alone, which may lack the maximum timestamp.
     pub is_timed: bool,
-    /// When the first and the last batch were appended, as far as the file shows.
+    /// When the first batch (`begun`) and the last batch (`changed`) were appended. After a restart, both are
+    /// the file's modification time.
     pub begun: Timestamp,
     pub changed: Timestamp,
     /// How often the segment was truncated.
@@ -113,7 +115,8 @@ impl SegmentIndexState {
 }
 
 impl Segment {
-    /// The batch that contains `offset`, or the first one after it.
+    /// The batch that contains `offset`, or else the first batch after that offset, searching up to the file
+    /// position `end`. `interval` is `index.interval.bytes`, in case the index has to be rebuilt.
     pub(crate) fn find(&self, offset: Offset, end: u64, interval: u64) -> io::Result<Option<BatchPosition>> {
         let from = self.hint(interval, self.is_upto(offset))?;
         let from = u64::from(from.position);
@@ -135,8 +138,8 @@ impl Segment {
         let from = self.hint(interval, self.is_upto(offset))?;
         self.first_where(u64::from(from.position), self.len(), |located| {
             let header = &located.header;
-            // The checksum isn't verified here, so a record count of zero is trusted only if the batch's
-            // length agrees.
+            // Skip batches that end before `offset`, and empty batches. The checksum isn't verified here, so
+            // a record count of zero is trusted only if the batch is no longer than its header.
             if header.last_offset() < offset || (header.record_count == 0 && header.total_len() == HEADER_LEN)
             {
                 return Ok(false);
@@ -177,8 +180,9 @@ impl Segment {
 
     /// The maximum timestamp of the records with offsets in `start..upto`, or `NONE`.
     pub(crate) fn greatest_time(&self, start: Offset, upto: Offset, interval: u64) -> io::Result<Timestamp> {
-        // An index entry's timestamp covers all earlier batches of the segment, so it is usable only if none
-        // of those batches is below `start`.
+        // An index entry's `max_before` is the maximum timestamp of all earlier batches in the segment. If
+        // none of those is below `start`, use that value and scan only from the entry near `upto`. Otherwise
+        // scan from `start`.
         let (from, mut greatest) = if start <= self.base {
             let from = self.hint(interval, self.is_upto(upto))?;
             (from, Timestamp::new(from.max_before))
@@ -237,7 +241,8 @@ impl Segment {
         Ok(found)
     }
 
-    /// Whether the last batch, or a known hole, ends with the file and with offset `end`.
+    /// Whether the segment's offsets end at `end`: either its last batch ends there, or a known corrupt range
+    /// (hole) reaches both the end of the file and that offset.
     pub(crate) fn ends_at(&self, end: Offset, interval: u64) -> io::Result<bool> {
         let len = self.len();
         if self.holes().last().is_some_and(|hole| hole.bytes.end == len && hole.offsets.end == end) {
@@ -258,9 +263,11 @@ impl Segment {
 
             let mut head = [0; HEADER_LEN];
             let read = self.read_exact_at(self.file()?.as_ref(), &mut head, entry.position.into());
-            // An index from before a truncation can return after a crash, and point into a batch.
+            // Check that the index entry points at the batch that it names. After a crash, an index file from
+            // before a truncation can reappear, and point into the middle of a batch.
             let is_named = |header: BatchHeader| header.base_offset == self.base.plus(entry.relative.into());
-            // If the segment can't be read, the scan reports that.
+            // If the segment itself can't be read, don't blame the index: keep the entry, and the caller's
+            // scan of the segment reports the error.
             let fits = read.is_err() || BatchHeader::decode(&head).is_ok_and(is_named);
             if fits { Ok(entry) } else { Err(corrupt("it points at another batch")) }
         };
@@ -270,20 +277,23 @@ impl Segment {
             tracing::warn!(%error, %path, "an index is corrupt or unreadable; rebuilding it from its segment");
             match self.blocking(|| self.rebuild(interval, true)) {
                 Ok(()) => lookup(),
-                // Batches before the corruption are found without an index.
+                // The segment is corrupt, so no index can be built. Let the lookup scan from the segment's
+                // start, which still finds the batches before the corruption.
                 Err(error) if is_corruption(&error) => Ok(IndexEntry::default()),
                 Err(error) => Err(error),
             }
         })
     }
 
-    /// As [`SegmentIndex::last_where`]. Only a miss of the kernel's caches is blocking work.
+    /// The last index entry for which `before` is true, as [`SegmentIndex::last_where`]. Searches the cached
+    /// pages first, and goes through `blocking` only if the search has to wait for the disk.
     fn search_index(&self, before: impl Fn(&IndexEntry) -> bool) -> io::Result<Option<IndexEntry>> {
         let cached = self.index.lock().index.last_where_if_cached(self.disk(), &before);
         cached.or_else(|NotCached| {
             self.blocking(|| {
-                // Appends need the index lock, so a first search warms the page cache without the lock. That
-                // search's result is discarded, because the index file may be replaced meanwhile.
+                // Appends need the index lock, so avoid waiting for the disk under that lock: first search a
+                // copy of the index without the lock, only to load the file's pages into the page cache. That
+                // result is discarded, because the index file may be replaced meanwhile.
                 let stored = self.index.lock().index.stored_if_active();
                 if let Some(mut stored) = stored {
                     let _ = stored.last_where(self.disk(), self.len(), &before);
@@ -294,8 +304,8 @@ impl Segment {
     }
 
     /// Visits the headers of the whole batches in `from..end` until `visit` returns false, and returns the
-    /// position where the walk stopped. Known holes are skipped. A header that is invalid, or doesn't
-    /// continue the offsets, fails with `InvalidData`.
+    /// position where the walk stopped. Known corrupt ranges (holes) are skipped. A header that is invalid,
+    /// or doesn't continue the offsets, fails with `InvalidData`.
     pub(crate) fn walk(
         &self,
         from: u64,
@@ -331,7 +341,9 @@ impl Segment {
                         Ok(0) => break,
                         Ok(read) => buffered += read,
                         Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                        // The requested batch may lie before the unreadable range.
+                        // The read has failed partway, but at least one header is in the buffer. Continue
+                        // with those bytes, because the batch that the caller wants may lie before the
+                        // unreadable range.
                         Err(_) if buffered >= HEADER_LEN => break,
                         Err(error) => return Err(error),
                     }
@@ -374,7 +386,7 @@ impl Segment {
         if located.header.has_max_timestamp() || located.header.record_count == 0 {
             return Ok(located.header.max_timestamp);
         }
-        // Undecodable records have no time.
+        // A batch whose records can't be decoded counts as having no timestamp.
         Ok(self.batch_at(located)?.greatest_time().unwrap_or(Timestamp::NONE))
     }
 
@@ -390,7 +402,8 @@ impl Segment {
         let mut fresh = SegmentIndexState::new(self.index_path.clone());
         let walked = self.index_from(0, &mut fresh, interval)?;
 
-        // Index the batches appended meanwhile.
+        // The scan above ran without the index lock. Now take the lock, and index the batches that were
+        // appended meanwhile, or start over if the segment was truncated.
         let mut known = self.index.lock();
         if known.detached.is_some() {
             return Ok(());
@@ -441,8 +454,9 @@ impl Segment {
         }
     }
 
-    /// Dates a segment file that recovery has recreated with the time `now`. Without any timestamp, retention
-    /// would treat a segment of lost records as expired, and delete the records once their directory is back.
+    /// Sets the append times to `now` if the segment has bytes but no such times, because recovery has
+    /// recreated its missing file. Otherwise retention would treat the segment as expired, and move the log
+    /// start past its lost records, which would then be deleted when their directory is back.
     pub(crate) fn date_if_recreated(&self, now: Timestamp) {
         let mut known = self.index.lock();
         if known.changed == Timestamp::NONE && self.len() > 0 {
@@ -451,9 +465,10 @@ impl Segment {
         }
     }
 
-    /// Restores the maximum timestamp after a rebuild of the index. A hole may hold the segment's newest
-    /// records, which retention must not delete early. Their timestamp may come from a corrupt header, so it
-    /// is capped at the time of the last append.
+    /// Restores the maximum timestamp from `before` after a rebuild of the index, if the segment has corrupt
+    /// ranges (holes), which the rebuild skips. Those ranges may hold the segment's newest records, which
+    /// retention must not delete early. The old timestamp may come from a corrupt header, so it is capped at
+    /// the time of the last append.
     pub(crate) fn keep_time_of_holes(&self, before: &SegmentSummary) {
         if !self.holes().is_empty()
             && let Some(newest) = before.max_timestamp
@@ -495,7 +510,8 @@ impl Segment {
 
         match walked.and(failed) {
             Ok(()) => {}
-            // An index from before a truncation points into the middle of a batch.
+            // An invalid header means that the index entry points into the middle of a batch, as in an index
+            // file from before a truncation. The index is then rebuilt.
             Err(error) if error.kind() == io::ErrorKind::InvalidData => fits = false,
             Err(error) => return Err(error),
         }
@@ -507,13 +523,15 @@ impl Segment {
         known.index = index;
         known.since_entry = interval;
 
-        // A new index entry holds the maximum timestamp before its batch, but recovery has already noted
-        // later batches. So go back to the last entry's maximum while indexing.
+        // Each new index entry stores `max_timestamp` as the maximum of the batches before it. But recovery
+        // has already set `max_timestamp` for the whole segment. So lower it to the last stored entry's value
+        // while indexing, and restore it afterwards.
         let noted = known.max_timestamp;
         known.max_timestamp = Timestamp::new(last.max_before).max(Timestamp::NONE);
         let mut unindexed = unindexed.into_iter();
         if let Some((_, time)) = unindexed.next() {
-            // The first batch of the walk has the last index entry already, so only its timestamp is noted.
+            // The first batch in `unindexed` is the one that the last stored index entry points at. It needs
+            // no new entry, so only its timestamp is noted.
             known.note_time(time);
         }
         for (located, time) in unindexed {

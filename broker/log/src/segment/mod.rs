@@ -7,7 +7,7 @@
 //! |---|---|
 //! | `index`, `lookup` | the sparse index, and finding a batch with it |
 //! | `position_cache`, `read_positions` | the positions of the last batches; where readers will continue |
-//! | `postponed` | appends that are not written to the file yet |
+//! | `postponed` | writes of a journal replay that wait in memory because the disk is full |
 //! | `checksums`, `holes` | verifying what comes from the disk; scanning around corrupt bytes |
 //! | `cleaned`, `swap` | what compaction needs of a segment; replacing segment files by a rewritten file |
 
@@ -62,8 +62,8 @@ pub(super) struct Segment {
     file: Arc<SegmentFile>,
     postponed: postponed::PostponedWrites,
     pub(super) index_path: PathBuf,
-    /// Whether recovery found no index file when it listed the directory, so that nothing needs to look for
-    /// that file.
+    /// Whether recovery found no index file when it listed the directory, so that the index is built without
+    /// first trying to open that file.
     pub lacked_index_file: bool,
     reserved: AtomicU64,
     /// Counts the changes to the directory that this segment's sync must make durable: its own creation, and
@@ -71,27 +71,31 @@ pub(super) struct Segment {
     name_changes: AtomicU32,
     name_changes_synced: AtomicU32,
     pub(super) index: Mutex<SegmentIndexState>,
-    /// The byte ranges that come from the disk, and whose checksums are verified at their first read.
+    /// Which bytes of the segment may have come from the disk, and so need their checksums verified before
+    /// they are sent.
     pub unchecked: Mutex<UncheckedRanges>,
     pub empty_pairs: Mutex<EmptyPairs>,
     /// The corrupt or missing ranges that a scan has found, in order. Lookups and reads skip these ranges.
     pub holes: Mutex<Vec<Hole>>,
     gaps_before: AtomicI64,
-    /// Whether the index was already rebuilt because a lookup had to walk too far.
+    /// Whether the index was already rebuilt because a lookup had to scan far beyond an index entry. That is
+    /// done at most once.
     is_reindexed: AtomicBool,
-    /// Whether a page cache probe has ever found bytes of this segment, which shows that the file system
-    /// supports such probes.
+    /// Whether a test for cached bytes (a read that refuses to wait for the disk) has ever succeeded on this
+    /// segment, which shows that the file system supports such tests.
     pub answers_probes: AtomicBool,
     /// The furthest position at which a consumer has read with direct I/O.
     pub read_directly_at: AtomicU64,
-    /// The segment is known to have no records before this offset.
+    /// The segment is known to have no records before this offset. Used to tell whether deleted records,
+    /// which lie before the log start offset, still have to be erased from the file.
     pub erased_before: AtomicI64,
 }
 
 /// Tracks which bytes of a segment need their checksums verified before they are sent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct UncheckedRanges {
-    /// Bytes from here on were written by this process, through the page cache.
+    /// The bytes from this file position on need no verification, because this process wrote them through the
+    /// page cache.
     pub end: u64,
     /// The ranges before `end` that were verified, disjoint and ascending.
     pub checked: Vec<(u64, u64)>,
@@ -104,17 +108,18 @@ impl UncheckedRanges {
         from >= to || self.checked.iter().any(|(start, end)| *start <= from && to <= *end)
     }
 
-    /// The first unchecked position from `from` on.
+    /// The first file position from `from` on whose checksum still needs verifying, if there is one.
     pub(super) fn first_from(&self, from: u64) -> Option<u64> {
         let checked = self.checked.iter().find(|(start, end)| (*start..*end).contains(&from));
         let first = checked.map_or(from, |(_, end)| *end);
         (first < self.end).then_some(first)
     }
 
-    /// Marks `from..to` as unchecked.
+    /// Marks the bytes `from..to` as needing their checksums verified before they are sent.
     pub(super) fn invalidate(&mut self, from: u64, to: u64) {
         if self.end < to {
-            // The bytes from the old `end` up to `to` were written by this process, and so stay verified.
+            // Moving `end` up would make the bytes from the old `end` to `to` count as unverified. This
+            // process wrote those bytes, so list them as verified first. `from..to` is taken out below.
             self.note(self.end, to);
             self.end = to;
         }
@@ -124,7 +129,7 @@ impl UncheckedRanges {
         debug_assert!(from >= to || !self.covers(from, to), "suspect bytes are checked before they are sent");
     }
 
-    /// Notes that `from..to` was checked.
+    /// Records that the checksums of the bytes `from..to` were verified.
     pub(super) fn note(&mut self, from: u64, to: u64) {
         let mut merged = (from, to);
         self.checked.retain(|(start, end)| {
@@ -186,8 +191,8 @@ impl Segment {
     pub(super) fn open(files: &Arc<OpenFiles>, dir: &Path, base: Offset, found: &DirEntry) -> Self {
         let mut segment = Self::bare(files, dir, base, found.len);
         segment.name_changes = AtomicU32::new(0);
-        // An earlier process may have preallocated space beyond the end. A nonzero value makes the roll
-        // release that space.
+        // An earlier process may have preallocated space beyond the file's end. Set `reserved` to a nonzero
+        // value, which makes `seal` release such space when the segment is rolled.
         segment.reserved = AtomicU64::new(found.len);
         segment.unchecked.get_mut().end = found.len;
 
@@ -246,12 +251,14 @@ impl Segment {
         self.file.disk().as_ref()
     }
 
-    /// As [`OpenFiles::blocking`].
+    /// Runs `work`, which waits for the disk, without stalling the thread's other async tasks. See
+    /// [`OpenFiles::blocking`].
     pub(super) fn blocking<T>(&self, work: impl FnOnce() -> T) -> T {
         self.file.blocking(work)
     }
 
-    /// Fills `buffer` from the segment's open `file`. Only a miss of the page cache is blocking work.
+    /// Fills `buffer` from the segment's open `file`. Tries the page cache first, and only after a miss goes
+    /// through `blocking`, which keeps the thread's other async tasks running.
     pub(super) fn read_exact_at(
         &self,
         file: &dyn DiskFile,
@@ -264,16 +271,18 @@ impl Segment {
         self.blocking(|| file.read_exact_at(buffer, position))
     }
 
-    /// Whether the segment may end at `len` although its file is longer, as an imported file can be. The file
-    /// must have been read before.
+    /// Whether it is legitimate that the segment ends at `len` although its file is longer. Kafka may have
+    /// appended to a hard-linked file after its import. The file must have been opened before, so that
+    /// `is_shared` is known.
     ///
-    /// That is so if the file is still shared with Kafka, or the index is sealed for exactly this length.
+    /// True if the file is still shared with Kafka, or if the index file's trailer records exactly this
+    /// segment length.
     pub(super) fn may_end_at(&self, len: u64) -> bool {
         let mut index = SegmentIndex::trust_sealed(self.index_path.clone());
         len < self.len() && (self.file.is_shared() || index.last_where(self.disk(), len, |_| false).is_ok())
     }
 
-    /// Replaces a file that is shared with Kafka by a private copy.
+    /// If the file was imported as a hard link and is still shared with Kafka, replaces it by a private copy.
     pub(super) fn unshare(&self) -> io::Result<()> {
         self.file.open_to_write().map(drop)
     }
@@ -322,15 +331,17 @@ impl Segment {
             piece.mode == WriteMode::Buffered && self.file.buffer(&file, &[&header, payload])?;
         if piece.mode == WriteMode::Direct {
             file.enqueue([Bytes::copy_from_slice(&header), payload.clone()], position);
-            // Readers will get the batch from the disk, even though its first and last page are cached, so
-            // the batch needs verifying.
+            // Mark the batch as needing a checksum verification. Direct I/O bypasses the page cache, so
+            // readers will get the batch from the disk. They couldn't detect that, because the batch's first
+            // and last page are cached.
             self.unchecked.lock().end = position + len;
         } else if !is_buffered && let Err(error) = self.file.write_batch(&file, &header, payload, position) {
             if self.file.is_unsynced() {
-                // Some file systems report an earlier write's failure at a later write, and only once.
+                // Treat all unsynced bytes of the file as possibly lost. This error may belong to an earlier
+                // write: some file systems report a write's failure at a later write, and only once.
                 self.file.invalidate(&error);
             }
-            // A partial write must not be taken for a batch later.
+            // Cut off whatever the failed write has left, so that those bytes are never taken for a batch.
             file.set_len(position)?;
             return Err(error);
         }
@@ -352,8 +363,8 @@ impl Segment {
         Ok(position)
     }
 
-    /// Preallocates `bytes` more if the disk has space. This spares later appends a preallocation, which
-    /// would wait for a direct write in flight.
+    /// Preallocates `bytes` more if the disk has space. Called before a direct I/O write, so that appends
+    /// during that write needn't preallocate, which would wait for the write to finish.
     pub(super) fn reserve_ahead(&self, bytes: u64, segment_bytes: u64) {
         if let Ok(file) = self.file()
             && !self.file.is_shared()
@@ -380,7 +391,8 @@ impl Segment {
 
         let step = reserve_step(from, segment_bytes).max(needed - from);
         if file.reserve(from, step).is_err() {
-            // The disk may still have space for just the needed bytes.
+            // Preallocating a whole step has failed, but the disk may still have space for just the bytes of
+            // this append.
             file.reserve(from, needed - from)?;
             self.reserved.store(needed, Ordering::Relaxed);
         } else {
@@ -463,7 +475,7 @@ impl Segment {
             return Ok(());
         }
         match index.store(self.disk()) {
-            // The index stays in memory until there is space for it.
+            // Ignore a full disk: the index entries stay in memory until there is space for them.
             Err(error) if !is_full(&error) => Err(error),
             _ => Ok(()),
         }
@@ -481,16 +493,16 @@ impl Segment {
         Some(SharedSync { bytes, name_changes: self.name_changes.load(Ordering::Acquire) })
     }
 
-    /// Records that a sync of the file system has succeeded. Returns false if the segment still needs its own
-    /// sync.
+    /// Records that a sync of the whole file system has succeeded. The argument is the result of
+    /// `begin_shared_sync`. Returns false if the segment still needs its own sync.
     pub(super) fn end_shared_sync(&self, SharedSync { bytes, name_changes }: SharedSync) -> bool {
         debug_assert!(name_changes <= self.name_changes.load(Ordering::Acquire), "a sync covers the past");
         self.name_changes_synced.fetch_max(name_changes, Ordering::AcqRel);
         self.file.end_shared_sync(bytes)
     }
 
-    /// Makes the bytes durable that were unsynced when the file was closed, or else marks those bytes as
-    /// lost.
+    /// If the cache of open files has closed this segment's file with unsynced bytes, makes those bytes
+    /// durable by a sync of the file system. If that fails, marks the bytes as lost.
     pub(super) fn sync_while_closed(&self) {
         let _ = self.file.sync_while_closed();
     }
@@ -533,11 +545,13 @@ impl Segment {
         self.sync_written()
     }
 
-    /// Like [`Segment::sync`], but ignores the writes that a full disk has postponed.
+    /// Like [`Segment::sync`], but succeeds even if bytes from a journal replay still wait in memory because
+    /// the disk is full.
     pub(super) fn sync_written(&self) -> io::Result<bool> {
         self.file.sync()?;
 
-        // Read the counter before the directory is synced, because the sync may miss a later change.
+        // Read the count of directory changes before syncing the directory. A change during the sync may not
+        // be durable, and must not be recorded as synced.
         let name_changes = self.name_changes.load(Ordering::Acquire);
         let is_named = self.is_named();
         if !is_named {
@@ -564,8 +578,9 @@ impl Segment {
         self.file.lost_from()
     }
 
-    /// Rewrites from the page cache the batches that a full disk may have dropped, except for those in
-    /// `restored`. Returns the position of the first batch that the cache lacks.
+    /// Writes again the unsynced batches that a full disk may have dropped, taking their bytes from the page
+    /// cache. Skips the ranges in `restored`, which the caller has already rewritten. Returns the file
+    /// position of the first batch that is no longer intact, if any.
     pub(super) fn refill(&self, restored: &UncheckedRanges) -> io::Result<Option<u64>> {
         let Some(from) = self.lost_from() else { return Ok(None) };
         let mut at = from;
@@ -597,8 +612,8 @@ impl Segment {
     pub(super) fn truncate_and_reindex(&self, position: u64, interval: u64) -> io::Result<()> {
         self.truncate(position)?;
         match self.rebuild_index(interval) {
-            // Leave the index empty. Lookups walk from the segment's start until a scan has located the
-            // corruption.
+            // The remaining batches are corrupt, so leave the index empty. Lookups then read from the
+            // segment's start, until a repair scan has located the corruption.
             Err(error) if is_corruption(&error) => {
                 self.index.lock().index = SegmentIndex::new(self.index_path.clone());
                 Ok(())

@@ -18,8 +18,8 @@ const TAIL_BATCHES: usize = 128;
 #[derive(Debug, Default)]
 pub(crate) struct BatchPositionCache {
     batches: VecDeque<BatchLocation>,
-    /// Where readers will continue. Every change that outdates a position in `batches` invalidates these
-    /// positions too.
+    /// The positions of the batches that readers will fetch next. Every change that outdates a position in
+    /// `batches` invalidates these positions too.
     pub readers: ReadPositions,
 }
 
@@ -46,7 +46,8 @@ impl BatchPositionCache {
         self.readers.invalidate();
     }
 
-    /// The batch with the record at `offset`, or the first one after it.
+    /// The cached batch that contains `offset`, or else the first batch after that offset. `None` if `offset`
+    /// is outside the cached batches.
     pub(crate) fn find(&self, offset: Offset) -> Option<BatchLocation> {
         if offset < self.batches.front()?.base {
             return None;

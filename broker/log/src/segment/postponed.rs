@@ -21,7 +21,8 @@ use loggos_sync::Mutex;
 use super::{Segment, UncheckedRanges};
 use crate::files::open_files::OpenFiles;
 
-/// A segment's postponed writes. Only the log's recovery adds writes, and only a checkpoint performs them.
+/// The writes of a journal replay that a full disk has refused for this segment, and that wait in memory.
+/// Only the log's recovery adds writes, and only a checkpoint performs them.
 #[derive(Default)]
 pub(super) struct PostponedWrites {
     /// Whether `writes` is set, so that ordinary reads needn't take the lock.
@@ -32,13 +33,13 @@ pub(super) struct PostponedWrites {
 /// The bytes of a segment that wait in memory for disk space.
 #[derive(Clone, Default)]
 struct PostponedBytes {
-    /// Whether the file's creation is postponed too. Any file at the segment's path then doesn't belong to
-    /// the segment.
+    /// Whether the full disk has also prevented the creation of the segment's file. Any file at the segment's
+    /// path then doesn't belong to the segment.
     lacks_file: bool,
     /// The position from which the file had unsynced bytes when a write failed. Those bytes may be lost too,
     /// because some file systems report an earlier write's failure at a later write, and only once.
     suspect_from: Option<u64>,
-    /// The postponed bytes, by their position in the file. No two pieces overlap.
+    /// The bytes that wait for disk space, by their position in the segment's file. No two ranges overlap.
     pieces: BTreeMap<u64, Bytes>,
 }
 
@@ -63,7 +64,7 @@ impl PostponedBytes {
         self.suspect_from = self.suspect_from.filter(|from| *from < len);
     }
 
-    /// Splits the piece that spans `position`, if there is one.
+    /// If an entry of `pieces` spans the file position `position`, splits it into two entries there.
     fn split_at(&mut self, position: u64) {
         let Some((start, piece)) = self.pieces.range_mut(..position).next_back() else { return };
         let before = position - *start;
@@ -73,7 +74,8 @@ impl PostponedBytes {
         }
     }
 
-    /// The bytes from `position` to the end of the piece that contains `position`.
+    /// The bytes from the file position `position` to the end of the entry of `pieces` that contains that
+    /// position, if any.
     fn bytes_at(&self, position: u64) -> Option<&[u8]> {
         let (start, piece) = self.pieces.range(..=position).next_back()?;
         piece.get((position - *start) as usize..).filter(|rest| !rest.is_empty())
@@ -102,7 +104,7 @@ impl PostponedWrites {
 }
 
 impl Segment {
-    /// An empty segment whose file can't be created yet.
+    /// An empty segment whose file can't be created yet, because the disk is full.
     pub(crate) fn without_file(files: &Arc<OpenFiles>, dir: &Path, base: Offset) -> Self {
         let mut segment = Self::bare(files, dir, base, 0);
         segment.lacked_index_file = true;
@@ -119,7 +121,8 @@ impl Segment {
         self.postponed.get().is_some_and(|writes| writes.lacks_file)
     }
 
-    /// Fails while the file lacks some of the segment's bytes.
+    /// Fails with `StorageFull` while some of the segment's bytes are only in memory, because a full disk has
+    /// refused their write.
     pub(super) fn check_complete(&self) -> io::Result<()> {
         if self.has_postponed() { Err(io::ErrorKind::StorageFull.into()) } else { Ok(()) }
     }
@@ -145,8 +148,9 @@ impl Segment {
         Ok(())
     }
 
-    /// Rewrites a batch that a scan has found in the file, into disk blocks that are already allocated. The
-    /// batch's first fragments may be postponed, and are then skipped.
+    /// Writes a batch again that recovery has found intact in the file, so that the next sync makes it
+    /// durable. The batch's disk blocks are already allocated, so this works on a full disk. If the batch's
+    /// first bytes came from the journal and still wait in memory for disk space, only the rest is written.
     pub(crate) fn restore_scanned(&self, position: u64, batch: &[u8]) -> io::Result<()> {
         let postponed_end = self.postponed.get().map_or(0, |writes| writes.end());
         let journalled = postponed_end.saturating_sub(position);
@@ -156,7 +160,8 @@ impl Segment {
         self.restore(position + journalled, &batch[journalled as usize..])
     }
 
-    /// Truncates the file and the postponed writes.
+    /// Truncates the segment to `len` bytes: both its file, and the writes that wait in memory for disk
+    /// space.
     pub(super) fn truncate_bytes(&self, len: u64) -> io::Result<()> {
         if self.has_postponed() {
             self.postponed.change(|writes| writes.truncate(len));
@@ -168,7 +173,8 @@ impl Segment {
         self.file.truncate(len)
     }
 
-    /// The segment's file for reading, with the postponed writes laid over it.
+    /// The segment's file for reading. If a full disk has postponed writes, returns a view in which those
+    /// bytes appear as if they were in the file.
     pub(crate) fn file(&self) -> io::Result<Arc<dyn DiskFile>> {
         let Some(writes) = self.postponed.get() else { return Ok(self.file.open_to_read()?) };
 
@@ -179,7 +185,8 @@ impl Segment {
         Ok(Arc::new(overlay))
     }
 
-    /// Performs the postponed writes, without a sync. The call can be repeated after an error.
+    /// Writes the bytes to the file that have waited in memory because the disk was full, without a sync. The
+    /// call can be repeated after an error.
     pub(crate) fn write_postponed(&self) -> io::Result<()> {
         if self.lacks_file() {
             self.file.create()?;
@@ -198,8 +205,9 @@ impl Segment {
         Ok(())
     }
 
-    /// Rewrites the batches from position `from` on. If a batch has left the page cache, the bytes count as
-    /// lost, and are restored from the journal.
+    /// Writes the batches from file position `from` on again, from the page cache, because a full disk may
+    /// have dropped them. If a batch is no longer intact there, the file stays marked as having lost bytes,
+    /// which are later restored from the journal.
     fn rewrite_suspect(&self, from: u64) -> io::Result<()> {
         let full = io::Error::from(io::ErrorKind::StorageFull);
         self.file.written_again(from, from);
@@ -213,7 +221,8 @@ impl Segment {
     }
 }
 
-/// A read-only view of postponed writes over their file.
+/// A read-only view of a segment's file, in which the bytes that wait in memory for disk space appear as if
+/// they were written.
 struct PostponedFileView {
     file: Option<Arc<dyn DiskFile>>,
     writes: Arc<PostponedBytes>,
@@ -221,8 +230,8 @@ struct PostponedFileView {
 }
 
 impl PostponedFileView {
-    /// Fills the start of `buffer` from one postponed piece or from the file, and returns the number of bytes
-    /// read.
+    /// Fills the start of `buffer` with the bytes at `position`, from a single source: either one write that
+    /// waits in memory, or the file up to the next such write. Returns the number of bytes read.
     fn read_part(&self, buffer: &mut [u8], position: u64) -> io::Result<usize> {
         if let Some(bytes) = self.writes.bytes_at(position) {
             let len = bytes.len().min(buffer.len());
@@ -240,7 +249,8 @@ impl PostponedFileView {
             return Ok(read);
         }
 
-        // A write beyond the end of a file leaves zeros before it.
+        // This range lies beyond the end of the real file, and no waiting write covers it. Return zeros, as
+        // the file will have there once the later bytes are written.
         buffer[..len].fill(0);
         Ok(len)
     }
@@ -286,7 +296,7 @@ impl DiskFile for PostponedFileView {
         None
     }
 
-    /// `sendfile` would miss the postponed bytes.
+    /// Offers no file descriptor, because `sendfile` would miss the bytes that are only in memory.
     fn descriptor(&self) -> Option<BorrowedFd<'_>> {
         None
     }

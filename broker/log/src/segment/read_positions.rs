@@ -15,8 +15,9 @@ use crate::segment::BatchPosition;
 /// and its reader uses the index.
 const POSITIONS_MAX: usize = 64;
 
-/// Counts the changes that move or remove batches. A reader notes the version before its lookup, so that an
-/// outdated position is never remembered.
+/// Counts the changes that move or remove a log's batches, such as truncation and compaction. A reader notes
+/// this version before it looks up a file position. The position is cached only if the version is still the
+/// same, so an outdated position is never remembered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct LayoutVersion(u64);
 
@@ -60,7 +61,8 @@ impl ReadPositions {
         self.version
     }
 
-    /// Forgets all positions. Positions that reads in progress report later are refused too.
+    /// Forgets all positions, and raises the version, so that positions which reads in progress report later
+    /// are ignored too.
     pub(crate) fn invalidate(&mut self) {
         *self = Self { version: LayoutVersion(self.version.0 + 1), ..Self::default() };
     }
@@ -95,9 +97,9 @@ impl ReadPositions {
     }
 }
 
-/// The first batch that a slice of `len` bytes doesn't contain completely. `bytes` are the slice and one more
-/// header, read from `position`. `None` unless that batch continues the offsets of a complete batch in the
-/// slice.
+/// The batch with which a reader continues after a read of `len` bytes from the file position `position`: the
+/// first batch that those bytes don't contain completely. `bytes` are those `len` bytes, plus the length of
+/// one batch header. `None` unless that batch continues the offsets of a complete batch before it.
 pub(crate) fn batch_after(bytes: &[u8], len: usize, position: u64) -> Option<BatchPosition> {
     let mut at = 0;
     let mut expected = None;
@@ -149,8 +151,8 @@ mod tests {
             let mut reader = positions.version();
             for (step, base) in steps {
                 let offset = Offset::new(base);
-                // In this model, each batch's position equals the layout version, so that an outdated
-                // position shows.
+                // This test stores the `LayoutVersion` that the reader saw as each batch's file position. A
+                // returned position that differs from the current version is therefore outdated.
                 match step {
                     0 => positions.invalidate(),
                     1 => reader = positions.version(),

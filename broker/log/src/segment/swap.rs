@@ -17,7 +17,8 @@ use crate::files::file_names::{COPY_EXTENSION, SWAP_SUFFIX};
 use crate::files::removal::{self, DeletionReason};
 use crate::segment::{INDEX_SUFFIX, LOG_SUFFIX, file_name};
 
-/// The path of the `.swap` file for these offsets. Renaming a file to this path commits the swap.
+/// The path of the `.swap` file for the compacted segment that replaces the segments of these offsets.
+/// Renaming the compacted file to this path commits the replacement: after a crash, recovery completes it.
 pub(crate) fn path(dir: &Path, offsets: &Range<Offset>) -> PathBuf {
     debug_assert!(offsets.start <= offsets.end, "a swap names the segments that it removes");
     dir.join(file_name(offsets.start, "-") + &file_name(offsets.end, SWAP_SUFFIX))
@@ -33,7 +34,8 @@ pub(crate) fn base_of(name: &str, suffix: &str) -> Option<Offset> {
     (file_name(base, suffix) == name).then_some(base)
 }
 
-/// Completes a committed swap. The call can be repeated after any failure.
+/// Completes a committed swap: removes the old segments of `offsets`, and renames the compacted `.swap` file
+/// to a `.log` file. The call can be repeated after any failure.
 ///
 /// The first directory sync makes the swap file's name durable before an old segment is removed. The second
 /// makes the removals durable before the swap file is renamed, so that no old segment reappears beside the
@@ -55,8 +57,8 @@ pub(crate) fn complete(disk: &dyn Disk, dir: &Path, offsets: &Range<Offset>) -> 
     disk.sync_dir(dir)
 }
 
-/// Lists a replica's directory, after completing or discarding an interrupted swap. Only the segment files'
-/// lengths are looked up.
+/// Lists a replica's directory, after completing or discarding an interrupted replacement of segments by a
+/// compacted file (a swap). Only the segment files' lengths are looked up.
 pub(crate) fn recover(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<DirEntry>> {
     let entries = disk.list_measuring(dir, |name| name.ends_with(LOG_SUFFIX))?;
     let mut has_swapped = false;
