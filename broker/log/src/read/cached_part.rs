@@ -28,14 +28,16 @@ use crate::{AbortedTransaction, LogDir, LogError, LogSlice, TimedOffset};
 /// The cache's subdirectory of the log directory. No replica can have this name, since it has no partition
 /// number.
 const DIRECTORY: &str = "cache";
+/// The bytes between two entries in the in-memory index of a file that was downloaded from tiered storage.
 /// With this interval, the index of 4 GiB of batches takes 4 MiB, and a lookup takes one read.
 const INDEX_INTERVAL: u64 = 16 << 10;
-/// Writes end at multiples of this size, so that the kernel uses large pages and needn't zero any part of
-/// them.
+/// Writes of downloaded bytes to a cache file end at multiples of this size, except for the last write. The
+/// kernel can then use large pages, and needn't zero any part of them.
 const WRITE_ALIGNMENT: u64 = 128 << 10;
 const VERIFY_BYTES: u64 = 256 << 10;
 
-/// Creates the files of cached parts. The cache directory is created with the first part.
+/// Creates the local cache files for parts, which are runs of batches downloaded from tiered storage. The
+/// cache directory is created with the first file.
 pub struct PartFiles {
     files: Arc<OpenFiles>,
     dir: PathBuf,
@@ -64,7 +66,8 @@ impl PartFiles {
         Self { files, dir, next_number: AtomicU64::new(0) }
     }
 
-    /// Begins a part with `len` bytes of batches. Waits for the disk, unless it is kept `in_memory`.
+    /// Begins the local copy of a part (a run of batches in tiered storage) of `len` bytes. Waits for the
+    /// disk, unless the copy is kept `in_memory`.
     ///
     /// # Errors
     /// Any error of the disk.
@@ -92,21 +95,23 @@ impl PartFiles {
             disk.create_dir_all(&self.dir)?;
             let file =
                 disk.open(&writer.path, OpenMode { create: true, truncate: true, ..OpenMode::default() })?;
-            // Preallocate the file: a writeback that found the disk full later would fail the sync of the
-            // file system, on which the logs depend.
+            // Preallocate the file, so that a full disk shows now. Otherwise the kernel's later writeback
+            // could fail, and with it the next sync of the whole file system, which the logs rely on for
+            // durability.
             writer.file.insert(file).reserve(0, len)?;
         }
         Ok(writer)
     }
 }
 
-/// Writes and indexes a part's batches as they are downloaded. Dropping an unfinished writer removes the
-/// file.
+/// Writes and indexes the batches of a part (a run of batches in tiered storage) as they are downloaded.
+/// Dropping an unfinished writer removes the file.
 pub struct PartWriter {
     files: Arc<OpenFiles>,
     path: PathBuf,
     file: Option<Arc<dyn DiskFile>>,
-    /// The bytes that are not written to the file yet, or the whole part if it is kept in memory.
+    /// The downloaded bytes that are not written to the file yet, or all downloaded bytes if there is no
+    /// file.
     memory: Vec<u8>,
     len: u64,
     written: u64,
@@ -121,6 +126,8 @@ pub struct PartWriter {
 }
 
 impl PartWriter {
+    /// Adds the next downloaded `bytes` to the local copy, and indexes the batch headers among them.
+    ///
     /// # Errors
     /// Any error of the disk.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -138,7 +145,8 @@ impl PartWriter {
         }
         self.memory.extend_from_slice(unwritten);
 
-        // An invalid header ends the indexing, which `finish` notices.
+        // Collect and index the batch headers in `bytes`. A header may span several calls. An invalid header
+        // stops the indexing for good, so that `finish` finds the copy incomplete and returns `None`.
         while self.header.len() < HEADER_LEN
             && let at = self.next_batch + self.header.len() as u64 - self.written
             && at < bytes.len() as u64
@@ -176,8 +184,9 @@ impl PartWriter {
         self.header.clear();
     }
 
-    /// Completes the part. `crc` is the CRC-32 of the written bytes. Returns `None` unless those bytes are
-    /// whole batches that end at offset `end`.
+    /// Completes the local copy of a part (a run of batches in tiered storage), whose aborted transactions
+    /// are `aborted`. `crc` is the CRC-32 of the written bytes. Returns `None` unless those bytes are whole
+    /// batches that end at offset `end`.
     pub fn finish(
         mut self,
         crc: u32,
@@ -217,7 +226,8 @@ impl Drop for PartWriter {
     }
 }
 
-/// A complete local copy of a tiered part. Any read error marks the copy as [bad](CachedPart::is_bad).
+/// A complete local copy of a part, which is a run of one partition's batches in tiered storage. Any read
+/// error marks the copy as [bad](CachedPart::is_bad).
 #[derive(Debug)]
 pub struct CachedPart {
     segment: Arc<Segment>,
@@ -243,14 +253,17 @@ impl CachedPart {
         }
     }
 
-    /// Writes the file out in steps, for as long as producers need the device. Waits for the disk.
+    /// Writes the file's dirty pages to the disk in throttled steps, so that the kernel doesn't later write
+    /// them all at once and delay producers. Stops when the device is no longer throttled for the sake of
+    /// producers. Waits for the disk.
     pub fn write_out_within_budget(&self) {
         let device = self.segment.device();
         let len = self.segment.len();
         let mut position = 0;
-        // No acknowledgement waits for a part, so these writes are throttled as bulk reads are.
+        // No producer's acknowledgement waits for this cache file, so these writes are throttled in the class
+        // of background reads (`Bulk::Read`), not in that of appends.
         while self.is_on_disk && position < len && device.limits(Bulk::Read) {
-            // The cache may just have removed the file.
+            // Opening fails if the cache has just evicted this file. Nothing needs writing then.
             let Ok(file) = self.segment.file() else { return };
             let step = device.begin_step(Bulk::Read, (len - position) as usize);
             position += step.bytes() as u64;
@@ -261,7 +274,8 @@ impl CachedPart {
         }
     }
 
-    /// The first offset from `from` on whose batch still has a record at or after that offset.
+    /// Skips offsets whose records compaction has removed. Finds the first batch with a record at or after
+    /// `from`, and returns `from` or that batch's base offset, whichever is greater.
     ///
     /// # Errors
     /// `Io`.
@@ -271,7 +285,8 @@ impl CachedPart {
     }
 
     /// Reads `offsets`, as [`crate::Log::read`] does. Also returns whether the slice has all requested
-    /// offsets that lie in this part. The slice always reports that more records follow.
+    /// offsets that lie in this cached part (a run of batches from tiered storage). The slice's `has_more` is
+    /// always true.
     ///
     /// # Errors
     /// `Io`.
@@ -366,8 +381,8 @@ impl CachedPart {
             .map_err(|error| self.failed(error))
     }
 
-    /// Verifies the checksum of the whole file after the file has left the page cache. That also serves as a
-    /// read-ahead. Waits for the disk.
+    /// Reads the whole file and verifies its checksum. Called when the file has left the page cache, so that
+    /// its bytes come from the disk. This also brings the file back into the page cache. Waits for the disk.
     pub(crate) fn verify(&self) -> Result<(), LogError> {
         let len = self.segment.len();
         let failed = |error| self.failed(error);

@@ -19,14 +19,17 @@ use crate::{LogSlice, ReadAhead};
 
 /// The most memory that all direct reads of the process may hold, from the read until the bytes are sent.
 const MEMORY_BYTES_MAX: usize = 12 << 20;
-/// For smaller slices, the kernel's read-ahead makes fewer requests to the disk.
+/// The smallest read that uses direct I/O. For smaller reads, the page cache with the kernel's read-ahead
+/// needs fewer requests to the disk.
 const SLICE_BYTES_MIN: usize = 256 << 10;
-/// The page cache is probed this far ahead of the consumer, which is beyond the kernel's read-ahead.
+/// To tell whether a consumer's data is in the page cache, the byte this far ahead of the consumer is tested.
+/// That is beyond what the kernel's read-ahead has cached for this consumer.
 const PROBE_DISTANCE: u64 = 8 << 20;
 
 static MEMORY_BYTES: AtomicUsize = AtomicUsize::new(0);
 
-/// A share of [`MEMORY_BYTES_MAX`].
+/// A reservation of this many bytes out of [`MEMORY_BYTES_MAX`], the limit for all direct I/O reads. Dropping
+/// the value returns the bytes.
 #[derive(Debug)]
 struct DirectReadMemory(usize);
 
@@ -60,13 +63,14 @@ impl AsRef<[u8]> for DirectReadBuffer {
 #[derive(Debug)]
 pub struct DirectRead(LogSlice, DirectReadMemory);
 
-/// Verified batches from a direct read, kept for the next fetch's slice, which begins with the first of these
-/// batches.
+/// Batches that were read ahead with direct I/O and verified. They are kept in memory for the consumer's next
+/// fetch, which is expected to begin with the first of these batches.
 #[derive(Debug)]
 pub struct PrefetchedBatches {
     slice: LogSlice,
     bytes: Bytes,
-    /// How often the segment had been truncated before the read.
+    /// The segment's count of truncations before the read. If the count has changed since, `bytes` may be
+    /// outdated and are not used.
     truncations: u64,
 }
 
@@ -75,7 +79,9 @@ impl ReadAhead {
         self.0.segment.device()
     }
 
-    /// Turns this read-ahead into a direct read, if the bytes are many and uncached, and memory is available.
+    /// Turns this read-ahead into a direct I/O read, if the range is large, is not in the page cache, and
+    /// memory is available. `previous` is the slice that the consumer has just fetched: if that was read
+    /// directly, the page cache isn't tested again.
     pub fn direct(&self, previous: &LogSlice) -> Option<DirectRead> {
         let LogSlice { segment, file, position, len, .. } = &self.0;
         let probe = position + PROBE_DISTANCE;
@@ -122,7 +128,8 @@ impl DirectRead {
         let log = log.upgrade()?;
         let truncations = segment.index.lock().truncations;
 
-        // These lookups also bring the pages into the cache that the fetch's own lookups will need.
+        // Find the batches to read. These index and header lookups go through the page cache, so the next
+        // fetch will find the same pages cached for its own lookups.
         let first = segment.find_ending_at(position + 1, log.core.index_interval()).ok()??;
         let mut slice = log.read(first.header.base_offset, upto, (len, false)).ok()??;
         if slice.first_len >= LARGE_BATCH_BYTES {
@@ -145,8 +152,8 @@ impl DirectRead {
         let mut next = slice.base;
         let mut end = start;
         for view in batch::scan(buffer.get(start..read.min(start + slice.len))?).map_while(Result::ok) {
-            // Empty batches are left to the ordinary check, which tracks them because some clients can't
-            // parse two in a row.
+            // Stop at an empty batch, and leave it to `LogSlice::check`. That function records where empty
+            // batches are, because some clients can't parse two in a row.
             let is_usual = view.header.base_offset == next && view.header.record_count > 0;
             if !is_usual || view.check_crc().is_err() || !epochs.admits(&view.header) {
                 break;
@@ -175,7 +182,7 @@ impl LogSlice {
         }
     }
 
-    /// The slice's checked bytes, if they are in memory.
+    /// The slice's bytes, if they were already read with direct I/O and verified.
     pub fn prefetched(&self) -> Option<Bytes> {
         self.prefetched.as_ref().map(|bytes| bytes.slice(..self.len))
     }

@@ -8,8 +8,8 @@
 //! |---|---|
 //! | `slice_batches` | the batches of a slice |
 //! | `timestamp_lookup` | lookups by timestamp |
-//! | `direct_read` | the first read of a backlog, around the page cache |
-//! | `cached_part` | local copies of the tier's parts, which are read like segments |
+//! | `direct_read` | direct I/O reads for the first consumer of records that have left the page cache |
+//! | `cached_part` | local copies of batches from tiered storage, which are read like segments |
 
 pub(super) mod cached_part;
 pub(super) mod direct_read;
@@ -48,11 +48,13 @@ pub struct LogSlice {
     pub(super) len: usize,
     pub(super) segment: Arc<Segment>,
     pub(super) log: Weak<Log>,
-    /// The version of the log's layout from before the slice was looked up.
+    /// The log's count of changes that move or remove batches, such as truncations, from before the slice was
+    /// looked up. A file position from this slice is cached only if the count is still the same.
     pub(super) layout: LayoutVersion,
     /// The base offset of the slice's first batch.
     pub(super) base: Offset,
-    /// The offset at which the read had to stop (exclusive).
+    /// The offset limit that the caller gave to the read, such as the high watermark. The slice has no batch
+    /// at or after this offset.
     pub(super) upto: Offset,
     pub(super) has_more: bool,
     /// Whether the first batch has offsets without a record, as after compaction.
@@ -60,7 +62,8 @@ pub struct LogSlice {
     pub(super) avoids_empty_pairs: bool,
     /// The size of the first batch, in bytes.
     pub(super) first_len: u64,
-    /// Set if the slice is read from a local copy of a tiered part. The slice then belongs to no log.
+    /// Set if the slice is read from a local copy of batches that were downloaded from tiered storage. The
+    /// slice then belongs to no log.
     pub(super) part: Option<Arc<CachedPart>>,
     /// The slice's verified bytes, and maybe following bytes, if they were read with direct I/O.
     pub(super) prefetched: Option<Bytes>,
@@ -123,8 +126,8 @@ impl LogSlice {
         self.has_more
     }
 
-    /// The offset after the slice's last batch, if the slice ends before the read's limit and the index
-    /// lookup succeeds.
+    /// The offset after the slice's last batch, which may be partial. `None` if the slice reaches the read's
+    /// offset limit (`has_more` is false), or the index lookup fails. `interval` is `index.interval.bytes`.
     pub(super) fn end_offset(&self, interval: u64) -> Option<Offset> {
         if !self.has_more {
             return None;
@@ -172,8 +175,9 @@ impl LogSlice {
         }
 
         let is_cached = self.file.is_cached(self.position, 1);
-        // Only a hit proves that probes work: bytes that are still queued for their write are a miss on any
-        // file system.
+        // Remember that the file system can tell whether bytes are cached. Only the answer "cached" proves
+        // that: bytes that this process still buffers in memory are reported as not cached on any file
+        // system.
         if is_cached == Some(true) {
             self.segment.answers_probes.store(true, Ordering::Relaxed);
         }
@@ -195,8 +199,9 @@ impl LogSlice {
             let has_next = bytes.len() > self.len;
             let is_cached = self.file.read_if_cached(bytes, self.position);
             if is_cached == Some(false) && has_next && segment.is_synced_at(end) {
-                // The miss has started the kernel's read-ahead, after which a probe would find the following
-                // bytes cached although they come from the disk. So mark them as unverified now.
+                // This cache miss has started the kernel's read-ahead, so the bytes after the slice will soon
+                // be in the page cache and look trustworthy, although they come from the disk. Mark them now
+                // as needing a checksum verification.
                 segment.unchecked.lock().invalidate(end, segment.len().max(end));
             }
             is_cached == Some(true)
@@ -224,11 +229,13 @@ impl LogSlice {
         true
     }
 
-    /// Tells the log that this slice's reader will continue with `next`.
+    /// Caches the file position of the batch `next`, with which this slice's reader will continue, so that
+    /// the next fetch needs no index lookup.
     fn remember_next(&self, next: &BatchPosition) {
         let segment = &self.segment;
         let batch = BatchLocation::new(&next.header, segment.base, next.position);
-        // Don't cache a position near a corrupt header or a hole: only a full lookup handles those.
+        // Cache the position only if the batch's header is plausible and the segment has no known corrupt
+        // range. Only a full lookup handles corruption.
         let is_regular =
             batch.base < batch.next && next.end() <= segment.len() && segment.holes.lock().is_empty();
         if is_regular && let Some(log) = self.log.upgrade() {
@@ -240,7 +247,8 @@ impl LogSlice {
     fn was_checked(&self) -> bool {
         let end = self.position + self.len as u64;
 
-        // A full disk may have dropped written bytes, from `lost_from` on.
+        // Bytes from `lost_from` on don't count as verified, because a full disk may have dropped them after
+        // they were written.
         self.segment.lost_from().is_none_or(|lost| lost >= end)
             && self.segment.unchecked.lock().covers(self.position, end)
     }
@@ -254,12 +262,14 @@ impl LogSlice {
 
         let segment = &self.segment;
         let end = self.position + self.len as u64;
-        // The lookup may just have brought the first page into the cache, so the probe covers the last page
-        // too.
+        // Synced bytes may have left the page cache, so test whether they are still there. Test the slice's
+        // last page too, if that is synced, because the lookup of the first batch may just have read the
+        // first page back in.
         let probed = if segment.is_synced_at(end.saturating_sub(1)) { self.len as u64 } else { 1 };
         if segment.is_synced_at(self.position) && self.file.is_cached(self.position, probed) == Some(false) {
-            // The kernel's read-ahead is about to cache the following bytes. They come from the disk as well,
-            // and so need verifying too.
+            // The slice has left the page cache, so its checksums must be verified again. Mark the rest of
+            // the segment too: the kernel's read-ahead is about to load those bytes from the disk, after
+            // which they would look cached.
             segment.unchecked.lock().invalidate(self.position, segment.len().max(end));
             return false;
         }
@@ -292,12 +302,14 @@ impl LogSlice {
         {
             log.drop_partial_batch(self);
         }
-        // A read-ahead may have found a pair of empty batches since the slice was made.
+        // Since the slice was made, a background read-ahead may have found two consecutive empty batches in
+        // it, which kafka-go can't parse. If the reader has asked for that, end the slice before them.
         self.end_before_empty_pair();
         true
     }
 
-    /// The `bytes` after this slice, if they exist and may have to come from the disk.
+    /// A background read of the `bytes` that follow this slice, for the consumer's next fetch. `None` if no
+    /// records follow, or if they are already verified and cached.
     pub fn read_ahead(&self, bytes: usize) -> Option<ReadAhead> {
         if !self.has_more || self.part.is_some() {
             return None;
@@ -311,8 +323,8 @@ impl LogSlice {
             return None;
         }
 
-        // While the device throttles bulk reads, the kernel reads nothing ahead, so reading less than one
-        // step would waste I/O operations.
+        // While the device throttles bulk reads, the kernel's own read-ahead is off. Then read at least
+        // `STEP_BYTES` at once, because smaller reads would waste I/O operations.
         let least = if self.segment.device().limits(Bulk::Read) { STEP_BYTES } else { READ_AHEAD_BYTES_MIN };
         Some(ReadAhead(Self { len: bytes.max(least), ..next }))
     }
@@ -425,7 +437,7 @@ impl Log {
         }
     }
 
-    /// The offset after a slice that was read up to the log end; `None` if it ends within a batch.
+    /// The offset after a slice that was read up to the log end; `None` if the slice ends within a batch.
     pub fn offset_after(&self, slice: &LogSlice) -> Option<Offset> {
         if !slice.has_more {
             return Some(slice.upto);
@@ -439,11 +451,14 @@ impl Log {
     /// A slice that starts with the batch containing offset `from`, or `None` if no batch fits within the
     /// limits.
     ///
-    /// The caller must have the slice checked before it sends the bytes (`is_checked`, or else `check`).
+    /// `limit` is the most bytes to return, and whether to return a first batch that exceeds them.
+    ///
+    /// Before it sends the bytes, the caller must verify their checksums with `check`, unless `is_checked` is
+    /// true.
     ///
     /// # Errors
-    /// `OutOfRange` before the log start and after the log end, `Missing` in a hole, `Corrupt`, and disk
-    /// errors.
+    /// `OutOfRange` before the log start and after the log end, `Missing` for offsets lost to corruption,
+    /// `Corrupt`, and disk errors.
     pub fn read(
         &self,
         from: Offset,
@@ -548,7 +563,9 @@ impl Log {
 }
 
 impl LogSlice {
-    /// Runs a read of this slice's file, which counts towards `DiskBulkhead::is_saturated`.
+    /// Runs `read`, which reads this slice's file and may wait for the disk, without stalling the thread's
+    /// other async tasks. Meanwhile the call counts towards the limit on calls that wait for this disk
+    /// (`DiskBulkhead::is_saturated`).
     pub fn read_isolated<T>(&self, read: impl FnOnce() -> T) -> T {
         self.segment.blocking(read)
     }

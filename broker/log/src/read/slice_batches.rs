@@ -38,7 +38,8 @@ impl LogSlice {
         std::iter::from_fn(move || next().transpose())
     }
 
-    /// The part of this slice with the batches in `bytes`, to be read or sent.
+    /// The part of this slice in the range `bytes`, which is relative to the slice's start and has whole
+    /// batches.
     pub fn narrow(&self, bytes: Range<usize>) -> Self {
         assert!(bytes.end <= self.len, "the range is within the slice");
         Self {

@@ -72,13 +72,14 @@ impl LogSegments {
         if greatest.raw() < 0 { Ok(None) } else { self.offset_at(greatest, upto) }
     }
 
-    /// Scans the segments that an older version wrote for their record timestamps, which retention needs.
-    /// Waits for the disk.
+    /// Finds the record timestamps, which retention needs, of the segments for which an older version of
+    /// Loggos stored only the timestamps in the batch headers. Scans those segments, and waits for the disk.
     pub fn learn_times(&self) {
         self.timed_segments(self.core.index_interval());
     }
 
-    /// The log's segments, after any unknown record timestamps have been scanned.
+    /// The log's segments, with their timestamps known. Segments for which an older version of Loggos stored
+    /// only the batch headers' timestamps are scanned first. `interval` is `index.interval.bytes`.
     fn timed_segments(&self, interval: u64) -> Vec<Arc<Segment>> {
         let segments: Vec<Arc<Segment>> = self.read().clone();
         for segment in &segments {
@@ -91,8 +92,8 @@ impl LogSegments {
 /// The first record of a batch whose timestamp is at or after `time`, and whose offset is at or after
 /// `start`.
 ///
-/// The batch comes from `find_time`, so it reaches both bounds. With `LogAppendTime`, all records have the
-/// header's timestamp, and none needs to be read.
+/// The batch comes from `find_time`, so it has a timestamp at or after `time`, and an offset at or after
+/// `start`. With `LogAppendTime`, all records have the header's timestamp, and none needs to be read.
 pub(super) fn record_at(
     segment: &Segment,
     located: &BatchPosition,
