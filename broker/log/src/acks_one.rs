@@ -1,8 +1,10 @@
 //! Remembers across restarts which records a replica may have acknowledged without replication (`acks=1`). A
-//! new leader may lack those records, and their truncation is then a loss that `doctor` reports.
+//! new leader may lack those records, and their truncation is then a loss that the diagnostic command
+//! `doctor` reports.
 //!
-//! A checkpoint for each batch would cost too much. So a running log records only the batches' leader epoch,
-//! and after a crash all records of that epoch count. A clean stop adds the exact end offset.
+//! Writing the log directory's checkpoint file for each batch would cost too much. So a running log records
+//! only the batches' leader epoch, and after a crash all records of that epoch count as possibly
+//! acknowledged. A clean stop adds the exact end offset.
 
 use loggos_protocol::ids::{LeaderEpoch, Offset};
 
@@ -31,8 +33,9 @@ impl Log {
         }
         marks.set(marks.epoch().max(Some(epoch)), None);
 
-        // Mark the log as changed: a checkpoint may have captured the batch already, and the next checkpoint
-        // would skip an unchanged log.
+        // Count a change of the log's state, so that the next checkpoint stores the new `acks=1` epoch. A
+        // checkpoint skips unchanged logs, and the previous checkpoint may already include the batch's
+        // append.
         self.write_isolated(|| self.writer.lock().changes += 1);
         self.commit.want_checkpoint();
     }

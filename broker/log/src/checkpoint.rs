@@ -1,6 +1,6 @@
-//! The checkpoint file of a log directory: the position from which the journal is still needed, and each
-//! log's state at that position. One file covers all logs, and is replaced atomically. The file has a line of
-//! JSON and a line with the checksum.
+//! The checkpoint file of a log directory: the position from which recovery replays the journal (the
+//! write-ahead log that the directory's partitions share), and each log's state at that position. One file
+//! covers all logs, and is replaced atomically. The file has a line of JSON and a line with the checksum.
 
 use std::io;
 use std::ops::Range;
@@ -19,16 +19,19 @@ use crate::producers::{InlineProducer, ProducerFileId};
 pub(super) const FILE: &str = "checkpoint";
 pub(super) const TEMPORARY_FILE: &str = "checkpoint.new";
 const VERSION: u32 = 1;
-/// The version in a directory that has [`SHARED_FILE`]. The format is the same. The higher number makes older
-/// releases refuse the directory, which they would mistake for all of the broker's data.
+/// The checkpoint's version number in a log directory that is one of a broker's several, which
+/// [`SHARED_FILE`] marks. The format is that of `VERSION`. The higher number makes older releases refuse the
+/// directory, which they would mistake for all of the broker's data.
 const SHARED_VERSION: u32 = 2;
 /// An empty file that marks a log directory which is, or was, one of a broker's several log directories.
 const SHARED_FILE: &str = "shared";
-/// The last line: eight hexadecimal digits and a line feed.
+/// The length of the checkpoint file's last line, which is the CRC as eight hexadecimal digits and a line
+/// feed.
 const CRC_LINE_BYTES: usize = 9;
-/// The version and the position are within the first bytes of every checkpoint.
+/// Every checkpoint file has its `version` and `lsn` fields within this many bytes from its start, so that
+/// they can be read without parsing the whole file.
 const HEAD_BYTES: usize = 56;
-/// The file is written in pieces of about this size, so that it needs little memory.
+/// The checkpoint file is written in pieces of about this size, so that its whole text is never in memory.
 const PIECE_BYTES: usize = 1 << 20;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -37,7 +40,8 @@ pub(super) struct Checkpoint {
     /// The journal position at which replay begins.
     #[serde(with = "hex_lsn")]
     pub lsn: Lsn,
-    /// Must stay the last field: `write` streams the records in before the closing brackets.
+    /// The state of each log. This must stay the last field: `write` serializes a checkpoint with an empty
+    /// list, and inserts the logs' states before the closing `]}`.
     pub logs: Vec<LogCheckpoint>,
 }
 
@@ -60,9 +64,9 @@ pub(super) struct LogCheckpoint {
     pub incarnation: u64,
     pub start: Offset,
     pub end: Offset,
-    /// This state already includes the log's journal entries before this position, which may lie after the
-    /// checkpoint's `lsn`. Replay must not repeat a truncation among those entries, nor look for the batches
-    /// that the truncation removed.
+    /// The journal position at which this log's state was captured, which may lie after the checkpoint's
+    /// `lsn`. The state already includes the log's journal entries before this position. So replay must not
+    /// repeat a truncation among those entries, nor look for the batches that the truncation removed.
     #[serde(with = "hex_lsn", default, skip_serializing_if = "is_unset")]
     pub since: Lsn,
     /// The active segment's base offset. `active_len` is that segment's length up to offset `end`.
@@ -72,8 +76,9 @@ pub(super) struct LogCheckpoint {
     pub compaction: CompactionProgress,
     /// For each segment: the base offset, the first timestamp and the maximum timestamp.
     pub times: Vec<(Offset, Option<Timestamp>, Timestamp)>,
-    /// The segments whose timestamps an older version took from the batch headers alone, and whose records
-    /// were not scanned yet. That version doesn't write this field, so its absence means all segments.
+    /// The base offsets of the segments whose timestamps an older version of Loggos took from the batch
+    /// headers alone, and whose records were not scanned yet. That version doesn't write this field, so its
+    /// absence means all segments.
     #[serde(default)]
     pub untimed: Option<Vec<Offset>>,
     /// The length of each segment in `times`. Absent in a checkpoint of an earlier version.
@@ -86,11 +91,13 @@ pub(super) struct LogCheckpoint {
     pub exact_epochs_from: Option<Offset>,
     #[serde(default, skip_serializing_if = "KnownCorruption::is_sound")]
     pub integrity: KnownCorruption,
-    /// The producer state, unless it is in a snapshot.
+    /// The state of each producer, stored inline. Empty if the state is in the file `producer_snapshot`
+    /// instead.
     pub producers: Vec<(ProducerId, InlineProducer)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub producer_snapshot: Option<ProducerFileId>,
-    /// The producer state lacks the batches before this offset.
+    /// Set if the producer state is incomplete: the state was built only from the batches from this offset
+    /// on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub producers_from: Option<Offset>,
     /// The last leader epoch in which this replica was given a batch with `acks=1`.
@@ -103,8 +110,9 @@ pub(super) struct LogCheckpoint {
 }
 
 impl LogCheckpoint {
-    /// The first and the maximum timestamp of the segment that covers `offsets`, and whether those come from
-    /// the records. Compaction may have merged several segments into that segment since this checkpoint.
+    /// The first and the maximum timestamp of the segment that covers `offsets`, and whether those timestamps
+    /// were read from the records rather than from the batch headers alone. Compaction may have merged
+    /// several segments into that segment since this checkpoint, so their entries in `times` are combined.
     pub(super) fn times_of(&self, offsets: Range<Offset>) -> (Option<Timestamp>, Timestamp, bool) {
         let index = |offset| self.times.partition_point(|(base, ..)| *base < offset);
         let parts = &self.times[index(offsets.start)..index(offsets.end)];
@@ -161,18 +169,21 @@ impl Checkpoint {
         let options = ReplaceOptions { temporary: Some(&temporary), ..ReplaceOptions::default() };
         let mut logs = logs.into_iter();
 
-        // The caller releases the journal before `lsn` next, so both content and name must be durable.
+        // The caller next lets the journal discard its entries before `lsn`, so both the checkpoint's content
+        // and its rename must be durable on return.
         disk.replace_with(&dir.join(FILE), options, &mut |file| {
             let mut crc = crc32fast::Hasher::new();
 
-            // The records are streamed into the empty list of a checkpoint without logs.
+            // Serialize a checkpoint without logs, and cut off its closing `]}`. The logs' states are then
+            // appended one at a time, so that the whole text is never in memory.
             let mut text = serde_json::to_vec(&Self { version, lsn, logs: Vec::new() })?;
             let closing_brackets = text.split_off(text.len() - "]}".len());
             for (at, log) in logs.by_ref().enumerate() {
                 if at > 0 {
                     text.push(b',');
                 }
-                // Replay begins at `lsn`, so an earlier `since` excludes no entry and is left out.
+                // Replay skips a log's journal entries before `since`. Replay only begins at `lsn`, so a
+                // `since` up to `lsn` has no effect, and is left out of the file.
                 if log.since <= lsn && !is_unset(&log.since) {
                     serde_json::to_writer(
                         &mut text,
@@ -197,7 +208,8 @@ impl Checkpoint {
         })
     }
 
-    /// Marks the log directory as one of several, which raises the version of all later checkpoints.
+    /// Marks the log directory as one of a broker's several log directories. Later checkpoints then get
+    /// `SHARED_VERSION`, so that older releases refuse the directory.
     pub(super) fn mark_shared(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         disk.open(&dir.join(SHARED_FILE), OpenMode { create: true, ..OpenMode::default() })?;
         disk.sync_dir(dir)
@@ -205,7 +217,8 @@ impl Checkpoint {
 
     /// Writes the last checkpoint again, with the current version.
     pub(super) fn rewrite(disk: &dyn Disk, dir: &Path) -> io::Result<()> {
-        // Without a checkpoint, write an empty one. Both make recovery replay the whole journal.
+        // If there is no checkpoint, write an empty checkpoint. That changes nothing for recovery, which
+        // replays the whole journal in both cases.
         let last = Self::read(disk, dir)?.unwrap_or_default();
         Self::write(disk, dir, last.lsn, &last.logs)
     }

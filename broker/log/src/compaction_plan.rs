@@ -7,8 +7,8 @@ use serde::{Deserialize, Serialize};
 use crate::TopicConfig;
 use crate::policy::SegmentSummary;
 
-/// The dirty ratio alone rolls an active segment only from this size and age on, so that small logs cause no
-/// syncs.
+/// The minimum size and age of an active segment that is rolled only because the log has reached
+/// `min.cleanable.dirty.ratio`. Each roll costs a sync, which isn't worthwhile for a small log.
 const ROLL_BYTES_MIN: u64 = 1 << 20;
 const ROLL_AGE_MIN_MS: i64 = 60_000;
 
@@ -19,15 +19,17 @@ pub(crate) struct CompactionProgress {
     pub first_dirty: Offset,
     /// The earliest time at which a tombstone or marker before `first_dirty` can be removed.
     pub next_horizon: Option<Timestamp>,
-    /// Whether the last pass ended early because the offset map was full.
+    /// Whether the last compaction pass ended early because its map from keys to offsets was full. The next
+    /// pass is then due whatever the dirty ratio is.
     pub has_backlog: bool,
     pub last_cleaned: Option<Timestamp>,
-    /// Before this offset, records may have been removed in favour of later records. The offset is durable
-    /// before the pass that removes them.
+    /// Before this offset, compaction may have removed records that later records with the same key
+    /// supersede. The offset is made durable before the compaction pass that removes those records.
     #[serde(default)]
     pub cleaned_before: Offset,
-    /// Before this offset, tombstones and markers may have been removed, in this log or in the log that it
-    /// was replicated from. The offset is durable before the pass that removes them.
+    /// Before this offset, tombstones and transaction markers may have been removed, in this log or in the
+    /// log that it was replicated from. The offset is made durable before the compaction pass that removes
+    /// them.
     #[serde(default)]
     pub removed_before: Offset,
 }
@@ -37,11 +39,12 @@ impl CompactionProgress {
         *self == Self::default()
     }
 
-    /// Handles a truncation to `end`, after which records from `end` on are dirty again. If the log also
-    /// starts at `end`, no compacted records are left.
+    /// Handles a truncation to `end`, after which records from `end` on are dirty again. If the log start
+    /// offset `start` is at `end` too, the log is empty, and no compacted records are left.
     ///
-    /// Otherwise `cleaned_before` stays, even beyond `end`: `is_truncated_into_cleaned` tells from that
-    /// offset that records may have been removed in favour of later records that are now gone.
+    /// Otherwise `cleaned_before` stays, even beyond `end`. A value beyond the log end tells
+    /// `is_truncated_into_cleaned` that compaction may have removed a key's older records, and the truncation
+    /// the key's latest record.
     pub(crate) fn truncate(&mut self, end: Offset, start: Offset) {
         self.first_dirty = self.first_dirty.min(end);
         self.removed_before = self.removed_before.min(end);
@@ -51,8 +54,8 @@ impl CompactionProgress {
         }
     }
 
-    /// Records that a replicated batch ending at `next` lacks records, which may have been tombstones or a
-    /// marker.
+    /// Records that a batch from the leader, which ends before offset `next`, has offsets without a record.
+    /// The leader's compaction may have removed tombstones or a transaction marker from that batch.
     pub(crate) fn copied_sparse(&mut self, next: Offset) {
         self.removed_before = self.removed_before.max(next);
     }
@@ -74,7 +77,8 @@ pub struct CleaningBounds {
 pub(super) struct CompactionPlan {
     /// The pass cleans the log before this offset.
     pub upto: Offset,
-    /// The dirty ratio, plus 1 if `max.compaction.lag.ms` is exceeded.
+    /// The priority of this pass among all logs: the dirty ratio, plus 1 if `max.compaction.lag.ms` is
+    /// exceeded.
     pub urgency: f64,
 }
 
@@ -146,7 +150,8 @@ impl CompactionPlanner {
     }
 }
 
-/// Whether `next`, which ends at `end`, may be cleaned into the segment that so far holds `merged`.
+/// Whether compaction may merge the segment `next`, which ends at offset `end`, into the same output segment
+/// as the preceding segments, which `merged` sums up.
 pub(super) fn may_merge(
     merged: &SegmentSummary,
     next: &SegmentSummary,
@@ -192,7 +197,8 @@ mod tests {
 
     const ALL: Offset = Offset::new(i64::MAX);
 
-    /// Segments of 1 MiB and 10 offsets at the times 0, 100, 200 and 300.
+    /// A planner for a log of four segments, each of 1 MiB and 10 offsets, with the timestamps 0, 100, 200
+    /// and 300.
     fn planner(first_dirty: i64) -> CompactionPlanner {
         let segment = |n: i64| {
             let time = Timestamp::new(n * 100);

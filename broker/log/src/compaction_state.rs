@@ -27,12 +27,14 @@ pub struct LogCompaction {
 pub(super) struct CleaningState {
     pub(super) progress: CompactionProgress,
     pub(super) checkpointed: CheckpointedCompaction,
-    /// The writer's change count at the last truncation. A truncation invalidates earlier passes and
-    /// checkpoints.
+    /// The value of the counter `LogWriter::changes` at the log's last truncation. A compaction pass or a
+    /// checkpoint that began at a lower value is outdated.
     pub(super) truncated_at: u64,
-    /// The writer's change count when the cleaner last requested a checkpoint.
+    /// The value of the counter `LogWriter::changes` when the log cleaner last requested a checkpoint. A
+    /// checkpoint that captured the log at this value or later fulfils the request.
     pub(super) requested_at: u64,
-    /// Whether a batch with removed records was replicated since the leader last sent its high watermark.
+    /// Whether this follower has appended a batch from which the leader's compaction had removed records,
+    /// since the leader last sent its high watermark.
     has_copied_sparse: bool,
     /// The offset up to which the leader may have compacted the batches that this log has replicated.
     leader_cleaned_before: Offset,
@@ -42,7 +44,8 @@ pub(super) struct CleaningState {
 #[derive(Clone, Copy, Default)]
 pub(super) struct CheckpointedCompaction {
     changes: u64,
-    /// Recovery uses no file position in the segments before this offset, so those segments can be rewritten.
+    /// The active segment's base offset in that checkpoint. Crash recovery relies on no file position in
+    /// earlier segments, so compaction may rewrite those segments.
     pub(super) sealed_before: Offset,
     journal: Lsn,
     pub(super) progress: CompactionProgress,
@@ -83,7 +86,8 @@ impl LogCompaction {
         state.has_copied_sparse = true;
     }
 
-    /// Notes that a checkpoint has become durable.
+    /// Notes that a checkpoint with the log's state `recorded` has become durable. Compaction may now rewrite
+    /// the segments that were sealed in that state.
     pub(super) fn checkpointed(&self, recorded: &CapturedLogState) {
         let mut state = self.state.lock();
         let record = &recorded.record;
@@ -131,19 +135,22 @@ impl LogCompaction {
             || progress.cleaned_before > Offset::ZERO
     }
 
-    /// Whether tombstones or markers may have been removed from `offset` on. A replica that has the records
-    /// before `offset` could miss them if it continued from this log.
+    /// Whether compaction may have removed tombstones or transaction markers at or after `offset`. A replica
+    /// that has the records before `offset`, and fetched the rest from this log, would then miss those
+    /// deletions and transaction outcomes.
     pub fn has_removed_from(&self, offset: Offset) -> bool {
         offset < self.progress().removed_before && self.is_compacted()
     }
 
-    /// Whether compaction may have passed `offset`, which shows that the record at that offset was committed.
+    /// Whether compaction may have cleaned the log beyond `offset`. Only committed records are compacted, so
+    /// the record at `offset` was then committed.
     pub fn has_cleaned_from(&self, offset: Offset) -> bool {
         offset < self.progress().cleaned_before
     }
 
-    /// Whether a truncation has removed records that had superseded earlier, now compacted records. Their
-    /// keys may have no record left, so the log must be replicated anew.
+    /// Whether the log was truncated into its compacted range. Compaction may have removed a key's older
+    /// records, and the truncation the key's latest record. The key then has no record left, so the log must
+    /// be replicated anew.
     pub fn is_truncated_into_cleaned(&self) -> bool {
         let end = self.core.end();
         self.core.start() < end && self.has_cleaned_from(end)
@@ -158,9 +165,10 @@ impl LogCompaction {
 
         let mut state = self.state.lock();
 
-        // The leader may have removed a sparse batch's missing records in favour of later records anywhere
-        // below its high watermark. As this log replicates those later records, they count as compacted here
-        // too: truncating them would leave their keys without a record.
+        // This follower has copied a batch that the leader had compacted. The records that supersede the
+        // removed records can be anywhere below the leader's high watermark. So advance `cleaned_before`
+        // towards that high watermark as the log grows: a truncation below it could leave a key without any
+        // record.
         if state.has_copied_sparse {
             state.has_copied_sparse = false;
             state.leader_cleaned_before = high_watermark;
@@ -188,8 +196,9 @@ impl LogCompaction {
         if self.state.lock().truncated_at == truncated_at { Ok(()) } else { Err(LogError::Closed) }
     }
 
-    /// Writes the replay fence, so that no journal replay touches the segments before `end` and they can be
-    /// swapped. Returns the current `truncated_at` for the swap.
+    /// Prepares for replacing the segments before `end` by rewritten files. Writes the replay fence, a file
+    /// which keeps recovery from applying old journal entries to those segments. Returns the current
+    /// `truncated_at`, from which `commit_swap` detects a truncation in between.
     pub(super) fn allow_swap_before(&self, end: Offset) -> Result<u64, LogError> {
         let CleaningState { checkpointed, truncated_at, .. } = *self.state.lock();
         if checkpointed.sealed_before < end {
@@ -215,7 +224,8 @@ impl LogCompaction {
         Ok(())
     }
 
-    /// Replaces segments by the durable file `cleaned`, unless they have changed since the pass began.
+    /// Replaces the old segments of `swap` by the compacted file at `cleaned`, which must be durable. Fails
+    /// if the log was closed, or was truncated since the compaction pass read `truncated_at`.
     pub(super) fn commit_swap(
         &self,
         cleaned: &Path,

@@ -1,4 +1,5 @@
-//! The checks of whole logs and strays which prove that deleting them loses nothing.
+//! Checks that deleting a whole log, or a stray (records that are kept on disk but not served), loses
+//! nothing. A check that passes returns the `DeletionReason` that the deletion requires.
 
 use std::io;
 use std::sync::Arc;
@@ -9,8 +10,8 @@ use crate::files::deletion_reason::DeletionReason;
 use crate::segment::{Segment, SegmentScanner};
 use crate::{Log, LogError, Stray};
 
-/// A replica's removal from a partition's assignment, which its broker has observed without a reconnect in
-/// between.
+/// A replica's removal from a partition's assignment. The replica's broker has seen the assignment both with
+/// and without the replica, and didn't reconnect to the registry (the cluster's metadata store) in between.
 pub struct ReplicaUnassignment<'a> {
     pub broker: BrokerId,
     /// The replica's high watermark, if it was being served.
@@ -24,15 +25,17 @@ impl DeletionReason {
     ///
     /// A reassignment removes a replica from the assignment and the ISR at once, and only when the other
     /// replicas are in sync. Those replicas then have all committed records of the leader's history. The log
-    /// shares that history if it has been the leader, or a leader has confirmed its records.
+    /// shares that history if it has been the leader, or a leader has confirmed its records. A high watermark
+    /// above the log start shows that.
     pub fn of_reassignment(log: &Log, after: &ReplicaUnassignment<'_>) -> Option<Self> {
         let is_left_to_others = !after.isr.is_empty() && !after.isr.contains(&after.broker);
         let is_confirmed = after.high_watermark.is_some_and(|confirmed| confirmed > log.log_start());
         (is_left_to_others && (is_confirmed || log.size() == 0)).then_some(Self::Reassigned)
     }
 
-    /// The reason to delete a stray that has no records. An empty stray that an outdated registry has caused
-    /// is kept, because it shows that no records are lost.
+    /// The reason to delete a stray (a replica's directory that is kept but not served) if the stray has no
+    /// records. An empty stray is kept if it arose because the registry was older than the logs, as after a
+    /// restore: the stray then proves that the replica had no records to lose.
     pub fn of_empty_stray(stray: &Stray) -> Option<Self> {
         (stray.bytes == 0 && !stray.origin.is_registry_behind).then_some(Self::Empty)
     }

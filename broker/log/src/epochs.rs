@@ -12,7 +12,8 @@ use loggos_protocol::ids::{LeaderEpoch, Offset};
 pub struct LeaderEpochCache {
     starts: Vec<(LeaderEpoch, Offset)>,
     /// From this offset on, each batch has exactly the epoch that `starts` gives. Earlier batches can have a
-    /// lower epoch after a restore of the registry, and a hole can hide where an epoch began.
+    /// lower epoch after the registry (the cluster's metadata) was restored from a backup, and a range of
+    /// offsets lost to corruption can hide where an epoch began.
     exact_from: Offset,
 }
 
@@ -47,8 +48,9 @@ impl LeaderEpochCache {
     }
 
     pub(super) fn appended(&mut self, header: &BatchHeader) {
-        // A checkpoint can hold an epoch in which this replica was the leader but appended nothing, and then
-        // followed the leader of an older epoch. Remove such an empty epoch.
+        // Remove a last epoch that has no records and is higher than this batch's epoch. A checkpoint can
+        // hold such an epoch if this replica was the leader but appended nothing, and then fetched batches of
+        // an older epoch as a follower.
         self.starts.pop_if(|(epoch, start)| *epoch > header.leader_epoch && *start >= header.base_offset);
         self.assign(header.leader_epoch, header.base_offset);
         if self.latest() != Some(header.leader_epoch) {
@@ -79,24 +81,26 @@ impl LeaderEpochCache {
         })
     }
 
-    /// Whether another replica's batch is the batch that this log had in a hole that ends at `hole_end`. A
-    /// leader writes each offset only once, so the batches are the same if their epochs are.
+    /// Whether another replica's batch with this `header` is the batch that this log has lost to corruption,
+    /// in a range of lost offsets that ends at `hole_end`. A leader writes each offset only once, so two
+    /// batches at one offset are the same if their leader epochs are.
     pub(super) fn identifies(&self, header: &BatchHeader, hole_end: Offset) -> bool {
         let epoch = Some(header.leader_epoch);
         let is_exact = header.base_offset >= self.exact_from;
-        // Where a hole may hide the start of an epoch, finding the same epoch after the hole shows that no
-        // epoch began inside the hole.
+        // Before `exact_from`, the cache may lack an epoch that began among the lost offsets. Finding the
+        // batch's epoch at `hole_end` too rules that out.
         self.of(header.base_offset) == epoch && (is_exact || self.of(hole_end) == epoch)
     }
 
     /// Whether all records from `offset` on have the same leader epoch, as does the record before them, if
     /// any.
     ///
-    /// A log that may have lost a truncation at or after `offset` can keep such records: a leader writes each
-    /// offset only once, so the records can't be a mix of two histories.
+    /// Recovery can keep such records even if a corrupt journal may have lost the entry of a truncation at or
+    /// after `offset`: a leader writes each offset only once, so the records can't be a mix of two histories.
     pub(super) fn is_one_epoch_from(&self, offset: Offset) -> bool {
         let last = self.starts.last();
-        // The first epoch starts with the log, so no record precedes it.
+        // If the only epoch starts exactly at `offset`, the log starts there too, so there is no earlier
+        // record whose epoch could differ.
         let is_only = self.starts.len() == 1;
         self.exact_from <= offset
             && last.is_some_and(|(_, start)| *start < offset || (is_only && *start == offset))

@@ -36,7 +36,8 @@ pub enum LogError {
         /// Where in the file the corruption begins, in bytes.
         position: u64,
     },
-    /// An intact checkpoint or journal entry that this version can't read.
+    /// The file at `path` has an intact checkpoint or journal entry in a newer format, which this version
+    /// can't read.
     #[error("{} was written by a newer version of Loggos; start that version or a later one", path.display())]
     NewerFormat { path: PathBuf },
     /// The journal at `path` is on a volume that isn't mounted. The journal may hold acknowledged records.
@@ -99,7 +100,7 @@ impl LogError {
         Self::Io { what, path: path.to_owned(), source: Arc::new(source) }
     }
 
-    /// Whether nothing more can be written in this log directory.
+    /// Whether this error takes the log directory offline, so that nothing more can be written there.
     pub fn takes_offline(&self) -> bool {
         match self {
             Self::Io { source, .. } => !is_out_of_descriptors(source),
@@ -126,10 +127,12 @@ pub enum SequenceError {
     /// The producer has appended with a newer epoch.
     #[error("epoch {found} of producer {producer} is older than {current}")]
     Fenced { producer: ProducerId, current: ProducerEpoch, found: ProducerEpoch },
-    /// The batch is not transactional, or is of a later epoch than the open transaction.
+    /// The producer has an open transaction, but the batch is not transactional, or has a later producer
+    /// epoch than that transaction.
     #[error("producer {producer} has an open transaction that the batch is not part of")]
     TransactionOpen { producer: ProducerId },
-    /// The log already has the marker of a later coordinator decision.
+    /// The transaction marker is stale: the log already has a marker of this producer with a higher
+    /// coordinator epoch.
     #[error("coordinator epoch {found} is older than {current}")]
     CoordinatorFenced {
         /// The coordinator epoch of the producer's latest marker.

@@ -136,16 +136,17 @@ use unflushed::UnflushedBatches;
 use writer::LogWriter;
 
 /// The file in which a broker records its last start and clean stop on a log directory (the directory's
-/// *age*). Without this file, the directory's age is unknown.
+/// *age*). Without this file, the broker can't tell how recent the directory's data is.
 pub const AGE_FILE: &str = "age.json";
 
-/// Identifies a log: a topic partition, and the incarnation of its replica.
+/// Identifies a log: a topic partition, and a number (`incarnation`) that tells this replica from earlier,
+/// deleted replicas of that partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogId {
     pub topic_id: TopicId,
     pub topic: TopicName,
     pub partition: PartitionId,
-    /// Assigned when the replica is created.
+    /// Assigned when the replica is created, to tell it from earlier replicas of the same partition.
     pub incarnation: u64,
 }
 
@@ -165,8 +166,8 @@ impl fmt::Display for LogId {
     }
 }
 
-/// Is told when a log's flushed end advances, or the log fails. The calls come on the journal's thread, so a
-/// listener must not block.
+/// Is told when a log's flushed end (the offset below which records are durable) advances, or the log fails.
+/// The calls come on the journal's thread, so a listener must not block.
 pub trait LogListener: Send + Sync {
     /// Everything before `end` is flushed.
     fn flushed(&self, end: Offset);
@@ -189,13 +190,15 @@ pub struct LogAppendInfo {
 #[derive(Clone)]
 struct CapturedLogState {
     record: LogCheckpoint,
-    /// The log's change counter at the time of the capture.
+    /// The value of `LogWriter::changes`, which counts the changes to the log's state, at the time of the
+    /// capture.
     changes: u64,
 }
 
 impl CapturedLogState {
-    /// Identifies this state. If the version differs from that in the last checkpoint, the log's state has to
-    /// be written again.
+    /// A value that changes whenever the log's state does: the change counter, and the id of the producer
+    /// snapshot. If the value differs from that at the last checkpoint, the log's state has to be written
+    /// again.
     const fn version(&self) -> (u64, Option<producers::ProducerFileId>) {
         (self.changes, self.record.producer_snapshot)
     }
@@ -228,8 +231,8 @@ impl Log {
     ) -> Arc<Self> {
         let core = Arc::new(LogCore::new(id, dir, files, config));
         let segments = Arc::new(LogSegments::new(&core, &commit));
-        // The log's creation and all its truncations are durable by now, so none of those journal entries
-        // lies after this position.
+        // `reset_at` must be a journal position at or after the entry of the log's creation or last
+        // truncation. All those entries are durable by now, so the journal's durable end is such a position.
         let reset_at = commit.journal().durable_end();
         core.is_reset_in_journal.store(!commit.is_checkpointed(reset_at), Ordering::Release);
         let unflushed = UnflushedBatches::new(reset_at);
@@ -337,15 +340,17 @@ impl Log {
         let config = config.into();
         let before = self.core.replace_config(Arc::clone(&config));
         if config.exposes_appended() && !before.exposes_appended() {
-            // Records that are visible before their flush must survive a kill of the process, but batches
-            // that wait for their write are only in memory.
+            // The new config exposes records before their flush, and promises that they survive a kill of the
+            // process. So write the batches that are still buffered in memory to the page cache or the
+            // journal.
             self.writer.lock().unflushed.cancel_write_behind(self);
         }
 
         let flush_policy =
             |config: &TopicConfig| (config.flush_messages, config.flush_ms, config.loggos_expose);
         if flush_policy(&before) != flush_policy(&config) {
-            // The new flush policy may have no timer that would flush the records that are already waiting.
+            // Flush the waiting records now, because under the new flush policy there may be no timer that
+            // would flush them.
             self.flush();
         }
     }
@@ -415,8 +420,9 @@ impl Log {
         let given = batch.header.base_offset;
         match (config.offsets_given(), batch.header.has_given_offset()) {
             (true, false) => Err(LogError::OffsetNotGiven),
-            // A mirror's batch brings its own offset. Such a batch must continue the log, and must not get
-            // into a topic that has since been opened to ordinary producers.
+            // A batch that a mirror copies from another cluster brings its own offset. Reject such a batch
+            // unless it continues the log, and the topic still accepts given offsets (`is_copy`) instead of
+            // ordinary producers.
             (is_copy, true) if !is_copy || given != next => Err(LogError::NotNext { next, given }),
             _ => writer.append_at_end(self, batch, epoch, &config, now),
         }
@@ -440,12 +446,14 @@ impl Log {
         written
     }
 
-    /// Locks the writer for a caller that may be a network thread.
+    /// Locks the writer, for a caller that may be an async network thread. If the broker has several log
+    /// directories, the thread's other tasks keep running while it waits for the lock.
     fn inspect_writer(&self) -> flush::journal_reservation::CheckpointGuard<'_, LogWriter> {
         self.lock_isolated(|| self.writer.try_lock(), || self.writer.lock())
     }
 
-    /// A copy of the leader epochs, for checks that wait for the disk.
+    /// A copy of the leader epoch cache, so that checks which wait for the disk needn't hold the writer's
+    /// lock.
     fn epochs(&self) -> LeaderEpochCache {
         self.writer.lock().epochs.clone()
     }
@@ -460,7 +468,7 @@ impl Log {
         }
 
         // Only a closed segment can be deleted to free space, and the new segment needs a directory entry. So
-        // a roll may use the disk's reserve.
+        // on a full disk, the roll may use the space that the reserve file has set aside.
         self.commit.reserve.spend_on(|| self.segments.roll())?;
         Ok(Some(end))
     }
@@ -473,14 +481,15 @@ impl fmt::Debug for Log {
 }
 
 impl Log {
-    /// The hung-disk isolation of this log's directory.
+    /// The guard that keeps a hung disk under this log's directory from blocking threads that other log
+    /// directories need.
     #[inline]
     pub fn isolation(&self) -> &DiskBulkhead {
         &self.core.files.isolation
     }
 
-    /// Runs a write to this log. In an isolated directory, the calling thread's other tasks move to another
-    /// thread meanwhile.
+    /// Runs a write to this log. If the broker has several log directories, the calling thread's other async
+    /// tasks move to another thread meanwhile, so that a hung disk doesn't stall them.
     #[inline]
     pub fn write_isolated<T>(&self, write: impl FnOnce() -> T) -> T {
         let isolation = self.isolation();
@@ -492,7 +501,9 @@ impl Log {
         self.core.files.blocking(write)
     }
 
-    /// Takes a lock that a write to this log may hold for as long as the disk hangs.
+    /// Takes a lock that a write to this log may hold for as long as the disk hangs. `try_lock` and `lock`
+    /// are that lock's two methods. If the broker has several log directories and the lock is busy, the
+    /// calling thread's other async tasks move to another thread during the wait.
     #[inline]
     pub fn lock_isolated<G>(&self, try_lock: impl FnOnce() -> Option<G>, lock: impl FnOnce() -> G) -> G {
         if !self.isolation().is_enabled() {

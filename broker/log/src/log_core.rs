@@ -24,11 +24,12 @@ pub(super) struct LogCore {
     start: AtomicI64,
     end: AtomicI64,
     flushed: AtomicI64,
-    /// The bytes of this log's batches and references that are queued for a journal write.
+    /// The bytes that this log has queued for a journal write: whole batches, and entries that only refer to
+    /// batches in synced segments.
     pub(super) journal_backlog: AtomicUsize,
-    /// Whether a journal replay would still reach the log's creation or last truncation. Replaying either
-    /// entry discards all later bytes in the segments, so a batch then survives a kill only if the journal
-    /// has a copy.
+    /// Whether a journal replay after a crash would still include the entry of the log's creation or last
+    /// truncation. Replaying either entry discards all later bytes in the segments, so a batch then survives
+    /// a kill of the process only if the journal has a copy.
     pub(super) is_reset_in_journal: AtomicBool,
     pub(super) acks_one: AcksOneMarks,
     pub(super) listener: OnceLock<Arc<dyn LogListener>>,
@@ -68,7 +69,8 @@ impl LogCore {
         Arc::clone(&self.config.read())
     }
 
-    /// Reads the configs without a share of them. All partitions of a topic would contend for its count.
+    /// Calls `read` with the topic configs, without cloning their `Arc`. All partitions of a topic share that
+    /// `Arc`, and would contend for its reference count.
     #[inline]
     pub(super) fn with_config<T>(&self, read: impl FnOnce(&TopicConfig) -> T) -> T {
         read(&self.config.read())
@@ -97,10 +99,12 @@ impl LogCore {
         Offset::new(self.end.load(Ordering::Acquire))
     }
 
-    /// Where a change joins the journal's queue if the change must follow this log's earlier entries. The
-    /// caller holds the writer's lock, so that no entry is added meanwhile.
+    /// Whether a change such as a truncation goes to the front or the back of the journal's queue, given that
+    /// the change must follow this log's earlier entries. The caller holds the writer's lock, so that no
+    /// entry is added meanwhile.
     ///
-    /// If this log has no journal backlog, all its entries are durable, so the change may overtake the queue.
+    /// If this log has nothing in the queue, all its entries are durable, so the change may overtake the
+    /// other logs' entries.
     pub(super) fn order_after_entries(&self) -> Order {
         if self.journal_backlog.load(Ordering::Relaxed) == 0 { Order::First } else { Order::Last }
     }
@@ -121,7 +125,8 @@ impl LogCore {
     pub(super) fn move_start(&self, start: Offset) {
         assert!(start > self.start(), "retention only raises the log start");
         assert!(start <= self.end(), "the log start stays within the log");
-        // The log start never overtakes the flushed end.
+        // Count the records before `start` as flushed first, so that the log start offset never exceeds the
+        // flushed offset.
         self.advance(start);
         self.start.store(start.raw(), Ordering::Release);
     }
@@ -213,7 +218,9 @@ impl AppendListener for LogCore {
     }
 }
 
-/// The values of a checkpoint's `acks_one_epoch` and `acks_one_end`, each -1 if it is absent.
+/// Which records this replica may have acknowledged with `acks=1`: the last leader epoch with such a batch,
+/// and the offset from which there is no such record. Each is -1 if it is absent. A checkpoint stores them as
+/// `acks_one_epoch` and `acks_one_end`.
 pub(crate) struct AcksOneMarks {
     epoch: AtomicI32,
     end: AtomicI64,

@@ -16,7 +16,8 @@ pub enum JournalMode {
 #[derive(Clone, Copy, Debug)]
 pub struct JournalGrowth {
     pub bytes_per_replica: u64,
-    /// The largest size, which bounds the time of a replay.
+    /// The largest size to which the journal grows. This bounds the time of the journal's replay after a
+    /// crash.
     pub bytes_max: u64,
     /// How many journals the broker has. All of them may share one file system.
     pub journals: usize,
@@ -27,9 +28,11 @@ pub struct LogDirOptions {
     pub journal: JournalMode,
     /// `loggos.journal.bytes`: the journal's size.
     pub journal_bytes: u64,
-    /// Lets a journal inside its log directory grow beyond `journal_bytes`.
+    /// If set, a journal that is stored inside its log directory grows beyond `journal_bytes` with the number
+    /// of replicas.
     pub journal_growth: Option<JournalGrowth>,
-    /// For tests and benchmarks: the backlog from which a log bypasses the journal, instead of the default.
+    /// For tests and benchmarks: overrides the number of unflushed bytes from which a log syncs its segment
+    /// instead of copying the bytes to the journal.
     pub bypass_bytes: Option<usize>,
     /// With `bypass_bytes` set, the disk isn't measured. The disk then counts as fast, unless this flag says
     /// that its bandwidth is scarce.
@@ -38,11 +41,11 @@ pub struct LogDirOptions {
     pub checkpoint_interval: Duration,
     /// The most segment files that are open at once, except for those in use.
     pub open_files: usize,
-    /// This directory's share of the most bytes that may be in flight to disks. The queues of the journal and
-    /// the syncs shrink with this value.
+    /// The most bytes that may be in flight to this directory's disk, which is the directory's share of the
+    /// broker's limit. A lower value also shortens the queues for journal writes and for segment syncs.
     pub window_bytes_max: usize,
-    /// From this many logs on, logs without journal entries are not recovered at startup, but later by
-    /// [`LogDir::recover`](crate::LogDir::recover).
+    /// If the directory has at least this many logs, the logs that have no journal entries to replay are not
+    /// recovered at startup, but later by [`LogDir::recover`](crate::LogDir::recover).
     pub defer_from: usize,
     /// Runs everything on the caller's thread, without background threads. For simulations.
     pub inline: bool,

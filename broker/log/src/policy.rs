@@ -9,7 +9,8 @@ use loggos_protocol::ids::{Offset, Timestamp};
 pub(super) trait FlushPolicy {
     /// Whether a flush is due for this many unflushed `records`, the oldest of which has `waited` this long.
     fn flush_due(&self, records: u64, waited: Duration) -> bool;
-    /// Whether flushing is left to the checkpoints.
+    /// Whether the configs never make a flush due, so that records become durable only at the log directory's
+    /// periodic checkpoints.
     fn never_flushes(&self) -> bool;
     /// Whether each append is flushed at once, and is not visible to readers before its flush.
     fn flushes_each_append(&self) -> bool;
@@ -30,8 +31,9 @@ impl FlushPolicy for TopicConfig {
     }
 
     fn flushes_each_append(&self) -> bool {
-        // `flush.messages` without `flush.ms` also flushes each append. Otherwise the last records with
-        // `acks=0` could stay invisible for ever.
+        // If records are visible only after their flush, and `flush.ms` is unset (`i64::MAX`), flush each
+        // append whatever `flush.messages` says. Otherwise the last records with `acks=0` might never reach
+        // that count, and stay invisible for ever.
         (self.flush_messages <= 1 || matches!(self.flush_ms, 0 | i64::MAX)) && !self.exposes_appended()
     }
 
@@ -51,9 +53,9 @@ pub(super) struct SegmentSummary {
     /// The maximum timestamp of the segment's records. `NONE` if no record has a timestamp, and `None` while
     /// the maximum isn't known.
     pub max_timestamp: Option<Timestamp>,
-    /// When the segment's first batch was appended, as far as the file shows.
+    /// When the segment's first batch was appended. After a restart, this is the file's modification time.
     pub begun: Timestamp,
-    /// When the segment's last batch was appended, as far as the file shows.
+    /// When the segment's last batch was appended. After a restart, this is the file's modification time.
     pub changed: Timestamp,
 }
 
@@ -71,7 +73,8 @@ pub(super) fn must_roll(active: SegmentSummary, batch: RollParams, config: &Topi
     }
 
     let age = match active.first_timestamp {
-        // A batch without a timestamp says nothing about the age of the segment's first batch.
+        // As in Kafka, the segment's age is the new batch's timestamp minus the first batch's. If the new
+        // batch has no timestamp, that age is unknown, and causes no roll.
         Some(_) if batch.timestamp.raw() < 0 => 0,
         Some(first) => batch.timestamp.raw().saturating_sub(first.raw()),
         None => batch.now.raw().saturating_sub(active.begun.raw()),
@@ -95,8 +98,9 @@ pub(super) struct RollParams {
     pub now: Timestamp,
 }
 
-/// How many of the oldest segments have expired. The active segment, which is the last, counts only if it is
-/// not empty. An empty segment then replaces it.
+/// How many of the oldest segments have expired by `retention.ms` or `retention.bytes`. No segment with
+/// records from offset `upto` on counts. The active segment, which is the last, counts only if it is not
+/// empty. An empty segment then replaces it.
 ///
 /// The active segment's end offset is unknown here, so `LogRetention::expired_before` compares that offset
 /// with `upto`.
@@ -116,15 +120,16 @@ pub(super) fn expired(
     };
     let mut count = 0;
     for (index, segment) in segments.iter().enumerate() {
-        // A segment doesn't expire before consumers have been able to read all its records.
+        // Stop at a segment that reaches beyond `upto`, the end of what consumers can see. A segment doesn't
+        // expire before consumers have been able to read all its records.
         let end = segments.get(index + 1).map_or(Offset::new(i64::MAX), |next| next.base);
         let is_active = index + 1 == segments.len();
         if !is_active && end > upto {
             break;
         }
         if segment.len == 0 {
-            // An empty segment's records are lost and their age is unknown, so the segment expires together
-            // with the next segment.
+            // A closed segment is empty only if its records were lost. Their age is unknown, so the segment
+            // expires only together with the next segment.
             continue;
         }
 
@@ -148,8 +153,8 @@ pub struct LocalRetention {
     pub bytes: Option<u64>,
 }
 
-/// The least size in bytes and age in milliseconds at which local retention rolls a segment, so that low
-/// limits cause few syncs.
+/// (bytes, milliseconds): local retention rolls an active segment for its size only above this size, and for
+/// its age only from this age on. Each roll costs a sync, so very low limits must not cause constant rolls.
 const EVICTED_MIN: (u64, i64) = (1 << 20, 1_000);
 
 impl LocalRetention {
@@ -163,8 +168,9 @@ impl LocalRetention {
         }
     }
 
-    /// Whether to roll the active segment, so that the local limits hold whatever `segment.bytes` is.
-    /// Replicas roll at different offsets, so a follower's active segment may begin before its log `start`.
+    /// Whether to roll the active segment of a tiered log, so that `local.retention.ms` and
+    /// `local.retention.bytes` hold whatever `segment.bytes` is. The segment also rolls if it begins before
+    /// the log start offset `start`. That happens on a follower, because replicas roll at different offsets.
     pub(super) fn must_roll(&self, active: &SegmentSummary, start: Offset, now: Timestamp) -> bool {
         let age = now.raw().saturating_sub(active.begun.raw());
         let is_old = self.ms.is_some_and(|limit| age > limit) || active.base < start;
@@ -172,7 +178,9 @@ impl LocalRetention {
         active.len > 0 && (is_large || (is_old && age >= EVICTED_MIN.1))
     }
 
-    /// The end of the closed segments before `upto` that exceed a limit, if there are any.
+    /// The offset before which local segments may be deleted: the end of the oldest closed segments that
+    /// exceed the local retention time or size, and that lie before `upto`. `None` if there is no such
+    /// segment.
     pub(super) fn evictable_before(
         &self,
         segments: &[SegmentSummary],

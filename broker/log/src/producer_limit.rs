@@ -1,9 +1,9 @@
 //! Bounds the producer state of all logs in a log directory, by evicting the producers that have been idle
 //! longest.
 //!
-//! An evicted producer's retry is appended as a duplicate. So the states that a retry can still need have
-//! their own, higher limit. Beyond that limit, a flood of short-lived producers evicts no producer that keeps
-//! writing.
+//! If an evicted producer retries a batch, the retry isn't recognised, and the batch is appended twice. So
+//! the states that a retry can still need have their own, higher limit. Beyond that limit, a flood of
+//! short-lived producers evicts no producer that keeps writing.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -14,10 +14,12 @@ use crate::{Log, ProducerState};
 
 /// How long a producer retries a batch: Java's `delivery.timeout.ms`.
 const RETRY_MS: i64 = 120_000;
-/// How long a transaction marker is remembered, which must exceed the time that the verification of a late
-/// batch can take.
+/// How long a producer's state is safe from eviction after its transaction marker. This must exceed the time
+/// that the transaction coordinator's verification of a batch can take, so that a late batch of the ended
+/// transaction is still recognised.
 const MARKER_MS: i64 = 10_000;
-/// The limit on the states that a retry can still need, as a multiple of the limit on the other states.
+/// The limit on the states of producers that wrote within `RETRY_MS`, and so may still retry a batch, as a
+/// multiple of the limit on the states of all other producers.
 const RECENT_FACTOR: usize = 4;
 
 /// The outcome of [`limit_producers`].
@@ -25,7 +27,8 @@ const RECENT_FACTOR: usize = 4;
 pub struct ProducerEvictionStats {
     pub remaining: usize,
     pub evicted: usize,
-    /// Whether an evicted producer may still retry.
+    /// Whether any evicted producer wrote so recently that it may still retry a batch, which would then be
+    /// appended twice.
     pub has_evicted_recent: bool,
 }
 
@@ -36,19 +39,22 @@ pub struct ReplicaProgress {
     pub is_in_sync: bool,
 }
 
-/// A producer state's order of eviction. Recent states and other states are ranked separately, and the
-/// greater rank is evicted first.
+/// A producer state's order of eviction. The states of producers that may still retry a batch (`is_recent`)
+/// are ranked separately from the others, and the greater rank is evicted first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct EvictionRank {
-    /// Whether the producer may still retry.
+    /// Whether the producer wrote within `RETRY_MS`, and so may still retry a batch.
     is_recent: bool,
-    /// Whether the state is recent and its producer has written only once. Most such producers have already
-    /// exited.
+    /// Whether the producer wrote within `RETRY_MS`, but has written only one batch. Most such producers have
+    /// already exited, and so are evicted first.
     is_short_lived: bool,
     idle_ms: i64,
-    /// Breaks ties in favour of later writers, because all states are equally old after a rebuild.
+    /// The offset of the producer's last write. Among equally idle producers, the one with the lowest offset
+    /// is evicted first. That matters after a rebuild of the producer state, which gives all states the same
+    /// time.
     last_offset: Reverse<Offset>,
-    /// The log's index, which breaks the remaining ties: one request may write to many logs at once.
+    /// The log's position in the list given to `limit_producers`. This breaks the remaining ties, which arise
+    /// because one request may write to many logs at once.
     log: u32,
 }
 
@@ -56,7 +62,8 @@ impl EvictionRank {
     /// The rank of `state`, or `None` if the state must not be evicted.
     fn of(state: &ProducerState, log: usize, replica: ReplicaProgress, now: Timestamp) -> Option<Self> {
         let idle_ms = now.raw().saturating_sub(state.seen.raw());
-        // A state that was stamped by a clock far ahead must not outlast all other states.
+        // If the state's time lies far in the future, the clock was wrong. Count that distance as idle time,
+        // or the state would be evicted only after all others.
         let idle_ms = if idle_ms < -RETRY_MS { idle_ms.saturating_neg() } else { idle_ms };
 
         let batch = state.batches.back();
@@ -79,7 +86,9 @@ impl EvictionRank {
     }
 }
 
-/// Evicts the states beyond `limit` from `logs`.
+/// Evicts the longest-idle producer states from `logs`, so that at most `limit` evictable states remain in
+/// all logs together. Producers that may still retry a batch have a separate limit, `RECENT_FACTOR` times as
+/// high.
 pub fn limit_producers(
     logs: &[(Arc<Log>, ReplicaProgress)],
     limit: usize,
@@ -100,8 +109,8 @@ pub fn limit_producers(
         }
     }
 
-    // For the older states and for the recent states: the lowest rank that is evicted, if that kind is over
-    // its limit.
+    // Find the lowest rank that is evicted, separately for the idle producers (`others`) and for those that
+    // may still retry (`recent`). `None` for a group that is within its limit.
     let cutoffs = [(others, limit), (recent, limit.saturating_mul(RECENT_FACTOR))]
         .map(|(mut ranks, limit)| (ranks.len() > limit).then(|| *ranks.select_nth_unstable(limit).1));
     if cutoffs.iter().all(Option::is_none) {

@@ -31,11 +31,13 @@ use crate::{LogCore, LogError};
 /// A log's producer state as a checkpoint records it: either inline, or as the id of a snapshot file.
 pub(super) type StoredProducers = (Vec<(ProducerId, InlineProducer)>, Option<ProducerFileId>);
 
-/// A snapshot of at least this size waits for its write in a separate memory mapping, outside the heap.
+/// A producer snapshot of at least this size is kept in its own anonymous memory mapping, outside the heap,
+/// until it is written to its file.
 const MAPPED_BYTES_MIN: usize = 1 << 20;
 
 /// Moves a large snapshot into memory that returns to the kernel when it is dropped. A checkpoint holds the
-/// snapshots of all logs at once, and malloc would keep that much in the arena of each thread that takes one.
+/// snapshots of all logs at once, and malloc would keep that much in the arena of each thread that has ever
+/// run a checkpoint.
 fn outside_heap(snapshot: Vec<u8>) -> Bytes {
     if snapshot.len() < MAPPED_BYTES_MIN {
         return snapshot.into();
@@ -46,17 +48,18 @@ fn outside_heap(snapshot: Vec<u8>) -> Bytes {
     Bytes::from_owner(mapping)
 }
 
-/// A log's producer files as of the running checkpoint, or else the last checkpoint.
+/// Which files hold a log's producer state (a snapshot, and the index of aborted transactions), according to
+/// the checkpoint that is being written, or else the last checkpoint.
 #[derive(Default)]
 struct ProducerFiles {
     last_number: u64,
     snapshot: Option<ProducerFileId>,
     /// The snapshot's content until it is durable.
     unwritten: Option<Bytes>,
-    /// The index files that the snapshot names.
+    /// The files of the index of aborted transactions that the producer snapshot refers to.
     aborted: Vec<ProducerFileId>,
-    /// The start offset of the aborted index in the snapshot. `durable_aborted_start` is the same for the
-    /// last completed checkpoint.
+    /// The offset before which the index of aborted transactions has no entries, as of the latest producer
+    /// snapshot. `durable_aborted_start` is that offset as of the last completed checkpoint.
     aborted_start: Offset,
     durable_aborted_start: Offset,
 }
@@ -93,7 +96,9 @@ impl ProducerFiles {
         (inline.unwrap_or_default(), self.snapshot)
     }
 
-    /// Handles a truncation to `end`, after which the offsets from `end` on may get other markers.
+    /// Handles a truncation to `end`, by lowering the start offsets of the index of aborted transactions to
+    /// at most `end`. New abort markers may be appended from `end` on, and must not count as lying before the
+    /// index's start.
     fn truncate(&mut self, end: Offset) {
         self.aborted_start = self.aborted_start.min(end);
         self.durable_aborted_start = self.durable_aborted_start.min(end);
@@ -119,7 +124,8 @@ pub struct ProducerStore {
     commit: Arc<GroupCommitter>,
     /// No other lock is taken while this lock is held.
     state: Mutex<ProducerStateManager>,
-    /// The state lacks the batches before this offset. Changed under the writer's lock.
+    /// `state` was built only from the batches from this offset on, or is complete if the value is 0. Changed
+    /// under the writer's lock.
     from: AtomicI64,
     files: Mutex<ProducerFiles>,
 }
@@ -164,8 +170,9 @@ impl ProducerStore {
         self.replace(ProducerStateManager::default(), offset);
     }
 
-    /// Fills in the missing early producer state from `other`, which covers the batches before `end`. Returns
-    /// false if this state lacks nothing, or `end` doesn't reach the offset at which this state began.
+    /// Completes a producer state that was built without the log's earliest batches, by merging in `other`,
+    /// which was built from the batches before `end`. Returns false if this state is already complete, or if
+    /// `end` is below `producers_from`, so that a gap would remain.
     pub(super) fn inherit(&self, other: &ProducerStateManager, end: Offset) -> bool {
         let Some(from) = self.producers_from().filter(|from| *from <= end) else { return false };
         self.lock().inherit(other, from);
@@ -209,7 +216,8 @@ impl ProducerStore {
         self.lock().states().map(|(id, state)| (*id, state.clone())).collect()
     }
 
-    /// See [`ProducerStateManager::replicated`].
+    /// Records that the transaction markers before `high_watermark` are on all in-sync replicas. See
+    /// [`ProducerStateManager::replicated`].
     #[inline]
     pub fn replicated(&self, high_watermark: Offset) {
         self.lock().replicated(high_watermark);
@@ -254,9 +262,9 @@ impl ProducerStore {
         self.lock().states().flat_map(|(_, state)| offsets(state)).flatten().collect()
     }
 
-    /// The offset below which compaction may remove abort markers, because they have no entry in the aborted
-    /// index, even after a crash. An entry without its marker would make consumers drop the producer's later
-    /// transactions.
+    /// The offset below which compaction may remove abort markers, because they have no entry in the index of
+    /// aborted transactions, even after a crash. An entry without its marker would make consumers drop the
+    /// producer's later transactions.
     pub fn abort_markers_removable_before(&self) -> Offset {
         self.files.lock().durable_aborted_start
     }
@@ -276,8 +284,8 @@ impl ProducerStore {
         }
     }
 
-    /// Makes the running checkpoint's snapshot durable, together with the directory entries of its index
-    /// files.
+    /// Durably writes the producer snapshot that the checkpoint in progress refers to. Also syncs the log's
+    /// directory, which makes the names of the snapshot and of the `.aborted` index files durable.
     pub(super) fn write_snapshot(&self) -> io::Result<()> {
         let Some((id, content)) = self.unwritten_snapshot() else { return Ok(()) };
         self.write_file(&file_name(id, SNAPSHOT_SUFFIX), &content)?;
@@ -291,7 +299,8 @@ impl ProducerStore {
         files.snapshot.zip(files.unwritten.clone())
     }
 
-    /// Writes the running checkpoint's snapshot, which a sync of the file system then has to make durable.
+    /// Writes the producer snapshot that the checkpoint in progress refers to, without a sync. The caller
+    /// then has to sync the whole file system.
     pub(super) fn write_snapshot_unsynced(&self) -> io::Result<()> {
         let Some((id, content)) = self.unwritten_snapshot() else { return Ok(()) };
         let mode = OpenMode { create: true, truncate: true, ..OpenMode::default() };
@@ -321,7 +330,8 @@ impl ProducerStore {
         }
     }
 
-    /// Reads a file of the aborted index. If the file is lost, the next checkpoint rebuilds the index.
+    /// Reads a file of the index of aborted transactions. If the file is lost, the next checkpoint rebuilds
+    /// the index.
     pub(super) fn read_aborted_file(&self, id: ProducerFileId) -> Result<Vec<AbortedTransaction>, LogError> {
         let path = self.core.dir.join(file_name(id, ABORTED_SUFFIX));
         let content = read_file(self.core.disk(), &path, id)?;
@@ -337,7 +347,8 @@ impl ProducerStore {
         Err(LogError::io("read", &path, io::ErrorKind::InvalidData.into()))
     }
 
-    /// Writes the producer state's files to a future log's directory, and returns the snapshot's id.
+    /// Writes the producer state's files to `dir`, the directory of this replica's copy in another log
+    /// directory (Kafka's future log), and returns the snapshot's id.
     pub(super) fn copy_to(&self, disk: &dyn Disk, dir: &Path) -> Result<ProducerFileId, LogError> {
         let write = |id, suffix, content: &[u8]| {
             let path = dir.join(file_name(id, suffix));
@@ -371,7 +382,8 @@ fn write_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     written
 }
 
-/// Writes the files of a new log, without a sync.
+/// Writes the producer snapshot and the index of aborted transactions for a new log in `dir`, without a sync.
+/// Returns the producer state as the checkpoint records it.
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
@@ -432,7 +444,8 @@ pub(super) fn rebuild(
         let mut is_intact = segment.holes().is_empty();
         let end = segment.walk(0, segment.len(), &mut |located| {
             if located.header.next_offset() > start {
-                // Only the checksum shows that a header's producer fields are intact.
+                // Read the whole batch, although the header would do for most: only the batch's checksum
+                // shows that the producer id, epoch and sequence in the header are intact.
                 match segment.batch_at(&located) {
                     Ok(batch) => producers.appended(&batch, now),
                     Err(error) if is_corruption(&error) => is_intact = false,

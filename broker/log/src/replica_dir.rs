@@ -15,12 +15,14 @@ use crate::files::removal::{self, DeletionReason, is_replica_file};
 use crate::flush::journal_entry::ReplicaIncarnation;
 
 const DELETED_SUFFIX: &str = ".deleted";
-/// The suffix for a foreign file or directory that occupied a replica's path.
+/// The suffix with which a file or directory that Loggos didn't create is renamed, if it occupies the path
+/// that a new replica needs.
 const ASIDE_SUFFIX: &str = ".aside";
-/// The subdirectory of the log directory in which stray replicas are kept.
+/// The subdirectory of the log directory for stray replicas: directories whose records are not served, but
+/// that the broker has no reason to delete.
 const STRAYS: &str = "stray";
-/// The longest file name that file systems accept, in bytes. The longest topic name leaves no space for a
-/// suffix.
+/// The longest file name that file systems accept, in bytes. A directory name with the longest topic name has
+/// no space left for a suffix, and so is shortened when it gets one.
 const NAME_MAX: usize = 255;
 
 #[derive(Serialize, Deserialize)]
@@ -91,8 +93,9 @@ pub(super) fn create_identity(disk: &dyn Disk, path: &Path, id: &LogId) -> io::R
     write_identity(file.as_ref(), id)
 }
 
-/// Writes an adopted replica's new incarnation to its `replica.json`. The file is replaced atomically, so no
-/// crash leaves the replica without an identity.
+/// Writes `id`, which has a new incarnation number, to the `replica.json` of an unserved (stray) directory
+/// that becomes a served replica again. The file is replaced atomically, so no crash leaves the replica
+/// without an identity.
 pub(super) fn rewrite_identity(disk: &dyn Disk, path: &Path, id: &LogId) -> io::Result<()> {
     disk.replace(&path.join(REPLICA_FILE), &identity_of(id)?)
 }
@@ -109,8 +112,8 @@ pub(super) fn sync_identity(
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         opened => opened?,
     };
-    // Ownership is checked after the open, so that the open file can't belong to a new topic of the same
-    // name.
+    // Check that the path still belongs to this log only after opening the file. With the opposite order, a
+    // new topic of the same name could take the path in between, and its file would be overwritten.
     if !owns_path() {
         return Ok(());
     }
@@ -145,7 +148,8 @@ pub(super) fn mark_deleted(disk: &dyn Disk, path: &Path) -> io::Result<Option<Pa
 
     let renamed = free_name(disk, path, DELETED_SUFFIX)?;
     disk.rename(path, &renamed)?;
-    // If this rename fails, a directory that a crash leaves behind is kept as a stray.
+    // Ignore a failure of this rename. If the broker then crashes before the removal, the next start finds no
+    // `deleted.json`, and keeps the records as an unserved (stray) directory, which is safe.
     let _ = disk.rename(&renamed.join(REPLICA_FILE), &renamed.join(DELETED_FILE));
     Ok(Some(renamed))
 }
@@ -154,8 +158,8 @@ pub(super) fn is_marked_deleted_by_name(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name.to_string_lossy().ends_with(DELETED_SUFFIX))
 }
 
-/// Whether [`mark_deleted`] has left this directory. The name must show the deletion, and the directory must
-/// have the marker file or no records.
+/// Whether [`mark_deleted`] has renamed this directory, so that the directory may be removed. The name must
+/// end in `.deleted`, and the directory must have a `deleted.json` or no records.
 pub(super) fn is_marked_deleted(disk: &dyn Disk, path: &Path) -> bool {
     let is_marked = || disk.exists(&path.join(DELETED_FILE)).unwrap_or(false);
     is_marked_deleted_by_name(path) && (is_marked() || record_bytes(disk, path).is_ok_and(|bytes| bytes == 0))
@@ -172,8 +176,9 @@ pub(super) fn remove(disk: &dyn Disk, path: &Path, evidence: DeletionReason) -> 
     Ok(())
 }
 
-/// Frees the path for a new replica. Records at that path become a stray, whose new path is returned. Foreign
-/// files are renamed.
+/// Frees the path for a new replica. A directory with records at that path is moved to `stray/`, where it is
+/// kept but not served, and its new path is returned. Files that Loggos didn't create are kept under another
+/// name.
 ///
 /// # Errors
 /// `AlreadyExists` if a replica that is `in_use` has the path, as on file systems that don't distinguish
@@ -210,7 +215,8 @@ pub(super) fn clear(
     Ok(None)
 }
 
-/// Creates a new *shelf*: a directory `stray/<time>` for the replicas that become strays together.
+/// Creates a new *shelf*: a directory `stray/<time>`, into which replicas are moved that stop being served at
+/// the same time, but must not be deleted.
 pub(super) fn new_shelf(disk: &dyn Disk, log_dir: &Path, now: Timestamp) -> io::Result<PathBuf> {
     let mut time = now.raw();
     loop {
@@ -223,12 +229,14 @@ pub(super) fn new_shelf(disk: &dyn Disk, log_dir: &Path, now: Timestamp) -> io::
     }
 }
 
-/// Makes the moves onto a shelf durable, by syncing the shelf, `stray/` and the log directory, in this order.
+/// Makes it durable that replicas were moved into `shelf`, which is a directory `stray/<time>`. Syncs
+/// `shelf`, `stray/` and the log directory, in this order.
 pub(super) fn sync_shelf(disk: &dyn Disk, shelf: &Path) -> io::Result<()> {
     shelf.ancestors().take(3).try_for_each(|dir| disk.sync_dir(dir))
 }
 
-/// Moves a directory that no log owns to the strays of `log_dir`, durably, and returns its new path.
+/// Durably moves a directory that no log owns to `stray/<time>/` in `log_dir`, where it is kept but not
+/// served. Returns the new path.
 pub(super) fn move_to_strays(
     disk: &dyn Disk,
     log_dir: &Path,
@@ -256,7 +264,8 @@ pub(super) fn is_named_like_replica(path: &Path) -> bool {
     has_partition || is_marked_deleted_by_name(path)
 }
 
-/// The total size of the segment files in a directory, including the file of an unfinished swap.
+/// The total size of the segment files in a directory, including a `.swap` file, which is a compacted segment
+/// that has yet to replace the old segments.
 pub(super) fn record_bytes(disk: &dyn Disk, path: &Path) -> io::Result<u64> {
     let entries = disk.list(path)?;
     let segments = entries.iter().filter(|entry| !entry.is_dir && has_records(&entry.name));
@@ -282,7 +291,8 @@ fn free_name(disk: &dyn Disk, path: &Path, suffix: &str) -> io::Result<PathBuf> 
     Err(io::ErrorKind::AlreadyExists.into())
 }
 
-/// The directories of a log directory's stray replicas.
+/// The paths of all replica directories under `stray/`, where a log directory keeps the replicas that it
+/// neither serves nor may delete.
 pub(super) fn strays(disk: &dyn Disk, log_dir: &Path) -> Vec<PathBuf> {
     let children = |parent: PathBuf| {
         let entries = disk.list(&parent).unwrap_or_default();
@@ -291,7 +301,8 @@ pub(super) fn strays(disk: &dyn Disk, log_dir: &Path) -> Vec<PathBuf> {
     children(log_dir.join(STRAYS)).flat_map(children).collect()
 }
 
-/// The stray replicas whose former paths in the log directory are vacant.
+/// The replicas that were moved to `stray/` (kept, but not served), and at whose former path in the log
+/// directory nothing exists now.
 pub(super) fn moved_to_strays(disk: &dyn Disk, log_dir: &Path) -> BTreeSet<ReplicaIncarnation> {
     let moved = strays(disk, log_dir).into_iter().filter_map(|stray| {
         if disk.exists(&log_dir.join(stray.file_name()?)).ok()? {

@@ -33,7 +33,8 @@ impl LogRetention<'_> {
         Ok(self.log.log_start())
     }
 
-    /// Replaces the active segment if all its records are deleted. Waits for the disk.
+    /// If the log start offset has reached the log end, rolls the active segment and deletes it, which frees
+    /// its space. Waits for the disk.
     ///
     /// # Errors
     /// Any error of the disk.
@@ -92,8 +93,8 @@ impl LogRetention<'_> {
         assert!(facts.get(count).is_none_or(|next| next.base <= upto), "only exposed records expire");
         Ok(Some(match facts.get(count) {
             Some(next) => next.base,
-            // The active segment has expired too. Unless records were appended meanwhile, an empty segment
-            // replaces it.
+            // The active segment has expired too, so roll it, which makes it deletable. If records beyond
+            // `upto` were appended meanwhile, there is no roll, and only the earlier segments expire.
             None => self.log.close_active(upto)?.unwrap_or(facts[count - 1].base),
         }))
     }
@@ -145,8 +146,9 @@ impl LogRetention<'_> {
 
         let upto = tiered_end.min(log.flushed_end());
         match retention.evictable_before(&log.segments.facts(), upto, now) {
-            // Keep the segments while tombstones after them were removed, when the topic was compacted:
-            // tiered storage may still have the records that those tombstones deleted.
+            // Don't delete the local segments before `offset` if compaction has removed tombstones at or
+            // after `offset`. Reads would then go to tiered storage, which may still have the records that
+            // those tombstones deleted.
             Some(offset) if offset > start && !log.compaction.has_removed_from(offset) => {
                 assert!(offset <= tiered_end, "only records that the tier has are evicted");
                 assert!(offset <= upto, "only flushed records are evicted");
@@ -210,8 +212,9 @@ impl Log {
         starts: &[(&Self, Offset)],
     ) -> Result<Vec<Result<bool, LogError>>, LogError> {
         let (first, _) = starts[0];
-        // Waiting for a lock while holding other locks could deadlock. So this write stops at the first busy
-        // log, which begins the next write.
+        // Wait only for the first log's writer lock, because waiting for a lock while holding others could
+        // deadlock. This journal write covers the logs up to the first whose lock is busy. That log is the
+        // first of the next write.
         let others = starts[1..].iter().map_while(|(log, _)| log.writer.try_lock());
         let writers = std::iter::once(first.writer.lock()).chain(others).take(STARTS_PER_WRITE);
 
@@ -223,8 +226,9 @@ impl Log {
             assert!(Arc::ptr_eq(&log.commit, &first.commit), "the logs share a journal");
             let moves = writer.prepare_start(log, offset);
             if matches!(moves, Ok(true)) {
-                // A replay must see the records below the new start offset before this entry. Later records
-                // may follow the entry.
+                // If records below the new start offset are still queued for the journal, queue this entry
+                // behind them: a replay must see those records before the log start moves past them.
+                // Otherwise the entry may overtake the queue.
                 if offset > log.flushed_end() && log.core.order_after_entries() == Order::Last {
                     order = Order::Last;
                 }

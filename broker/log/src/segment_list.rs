@@ -24,8 +24,9 @@ pub struct LogSegments {
     /// The last segment is the active segment.
     list: RwLock<Vec<Arc<Segment>>>,
     pub(super) tail: Mutex<BatchPositionCache>,
-    /// Locked while segment files are replaced. The value is a swap that was committed, but failed to
-    /// complete.
+    /// Locked while segment files are replaced by a compacted or repaired file. The value is a replacement
+    /// that was committed by renaming the new file to `.swap`, but then failed to complete. `lock_files`
+    /// retries it.
     swap: Mutex<Option<SegmentSwap>>,
 }
 
@@ -94,8 +95,8 @@ impl LogSegments {
         Ok(())
     }
 
-    /// Inserts an empty segment for the missing `offsets`. `note` is called with the previous segment's base
-    /// offset before any checkpoint can see the new segment.
+    /// Inserts an empty segment that marks `offsets` as missing (a hole), until a repair fills them. `note`
+    /// is called with the previous segment's base offset before any checkpoint can see the new segment.
     pub(super) fn insert_hole(
         &self,
         offsets: Range<Offset>,
@@ -173,8 +174,8 @@ impl LogSegments {
 
         let segment = self.core.files.blocking(|| self.create(base))?;
         let mut segments = self.list.write();
-        // Removing an empty segment loses no record. A truncation or restart has left this segment with
-        // another base offset.
+        // A truncation or restart may have left an empty last segment whose base offset isn't `base`.
+        // Removing that segment loses no record.
         if let Some(empty) = segments.pop_if(|last| last.len() == 0 && last.base != base) {
             let _ = empty.remove(DeletionReason::Empty);
         }
@@ -191,8 +192,8 @@ impl LogSegments {
     /// stays.
     pub(super) fn drop_before(&self, offset: Offset) -> Result<(), LogError> {
         let _files = self.lock_files()?;
-        // A deletion closes the log and then takes this lock. After that, the segments' paths may belong to a
-        // new topic of the same name.
+        // Remove nothing from a closed log. Deleting a log closes it and then takes `lock_files`. After that,
+        // the segments' paths may belong to a new topic of the same name.
         if self.core.is_closed() {
             return Ok(());
         }
@@ -235,8 +236,8 @@ impl LogSegments {
         Ok(())
     }
 
-    /// Locks the segment files against swaps until the guard is dropped. Waits for a swap in progress, and
-    /// first completes a swap that failed halfway.
+    /// Keeps compaction and repair from replacing segment files (a swap) until the guard is dropped. Waits
+    /// for a swap in progress, and first completes a swap that failed halfway.
     pub(super) fn lock_files(&self) -> Result<MutexGuard<'_, Option<SegmentSwap>>, LogError> {
         let mut pending = self.swap.lock();
         if let Some(swap) = pending.as_ref()
@@ -248,8 +249,9 @@ impl LogSegments {
         Ok(pending)
     }
 
-    /// Replaces the segments of `swap` by the durable file `cleaned`. `pending` is the guard of
-    /// [`LogSegments::lock_files`].
+    /// Replaces the old segments of `swap` by the durable file at `cleaned`, which compaction or repair has
+    /// written. `pending` is the guard of [`LogSegments::lock_files`], and holds the swap if it fails
+    /// halfway.
     pub(super) fn replace(
         &self,
         pending: &mut Option<SegmentSwap>,
@@ -260,8 +262,8 @@ impl LogSegments {
         assert_eq!(swap.new.base, swap.offsets.start, "a replacement keeps the base offset");
         debug_assert!(pending.is_none(), "one swap is completed before the next");
         debug_assert_eq!(swap.new.synced_len(), swap.new.len(), "a replacement is durable before its swap");
-        // Retention removes segments from the front, so if the first old segment is still listed, all are.
-        // The caller has ruled out a truncation.
+        // Give up if retention has meanwhile removed any of the segments to be replaced. Retention removes
+        // segments from the front, so checking the first is enough. The caller has ruled out a truncation.
         if !self.contains(&swap.old[0]) {
             return Err(LogError::Closed);
         }
@@ -275,7 +277,8 @@ impl LogSegments {
             return Err(LogError::io("replace segments by", cleaned, error));
         }
 
-        // The swap stays pending if this fails, and `lock_files` tries again.
+        // The rename above has committed the replacement. Store it in `pending` first, so that `lock_files`
+        // tries again if removing the old segments fails.
         self.complete_swap(pending.insert(swap))?;
         *pending = None;
         Ok(())
@@ -378,8 +381,9 @@ impl LogSegments {
         Ok(position)
     }
 
-    /// The first offset from `from` on that is in a hole, or whose batch still has a record at or after that
-    /// offset.
+    /// Skips offsets whose records compaction has removed. Returns the first offset from `from` on that
+    /// either lies in a batch with a record at or after that offset, or is lost to corruption, so that a read
+    /// reports the loss.
     pub(super) fn next_with_records(&self, mut from: Offset) -> Result<Option<Offset>, LogError> {
         let interval = self.core.index_interval();
         loop {
@@ -404,8 +408,8 @@ impl LogSegments {
         }
     }
 
-    /// The truncation point just before the batch that contains `offset`. A hole that reaches `offset` is
-    /// truncated entirely.
+    /// The truncation point just before the batch that contains `offset`. If a range of corrupt or missing
+    /// batches contains `offset` or ends there, the point lies before that whole range.
     pub(super) fn truncation_point(&self, offset: Offset) -> Result<TruncationPoint, LogError> {
         let interval = self.core.index_interval();
         let start = self.core.start();

@@ -23,9 +23,10 @@ use crate::files::stray_tracker::StrayOrigin;
 use crate::replica_dir::{self, ReplicaFile};
 use crate::{Log, LogId};
 
-/// How far a broker raises the leader epochs of an outdated registry above the epochs in its own logs.
-/// Brokers that are offline may have later epochs, and two histories with the same epochs would be mistaken
-/// for one history.
+/// If the registry (the cluster's metadata) is older than a broker's logs, as after a restore, the broker
+/// sets a partition's leader epoch this far above the latest epoch that it knows. The gap is large because
+/// offline brokers may have later epochs, and two histories with the same epochs would be mistaken for one
+/// history.
 pub const EPOCH_GAP: i32 = 1000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,53 +39,62 @@ pub enum StrayKind {
 #[derive(Clone, Debug)]
 pub struct Stray {
     pub path: PathBuf,
-    /// The stray's identity, or `None` if its `replica.json` is lost.
+    /// The topic, partition and incarnation of the replica that the records come from. `None` if the
+    /// directory's `replica.json` is lost.
     pub id: Option<LogId>,
     pub kind: StrayKind,
     /// The total size of the stray's segments, in bytes.
     pub bytes: u64,
-    /// When the records became a stray, or were found.
+    /// When the records were set aside and stopped being served, or else when they were found.
     pub since: Timestamp,
     pub origin: StrayOrigin,
-    /// Whether the stray holds truncated records that may have been acknowledged to producers.
+    /// Whether these unserved records were truncated from a log, although they may have been acknowledged to
+    /// producers.
     pub is_acknowledged: bool,
-    /// A stray replica's last leader epoch and log end offset, if its `stray.json` has them.
+    /// For a whole replica that is no longer served: its last leader epoch and log end offset, if its
+    /// `stray.json` has them.
     pub(crate) end: Option<(Option<LeaderEpoch>, Offset)>,
-    /// Whether the stray lies at its replica's usual path, although no checkpoint describes it.
+    /// Whether this unserved directory is at the usual path `<topic>-<partition>` instead of under `stray/`,
+    /// although the log directory's checkpoint lists no such log.
     pub(crate) is_in_place: bool,
-    /// The replica's closed log, while a full disk prevents the move to `stray/`.
+    /// The replica's closed log, for as long as a full disk prevents moving its directory to `stray/`, where
+    /// unserved replicas are kept.
     pub(crate) unmoved: Option<Arc<Log>>,
 }
 
 impl Stray {
-    /// Whether the stray may be the last copy of acknowledged records. Other truncated copies are routine
-    /// after a failover.
+    /// Whether an operator should look at these unserved records, because they may be the last copy of
+    /// acknowledged records. A copy of truncated records that were never acknowledged is routine after a
+    /// failover, and needs no attention.
     pub const fn needs_attention(&self) -> bool {
         let is_replica = matches!(self.kind, StrayKind::Replica);
         self.bytes > 0 && (is_replica || self.is_acknowledged || self.origin.is_registry_behind)
     }
 
-    /// Whether an operator, or a crash, has left the stray at its replica's usual path.
+    /// Whether an operator, or a crash, has left this unserved directory at the usual path
+    /// `<topic>-<partition>`, instead of under `stray/`.
     pub const fn is_in_place(&self) -> bool {
         self.is_in_place
     }
 
-    /// A sort key that orders the strays of one partition by how far their logs reach, as far as their
-    /// `stray.json` files say.
+    /// A sort key for the unserved copies (strays) of one partition, which is greatest for the most complete
+    /// copy. Compares whether there are records, then the last leader epoch and log end offset from
+    /// `stray.json`, then the size.
     pub fn extent(&self) -> impl Ord + use<> {
         (self.bytes > 0, self.end, self.bytes)
     }
 
-    /// Whether the stray can be adopted, and so become a served log again.
+    /// Whether this unserved directory can become a served log again: it is a whole replica, its topic and
+    /// partition are known, and its move to `stray/` isn't pending.
     pub const fn is_adoptable(&self) -> bool {
         matches!(self.kind, StrayKind::Replica) && self.id.is_some() && self.unmoved.is_none()
     }
 
-    /// Reads the stray in the directory at `path`. `None` if the directory has neither an identity nor
-    /// records.
+    /// Describes the stray (records that are kept but not served) in the directory at `path`. `None` if the
+    /// directory has neither a valid `replica.json` nor records.
     pub(crate) fn read(disk: &dyn Disk, path: PathBuf, kind: StrayKind, since: Timestamp) -> Option<Self> {
-        // An unreadable stray must not take its log directory offline, so it counts as a stray without an
-        // identity.
+        // Treat an unreadable `replica.json` like a missing one. An error in a directory that isn't even
+        // served must not take the whole log directory offline.
         let id = ReplicaFile::read(disk, &path).ok().flatten().and_then(|file| file.log_id());
         let bytes = replica_dir::record_bytes(disk, &path).unwrap_or(0);
         if id.is_none() && bytes == 0 {
@@ -109,22 +119,26 @@ impl Stray {
     }
 }
 
-/// The content of `stray.json`: a line of JSON, and a line with the checksum. The origin is the only way for
-/// a starting broker to know that a registry which has returned still counts on the stray.
+/// The content of `stray.json`, which describes records that are kept but not served: a line of JSON, and a
+/// line with the checksum.
+///
+/// `origin` names the broker's run in which the records stopped being served. If the broker later starts with
+/// its earlier registry (metadata store) again, only `origin` shows that this registry still counts on the
+/// records as a replica.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub(crate) struct StrayMetadata {
     pub origin: StrayOrigin,
     /// Whether the records may have been acknowledged to producers, as in [`Stray`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_acknowledged: bool,
-    /// A stray replica's last state in the checkpoint. The state includes what the batches don't show, such
-    /// as the log start offset.
+    /// For a whole replica that is no longer served: the log's last state in the checkpoint. The state
+    /// includes what the batches don't show, such as the log start offset.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub record: Option<LogCheckpoint>,
 }
 
 impl StrayMetadata {
-    /// Writes the note durably. The caller syncs `dir`.
+    /// Writes and syncs `stray.json` in `dir`. The caller has to sync `dir`, to make the file's name durable.
     pub(crate) fn write(&self, disk: &dyn Disk, dir: &Path) -> io::Result<()> {
         let json = serde_json::to_string(self)?;
         let text = format!("{json}\n{:08x}\n", crc32fast::hash(json.as_bytes()));

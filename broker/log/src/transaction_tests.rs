@@ -47,7 +47,8 @@ fn produce(log: &Log, id: ProducerId) -> Result<(), LogError> {
     log.append_as_leader(data(producer, true), LEADER, NOW).map(drop)
 }
 
-/// Producers with an odd id raise their epoch with each transaction.
+/// Commits or aborts a producer's transaction by appending a marker. Producers with an odd id raise their
+/// epoch with each marker, as in transaction version 2.
 fn end(log: &Log, producer_id: ProducerId, committed: bool) -> Result<(), LogError> {
     let state = log.producers().state(producer_id).cloned().unwrap_or_default();
     let producer_epoch = ProducerEpoch::new(state.epoch.raw() + (producer_id.raw() % 2) as i16);
@@ -105,7 +106,7 @@ fn step(dir: &LogDir, log: &Log, high_watermark: &mut Offset, random: &mut StdRn
         40..70 => end(log, producer, random.random_bool(0.3))?,
         70..85 => *high_watermark = unreplicated,
         85..90 => log.truncate_to(unreplicated)?,
-        // An unclean election.
+        // Truncate below the high watermark, as after an unclean leader election.
         90..92 => {
             log.truncate_to(high_watermark.plus(-4).max(Offset::ZERO))?;
             *high_watermark = log.log_end();
@@ -141,7 +142,8 @@ fn abort(log: &Log, count: usize) {
 #[test]
 fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
     let seeds = Seeds::first(6);
-    // With these two seeds, a crash brings back an index from before a truncation.
+    // Always run the seeds 22 and 89 too, unless one seed is being replayed. In those histories, a crash
+    // brings back a segment's index file from before a truncation.
     let kept = [22, 89].into_iter().filter(|_| !seeds.is_replay());
     seeds.run(seeds.all().chain(kept), |seed| {
         let mut random = StdRng::seed_from_u64(seed);
@@ -152,7 +154,8 @@ fn the_state_is_that_of_a_scan_through_truncations_and_crashes() {
             high_watermark = high_watermark.min(log.log_end());
             let crash_at = disk.steps() + random.random_range(1..200);
             while !disk.has_crashed() {
-                // A read may rebuild a segment's index, which must not be the step that crashes.
+                // Turn the planned crash off during `check`. Its reads may rebuild a segment's index, and
+                // that write must not be the disk operation that crashes.
                 disk.set_faults(Faults::default());
                 check(&log, high_watermark, &mut random);
                 disk.set_faults(Faults {

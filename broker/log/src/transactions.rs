@@ -28,8 +28,9 @@ impl Log {
 
         let producers = self.producers.lock();
         let state = producers.state(marker.producer_id);
-        // In a topic whose producers bring their own offsets, a needless marker would take the offset of
-        // their next record.
+        // In a topic with `loggos.append.offsets=given`, the producer (a mirror) chooses each record's
+        // offset. Skip a marker there if it ends no open transaction, because it would take the offset that
+        // the producer's next record needs.
         let is_needless = config.offsets_given() && state.is_none_or(|state| state.transaction.is_none());
         if producers.check_marker(marker, source)? == MarkerCheck::Duplicate || is_needless {
             let base_offset =
@@ -64,8 +65,9 @@ impl Log {
                 (producers.aborted_index().start, producers.aborted_index().is_empty())
             };
             let slice = self.read_records(from, upto, limit)?;
-            // Every transaction below `upto` had its marker before this call. So if the aborted index was
-            // empty then, no entry that is added later concerns the slice.
+            // Every transaction that begins below `upto` had its marker before this call. So if the index of
+            // aborted transactions was empty before the read, no entry that is added later concerns the
+            // slice.
             if is_empty {
                 return Ok((slice, Vec::new()));
             }
@@ -74,18 +76,20 @@ impl Log {
             let end = read.end_offset(self.core.index_interval()).map_or(upto, |end| end.min(upto));
             let aborted = self.producers.aborted_transactions(from..end);
 
-            // Repeat the read if the aborted index's start has moved: the slice may come from a segment that
-            // was removed meanwhile, along with its index entries.
+            // Return only if the start offset of the index of aborted transactions is unchanged, and
+            // otherwise repeat the read. The slice may come from a segment that was removed meanwhile, along
+            // with the index entries for its aborted records.
             if self.producers.lock().aborted_index().start == start {
                 let mut aborted = aborted?;
-                // kafkajs relies on this order, and otherwise delivers aborted records.
+                // Sort by first offset. kafkajs relies on that order, and otherwise delivers aborted records.
                 aborted.sort_unstable_by_key(|entry| entry.first_offset);
                 return Ok((slice, aborted));
             }
         }
     }
 
-    /// Drops index entries, once the aborted records before `offset` are durably removed from the log.
+    /// Drops the entries before `offset` from the index of aborted transactions. Call this only once the
+    /// aborted records before `offset` are durably removed from the log.
     #[cfg(test)]
     pub(super) fn remove_aborted_before(&self, offset: Offset) {
         let mut writer = self.writer.lock();
@@ -93,8 +97,9 @@ impl Log {
         writer.changes += 1;
     }
 
-    /// Completes the producer state from tiered storage's `copy` of the state before `end`, if `end` reaches
-    /// the offset at which this log's state began. A crash before the next checkpoint undoes the change.
+    /// Completes a producer state that was built without the log's earliest batches. `copy` is tiered
+    /// storage's encoded producer state of the batches before `end`. Does nothing unless `end` reaches the
+    /// offset from which this log's state was built. A crash before the next checkpoint undoes the change.
     /// Returns false if `copy` can't be decoded.
     pub fn inherit_producers(&self, copy: Option<&[u8]>, end: Offset) -> bool {
         let Some(other) =

@@ -31,7 +31,8 @@ impl LogWriter {
         );
         assert!(position == 0 || end > log.log_start(), "a log without records keeps no bytes");
 
-        // An imported segment may share its file with Kafka, so only a copy of it is truncated.
+        // The segment that is cut may be a hard link to a file that Kafka still has, after an import. Such a
+        // file is replaced by a private copy, so that Kafka's file isn't truncated.
         let kept = log.segments.read().iter().find(|kept| kept.base == segment && position > 0).cloned();
         if let Some(kept) = kept {
             // Copy before the truncation is journalled, because the copy may fail on a full disk.
@@ -80,12 +81,15 @@ impl Log {
         }
         writer.check_recorded(self)?;
         if self.segments.has_lost() {
-            // The truncation point is read from the segments, which a checkpoint has to restore first.
+            // A full disk has dropped bytes of a segment, and finding the truncation point needs to read the
+            // segments. Request a checkpoint, which restores those bytes from the journal, and let the caller
+            // retry.
             self.commit.want_checkpoint();
             return Err(LogError::Full { path: self.core.dir.clone() });
         }
 
-        // Flush held appends first: the truncation must not overtake them in the journal.
+        // First hand the appended batches that still wait for a flush to the journal, so that their entries
+        // come before the truncation's entry.
         writer.unflushed.journal_held(self);
         self.compaction.cancel_cleaning(&mut writer)?;
 
@@ -103,15 +107,16 @@ impl Log {
         self.commit.with_room(Claim::Reserve, |room| self.try_restart_at(room, offset))
     }
 
-    /// Each journalled change here leaves a valid empty log, so the whole call can be repeated after the
-    /// journal refuses any change.
+    /// One attempt of `restart_at`. Each change that is journalled here leaves a valid empty log, so the
+    /// whole call can be repeated if a full journal refuses any of them.
     fn try_restart_at(&self, room: &JournalReservation<'_>, offset: Offset) -> Result<(), LogError> {
         self.try_truncate_to(room, self.log_start())?;
 
         let mut writer = self.writer.lock();
         writer.check_recorded(self)?;
-        // An empty log can still hold unflushed batches that were deleted. Those must not follow the restart
-        // in the journal.
+        // Even an empty log can have batches that wait for a flush, if the log start has moved past them.
+        // Hand them to the journal now, so that their entries don't come after the entry for the new start
+        // offset.
         writer.unflushed.journal_held(self);
         if offset < self.log_start() {
             self.compaction.cancel_cleaning(&mut writer)?;

@@ -3,7 +3,7 @@
 //! | route | for | the journal gets |
 //! |---|---|---|
 //! | journal | small appends | the batches |
-//! | bypass | a large backlog, or a modest one if bandwidth is scarce | references, after a sync of the segments |
+//! | bypass | many unflushed bytes, or fewer if disk bandwidth is scarce | only the batches' positions and headers, after a sync of the segments |
 //! | checkpoint | topics that never flush | nothing |
 //!
 //! A log uses one route at a time, and holds later batches back meanwhile. So the log's journal entries have
@@ -34,11 +34,13 @@ const WRITEBACK_BYTES: usize = loggos_storage::contention::STEP_BYTES;
 /// After a fetch, this many appended bytes go through the page cache, so that the next fetches needn't read
 /// the disk.
 const CACHED_AFTER_FETCH: usize = 256 << 20;
-/// Before a direct write, the segment preallocates this many times the write's size, up to
+/// Before a direct I/O write, the segment preallocates this many times the write's size, up to
 /// `RESERVED_BYTES_MAX`.
 const RESERVED_WRITES: usize = 4;
 const RESERVED_BYTES_MAX: usize = 16 << 20;
-/// The interval at which write buffers are released. A log with longer pauses could join no appends in one.
+/// The interval at which the segments' write buffers, which join small appends into one write, are written
+/// out and freed. A log whose appends are further apart than this uses no buffer, because no two appends
+/// would share it.
 pub(super) const BUFFER_LIFETIME: Duration = Duration::from_millis(100);
 
 /// A log's appended batches that have not been handed to the journal yet, and the state of their flush.
@@ -52,35 +54,39 @@ pub(super) struct UnflushedBatches {
     since: Option<Instant>,
     /// Whether a flush was requested and has not begun.
     is_due: bool,
-    /// Whether the log is registered for timed flushes.
+    /// Whether the log is in the `GroupCommitter`'s list of logs that wait for `flush.ms` to make a flush
+    /// due.
     is_watched: bool,
-    /// Bytes journalled since the last writeback.
+    /// The bytes that were copied to the journal since the segments' dirty pages were last written back to
+    /// the disk.
     dirty_bytes: usize,
     backlog_credit: BacklogCredit,
     sync: SegmentSync,
-    /// The end offset of the batches that skipped the journal, and that only a checkpoint can therefore
-    /// flush.
+    /// Set if some batches got no journal entry, for example because the topic never flushes: the end offset
+    /// of those batches. Only a checkpoint can make them durable, and until then no later batch is
+    /// journalled.
     gap: Option<Offset>,
     /// How the current append is written to its segment.
     pub write_mode: WriteMode,
     appended_at: Option<Timestamp>,
     /// Whether the active segment may have batches that wait for a direct write.
     has_direct_writes: bool,
-    /// The bytes that this log currently adds to the sync pool's backlog.
+    /// This log's current share of the bytes that wait for segment syncs. `SyncPool` keeps the total, and
+    /// makes producers wait when it is too high.
     charged: usize,
     /// The journal position of the log's creation or last truncation. Replaying either entry discards all
-    /// later bytes in the segments, so no batch may bypass the journal until a checkpoint has passed this
-    /// position.
+    /// later bytes in the segments, so no batch may be flushed by a segment sync alone, without a copy in the
+    /// journal, until a checkpoint has passed this position.
     pub reset_at: Lsn,
 }
 
-/// The state of the segment sync by which a log's batches bypass the journal.
+/// The state of the segment sync that makes a log's batches durable without copying them to the journal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum SegmentSync {
     #[default]
     Idle,
     Queued,
-    /// The sync covers this many of the held batches.
+    /// A sync is running, and will make this many batches at the front of `UnflushedBatches::held` durable.
     Running(usize),
 }
 
@@ -93,7 +99,8 @@ impl UnflushedBatches {
         self.since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    /// Takes all held batches, including those that a running sync covers.
+    /// Removes and returns all batches that wait for a flush. That includes those for which a segment sync is
+    /// running, so `finish_sync` will acknowledge none.
     fn take(&mut self) -> HeldBatches {
         self.check_invariants();
         self.bytes = 0;
@@ -105,14 +112,16 @@ impl UnflushedBatches {
         std::mem::take(&mut self.held)
     }
 
-    /// Stops holding the batches below `end`: the next checkpoint will flush them instead of the journal.
+    /// Drops the batches that wait for a flush, which end at offset `end`, without journalling them. They are
+    /// in their segments, and the next checkpoint's sync makes them durable.
     fn leave_to_checkpoint(&mut self, end: Offset) {
         debug_assert!(self.gap <= Some(end), "only a truncation lowers the end of a gap");
         self.take();
         self.gap = Some(end);
     }
 
-    /// Notes that the journal entry at `lsn` has moved the log's end to `end`.
+    /// Notes that a truncation or a restart of the log, which was journalled at the position `lsn`, has set
+    /// the log end offset to `end`.
     pub(super) fn reset(&mut self, log: &Log, lsn: Lsn, end: Offset) {
         assert!(self.held.is_empty(), "no batch is journalled after its truncation");
         debug_assert!(lsn > self.reset_at, "truncations are journalled in order");
@@ -121,14 +130,17 @@ impl UnflushedBatches {
 
         if self.gap.is_some() {
             self.gap = Some(end);
-            // Only a checkpoint flushes or exposes the records that the truncation has kept. A follower
-            // doesn't fetch until then, so its partition stalls, and no append would request the checkpoint.
+            // The log has batches without journal entries, and after the truncation only a checkpoint can
+            // flush them or make them visible. A follower doesn't fetch until then, so no append would
+            // request that checkpoint, and the partition would stall.
             log.commit.want_urgent_checkpoint();
         }
     }
 
-    /// Decides how the next `bytes` are written to their segment. `config` must have been read under the
-    /// writer's lock, or it could predate a change that has called [`Self::cancel_write_behind`].
+    /// Decides how the next `bytes` are written to their segment: at once, through a write buffer, or by
+    /// direct I/O. `config` must have been read under the writer's lock. Otherwise it could predate a config
+    /// change that forbids keeping batches only in memory, and for which [`Self::cancel_write_behind`] has
+    /// already run.
     pub(super) fn plan_append(&mut self, log: &Log, bytes: usize, config: &TopicConfig, now: Timestamp) {
         let spend = |credit: usize| (credit > 0).then(|| credit.saturating_sub(bytes));
         let is_read = log.cache_credit.try_update(Ordering::Relaxed, Ordering::Relaxed, spend).is_ok();
@@ -136,7 +148,8 @@ impl UnflushedBatches {
             self.appended_at.replace(now).map(|last| Duration::from_millis(now.raw().abs_diff(last.raw())));
 
         self.write_mode = if !config.flushes_each_append() {
-            // Records that wait for a later flush must survive a kill of the process.
+            // These records aren't flushed at once, so write them to the page cache now instead of buffering
+            // them. They then survive a kill of the process.
             WriteMode::Immediate
         } else if !is_read
             && log.commit.throughput.is_fast()
@@ -151,8 +164,8 @@ impl UnflushedBatches {
         self.has_direct_writes |= self.write_mode == WriteMode::Direct;
     }
 
-    /// Moves the batches that are only in memory to the page cache. Those that were waiting for a direct
-    /// write go to the journal.
+    /// Writes the batches that are only in this process's memory to the page cache, so that they survive a
+    /// kill. Batches that were waiting for a direct I/O write are also copied to the journal.
     pub(super) fn cancel_write_behind(&mut self, log: &Log) {
         if self.write_mode == WriteMode::Direct {
             self.journal_held(log);
@@ -176,7 +189,8 @@ impl UnflushedBatches {
         (is_large || saves_bandwidth) && self.gap.is_none() && commit.may_bypass(self.reset_at)
     }
 
-    /// Keeps an appended batch until its flush.
+    /// Remembers a batch that was just appended to its segment, until a flush hands it to the journal. If the
+    /// topic never flushes, the batch is left to the next checkpoint instead.
     pub(super) fn hold(&mut self, log: &Log, written: UnjournalledBatch, config: &TopicConfig) {
         let header = &written.batch.header;
         debug_assert!(self.gap <= Some(header.base_offset), "held batches follow a gap");
@@ -188,7 +202,8 @@ impl UnflushedBatches {
         if self.records == 0 {
             self.since = if config.flushes_each_append() { None } else { Some(Instant::now()) };
         }
-        // A batch that compaction has emptied must be flushed too.
+        // Count at least one record. A batch that compaction has emptied must be flushed too, and a count of
+        // zero would start no flush.
         self.records += u64::try_from(header.record_count).unwrap_or(0).max(1);
         self.bytes += written.batch.len();
 
@@ -202,8 +217,9 @@ impl UnflushedBatches {
         }
 
         if config.exposes_appended() && !log.exposes_appended(config) {
-            // The log may expose unflushed records only after its next checkpoint. Until then, flush every
-            // append.
+            // The topic exposes records before their flush. But until the next checkpoint, a journal replay
+            // would repeat the log's creation or truncation, and discard unflushed records. So request that
+            // checkpoint, and flush every append until then.
             log.commit.want_checkpoint();
             self.start_flush(log);
         } else if config.flush_due(self.records, self.waited()) || self.bytes > HELD_BYTES_MAX {
@@ -214,7 +230,9 @@ impl UnflushedBatches {
         }
     }
 
-    /// Chooses a flush route for the held batches, unless they have to wait for the flush of earlier batches.
+    /// Starts flushing the waiting batches, either by a sync of their segments or by copying them to the
+    /// journal. If earlier batches still wait for a sync or for a checkpoint, the flush is only marked as
+    /// due.
     fn start_flush(&mut self, log: &Log) {
         self.records = 0;
         self.is_due = !self.held.is_empty();
@@ -227,8 +245,9 @@ impl UnflushedBatches {
         } else if self.is_due && self.sync == SegmentSync::Idle {
             if self.may_bypass(log, 0) && log.commit.syncs().request(log.me.clone()) {
                 self.sync = SegmentSync::Queued;
-                // A log without a backlog makes small appends, which bulk reads must yield to. Such appends
-                // are synced here with `loggos.journal=none`.
+                // A log with few unflushed bytes makes small, latency-sensitive appends, so throttle bulk
+                // reads on its device. With `loggos.journal=none`, even such appends are flushed by a segment
+                // sync, and so get here.
                 if !self.backlog_credit.is_left() {
                     log.device().limit(Bulk::Read);
                 }
@@ -244,7 +263,9 @@ impl UnflushedBatches {
         self.charge(log);
     }
 
-    /// Hands the held batches to the journal at once, so that the log's next entry can't overtake them.
+    /// Copies the batches that wait for a flush to the journal's queue at once, so that the log's next entry,
+    /// such as a truncation, can't overtake them. If earlier batches wait for a checkpoint, these are left to
+    /// that checkpoint too.
     pub(super) fn journal_held(&mut self, log: &Log) {
         if self.held.is_empty() {
             return;
@@ -255,13 +276,15 @@ impl UnflushedBatches {
             return;
         }
 
-        // No sync will come for these batches, and nothing else bounds the memory of direct writes.
+        // Write batches that were queued for direct I/O to the page cache instead. The segment sync that
+        // would have written them won't come now, so they would stay in memory without a bound.
         if std::mem::take(&mut self.has_direct_writes) {
             log.drain_active();
         }
 
-        // A new log can't bypass the journal yet, so its bytes don't count in the comparison of the two
-        // routes.
+        // Count the bytes that this busy log could have flushed by a segment sync instead. The count decides
+        // whether the disk tries bypassing the journal. A new or just truncated log can't bypass the journal
+        // before a checkpoint, so its bytes are left out.
         if self.backlog_credit.is_left() && log.commit.is_checkpointed(self.reset_at) {
             log.commit.throughput.counts.backlogged.add(self.bytes as u64);
         }
@@ -270,8 +293,9 @@ impl UnflushedBatches {
         log.commit.journal_batches(&log.core, self.take());
     }
 
-    /// Throttles background I/O on the journal's device, so that journal writes don't queue behind it. Bulk
-    /// writes are throttled only for small appends: a log with a backlog needs bandwidth, not low latency.
+    /// Throttles background I/O on the journal's device, so that journal writes don't queue behind it. Large
+    /// segment writes are throttled only if this log makes small appends: a log with many unflushed bytes
+    /// needs bandwidth, not low latency.
     fn limit_bulk_work(&self, log: &Log) {
         let device = log.commit.journal().device();
         device.limit(Bulk::Read);
@@ -309,15 +333,17 @@ impl UnflushedBatches {
 }
 
 impl Log {
-    /// Notes that a consumer or follower reads this log, so that appends are worth caching.
+    /// Notes that a consumer or follower reads this log, so that the next appends go through the page cache
+    /// instead of direct I/O.
     #[inline]
     pub fn note_fetch(&self) {
         self.cache_credit.store(CACHED_AFTER_FETCH, Ordering::Relaxed);
     }
 
     /// Whether records may be acknowledged and read before their flush. `loggos.expose=appended` promises
-    /// that such records survive a kill, so the config takes effect only when no journal replay would discard
-    /// them.
+    /// that such records survive a kill of the process. Replaying the log's creation or last truncation from
+    /// the journal would discard them, so the config takes effect only after a checkpoint has passed that
+    /// entry.
     #[inline]
     pub fn exposes_appended(&self, config: &TopicConfig) -> bool {
         config.exposes_appended() && !self.core.is_reset_in_journal.load(Ordering::Acquire)
@@ -345,7 +371,8 @@ impl Log {
     }
 
     /// Whether an append of `bytes` is small and would go straight to the journal. Such an append adds
-    /// nothing to the backlog of the syncs, and so needn't wait for that backlog. Never blocks.
+    /// nothing to the bytes that wait for segment syncs, and so needn't wait when those are at their limit.
+    /// Never blocks.
     pub fn is_small_append(&self, bytes: usize) -> bool {
         if bytes >= BACKLOGGED_FROM {
             return false;
@@ -354,16 +381,18 @@ impl Log {
         let Some(writer) = self.writer.try_lock() else { return false };
         let unflushed = &writer.unflushed;
 
-        // Only an append grants or expires the backlog credit, so compute the credit as it would be after
-        // this append.
+        // `backlog_credit` says whether the log counts as busy enough for its own segment sync, and is
+        // updated only by appends. So it may be outdated: work on a copy that is updated as this append would
+        // update it.
         let mut credit = unflushed.backlog_credit;
         credit.note_append(bytes, unflushed.backlog(self) + bytes, || self.commit.now());
 
         unflushed.sync == SegmentSync::Idle && !unflushed.may_bypass_with(credit, self, bytes)
     }
 
-    /// While the device serves small appends, writes the held batches to disk in steps, so that those appends
-    /// don't wait behind one large write. Makes nothing durable.
+    /// While the device throttles bulk writes for the sake of small appends, writes the batches that wait for
+    /// a sync to the disk in small steps, so that those appends don't wait behind one large write. Makes
+    /// nothing durable.
     fn write_out_held(&self) -> Result<(), LogError> {
         if !self.device().limits(Bulk::Write) {
             return Ok(());
@@ -401,14 +430,16 @@ impl Log {
         }
     }
 
-    /// Notes that a checkpoint has become durable.
+    /// Notes that a checkpoint with the log's state `recorded` has become durable. That flushes the records
+    /// up to the recorded end offset, and starts any flush that had to wait for the checkpoint.
     pub(super) fn checkpointed(&self, recorded: &CapturedLogState) {
         let mut writer = self.writer.lock();
         writer.awaits_checkpoint = false;
 
         let unflushed = &mut writer.unflushed;
-        // If the log was truncated after the checkpoint captured it, the recorded offsets now belong to other
-        // records, which are not flushed yet.
+        // Count the checkpoint's records as flushed only if the log wasn't truncated after the checkpoint
+        // captured its state. After a truncation, the same offsets may belong to other records, which are not
+        // flushed yet.
         if recorded.record.since >= unflushed.reset_at && self.failure().is_none() {
             self.core.is_reset_in_journal.store(false, Ordering::Release);
             self.core.advance(recorded.record.end);
@@ -458,8 +489,8 @@ impl FlushTarget for Log {
         }
     }
 
-    /// Runs [`Log::write_out_held`] ahead of a sync. The file remembers a write error, so the following sync
-    /// fails too and acknowledges nothing.
+    /// Writes the batches that wait for a sync to the disk ahead of that sync, by [`Log::write_out_held`].
+    /// The file remembers a write error, so the following sync fails too and acknowledges nothing.
     fn write_out_held_ahead(&self) {
         if let Err(error) = self.write_out_held() {
             self.note_failure(&error);
@@ -467,14 +498,15 @@ impl FlushTarget for Log {
     }
 
     fn sync_held(&self) -> Result<(), LogError> {
-        // The write-out comes first, so that the sync also covers the batches that arrive during the
-        // write-out.
+        // Write the dirty pages in throttled steps before deciding which batches this sync covers. That can
+        // take a while, and the sync then also covers the batches that are appended meanwhile.
         self.write_out_held()?;
 
         let first_segment = {
             let unflushed = &mut self.writer.lock().unflushed;
             assert_eq!(unflushed.sync, SegmentSync::Queued, "a log has one bypass at a time");
-            // The log may have been truncated, or have left batches to a checkpoint, since it was queued.
+            // Check again that a segment sync alone may flush the batches. Since the sync was queued, the log
+            // may have been truncated, or may have got batches that only a checkpoint can flush.
             let is_allowed = unflushed.gap.is_none() && self.commit.is_checkpointed(unflushed.reset_at);
             if !is_allowed {
                 return Ok(());
@@ -500,11 +532,12 @@ impl FlushTarget for Log {
         Ok(())
     }
 
-    /// The second half of a bypass: journals references to the synced batches, and starts the next flush.
+    /// The step after `sync_held`: journals a reference (position and header) for each synced batch, and
+    /// starts the next flush.
     ///
-    /// A reference acknowledges its batch without a copy in the journal. So only the batches that were held
-    /// when the sync began get a reference. If the held batches were taken during the sync, `take` has set
-    /// the covered count to zero.
+    /// A reference acknowledges its batch without a copy in the journal. So only the batches that were
+    /// waiting when the sync began get a reference. If those batches were removed during the sync, `take` has
+    /// set the count in `SegmentSync::Running` to zero.
     fn finish_sync(&self, synced: Result<(), LogError>) {
         let unflushed = &mut self.writer.lock().unflushed;
         assert_ne!(unflushed.sync, SegmentSync::Idle, "only its own thread ends a bypass");
@@ -521,7 +554,8 @@ impl FlushTarget for Log {
                 self.commit.journal_references(&self.core, durable);
             }
             (Ok(()), _) => {}
-            // The log was deleted, with its directory.
+            // The sync found no file because the log was deleted, with its directory. That is no disk
+            // failure, so just drop the waiting batches.
             (Err(LogError::Io { source, .. }), _)
                 if self.is_closed() && source.kind() == ErrorKind::NotFound =>
             {
@@ -529,8 +563,9 @@ impl FlushTarget for Log {
             }
             (Err(error), _) => {
                 self.note_failure(&error);
-                // Fall back to the journal, which needs no new disk space. A checkpoint later restores from
-                // the journal the bytes that a full disk has dropped.
+                // The segment sync has failed, so copy the batches to the journal instead, which needs no new
+                // disk space. If a full disk has dropped the segment's bytes, a checkpoint later restores
+                // them from the journal.
                 unflushed.journal_held(self);
             }
         }

@@ -31,7 +31,8 @@ enum AppendOrigin {
 }
 
 impl LogWriter {
-    /// Refuses appends and truncations while the log awaits its checkpoint.
+    /// Refuses appends and truncations with `Full` while a full disk prevents the checkpoint that completes
+    /// the log's recovery.
     pub(super) fn check_recorded(&self, log: &Log) -> Result<(), LogError> {
         if self.awaits_checkpoint { Err(log.commit.full_error()) } else { Ok(()) }
     }
@@ -106,8 +107,9 @@ impl LogWriter {
             log.commit.check_space()?;
         }
 
-        // Validation fills in the maximum timestamp of a producer's batch, but a leader of an older version
-        // replicates headers without that field. A batch with undecodable records has no timestamp.
+        // Find the batch's maximum timestamp. Validation has filled it into the header of a producer's batch.
+        // A leader of an older version may replicate headers without it, and then the records are read. A
+        // batch with undecodable records has no timestamp.
         let time = if header.has_max_timestamp() || origin == AppendOrigin::Producer {
             header.max_timestamp
         } else {
@@ -132,8 +134,10 @@ impl LogWriter {
 
         self.epochs.appended(header);
         log.producers.appended(batch, now);
-        // Offset gaps that a mirror wrote are the same in every replica, so only replicated gaps count as the
-        // leader's compaction. Otherwise a follower that is joining the ISR would empty its log.
+        // A replicated batch with offsets that lack a record may have lost tombstones to the leader's
+        // compaction, so record that. Don't record it for a produced batch: a mirror writes such gaps, but
+        // they are the same in every replica. If the leader counted them as compaction, a follower that is
+        // joining the ISR would be made to empty its log.
         if header.is_sparse() && origin == AppendOrigin::Leader {
             log.compaction.copied_sparse(header.next_offset());
         }
@@ -163,8 +167,8 @@ impl LogWriter {
         debug_assert!(log.log_start() <= log.flushed_end(), "deleted records count as flushed");
         debug_assert!(log.flushed_end() <= log.log_end(), "a truncation lowers the flushed end");
 
-        // The lock is held until the function returns, so that compaction can't swap segments while their
-        // state is being recorded.
+        // Hold the lock on the segment list until the function returns, so that compaction can't replace
+        // segments while their state is being recorded.
         let segments = log.segments.read();
         let facts: Vec<_> = segments.iter().map(|segment| segment.facts()).collect();
         let active = facts.last();

@@ -30,15 +30,18 @@ use schedule::RereadSchedule;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct KnownCorruption {
-    /// An offset in each segment that has to be scanned for holes.
+    /// The segments in which a read or a check has failed, each named by one of its offsets. These segments
+    /// have to be scanned for corrupt or missing batches.
     pub reported: BTreeSet<Offset>,
-    /// The base offsets of the segments in which a scan has found holes.
+    /// The base offsets of the segments in which a scan has found holes (corrupt or missing batches).
     pub with_holes: BTreeSet<Offset>,
     /// Set if the log may have lost its last records: the offset up to which the log's history is certain.
     pub certain_end: Option<Offset>,
-    /// Whether the log start offset was taken from the first segment, although earlier segments may be lost.
+    /// Whether the stored log start offset was lost, so that recovery used the base offset of the first
+    /// segment that it found. Earlier segments may be missing.
     pub is_start_unknown: bool,
-    /// Whether the producer state lacks the batches of a hole.
+    /// Whether the producer state is incomplete, because it was rebuilt while some batches were corrupt or
+    /// missing.
     pub is_producer_state_partial: bool,
 }
 
@@ -47,7 +50,8 @@ impl KnownCorruption {
         *self == Self::default()
     }
 
-    /// Notes that journal entries may be lost from `end` on.
+    /// Notes that the log's history is certain only before offset `end`, because journal entries for later
+    /// offsets may be lost.
     pub(super) fn suspect_from(&mut self, end: Offset) {
         self.certain_end = Some(self.certain_end.map_or(end, |known| known.min(end)));
     }
@@ -59,10 +63,11 @@ pub struct LogIntegrity {
     segments: Arc<LogSegments>,
     commit: Arc<GroupCommitter>,
     known: Mutex<KnownCorruption>,
-    /// Held during a scan for holes, so that readers that hit the same corruption share one scan.
+    /// Held during a scan for holes (corrupt or missing batches), so that readers that hit the same
+    /// corruption share one scan.
     pub(super) surveying: Mutex<()>,
-    /// When to reread each segment that has holes, by base offset. No other lock is taken while this lock is
-    /// held.
+    /// For each segment with holes (corrupt or unreadable ranges), by base offset: when to read those ranges
+    /// again, in case the error was transient. No other lock is taken while this lock is held.
     schedules: Mutex<BTreeMap<Offset, RereadSchedule>>,
 }
 
@@ -90,8 +95,8 @@ impl LogIntegrity {
         self.known.lock()
     }
 
-    /// Whether the log may have lost its last records, has holes, or has a segment that must be scanned for
-    /// holes.
+    /// Whether the log may have lost its last records, has corrupt or missing batches, or has a segment that
+    /// must be scanned for such batches.
     pub fn needs_repair(&self) -> bool {
         !self.lock().is_sound()
     }
@@ -136,7 +141,8 @@ impl LogIntegrity {
         found.filter(|segment| !segment.holes().is_empty()).collect()
     }
 
-    /// Calls `work` with the reread schedule for the current holes of `segment`.
+    /// Calls `work` with the schedule for rereading the corrupt or unreadable ranges (holes) of `segment`.
+    /// The schedule restarts if the holes have changed.
     pub(super) fn with_schedule<T>(
         &self,
         segment: &Segment,
@@ -149,13 +155,14 @@ impl LogIntegrity {
         work(schedule)
     }
 
-    /// Drops the reread schedules of all segments whose base offset is not in `bases`.
+    /// Drops the schedules for rereading corrupt ranges, for all segments whose base offset is not in
+    /// `bases`.
     pub(super) fn retain_schedules(&self, bases: &BTreeSet<Offset>) {
         self.schedules.lock().retain(|base, _| bases.contains(base));
     }
 
-    /// Schedules a scan for holes if `error` may mean that a segment is corrupt. Only the scan can tell,
-    /// because truncation and retention cause such errors too.
+    /// Schedules a scan for corrupt or missing batches if `error` may mean that a segment is corrupt. Only
+    /// the scan can tell, because truncation and retention cause such errors too.
     pub(super) fn report(&self, error: &LogError) {
         use io::ErrorKind::{NotFound, UnexpectedEof};
         let path = match error {
@@ -182,7 +189,7 @@ impl LogIntegrity {
     }
 }
 
-/// Logs the holes of a segment.
+/// Writes an error message for each hole (range of corrupt or missing batches) in a segment.
 pub(super) fn log_holes(log: &LogId, segment: &Segment, holes: &[Hole]) {
     for hole in holes {
         let first = hole.offsets.start;

@@ -1,5 +1,5 @@
-//! Schedules the rereads of a segment's holes, and decides how long a read error may still be transient.
-//! Pure.
+//! Schedules the rereads of a segment's holes (corrupt or unreadable ranges), and decides how long a read
+//! error may still be transient. Pure.
 
 use loggos_limits::Backoff;
 use loggos_protocol::ids::Timestamp;
@@ -7,10 +7,11 @@ use loggos_protocol::ids::Timestamp;
 use crate::segment::Hole;
 
 const PAUSE: Backoff = Backoff::from_millis(1_000, 600_000);
-/// This many rereads take a minute. Bytes that the disk can't read count as lost only after these rereads.
+/// Bytes that the disk can't read count as lost only after this many rereads. With the back-off between them,
+/// the rereads take about a minute.
 const REREADS_BEFORE_LOSS: u32 = 7;
 
-/// The rereads of a segment since its holes last changed.
+/// The attempts to read a segment's holes (corrupt or unreadable ranges) again, since the holes last changed.
 #[derive(Debug, Default)]
 pub(crate) struct RereadSchedule {
     holes: Vec<Hole>,
@@ -21,7 +22,7 @@ pub(crate) struct RereadSchedule {
 }
 
 impl RereadSchedule {
-    /// Restarts the schedule if the segment's `holes` have changed.
+    /// Restarts the schedule of rereads if the segment's `holes` (corrupt or unreadable ranges) have changed.
     pub(super) fn update(&mut self, holes: Vec<Hole>) {
         if holes != self.holes {
             *self = Self { holes, ..Self::default() };
@@ -32,7 +33,8 @@ impl RereadSchedule {
     pub(crate) fn begin_if_due(&mut self, now: Timestamp) -> bool {
         if let Some(last_at) = self.last_at {
             let pause_ms = PAUSE.delay(self.count).as_millis() as i64;
-            // A clock that is set back ends the pause.
+            // No reread is due within `pause_ms` of the last. A negative elapsed time means that the clock
+            // was set back, and makes the reread due.
             if (0..pause_ms).contains(&now.raw().saturating_sub(last_at.raw())) {
                 return false;
             }
@@ -48,7 +50,8 @@ impl RereadSchedule {
         self.has_failed = has_failed;
     }
 
-    /// Whether the holes are so new that a read error in them may still be transient.
+    /// Whether the segment's unreadable ranges have been reread so few times that a read error in them may
+    /// still be transient.
     pub(crate) const fn is_recent(&self) -> bool {
         self.count < REREADS_BEFORE_LOSS
     }

@@ -1,6 +1,6 @@
-//! The producer state of batches that were evicted to tiered storage. Each tiered part has a copy of that
-//! state, for the replicas that never had those batches. The batches are committed, so the state can be
-//! merged at any time and any number of times. Pure.
+//! The producer state of batches that were evicted to tiered storage. Each part (a run of batches that was
+//! uploaded together) has a copy of that state, for the replicas that never had those batches. The batches
+//! are committed, so the state can be merged at any time and any number of times. Pure.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -10,7 +10,8 @@ use loggos_protocol::ids::{Offset, ProducerId};
 use super::state::BATCHES_KEPT;
 use super::{ProducerState, ProducerStateManager};
 
-/// The most producers in a copy, which keeps those that wrote last. A copy then has at most 1 MiB.
+/// The most producers in the copy of the producer state that is uploaded to tiered storage. The producers
+/// that wrote last are kept. A copy then has at most 1 MiB.
 const COPIED_MAX: usize = 4096;
 
 impl ProducerState {
@@ -56,8 +57,8 @@ impl ProducerStateManager {
         if copy.states.is_empty() { None } else { copy.take_snapshot() }
     }
 
-    /// Merges in `other`'s state of the batches before `start`, which is the offset at which this state
-    /// began.
+    /// Completes this state, which was built only from the batches from offset `start` on, with what `other`
+    /// knows of the batches before `start`.
     pub(crate) fn inherit(&mut self, other: &Self, start: Offset) {
         let earlier = other.states_before(start);
         for marker in &mut self.unreplicated {
@@ -68,7 +69,8 @@ impl ProducerStateManager {
 
         for (id, earlier) in &earlier {
             self.states.entry(*id).or_insert_with(|| Box::new(earlier.clone())).inherit(earlier);
-            // An inherited marker is not in `unreplicated`, so a truncation can't undo it.
+            // A transaction marker that comes from `other` has no undo entry in `unreplicated`. So raise
+            // `undoable_from` past the marker, and a truncation of the marker forces a rebuild.
             let marker_end = earlier.last_marker.map_or(Offset::ZERO, |marker| marker.offset.next());
             self.undoable_from = self.undoable_from.max(marker_end);
         }
@@ -139,8 +141,9 @@ mod tests {
             }
             for (id, state) in all.states() {
                 let found = late.state(*id).expect("a state");
-                // If the copy knows only a later marker, a producer epoch without batches may begin at any
-                // sequence.
+                // The late replica may not know a producer's next sequence, if the copied state has only a
+                // marker of that producer. That is accepted if the producer has no batch in its current epoch
+                // yet, so that the true next sequence is 0.
                 let is_open = !found.has_sequence() && state.next_sequence == Sequence::new(0);
                 assert!(is_open || found.next_sequence == state.next_sequence, "seed {seed}");
                 let facts = |state: &ProducerState| {

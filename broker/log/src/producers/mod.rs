@@ -5,8 +5,8 @@
 //! | `mod` | [`ProducerStateManager`]: all producers of a log, the last stable offset, truncation |
 //! | `state` | one producer, and the checks of its batches and markers |
 //! | `aborted` | the index of aborted transactions |
-//! | `evicted` | what a tiered log's evicted batches have left |
-//! | `snapshot` | the stored forms |
+//! | `evicted` | the producer state of batches that are only in tiered storage |
+//! | `snapshot` | how the state is encoded on disk |
 //!
 //! The whole state follows from the log's batches, so leaders, followers and recovery all build it through
 //! [`ProducerStateManager::appended`].
@@ -34,8 +34,9 @@ pub use state::{
     BatchMetadata, LastMarker, MarkerCheck, MarkerSource, OpenTransaction, ProducerState, SequenceCheck,
 };
 
-/// The most markers that a truncation can undo. Older markers count as replicated, which is safe because it
-/// exposes only transactions that are decided.
+/// The most transaction markers above the high watermark for which the producer's earlier state is kept, so
+/// that a truncation can undo the marker. Beyond the limit, the oldest marker counts as replicated. That is
+/// safe, because it lets the last stable offset pass only transactions whose outcome is decided.
 const UNREPLICATED_MAX: usize = 16_384;
 
 /// A marker that the high watermark has not passed, so that a truncation may still remove it.
@@ -59,7 +60,8 @@ pub struct ProducerStateManager {
     /// The states are boxed, because ascending ids leave half the slots in the B-tree's nodes empty.
     states: BTreeMap<ProducerId, Box<ProducerState>>,
     unreplicated: VecDeque<UnreplicatedMarker>,
-    /// Every marker from this offset on is in `unreplicated`.
+    /// Every transaction marker from this offset on is in `unreplicated`, and so can be undone by a
+    /// truncation. A truncation below this offset requires a rebuild of the state.
     undoable_from: Offset,
     /// The first offsets of the transactions that are open or whose marker is unreplicated.
     unstable: BTreeSet<Offset>,
@@ -126,8 +128,10 @@ impl ProducerStateManager {
                 Ok(SequenceCheck::Append) => {
                     self.state(header.producer_id).is_none_or(|state| state.transaction.is_none())
                 }
-                // EndTxn returns before the markers are written, so the previous transaction may still look
-                // open here. The coordinator's verification waits for those markers.
+                // A batch that meets the producer's previous transaction still open is verified too, instead
+                // of being rejected. EndTxn returns before the markers are written, so the previous
+                // transaction may only look open here. The transaction coordinator's verification waits for
+                // those markers.
                 Err(SequenceError::TransactionOpen { .. }) => true,
                 _ => false,
             }
@@ -278,8 +282,8 @@ impl ProducerStateManager {
         self.aborted.to_spill(self.undoable_from)
     }
 
-    /// Records that `file` now holds `entries`. Does nothing if the index has changed since the entries were
-    /// taken.
+    /// Records that the index file `file` now holds the aborted transactions `entries`, and drops them from
+    /// memory. Does nothing if the index has changed since `aborted_to_spill` returned the entries.
     pub(super) fn spilled(&mut self, entries: &[AbortedTransaction], file: ProducerFileId) {
         if self.aborted_to_spill() == Some(entries) {
             debug_assert!(

@@ -36,10 +36,11 @@ impl ProducerStateManager {
         Self { states: states.collect(), ..Self::default() }
     }
 
-    /// The inline form of the state, unless the state has transactions or too many producers.
+    /// The producer state in the form that is stored inside the checkpoint file. `None` if the state has
+    /// transactions, has too many producers or needs a rebuild, and so needs a snapshot file.
     pub(crate) fn to_inline(&self) -> Option<Vec<(ProducerId, InlineProducer)>> {
-        // Every marker is in `unreplicated` or has raised `undoable_from`, so this check covers aborted
-        // transactions too.
+        // Whether the log has had any transaction. Every transaction marker is either in `unreplicated` or
+        // has raised `undoable_from`, so the index of aborted transactions needs no check of its own.
         let has_transactions =
             !self.unstable.is_empty() || !self.unreplicated.is_empty() || self.undoable_from > Offset::ZERO;
         if has_transactions || self.needs_rebuild || self.states.len() > INLINE_MAX {
@@ -113,7 +114,8 @@ pub fn encode_aborted(entries: &[AbortedTransaction]) -> Vec<u8> {
     out
 }
 
-/// The entries of a file of the aborted index.
+/// Decodes an `.aborted` file, which is a part of the index of aborted transactions. `None` if the bytes are
+/// invalid.
 pub fn decode_aborted(bytes: &[u8]) -> Option<Vec<AbortedTransaction>> {
     Field::take(&mut bytes.strip_prefix(ABORTED_MAGIC)?)
 }

@@ -39,7 +39,8 @@ pub struct OpenTransaction {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LastMarker {
     pub offset: Offset,
-    /// The marker's coordinator epoch, which numbers the transaction coordinator's decision.
+    /// The marker's coordinator epoch. Unlike Kafka's, Loggos's transaction coordinator raises this number
+    /// with each decision to commit or abort.
     pub coordinator_epoch: i32,
     /// Whether the marker ended a transaction whose producer epoch is lower than the marker's.
     pub ended_earlier_epoch: bool,
@@ -62,11 +63,14 @@ pub struct ProducerState {
 /// The sender of a transaction marker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum MarkerSource {
-    /// A tool that ends a hanging transaction. It repeats the epochs that DescribeProducers shows.
+    /// A tool that ends a hanging transaction. Its marker reuses the producer epoch and coordinator epoch
+    /// that DescribeProducers shows, so an unchanged coordinator epoch doesn't mean a duplicate.
     Administrator,
-    /// A coordinator, for transaction version 1: each decision has a new coordinator epoch.
+    /// A transaction coordinator, with transaction version 1. Each commit or abort has a new coordinator
+    /// epoch.
     CoordinatorV1,
-    /// A coordinator, for transaction version 2: each decision has a new producer epoch as well.
+    /// A transaction coordinator, with transaction version 2 (KIP-890). Each commit or abort has a new
+    /// coordinator epoch and a new producer epoch.
     CoordinatorV2,
 }
 
@@ -95,7 +99,8 @@ pub fn precedes(first: Sequence, later: Sequence) -> bool {
 }
 
 impl ProducerState {
-    /// The time that producer expiration uses. The last batch's timestamp counts too, because this broker's
+    /// The time from which `producer.id.expiration.ms` counts: the later of this broker's clock at the
+    /// producer's last append, and the last batch's timestamp. The timestamp counts because this broker's
     /// clock may have been behind.
     pub(super) fn last_active(&self) -> Timestamp {
         self.batches.back().map_or(self.seen, |batch| batch.timestamp.max(self.seen))
@@ -126,7 +131,8 @@ impl ProducerState {
         let known =
             self.batches.iter().find(|batch| batch.first == found && batch.last == header.last_sequence());
         // A batch of a transaction that has ended is never treated as a duplicate. No client retries such a
-        // batch, and after a restore a new producer may have been given the same epoch.
+        // batch, and after the cluster's metadata is restored from a backup, a new producer may have been
+        // given the same id and epoch.
         let has_ended =
             |known: &BatchMetadata| self.last_marker.is_some_and(|marker| marker.offset > known.last_offset);
         if let Some(known) = known
@@ -154,15 +160,17 @@ impl ProducerState {
         let producer = marker.producer_id;
         let epoch = marker.producer_epoch;
         let found = marker.coordinator_epoch;
-        // In transaction version 2, a marker carries the producer epoch of the next transaction. A
-        // transaction that is open in that epoch is therefore a later one.
+        // In transaction version 2, a marker carries the bumped producer epoch, which the producer's next
+        // transaction uses. So if a transaction is already open in the marker's epoch, the marker is a stale
+        // one for the previous transaction, and is rejected.
         let is_bumped_already = source == MarkerSource::CoordinatorV2 && epoch == self.epoch;
         if epoch < self.epoch || (is_bumped_already && self.transaction.is_some()) {
             return Err(SequenceError::Fenced { producer, current: self.epoch, found: epoch });
         }
 
-        // A higher producer epoch proves a later decision, even if a tool has written an arbitrary
-        // coordinator epoch.
+        // Accept a marker with a higher producer epoch without comparing coordinator epochs. The producer
+        // epoch proves that the marker is newer, even if an admin tool has written an earlier marker with an
+        // arbitrary coordinator epoch.
         if epoch > self.epoch {
             return Ok(MarkerCheck::Append);
         }
@@ -230,8 +238,9 @@ impl ProducerState {
 
     /// Undoes the data batches from offset `end` on. Returns whether the state is still worth keeping.
     pub(super) fn truncate(&mut self, end: Offset) -> bool {
-        // Keep the state of a producer that loses all its in-flight batches. The producer sends them again,
-        // and no batch may overtake the first.
+        // If all of a producer's `BATCHES_KEPT` remembered batches are truncated, the producer may have older
+        // batches in the log, so keep its state. The producer sends the truncated batches again, and
+        // `next_sequence` keeps a later batch from overtaking the first.
         let has_full_window = self.batches.len() == BATCHES_KEPT;
         if let Some(first_removed) = self.batches.iter().position(|batch| batch.last_offset >= end) {
             self.next_sequence = self.batches[first_removed].first;
