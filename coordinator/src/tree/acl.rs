@@ -12,11 +12,13 @@ use sha1::{Digest as _, Sha1};
 /// An ACL shared between nodes. `Arc<Vec<_>>` is a thin pointer, which saves memory in every node.
 pub(super) type SharedAcl = Arc<Vec<Acl>>;
 
-/// A pseudo-identity that marks a write whose ACLs may use `sasl` and `x509`. An older version rejects these
-/// schemes, so a server adds the mark only when no such version can be in its ensemble. Entries without the
-/// mark are applied as in older versions.
+/// A pseudo-identity that a server adds to a write's identities, to mark that the write's ACLs may use the
+/// schemes `sasl` and `x509`. An older version of Loggos rejects these schemes, so a server adds the mark
+/// only when no such version can be in its ensemble. Entries without the mark are applied as in older
+/// versions.
 pub(crate) fn login_schemes_mark() -> Id {
-    // The mark grants nothing: its id is not an IP address, and the scheme `auth` ignores `ip` identities.
+    // This pseudo-identity grants no access: its id is not an IP address, so it matches no `ip` ACL, and the
+    // scheme `auth` ignores `ip` identities.
     Id { scheme: "ip".to_owned(), id: "level-1".to_owned() }
 }
 
@@ -56,8 +58,8 @@ fn address_matches(pattern: &str, address: &str) -> bool {
     (0..prefix_bits).all(|bit| (network[bit / 8] ^ address[bit / 8]) & (0x80 >> (bit % 8)) == 0)
 }
 
-/// The ACL to store for a requested one: `auth` becomes the caller's identities, and duplicates are dropped.
-/// `None` if it is invalid.
+/// The ACL to store for the ACL `given` in a request: an entry with the scheme `auth` becomes the caller's
+/// identities `ids`, and duplicates are dropped. `None` if the given ACL is invalid.
 pub(super) fn resolve(given: &[Acl], ids: &[Id]) -> Option<Vec<Acl>> {
     let mut kept: Vec<Acl> = Vec::new();
     let mut add = |acl: Acl| {

@@ -15,7 +15,7 @@ use super::{AppliedEntry, CommandResult, MultiOpResult, NodeEvent, SessionSettin
 
 /// The nodes that always exist.
 const ROOTS: [&str; 4] = ["/", "/zookeeper", "/zookeeper/quota", CONFIG];
-/// The node that shows the membership.
+/// The node that lists the ensemble's servers, as in ZooKeeper's dynamic reconfiguration.
 pub const CONFIG: &str = "/zookeeper/config";
 
 /// The session that makes a write, and its identities.
@@ -86,8 +86,9 @@ impl Tree {
         AppliedEntry { zxid: self.zxid, outcome, events, ended, skipped: false, over_quota }
     }
 
-    /// The outcome of an entry that takes no zxid: a session's move, a no-op, a rewind, a duplicate, or a
-    /// stale entry. `None` for all others.
+    /// Applies an entry that consumes no zxid, and returns its outcome. Those entries are: a session's move
+    /// to another connection, a no-op, setting the tree's clock back (`Rewind`), a duplicate, and an entry
+    /// from an outdated connection or leader. `None` for all other entries, which the caller applies.
     fn apply_uncounted(&mut self, entry: &TreeEntry) -> Option<Result<CommandResult, ErrorCode>> {
         match &entry.command {
             TreeCommand::Rewind => {
@@ -110,14 +111,15 @@ impl Tree {
         }
     }
 
-    /// Applies a `LeaderStart`. Session expiries proposed by earlier leaders have no effect from now on.
+    /// Applies a `LeaderStart`, the log entry with which a new leader begins its term. `epoch` is that
+    /// leader's ballot. Session expiries proposed by earlier leaders have no effect from now on.
     pub fn lead(&mut self, epoch: u64, time_ms: i64) {
         self.time_ms = self.time_ms.max(time_ms);
         self.epoch = epoch;
     }
 
-    /// Applies a membership change to `/zookeeper/config`. It takes a zxid, from which `text` makes the
-    /// node's data.
+    /// Applies a membership change to `/zookeeper/config`. The change consumes a zxid, and `text` is called
+    /// with that zxid to produce the node's new data.
     pub fn configure(&mut self, time_ms: i64, text: impl FnOnce(Zxid) -> Bytes) -> AppliedEntry {
         self.time_ms = self.time_ms.max(time_ms);
         self.zxid = Zxid::new(self.zxid.raw() + 1);
@@ -128,8 +130,8 @@ impl Tree {
         let mut events = Vec::new();
         if let Some(node) = Self::node_mut(&mut self.nodes, CONFIG) {
             self.data_bytes = self.data_bytes + data.len() - node.data_len();
-            // As in ZooKeeper, the node's version is meaningless: clients use the one in the text, which is
-            // the mzxid.
+            // As in ZooKeeper, the config node's stat version is always -1. Clients use the `version=` line
+            // in the node's data instead, which equals the mzxid.
             node.data = Some(Arc::from(&data[..]));
             node.version = -1;
             node.mzxid = zxid;
@@ -146,7 +148,8 @@ impl Tree {
         }
     }
 
-    /// Sets the first membership, before any entry is applied.
+    /// Sets the data of `/zookeeper/config` to the ensemble's initial membership, before any log entry is
+    /// applied.
     pub fn set_initial_config(&mut self, text: Bytes) {
         if let Some(node) = Self::node_mut(&mut self.nodes, CONFIG) {
             self.data_bytes = self.data_bytes + text.len() - node.data_len();
@@ -155,7 +158,9 @@ impl Tree {
         }
     }
 
-    /// Applies a `Remove`. It checks the node again: a client may have used it since the leader's sweep.
+    /// Applies a `Remove`, by which the leader deletes an empty container, an expired TTL node, or an
+    /// ephemeral node whose lock-delay has ended. Checks again that the node is unused, because a client may
+    /// have used it since the leader proposed the removal.
     fn remove_if_unused(
         &mut self,
         path: &str,
@@ -188,15 +193,15 @@ impl Tree {
         }
     }
 
-    /// Applies all parts or none. Each sees the effects of those before it.
+    /// Applies all operations of a multi, or none. Each operation sees the effects of those before it.
     fn multi(
         &mut self,
         caller: &Caller<'_>,
         parts: &[TreeWrite],
         events: &mut Vec<NodeEvent>,
     ) -> Vec<MultiOpResult> {
-        // The clone for a rollback shares the tree's structure, but makes each change copy its branch, so the
-        // clone is avoided where possible.
+        // Clone the tree for a rollback only if one may be needed. The clone itself is cheap, because the
+        // maps are persistent, but while it exists each change has to copy its path through the map.
         let before = self.may_need_rollback(caller, parts).then(|| self.clone());
         let mut done = Vec::with_capacity(parts.len());
         events.reserve(parts.len());
@@ -224,7 +229,7 @@ impl Tree {
     }
 
     /// Whether a multi could fail after it has changed the tree. False for checks followed by unconditional
-    /// sets, which is how offsets are committed.
+    /// sets, which is how brokers commit consumer offsets.
     fn may_need_rollback(&self, caller: &Caller<'_>, parts: &[TreeWrite]) -> bool {
         let must_succeed = |part: &TreeWrite| {
             matches!(part, TreeWrite::SetData { path, version: -1, .. }
@@ -325,7 +330,8 @@ impl Tree {
             NodeLifetime::Container | NodeLifetime::Ttl(_) => {
                 self.expirable.insert(Arc::clone(&key));
             }
-            // A new node never lingers.
+            // A persistent node needs no index. `Lingering` (an ephemeral node that outlives its expired
+            // session) can't occur for a new node.
             NodeLifetime::None | NodeLifetime::Lingering { .. } => {}
         }
 
@@ -339,7 +345,8 @@ impl Tree {
 
     fn new_node(&self, data: Option<&Bytes>, acl: SharedAcl, owner: NodeLifetime) -> Node {
         Node {
-            // The default needs no allocation, and most parents are empty.
+            // For empty data use `Arc::default()`, which allocates nothing. Most parent nodes have empty
+            // data.
             data: data.map(|data| if data.is_empty() { Arc::default() } else { Arc::from(&data[..]) }),
             acl,
             czxid: self.zxid,
@@ -367,7 +374,8 @@ impl Tree {
         }
 
         let parent = self.nodes.get(parent_of(path)?).ok_or(ErrorCode::NO_NODE)?;
-        // Checked first, so that a client without the permission doesn't learn which nodes exist.
+        // Check the permission before the node's existence, so that a client without the permission doesn't
+        // learn which nodes exist.
         if !acl::allows(&parent.acl, perms::DELETE, caller.ids) {
             return Err(ErrorCode::NO_AUTH);
         }
@@ -510,7 +518,8 @@ const fn next_version(version: i32) -> i32 {
     }
 }
 
-/// The parent of a path that may be malformed. ZooKeeper validates the path later, so other errors win.
+/// The parent of a path that may be malformed. Only the checks that ZooKeeper makes at this point are made.
+/// ZooKeeper validates the whole path later, so errors such as `NO_NODE` for the parent take precedence.
 fn parent_of(path: &str) -> Result<&str, ErrorCode> {
     if path.contains('\0') {
         return Err(ErrorCode::BAD_ARGUMENTS);

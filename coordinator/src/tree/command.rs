@@ -13,9 +13,11 @@ use super::{ConnectionFence, SessionStamp, TreeError};
 const VERSION: u8 = 2;
 /// The deepest nesting of writes: a multi and its parts. Multis don't nest.
 const DEPTH_MAX: usize = 2;
-/// Enough for most entries, such as the commit of one offset.
+/// The initial capacity of the buffer for encoding a command. Enough for most commands, such as the commit of
+/// one consumer offset.
 const USUAL_BYTES: usize = 512;
-/// The most items of a list for which space is reserved before they are read.
+/// When a list is decoded, space is reserved in advance for at most this many items, so that a corrupt count
+/// can't cause a huge allocation.
 const RESERVED_ITEMS_MAX: usize = 256;
 
 /// ZooKeeper's create mode.
@@ -38,7 +40,8 @@ pub enum CreateKind {
 }
 
 impl CreateKind {
-    /// From the flags on the wire, and the time to live where the operation carries one.
+    /// The create mode for a request's `flags`. `ttl_ms` is the time to live, if the operation is
+    /// `createTTL`. `None` for an invalid combination.
     pub const fn from_flags(flags: i32, ttl_ms: Option<i64>) -> Option<Self> {
         match (flags, ttl_ms) {
             (0, None) => Some(Self::Persistent),
@@ -91,31 +94,31 @@ pub enum TreeWrite {
     },
     Delete {
         path: String,
-        /// The expected version, or -1.
+        /// The version that the node must have, or -1 for any version.
         version: i32,
     },
     SetData {
         path: String,
         data: Option<Bytes>,
-        /// The expected version, or -1.
+        /// The version that the node must have, or -1 for any version.
         version: i32,
     },
     SetAcl {
         path: String,
         acl: Vec<Acl>,
-        /// The expected ACL version, or -1.
+        /// The ACL version that the node must have, or -1 for any version.
         version: i32,
     },
     /// Checks a node's version, inside a multi.
     Check {
         path: String,
-        /// The expected version, or -1.
+        /// The version that the node must have, or -1 for any version.
         version: i32,
     },
     /// A request that was found invalid before it was logged. The request still goes through the log and
     /// fails there, which keeps the replies in order.
     Rejected(ErrorCode),
-    /// Applies all parts or none.
+    /// ZooKeeper's multi: applies all of these writes, or none.
     Multi(Vec<Self>),
 }
 
@@ -126,53 +129,61 @@ pub enum TreeCommand {
     CreateSession {
         /// The session timeout in milliseconds.
         timeout_ms: u32,
-        /// The password with which the client resumes the session. Two entries with one password create one
-        /// session.
+        /// The password with which the client resumes the session. The password also identifies a duplicate:
+        /// two log entries with the same password create only one session.
         password: [u8; 16],
-        /// The fence of the session's first connection.
+        /// The random id of the session's first connection. The session's later entries must carry this id,
+        /// until the session moves to another connection.
         fence: ConnectionFence,
     },
     /// Moves a session to a new connection, whose client has shown the password.
     Attach {
         session: SessionId,
-        /// The expected fence. The entry has no effect if the session has moved since.
+        /// The id of the connection that the session is expected to have now. `fence` is the id of the new
+        /// connection. The entry has no effect if the session has moved to another connection since.
         before: ConnectionFence,
         fence: ConnectionFence,
     },
     /// Closes a session at its client's request.
     Close {
         session: SessionId,
-        /// The connection's fence and the entry's sequence number, which make duplicates harmless.
+        /// The id of the client's connection, and this entry's sequence number on that connection. The tree
+        /// ignores a duplicate entry, and an entry from an earlier connection.
         stamp: SessionStamp,
     },
     /// Expires a session.
     Expire {
         session: SessionId,
-        /// The ballot of the leader that timed the session out.
+        /// The ballot of the leader that timed the session out. The entry has no effect if another leader has
+        /// taken over since.
         epoch: u64,
     },
     /// A client's write.
     Write {
         session: SessionId,
-        /// The connection's fence and the entry's sequence number, which make duplicates harmless.
+        /// The id of the client's connection, and this entry's sequence number on that connection. The tree
+        /// ignores a duplicate entry, and an entry from an earlier connection.
         stamp: SessionStamp,
         /// The client's authenticated identities.
         ids: Vec<Id>,
         write: TreeWrite,
     },
-    /// Deletes a container, TTL or lingering node, if it is still unused.
+    /// Deletes a node that has ended by itself, if it is still unused: an empty container, an expired TTL
+    /// node, or an expired session's ephemeral node whose lock-delay is over.
     Remove {
         path: String,
     },
     Noop,
-    /// Sets the tree's time back to the entry's timestamp. Version 0.2.0 would skip this command and diverge.
+    /// Sets the tree's clock back to this entry's timestamp, after a wrong system clock has put it ahead. A
+    /// server of version 0.2.0 would skip this command, and its tree would diverge.
     Rewind,
 }
 
 /// A log entry of the tree: a command and its proposer's timestamp.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TreeEntry {
-    /// The proposer's clock, in milliseconds since 1970; only `Rewind` lets the tree's time go back.
+    /// The clock of the server that proposed the entry, in milliseconds since 1970. The tree's clock is the
+    /// maximum of these timestamps, and goes back only by a `Rewind` command.
     pub time_ms: i64,
     pub command: TreeCommand,
 }
@@ -223,7 +234,7 @@ impl TreeCommand {
         out.into_boxed_slice().into()
     }
 
-    /// The data of the command's writes are slices of `bytes`.
+    /// Decodes a command. The node data in the result shares the memory of `bytes`, without a copy.
     pub fn decode(bytes: &Bytes) -> Result<Self, TreeError> {
         let mut reader = bytes.clone();
         if reader.try_get_u8()? != VERSION {
@@ -397,7 +408,7 @@ pub(super) trait TreeFields: BufExt {
         mut item: impl FnMut(&mut Self) -> Result<T, TreeError>,
     ) -> Result<Vec<T>, TreeError> {
         let count = self.try_get_u32()? as usize;
-        // Each item takes at least a byte.
+        // Each item takes at least a byte, so a count above the remaining bytes is corrupt.
         if count > self.remaining() {
             return Err(TreeError::Malformed);
         }

@@ -37,7 +37,8 @@ pub struct ImportedNode {
     pub mtime_ms: i64,
     pub version: i32,
     pub aversion: i32,
-    /// Children ever created: the next sequential child's number.
+    /// How many children were ever created under this node, which is also the number that the next sequential
+    /// child gets.
     pub creates: i32,
     pub lifetime: ImportedNodeKind,
 }
@@ -140,7 +141,8 @@ impl Tree {
             return Err(TreeImportError::NoParent(path.to_owned()));
         }
 
-        // With the parent checked, only an ephemeral node's missing session can make this fail.
+        // `restore_node` fails for a missing parent or a missing session. The parent was checked above, so a
+        // failure here means an ephemeral node without its session.
         self.restore_node(path.to_owned(), node).map_err(|_| TreeImportError::NoSession(path.to_owned()))
     }
 }

@@ -57,13 +57,13 @@ use acl::SharedAcl;
 use node::{Node, NodeLifetime};
 use sessions::ReplicatedSession;
 
-/// The upper byte of our session ids. It is positive, and differs from ZooKeeper's markers of containers and
-/// TTL nodes.
+/// The upper byte of the session ids that Loggos issues. The value keeps the ids positive, and differs from
+/// the upper bytes with which ZooKeeper marks containers and TTL nodes in `ephemeralOwner`.
 const SESSION_TAG: i64 = 0x4c;
-/// The size of the cache of shared ACLs.
+/// The most entries in the cache by which nodes with equal ACLs share one copy.
 const SHARED_ACLS: usize = 1024;
-/// When children are listed, at most this many deeper descendants are stepped over before a new range lookup
-/// skips the child's subtree.
+/// A node's children are listed by scanning the sorted map of all paths. After stepping over this many deeper
+/// descendants, the scan jumps past the current child's subtree with a new range lookup.
 const STEPS: usize = 8;
 /// The character after the slash in ASCII. A child's path followed by this character sorts right after all
 /// the child's descendants.
@@ -85,10 +85,10 @@ pub enum TreeError {
 /// The result of a successful tree command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum CommandResult {
-    /// A session was created or moved.
+    /// A session was created, or moved to another connection.
     Session(SessionId),
     Created {
-        /// The new node's path, including a sequence number.
+        /// The new node's path, including the number that is appended to a sequential node's name.
         path: String,
         stat: Stat,
     },
@@ -103,7 +103,7 @@ pub enum CommandResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MultiOpResult {
     Created {
-        /// The new node's path, including a sequence number.
+        /// The new node's path, including the number that is appended to a sequential node's name.
         path: String,
         stat: Stat,
     },
@@ -120,7 +120,7 @@ pub enum MultiOpResult {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeEvent {
     pub event: WatchEvent,
-    /// The node's ACL at that time. Only clients that may read the node are notified.
+    /// The node's ACL at the time of the change. Only clients that may read the node are notified.
     acl: SharedAcl,
 }
 
@@ -134,21 +134,24 @@ impl NodeEvent {
 /// The effects of applying an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AppliedEntry {
-    /// The entry's zxid, or the last one if the entry takes none.
+    /// The entry's zxid. If the entry consumes no zxid, as a duplicate or a no-op doesn't, this is the tree's
+    /// last zxid.
     pub zxid: Zxid,
     pub outcome: Result<CommandResult, ErrorCode>,
     /// The watch events, in order.
     pub events: Vec<NodeEvent>,
     /// The sessions that the entry has ended.
     pub ended: Vec<SessionId>,
-    /// Whether the entry is a duplicate or stale, so that nothing has changed and no reply is due.
+    /// Whether the entry is a duplicate, or comes from an outdated connection or leader, so that nothing has
+    /// changed and no reply is due.
     pub skipped: bool,
-    /// The path of a node whose unenforced quota the entry exceeds, for logging.
+    /// If the write was allowed although it exceeds a quota (a soft limit, or a hard limit that isn't
+    /// enforced): the path that has this quota, for logging.
     pub over_quota: Option<String>,
 }
 
 impl AppliedEntry {
-    /// The session that was created or moved.
+    /// The session that the entry has created, or moved to another connection.
     pub fn session(&self) -> Option<SessionId> {
         match &self.outcome {
             Ok(CommandResult::Session(session)) => Some(*session),
@@ -161,21 +164,24 @@ impl AppliedEntry {
 #[derive(Clone, Debug)]
 pub struct Tree {
     nodes: OrdMap<Arc<str>, Arc<Node>>,
-    /// A cache of ACLs, because most nodes have one of a few.
+    /// A cache of ACLs, by which nodes with equal ACLs share one copy. Most nodes have one of a few ACLs.
     acls: OrdSet<SharedAcl>,
     sessions: OrdMap<SessionId, ReplicatedSession>,
     /// The sessions by password, by which a duplicate `CreateSession` is recognised.
     passwords: OrdMap<[u8; 16], SessionId>,
-    /// The ballot of the latest applied `LeaderStart`.
+    /// The Paxos ballot of the latest leader, from the `LeaderStart` entry with which its term began. An
+    /// `Expire` command takes effect only if it names this ballot.
     epoch: u64,
     /// Containers and nodes with a time to live.
     expirable: OrdSet<Arc<str>>,
-    /// Ephemeral nodes of expired sessions, by the end of their lock-delay.
+    /// The ephemeral nodes that outlive their expired session because of a lock-delay, as (time at which the
+    /// delay ends, path).
     lingering: OrdSet<(i64, Arc<str>)>,
     zxid: Zxid,
     time_ms: i64,
     data_bytes: usize,
-    /// The path of the node whose quota the entry being applied exceeds.
+    /// Set while an entry is being applied, if its write exceeds a quota but is allowed: the path that has
+    /// this quota.
     over_quota: Option<String>,
 }
 
@@ -196,8 +202,8 @@ impl Default for Tree {
             mtime_ms: 0,
             version: 0,
             aversion: 0,
-            // As in ZooKeeper, built-in nodes are not counted: the root's cversion begins at -1, its sequence
-            // numbers at 0.
+            // As in ZooKeeper, the built-in children don't count as created. So the root's cversion begins at
+            // -1, and its first sequential child gets the number 0.
             creates: 0,
             owner: NodeLifetime::None,
             children,
@@ -240,7 +246,8 @@ impl Tree {
         self.zxid
     }
 
-    /// The ballot that an `Expire` must name to take effect.
+    /// The Paxos ballot of the latest leader. An `Expire` command must name this ballot to take effect, so
+    /// that a deposed leader can't expire sessions.
     pub const fn epoch(&self) -> u64 {
         self.epoch
     }
@@ -312,7 +319,8 @@ impl Tree {
         self.find(path)?.bytes()
     }
 
-    /// The id of the brokers' cluster, if they use this tree without a chroot.
+    /// The Kafka cluster id that the brokers have stored in this tree. `None` if there is none, or the
+    /// brokers use a chroot.
     pub fn cluster_id(&self) -> Option<String> {
         ClusterIdRecord::from_bytes(&self.data(CLUSTER_ID)?).ok().map(|record| record.id)
     }
@@ -330,7 +338,8 @@ impl Tree {
         let mut names = Vec::with_capacity(count);
         let prefix = path::join(if path.is_empty() { "/" } else { path }, "");
 
-        // The bound is exclusive because the root's path, `/`, equals its children's prefix.
+        // Start after the prefix, not at it: for the root, the prefix `/` is the root's own path, and the
+        // root must not be listed as its own child.
         let mut from = Bound::Excluded(prefix.clone());
         while names.len() < count {
             let mut steps = 0;
@@ -341,8 +350,9 @@ impl Tree {
                 match rest.split_once('/') {
                     None => names.push(rest.to_owned()),
                     Some((name, _)) if steps >= STEPS => {
-                        // A child's descendants begin with its path and a slash; this key sorts right after
-                        // them.
+                        // Jump past this child's subtree. All its descendants begin with the child's path and
+                        // a slash, so the path followed by the next character after the slash sorts right
+                        // after them.
                         beyond = Some(format!("{prefix}{name}{AFTER_SLASH}"));
                         break;
                     }
@@ -388,7 +398,7 @@ impl Tree {
         Ok(self.below(path).count())
     }
 
-    /// All nodes below `path`, without itself.
+    /// All descendants of the node at `path`, without that node itself.
     fn below(&self, path: &str) -> impl Iterator<Item = (&Arc<str>, &Arc<Node>)> {
         let prefix = path::join(path, "");
         let from: Arc<str> = prefix.as_str().into();
@@ -398,15 +408,16 @@ impl Tree {
             .filter(move |(other, _)| &***other != path)
     }
 
-    /// At most `limit` unused containers and TTL nodes.
+    /// The paths of at most `limit` nodes that are due for automatic deletion at `now_ms`: containers without
+    /// children, and expired TTL nodes.
     pub fn removable(&self, now_ms: i64, limit: usize) -> Vec<String> {
         let unused = |path: &&Arc<str>| self.is_unused(path, now_ms) && !self.is_data(path, now_ms);
         self.expirable.iter().filter(unused).take(limit).map(|path| path.to_string()).collect()
     }
 
     /// Whether a container that never had children must be kept, because it holds data or was written
-    /// recently. Applying a `Remove` doesn't check this, because entries logged by earlier versions must
-    /// replay with the same outcome.
+    /// recently. Only the leader checks this, before it proposes a `Remove`. Applying a `Remove` doesn't
+    /// check it, because entries logged by earlier versions must replay with the same outcome.
     fn is_data(&self, path: &str, now_ms: i64) -> bool {
         self.nodes.get(path).is_some_and(|node| {
             node.owner == NodeLifetime::Container
@@ -443,7 +454,8 @@ impl Tree {
             return Arc::clone(known);
         }
 
-        // Clearing bounds the cache when every ACL is new. Frequently used ACLs are soon cached again.
+        // Empty the cache when it is full, which bounds its size even if every ACL is different. Frequently
+        // used ACLs are soon cached again.
         if self.acls.len() >= SHARED_ACLS {
             self.acls.clear();
         }

@@ -21,10 +21,12 @@ pub(super) enum NodeLifetime {
     Container,
     /// Deleted after this many milliseconds without children or changes.
     Ttl(i64),
-    /// An ephemeral node of an expired session, deleted when the session's lock-delay ends.
+    /// An ephemeral node that outlives its expired session, and is deleted when the session's lock-delay (a
+    /// grace period that the session has chosen) ends.
     Lingering {
         session: SessionId,
-        /// The tree time from which the node may be deleted.
+        /// The time from which the node may be deleted, on the tree's clock, which follows the timestamps of
+        /// the log entries.
         until_ms: i64,
     },
 }
@@ -48,14 +50,16 @@ pub(super) struct Node {
     pub mtime_ms: i64,
     pub version: i32,
     pub aversion: i32,
-    /// Children ever created: the next sequential child's number.
+    /// How many children were ever created under this node, which is also the number that the next sequential
+    /// child gets.
     pub creates: i32,
     pub owner: NodeLifetime,
     pub children: i32,
 }
 
 impl Node {
-    /// The node's stat, as clients see it. The visible cversion counts creations and deletions.
+    /// The node's stat, as clients see it. The cversion counts creations and deletions of children, and is
+    /// computed from `creates` and the current number of children.
     pub fn stat(&self) -> Stat {
         let num_children = self.children;
         Stat {

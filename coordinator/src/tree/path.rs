@@ -6,12 +6,14 @@ pub(super) fn is_valid(path: &str) -> bool {
     }
     let Some(rest) = path.strip_prefix('/') else { return false };
     let is_name = |part: &[u8]| !matches!(part, b"" | b"." | b"..");
-    // Nearly all paths are printable ASCII, which needs no decoding.
+    // Fast path: a path of only printable ASCII, as nearly all are, needs no UTF-8 decoding to check its
+    // characters.
     let is_printable = rest.bytes().fold(true, |all, byte| all & (b' '..=b'~').contains(&byte));
     (is_printable || rest.chars().all(is_allowed)) && rest.as_bytes().split(|byte| *byte == b'/').all(is_name)
 }
 
-/// Excludes Java's surrogates, private use and control characters.
+/// Whether ZooKeeper allows this character in a path. It forbids control characters, the private use area,
+/// and everything from U+FFF0 on, which includes all characters that Java stores as surrogate pairs.
 const fn is_allowed(c: char) -> bool {
     !matches!(c as u32, 0..=0x1f | 0x7f..=0x9f | 0xd800..=0xf8ff | 0xfff0..)
 }

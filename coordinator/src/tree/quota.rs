@@ -1,11 +1,11 @@
 //! Quotas on the nodes and bytes of a subtree, including its root.
 //!
-//! A client limits P by creating `/zookeeper/quota/P/zookeeper_limits` and `zookeeper_stats`, and the tree
-//! keeps the latter up to date. The texts and the order of checks are those of ZooKeeper 3.8 and 3.9. Soft
-//! limits are never enforced, and hard ones only if the server that received the write has `enforceQuota`.
-//! Each write records that, so that all servers reach the same outcome. An allowed write that exceeds a limit
-//! is logged. Only the nearest limited ancestor counts. As in ZooKeeper, updating the stats changes no
-//! version and fires no watch.
+//! A client limits the subtree at a path P by creating `/zookeeper/quota/P/zookeeper_limits` and
+//! `zookeeper_stats`, and the tree keeps the latter up to date. The texts and the order of checks are those
+//! of ZooKeeper 3.8 and 3.9. Soft limits are never enforced, and hard ones only if the server that received
+//! the write has `enforceQuota`. Each write's log entry records whether that is so, so that all servers reach
+//! the same outcome. An allowed write that exceeds a limit is logged. Only the nearest limited ancestor
+//! counts. As in ZooKeeper, updating the stats changes no version and fires no watch.
 //!
 //! One difference: the usage is recounted when either node is created, and whenever the stats are malformed.
 //! ZooKeeper recounts only at its next start.
@@ -15,19 +15,21 @@ use loggos_protocol::zookeeper::{ErrorCode, Id};
 
 use super::{Tree, path};
 
-/// The root of the quota nodes. The limited nodes' paths are repeated below it.
+/// The root of the quota nodes. The quota of the subtree `/a/b` is stored under `/zookeeper/quota/a/b`.
 const QUOTAS: &str = "/zookeeper/quota";
 /// The name of the node with a subtree's limits.
 const LIMITS: &str = "zookeeper_limits";
 /// The name of the node with a subtree's usage.
 const STATS: &str = "zookeeper_stats";
 
-/// A pseudo-identity that marks a write on which quotas are not enforced. The entry format has no field for
-/// this, and entries of older versions, which always enforced quotas, must replay with the same outcome. The
-/// id is not a valid IP address, so it grants nothing.
+/// A pseudo-identity that marks a write on which quotas are not enforced. It is added to the write's
+/// identities, because a log entry has no field for this. Its absence means that quotas are enforced, so that
+/// entries of older versions, which always enforced them, replay with the same outcome. The id is not a valid
+/// IP address, so it grants nothing.
 const UNBOUND: (&str, &str) = ("ip", "unbound");
 
-/// The identities of a write, marked if hard quotas are not enforced on it.
+/// The identities to log with a write: `ids`, plus a pseudo-identity that turns hard quotas off for this
+/// write unless `bind` is true.
 pub fn with_quotas(ids: &[Id], bind: bool) -> Vec<Id> {
     let mark = (!bind).then(|| Id { scheme: UNBOUND.0.to_owned(), id: UNBOUND.1.to_owned() });
     ids.iter().cloned().chain(mark).collect()
@@ -74,8 +76,8 @@ impl QuotaUsage {
     }
 }
 
-/// A key's number in `count=1,bytes=2=;byteHardLimit=3`. ZooKeeper writes the lone `=` to hide the rest from
-/// older readers.
+/// The number of `key` in a quota node's text, such as `count=1,bytes=2=;byteHardLimit=3`. ZooKeeper writes
+/// the extra `=` before the semicolon so that its older versions ignore the rest.
 fn number(text: &[u8], key: &str) -> Option<i64> {
     let text = std::str::from_utf8(text).ok()?;
     text.split([',', ';']).find_map(|pair| {
@@ -84,7 +86,8 @@ fn number(text: &[u8], key: &str) -> Option<i64> {
     })
 }
 
-/// The path of the limits or stats node of a limited node.
+/// The path of the quota node `name` (`zookeeper_limits` or `zookeeper_stats`) for the subtree at the path
+/// `limited`.
 fn quota_path(limited: &str, name: &str) -> String {
     format!("{QUOTAS}{limited}/{name}")
 }
@@ -118,14 +121,16 @@ impl Tree {
         if exceeds(hard) && are_bound(ids) {
             return Err(ErrorCode::QUOTA_EXCEEDED);
         }
-        // A write that only lowers the usage isn't reported.
+        // Remember an exceeded quota, so that a warning is logged. A write that only lowers the usage causes
+        // no warning.
         if (change.count > 0 || change.bytes > 0) && (exceeds(hard) || exceeds(soft)) {
             self.over_quota = Some(limited.to_owned());
         }
         Ok(())
     }
 
-    /// Records a change below a limited node, after it was made.
+    /// Adds `change` to the usage in the stats node of the quota that covers `path`, if there is such a
+    /// quota. Called after the change was made.
     pub(super) fn note_usage(&mut self, path: &str, change: QuotaUsage) {
         let Some(limited) = self.limited(path).map(str::to_owned) else { return };
         let held = self.stated(&limited).map(|held| held.plus(change));
@@ -167,7 +172,8 @@ impl Tree {
             .find(|path| self.nodes.contains_key(quota_path(path, LIMITS).as_str()))
     }
 
-    /// The usage of a subtree with a quota; `None` if it isn't tracked.
+    /// The current usage of the subtree at `limited`, which has a quota. `None` if the quota has no
+    /// `zookeeper_stats` node.
     fn held(&self, limited: &str) -> Option<QuotaUsage> {
         self.nodes.get(quota_path(limited, STATS).as_str())?;
         Some(self.stated(limited).unwrap_or_else(|| self.counted(limited)))

@@ -1,4 +1,5 @@
-//! Offline changes to a tree that may have lost its latest entries. No log entry makes them.
+//! Changes that are made to a stopped server's tree when an ensemble is recovered after losing its majority,
+//! so that the tree may lack the latest entries. These changes don't go through the replicated log.
 
 use std::sync::Arc;
 
@@ -6,12 +7,13 @@ use loggos_protocol::ids::Zxid;
 
 use super::Tree;
 
-/// More zxids than a surviving server can have missed.
+/// How far the zxid jumps when an ensemble is recovered from a surviving server. That is more zxids than the
+/// server can have missed.
 const ZXID_GAP: i64 = 1 << 32;
 
 impl Tree {
     /// Skips the zxids that lost entries may have had, and ends all sessions. Broker epochs, fencing tokens
-    /// and session ids are zxids, so none of them is issued twice.
+    /// and session ids are zxids, so the jump keeps any of them from being issued twice.
     pub(crate) fn skip_lost_entries(&mut self) {
         self.zxid = Zxid::new(self.zxid.raw() + ZXID_GAP);
         for (session, _) in self.sessions() {

@@ -1,4 +1,5 @@
-//! Sets the tree's time back after a wrong clock has put it ahead, and moves the ends of lock-delays back by
+//! Sets the tree's clock, which follows the timestamps of the log entries, back after a wrong system clock
+//! has put it ahead. The ends of lock-delays (for which expired sessions' ephemeral nodes stay) move back by
 //! as much. Nodes keep their timestamps, as in ZooKeeper, so no TTL ends early if the earlier time turns out
 //! to be wrong.
 

@@ -19,10 +19,11 @@ use super::{CommandResult, NodeEvent, SESSION_TAG, Tree};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ConnectionFence(pub u64);
 
-/// The fence and sequence number of a session's entry, by which the tree drops duplicate and stale entries.
+/// The connection id (`fence`) and sequence number in a session's log entry. The tree uses them to drop
+/// duplicate entries, and entries from a connection that the session has left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SessionStamp {
-    /// The fence of the connection on which the request was sent.
+    /// The random id of the connection on which the request was sent.
     pub fence: ConnectionFence,
     /// The entry's sequence number on that connection, from 1 on, without gaps.
     pub number: u64,
@@ -38,21 +39,23 @@ pub(super) struct ReplicatedSession {
     pub next_number: u64,
     /// The lock-delay: how long the session's ephemeral nodes stay after the session has expired.
     pub linger_ms: u32,
-    /// The id of the server in whose process the session's client runs, or 0.
+    /// The id of the ensemble server in whose process the session's client runs, as the broker of a combined
+    /// broker and coordinator does. 0 for any other client.
     pub beside: u16,
     /// The paths of the session's ephemeral nodes.
     pub ephemerals: OrdSet<Arc<str>>,
 }
 
 impl Tree {
-    /// The fence of a session's current connection, and the sequence number of its next entry.
+    /// The id (`fence`) of a session's current connection, and the sequence number that the session's next
+    /// entry must have.
     pub fn attachment(&self, session: SessionId) -> Option<SessionStamp> {
         let session = self.sessions.get(&session)?;
         Some(SessionStamp { fence: session.fence, number: session.next_number })
     }
 
-    /// The timeout that a session has declared by writing its own ephemeral node. A node that another session
-    /// has created is ignored.
+    /// The timeout, in milliseconds, that a session has declared by writing it into an ephemeral node at
+    /// `declared_path(session)`. `None` if that node is missing, or belongs to another session.
     pub(crate) fn declared_timeout_ms(&self, session: SessionId) -> Option<u64> {
         let node = self
             .find(&declared_path(session))
@@ -92,7 +95,8 @@ impl Tree {
         CommandResult::Session(id)
     }
 
-    /// Moves a session from the connection with the fence `before` to the connection with `fence`.
+    /// Moves a session from the connection with the id `before` to the connection with the id `fence`. Fails
+    /// with `SESSION_MOVED` if the session is on neither connection.
     pub(super) fn attach(
         &mut self,
         id: SessionId,
@@ -101,7 +105,8 @@ impl Tree {
     ) -> Result<CommandResult, ErrorCode> {
         let session = self.sessions.get_mut(&id).ok_or(ErrorCode::SESSION_EXPIRED)?;
         if session.fence == fence {
-            // A duplicate entry.
+            // The session is already on the new connection, so this entry is a duplicate, and changes
+            // nothing.
             return Ok(CommandResult::Session(id));
         }
         if session.fence != before {
@@ -113,7 +118,8 @@ impl Tree {
         Ok(CommandResult::Session(id))
     }
 
-    /// Whether the entry with this stamp is the session's next. If so, its number is consumed.
+    /// Whether an entry with this `stamp` may be applied: it comes from the session's current connection, and
+    /// has the next sequence number. If so, advances the expected number, so that a duplicate is refused.
     pub(super) fn admit(&mut self, id: SessionId, stamp: SessionStamp) -> bool {
         let Some(session) = self.sessions.get_mut(&id) else { return false };
         let next = session.fence == stamp.fence && session.next_number == stamp.number;
@@ -123,8 +129,8 @@ impl Tree {
         next
     }
 
-    /// Ends a session. Its ephemeral nodes are deleted in this zxid, or linger if it has expired with a
-    /// lock-delay.
+    /// Ends a session, and deletes its ephemeral nodes under the current zxid. If the session has `expired`
+    /// and has a lock-delay, the nodes instead stay until that delay ends.
     pub(super) fn end_session(
         &mut self,
         session: SessionId,

@@ -7,7 +7,8 @@ use loggos_protocol::zookeeper::{ErrorCode, Stat};
 
 use super::Tree;
 
-/// The longest time that nodes linger, as Chubby's lock-delay.
+/// The longest lock-delay, which is the time for which a session's ephemeral nodes stay after the session has
+/// expired. Chubby has the same limit.
 const LINGER_MAX_MS: u32 = 60_000;
 
 /// Something that a session can set.
@@ -16,10 +17,12 @@ pub enum SessionSetting {
     /// The lock-delay: the session's ephemeral nodes stay for this many milliseconds after the session
     /// expires (see `lock_delay`).
     Linger,
-    /// The id of the server in whose process the client runs, as a combined server's broker does, or 0.
-    /// Client and server fail together, so the successor of a silent leader may expire such a session sooner.
-    /// The client promises to rely on a `sync` for at most three quarters of the session timeout, counted
-    /// from when the `sync` was sent.
+    /// The id of the ensemble server in whose process the client runs, as the broker of a combined broker and
+    /// coordinator does, or 0. Client and server fail together. So when that server was the leader and has
+    /// fallen silent, the next leader may expire the session before its timeout.
+    ///
+    /// In return, the client promises to assume that its session is alive for at most three quarters of the
+    /// session timeout after it has sent a successful `sync`.
     Beside,
 }
 
@@ -34,7 +37,8 @@ impl SessionSetting {
 }
 
 impl Tree {
-    /// A session's setting, as the data and stat of its node.
+    /// The value of a session's setting, as the data (a decimal number) and stat that a read of the setting's
+    /// virtual node returns.
     pub fn setting(&self, session: SessionId, setting: SessionSetting) -> (Bytes, Stat) {
         let number = self.sessions.get(&session).map_or(0, |session| match setting {
             SessionSetting::Linger => session.linger_ms,
@@ -45,7 +49,8 @@ impl Tree {
         (text.into(), Stat { data_length, ..Stat::default() })
     }
 
-    /// The id of the server in whose process the session's client runs, or 0.
+    /// The id of the ensemble server in whose process the session's client runs, as the broker of a combined
+    /// broker and coordinator does. 0 for any other client.
     pub fn server_beside(&self, session: SessionId) -> u16 {
         self.sessions.get(&session).map_or(0, |session| session.beside)
     }

@@ -20,11 +20,14 @@ use super::{Tree, TreeError, path};
 
 const MAGIC: u32 = 0x4c47_5452;
 const VERSION: u8 = 4;
-/// The last version without `ReplicatedSession::beside`.
+/// The last version of the snapshot format whose sessions lack the field `ReplicatedSession::beside`. Such
+/// snapshots are still read.
 const WITHOUT_BESIDE: u8 = 3;
-/// glibc returns a freed buffer of this capacity to the system, but may keep a smaller one resident.
+/// The least capacity of the buffer for a snapshot of `SMALL_BYTES` or more. glibc returns a freed buffer of
+/// this capacity to the system, but may keep a smaller one resident.
 const MAPPED_BYTES: usize = 32 << 20;
-/// A snapshot below this size gets a buffer of its own size, because keeping so little resident is harmless.
+/// A snapshot below this size gets a buffer of just its estimated size, instead of `MAPPED_BYTES`. The
+/// allocator may keep such a buffer resident after it is freed, but so little memory is harmless.
 const SMALL_BYTES: usize = 2 << 20;
 
 impl Tree {
@@ -86,7 +89,8 @@ impl Tree {
         let sessions = sessions.into_iter().collect();
         let mut tree = Self { sessions, passwords, epoch, zxid, time_ms, ..Self::empty() };
 
-        // Each node is inserted at once, because a temporary list of a million nodes would fragment the heap.
+        // Insert each node as soon as it is decoded, because a temporary list of a million nodes would
+        // fragment the heap.
         reader.list(|reader| {
             let (path, node) = take_node(reader)?;
             tree.restore_node(path, node)
@@ -126,7 +130,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Equal nodes and sessions have equal digests, whatever the zxid and the time.
+    /// A hash of all nodes and sessions, for comparing the trees of two servers. The tree's last zxid and its
+    /// clock are not included.
     pub fn digest(&self) -> u64 {
         let mut bytes = Vec::new();
         let nodes = self.nodes.iter().fold(0u64, |sum, (path, node)| {
@@ -142,8 +147,8 @@ impl Tree {
     }
 }
 
-/// The first eight bytes of a SHA-1. Two CRC-32s with the same polynomial would detect no more than a single
-/// CRC.
+/// A 64-bit hash: the first eight bytes of a SHA-1. Joining two CRC-32s would be cheaper, but with the same
+/// polynomial they would detect no more differences than one.
 fn hash(bytes: &[u8]) -> u64 {
     let [a, b, c, d, e, f, g, h, ..] = <[u8; 20]>::from(Sha1::digest(bytes));
     u64::from_be_bytes([a, b, c, d, e, f, g, h])

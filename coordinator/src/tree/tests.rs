@@ -41,7 +41,8 @@ impl Bench {
         self.apply(self.command(vec![], write)).outcome
     }
 
-    /// A write with the session's next stamp.
+    /// The command for `write` in the test's session, with the connection id and sequence number that the
+    /// tree expects next.
     fn command(&self, ids: Vec<Id>, write: TreeWrite) -> TreeCommand {
         let stamp = self.tree.attachment(self.session).unwrap_or_default();
         TreeCommand::Write { session: self.session, stamp, ids, write }
@@ -151,7 +152,7 @@ fn a_multi_of_checks_and_sets_is_all_or_nothing() {
 
 #[test]
 fn data_of_the_same_length_changes_no_clone_and_no_reply_and_is_rolled_back() {
-    // Replies share data of this length with the tree.
+    // Use data that is long enough for a read to share the node's memory instead of copying it.
     let data = |byte| Some(Bytes::from(vec![byte; 4096]));
     let fill = |byte| TreeWrite::SetData { path: "/a".to_owned(), data: data(byte), version: -1 };
     let mut bench = Bench::new();
@@ -232,7 +233,8 @@ fn a_container_that_holds_data_or_was_written_just_now_is_used() {
     bench.time_ms += 299_000;
     bench.write(TreeWrite::SetData { path: "/new".to_owned(), data: None, version: -1 }).expect("there");
     assert_eq!(bench.tree.removable(bench.time_ms + 2000, 10), ["/unused"]);
-    // Entries logged by earlier versions replay with the same outcome.
+    // Applying a `Remove` still deletes a container that has data, although the leader no longer proposes
+    // that. So entries that earlier versions have logged replay with the same outcome.
     bench.time_ms += 2000;
     bench.apply(TreeCommand::Remove { path: "/data".to_owned() }).outcome.expect("older than five minutes");
 }
@@ -429,7 +431,8 @@ fn ephemeral_nodes_linger_when_their_session_expires_with_a_lock_delay() {
     assert_eq!(bench.create("/a/x", CreateKind::Persistent), Err(ErrorCode::NO_CHILDREN_FOR_EPHEMERALS));
     assert_eq!(bench.create("/a", CreateKind::Ephemeral), Err(ErrorCode::NODE_EXISTS));
     bench.tree = Tree::restore(&bench.tree.snapshot()).expect("a snapshot");
-    // A client with the delete permission can delete a lingering node before the lock-delay ends.
+    // `/b` outlives its expired session because of the lock-delay. A client with the delete permission can
+    // still delete it before the delay ends.
     bench.write(TreeWrite::Delete { path: "/b".to_owned(), version: -1 }).expect("gone");
     assert_eq!(["/a", "/b"].map(|path| bench.tree.lingers_until(path, dead)), [Some(ends), None]);
     let early = bench.apply(TreeCommand::Remove { path: "/a".to_owned() });
