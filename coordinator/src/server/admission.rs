@@ -14,11 +14,14 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use crate::client_log::ClientProblem;
 use crate::config::descriptor_limit;
 
-/// The most descriptors that are kept for the ledger, the peers and HTTP.
+/// The most file descriptors that client connections leave for the ledger (the Paxos log on disk), the
+/// connections to other servers, and HTTP. With a low descriptor limit, a third of the limit is left instead.
 const RESERVE_MAX: usize = 1024;
-/// The least capacity beyond the ordinary sessions.
+/// The fewest connections that are allowed beyond the limit on ordinary sessions. These are for brokers,
+/// four-letter words, and connections that have not sent their first frame.
 const EXTRA_MIN: usize = 8;
-/// How long an evicted connection's task may take to end.
+/// When the port is full, how long a new connection waits for an evicted connection to close and free its
+/// place.
 const EVICTION_DEADLINE: Duration = Duration::from_millis(100);
 
 /// How many connections the client port accepts.
@@ -36,7 +39,8 @@ impl ClientPortCapacity {
     fn within(requested: usize, limit: usize) -> Self {
         let available = limit - (limit / 3).min(RESERVE_MAX);
 
-        // `total` adds an eighth, or at least `EXTRA_MIN`, which must fit into the available descriptors too.
+        // `total` adds an eighth of `ordinary`, or at least `EXTRA_MIN`, for brokers and four-letter words.
+        // So take only 8/9 of the rest, so that the total fits into the available descriptors.
         Self { ordinary: requested.min(available.saturating_sub(EXTRA_MIN) / 9 * 8) }
     }
 
@@ -51,7 +55,8 @@ pub(super) struct ClientPortAdmission {
     capacity: ClientPortCapacity,
     all: Arc<Semaphore>,
     ordinary: Arc<Semaphore>,
-    /// The eviction signals of connections that may not have sent their first frame yet, oldest first.
+    /// A sender for each connection that may not have sent its first frame yet, oldest first. Sending on it
+    /// closes that connection, to make room for a new one.
     opening: VecDeque<oneshot::Sender<()>>,
 }
 
@@ -70,15 +75,16 @@ impl ClientPortAdmission {
         Self { capacity, all, ordinary, opening: VecDeque::new() }
     }
 
-    /// Admits a connection that was just accepted. If the port is full, evicts a connection that has sent
-    /// nothing.
+    /// Admits a connection that was just accepted. If the port is full, closes the oldest connection that has
+    /// not sent its first frame.
     pub async fn admit(&mut self) -> Result<ClientPortPermit, ClientProblem> {
         if self.opening.len() >= self.capacity.total() * 2 {
             self.opening.retain(|evict| !evict.is_closed());
         }
 
         if self.all.available_permits() == 0 {
-            // Sending fails for a connection that has had its first frame, or has ended.
+            // Evict the oldest connection that is still waiting for its first frame. `send` fails for a
+            // connection that has received that frame, or has ended, so those are skipped.
             while let Some(evict) = self.opening.pop_front() {
                 let is_evicted = evict.send(()).is_ok();
                 if is_evicted {
@@ -103,7 +109,8 @@ impl ClientPortAdmission {
 }
 
 impl ClientPortPermit {
-    /// Waits for a connection's first frame; `None` if it is evicted first.
+    /// Waits for a connection's first frame; `None` if the connection is evicted first, to make room for a
+    /// new one.
     pub async fn unless_evicted<T>(&mut self, first_frame: impl Future<Output = T>) -> Option<T> {
         let first = tokio::select! {
             biased;
@@ -114,7 +121,8 @@ impl ClientPortPermit {
         first
     }
 
-    /// Counts the connection as an ordinary session.
+    /// Counts the connection towards the limit on ordinary sessions, which are all but those of brokers.
+    /// Fails if that limit is reached.
     pub fn make_ordinary(&mut self) -> Result<(), ClientProblem> {
         let acquired = Arc::clone(&self.ordinary).try_acquire_owned();
         self.held.push(acquired.map_err(|_| ClientProblem::Full { most: self.capacity.ordinary })?);

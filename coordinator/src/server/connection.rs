@@ -1,9 +1,9 @@
 //! Serves one client's socket: reads a four-letter word, or a connect request and then requests, and writes
-//! the frames in the client's outbox.
+//! the frames in the client's outbox (its queue of replies and watch events).
 //!
-//! Requests go to the driver in the order of their arrival, through a bounded channel. The socket isn't read
-//! while that channel is full, while the client has too many outstanding requests or unsent bytes, or while
-//! the request memory budget is full.
+//! Requests go to the driver (the task that runs Paxos and the tree) in the order of their arrival, through a
+//! bounded channel. The socket isn't read while that channel is full, while the client has too many
+//! outstanding requests or unsent bytes, or while the request memory budget is full.
 
 use std::io;
 use std::mem::DropGuard;
@@ -39,17 +39,21 @@ const WRITE_DEADLINE: Duration = Duration::from_secs(30);
 const WORD_DEADLINE: Duration = Duration::from_secs(2);
 /// How long a client may pause in the middle of sending a request.
 const READ_DEADLINE: Duration = Duration::from_secs(60);
-/// Frames up to this length, such as pings, never need a permit from the memory budget.
+/// Frames up to this length, such as pings, are always read without waiting for the process's memory budget
+/// for requests.
 const TINY_BYTES: usize = 128;
-/// How often a session is touched while its client's request waits for the memory budget.
+/// How often a session's timeout is renewed while its client's request waits for the memory budget for
+/// requests. The socket isn't read meanwhile, so the client's pings can't renew the session.
 const QUEUED_REPORT_INTERVAL: Duration = Duration::from_secs(1);
-/// While a client has fewer requests outstanding than this, its small frames need no memory permit.
+/// While a client has fewer requests outstanding than this, its frames of up to `SMALL_BYTES` are read
+/// without waiting for the memory budget for requests.
 const SMALL_OUTSTANDING: usize = 8;
 
-/// The driver's two channels for clients.
+/// The two channels on which client connections send to the driver, which is the task that runs Paxos and the
+/// tree.
 #[derive(Clone, Debug)]
 pub(crate) struct DriverChannels {
-    /// For new connections, pings, and everything from brokers.
+    /// The channel that is served with priority: for new connections, pings, and everything from brokers.
     pub urgent: mpsc::Sender<DriverInput>,
     pub ordinary: mpsc::Sender<DriverInput>,
 }
@@ -57,9 +61,9 @@ pub(crate) struct DriverChannels {
 /// The limits, log and security policy that all client connections share.
 #[derive(Clone, Debug)]
 pub(crate) struct ClientConnectionSettings {
-    /// The longest frame in bytes.
+    /// The longest frame that a client may send, in bytes.
     pub frame: usize,
-    /// The unsent bytes of all connections.
+    /// The total bytes that are queued for all clients, and not sent yet.
     pub unsent: UnsentBytes,
     /// Logs why a connection ended.
     pub client_log: ClientLog,
@@ -115,7 +119,8 @@ pub(super) async fn serve(
             respond_to_word(word, &stream, trust, &lanes.urgent).await;
             return;
         }
-        // Not worth logging: this server's own broker tries TLS before the ensemble has its cluster secret.
+        // Don't log a failed TLS handshake from loopback while security is off (`Mode::Open`). This server's
+        // own broker causes those: it tries TLS before the ensemble has the cluster secret that TLS needs.
         Ok(Err(End::Rejected(ClientProblem::Tls)))
             if trust.mode() == Mode::Open && peer.ip().is_loopback() =>
         {
@@ -151,7 +156,8 @@ pub(super) async fn serve(
         return;
     }
 
-    // Ends the sending task when the connection's task is aborted.
+    // If this task is aborted, the guard aborts the outbox, which ends the separate task that writes to the
+    // socket.
     let _end = DropGuard::new(&outbox, |outbox| outbox.abort());
     let sender = tokio::spawn(send(Arc::clone(&stream), Arc::clone(&outbox)));
     let reader =
@@ -163,7 +169,8 @@ pub(super) async fn serve(
     };
 
     report_end(&limits.client_log, peer, ended, &outbox);
-    // Sending fails only after the driver has ended.
+    // Tell the driver (the task that runs the tree) that the connection is closed. Sending fails only if the
+    // driver has ended, and then nobody needs to know.
     let _ = driver.send(DriverInput::Closed { connection: id }).await;
     outbox.abort();
     let _ = sender.await;
@@ -193,8 +200,8 @@ fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &Connect
     let name = stream.peer_certificates().first().and_then(|leaf| principal::subject(leaf));
     let subject = tls::subject(stream, trust.credentials());
 
-    // A broker marks itself by the last digits of its session timeout, which any client can imitate. The mark
-    // grants no access to nodes, only priority and exemption from the limits on ordinary clients.
+    // A broker identifies itself by the last digits of its session timeout, which any client can imitate. The
+    // mark grants no access to nodes, only priority and exemption from the limits on ordinary clients.
     let may_be_broker = trust.mode() != Mode::Required || subject == Some(Subject::Server);
     let is_broker = may_be_broker && broker_session::is_marked(connect.timeout_ms);
     ClientTransport {
@@ -208,8 +215,9 @@ fn transport(stream: &Stream, peer: SocketAddr, trust: &Trust, connect: &Connect
 
 impl NonBlockingSocket for Stream {
     fn try_send(&self, frames: &[u8]) -> usize {
-        // The driver's task does no encryption, so TLS is left to the sending task. An error is ignored here,
-        // because the sending task gets the same error again.
+        // Write nothing on a TLS connection: the caller is the driver, the single task that runs the tree,
+        // and encryption is left to the connection's own sending task. An error is ignored here, because the
+        // sending task gets the same error again.
         if self.is_tls() { 0 } else { self.try_write(frames).unwrap_or(0) }
     }
 
@@ -236,7 +244,9 @@ async fn first(read: &Stream, frames: &mut FrameReader, decoder: FrameDecoder) -
     }
 
     loop {
-        // No connect request is that long, so these bytes are not a length.
+        // If the first four bytes are no valid frame length, the client doesn't speak ZooKeeper's protocol:
+        // no connect request is that long. `of_first_bytes` tells from the bytes what went wrong, for the
+        // log.
         if let Some(len) =
             frames.head(decoder).map_err(|_| End::Rejected(ClientProblem::of_first_bytes(begins)))?
         {
@@ -274,15 +284,17 @@ struct RequestReader<'a> {
     outbox: &'a ClientOutbox,
     driver: &'a mpsc::Sender<DriverInput>,
     pings: &'a mpsc::Sender<DriverInput>,
-    /// A broker's requests need no memory permit, because the requests that hold the budget may be waiting
-    /// for a broker.
+    /// Whether the client is a broker. A broker's requests don't wait for the process's memory budget for
+    /// requests, because the requests that have used up that budget may themselves be waiting for a broker.
     is_broker: bool,
 }
 
 impl RequestReader<'_> {
-    /// Keeps the session alive while its request waits for the memory budget. Runs until the driver ends. A
-    /// stalled sender is disconnected while other requests wait, so a dead client's session isn't kept for
-    /// long.
+    /// Keeps the session alive while its request waits for the memory budget, during which the socket, and so
+    /// the client's pings, aren't read. Returns only when the driver (the task that runs the tree) has ended.
+    ///
+    /// A dead client's session isn't kept for long: a client that stalls in the middle of a request is
+    /// disconnected while other requests wait for memory.
     async fn report_queued(&self) {
         loop {
             tokio::time::sleep(QUEUED_REPORT_INTERVAL).await;
@@ -357,7 +369,9 @@ async fn respond_to_word(
     trust: &Trust,
     driver: &mpsc::Sender<DriverInput>,
 ) {
-    // Health probes need `ruok` and `isro`. The other words show paths, sessions and addresses.
+    // When authentication is required, only `ruok` and `isro` stay open to everybody, because health probes
+    // need them. The other four-letter words show paths, sessions and addresses, and need a server's
+    // certificate.
     let is_public =
         trust.mode() != Mode::Required || matches!(word, FourLetterWord::Ruok | FourLetterWord::Isro);
     if !is_public && tls::subject(stream, trust.credentials()) != Some(Subject::Server) {
@@ -377,13 +391,14 @@ async fn respond_to_word(
     send_text(stream, &text).await;
 }
 
-/// Sends a text, and closes.
+/// Sends `text`, the response to a four-letter word, and closes the connection.
 pub(super) async fn send_text(mut stream: &Stream, text: &str) {
     // Errors are ignored: the connection ends either way.
     let _ = timeout(WORD_DEADLINE, async {
         stream.send(text.as_bytes()).await?;
         stream.shutdown().await?;
-        // Closing with unread bytes would reset the connection, which could lose the response.
+        // Read and discard the client's remaining bytes until it closes. Closing a socket with unread bytes
+        // would reset the connection, which could lose the response.
         let mut rest = [0; 64];
         while stream.read(&mut rest).await? > 0 {}
         io::Result::Ok(())

@@ -1,5 +1,5 @@
-//! Holds the clients that connect before the server has joined an ensemble or read its ledger. Joining can
-//! take as long as another machine takes to start.
+//! Holds the clients that connect before the server has joined an ensemble or read its ledger (the Paxos log
+//! on disk). Joining can take as long as another machine takes to start.
 //!
 //! Four-letter words get their response at once, as in ZooKeeper. Otherwise an orchestrator's health check
 //! would kill the server, and the ensemble would never form. All other clients wait until the server is
@@ -17,7 +17,7 @@ use super::connection::send_text;
 use crate::mode::ServerMode;
 use crate::wire::four_letter::{self, FourLetterReport, FourLetterWord};
 
-/// The interval at which waiting connections are checked.
+/// How often the connections that wait for the server to become ready are checked for a four-letter word.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The clients that wait for the server to become ready.
@@ -52,7 +52,8 @@ impl EarlyClients {
     fn respond_to_words(&mut self) {
         for (stream, peer) in std::mem::take(&mut self.waiting) {
             let mut begins = [0; 4];
-            // No waker is needed, because the connections are polled.
+            // Peek without waiting. No waker is needed, because a timer repeats this check every
+            // `POLL_INTERVAL`.
             let mut context = Context::from_waker(Waker::noop());
             let sent = stream.poll_peek(&mut context, &mut ReadBuf::new(&mut begins));
             if matches!(sent, Poll::Ready(Ok(0) | Err(_))) {
@@ -60,7 +61,8 @@ impl EarlyClients {
                 continue;
             }
 
-            // Bytes that haven't arrived are zero, and match no word.
+            // If fewer than four bytes have arrived, the rest of `begins` is zero and matches no four-letter
+            // word, so the client keeps waiting.
             let Some(word) = FourLetterWord::of_bytes(&begins) else {
                 self.waiting.push((stream, peer));
                 continue;

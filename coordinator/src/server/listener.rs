@@ -80,8 +80,9 @@ impl Drop for AddressPermit {
     }
 }
 
-/// Serves the waiting clients, and accepts until `stop` fires or is dropped. The connections, which the
-/// driver has closed by then, get a moment to send what is queued.
+/// Serves the `waiting` clients, which connected before the server was ready, and then accepts new clients
+/// until `stop` fires or is dropped. By then the driver (the task that runs the tree) has told the
+/// connections to close. They get `DRAIN_DEADLINE` to send their queued replies.
 pub(crate) async fn accept(
     listener: TcpListener,
     waiting: Vec<(TcpStream, SocketAddr)>,

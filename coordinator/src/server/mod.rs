@@ -4,7 +4,7 @@
 //! |---|---|
 //! | `listener` | accepting, and the limit per address |
 //! | `admission` | the limit on all connections, and the reserve for brokers |
-//! | `connection` | one socket: a four-letter word or frames in, the outbox out |
+//! | `connection` | one socket: reads a four-letter word or requests, and writes the queued replies |
 //! | `early_clients` | clients that connect before the server is ready |
 
 pub(crate) mod admission;

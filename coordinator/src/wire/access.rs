@@ -1,7 +1,8 @@
-//! Which requests a client may send in mode `required`. The nodes' own ACLs apply in addition. Pure.
+//! Which requests a client may send when the cluster's security mode is `required`, in which clients must log
+//! in, and each user has subtrees to read and write. The nodes' own ACLs apply in addition. Pure.
 //!
-//! The server that receives a request decides this, before the request enters the log. Nothing in the tree
-//! changes with the mode, and replicas can't disagree about it.
+//! The server that receives a request decides this, before the request enters the replicated log. So applying
+//! an entry doesn't depend on the mode, and replicas can't disagree about it.
 
 use loggos_protocol::registry::policy_path::is_within;
 use loggos_protocol::zookeeper::Request;
@@ -10,7 +11,8 @@ use loggos_trust::RegistryUser;
 
 use crate::tree::{CONFIG, CreateKind, SessionSetting};
 
-/// Whether a registry user, or a client that has not logged in, may send this request.
+/// Whether a client may send this request. `user` is the user as whom the client has logged in, with the
+/// subtrees that it may read and write, or `None` before a login.
 pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
     // Every user may write a `SessionSetting`, such as the lock-delay. It is a virtual node whose value
     // belongs to the caller's own session, so the write changes nobody else's data.
@@ -19,7 +21,8 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
             SessionSetting::at(path).is_some() || user.write.iter().any(|root| is_within(path, root))
         })
     };
-    // Every user may read `CONFIG`, from which ZooKeeper's clients learn the ensemble's members.
+    // The roots of the subtrees that the user may read. Every user may also read `/zookeeper/config`, from
+    // which ZooKeeper's clients learn the ensemble's members.
     let roots = || {
         user.into_iter()
             .flat_map(|user| user.read.iter().chain(&user.write).map(String::as_str).chain([CONFIG]))
@@ -34,7 +37,8 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
         | Request::WhoAmI => true,
         _ if user.is_none() => false,
 
-        // These requests show only the session's own nodes and watches, or nothing at all.
+        // Every user may send these requests, because they reveal only the session's own nodes and watches,
+        // or nothing at all.
         Request::Sync { .. }
         | Request::GetEphemerals { .. }
         | Request::CheckWatches { .. }
@@ -50,7 +54,8 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
         | Request::DeleteContainer { path }
         | Request::SetData { path, .. }
         | Request::SetAcl { path, .. } => writes(path),
-        // Clients check the ancestors of a node before they create it.
+        // Also allow `exists` without a watch on the ancestors of the user's subtrees, because clients check
+        // that a node's ancestors exist before they create the node.
         Request::Exists { path, watch: false } => reads(path) || roots().any(|root| is_within(root, path)),
         Request::Exists { path, .. }
         | Request::GetData { path, .. }
@@ -69,8 +74,8 @@ pub(crate) fn permits(user: Option<&RegistryUser>, request: &Request) -> bool {
     }
 }
 
-/// Drops the watches that a reconnecting user may no longer have. Clients ignore an error for the whole
-/// request, and would lose their other watches with it.
+/// Removes from a reconnecting client's `setWatches` request the paths that its user may not read. Rejecting
+/// the whole request wouldn't do: clients ignore that error, and would silently lose their other watches too.
 pub(crate) fn drop_forbidden_watches(user: &RegistryUser, request: &mut Request) {
     if let Request::SetWatches(watches) | Request::SetWatches2(watches) = request {
         let SetWatches { relative_zxid: _, data, exist, child, persistent, recursive } = watches;

@@ -98,7 +98,8 @@ pub(crate) struct FourLetterReport {
     pub clients: Vec<ConnectionReport>,
     /// Each session that has ephemeral nodes, with their paths.
     pub owners: Vec<(i64, Vec<String>)>,
-    /// The sessions by deadline, in milliseconds since 1970. Only on a leader.
+    /// The sessions grouped by when they will expire, as (milliseconds since 1970, session ids). Filled only
+    /// on the leader.
     pub expiries: Vec<(i64, Vec<i64>)>,
     /// All sessions with their timeouts.
     pub session_ids: Vec<(i64, Duration)>,
@@ -106,34 +107,38 @@ pub(crate) struct FourLetterReport {
     pub watched: Vec<(String, Vec<i64>)>,
     /// The keys and values that `conf` shows.
     pub settings: Vec<(&'static str, String)>,
-    /// The servers of an ensemble, a line each, and the version.
+    /// The text of the ensemble's configuration, as `conf` shows it: a line for each server, and the
+    /// configuration's version. Empty on a standalone server.
     pub membership: String,
     pub trace_mask: i64,
     pub auth_failures: u64,
-    /// Bytes of the replies to clients.
+    /// The last, smallest and largest size of a reply to a client, in bytes.
     pub replies: BufferStats,
-    /// Bytes of the files of snapshots, and of those of votes.
+    /// The total size of the snapshot files, and that of the files of the Paxos log, in bytes. `dirs` shows
+    /// them as `datadir_size` and `logdir_size`.
     pub file_bytes: (u64, u64),
     /// The tree's approximate memory use, and the memory that this server has (0 if unknown).
     pub tree_bytes: u64,
     pub memory_bytes: u64,
     /// The leader's ballot.
     pub ballot: String,
-    /// The highest slot up to which this server knows that all values are chosen. The slots after `applied`
-    /// are still being fetched.
+    /// The highest slot (position in the Paxos log) up to which this server knows that all values are chosen.
+    /// The values of the slots after `applied` are still being fetched.
     pub chosen_upto: u64,
     pub applied: u64,
-    /// The remaining time of the lease, on a leader.
+    /// On the leader: how much longer its lease lasts, during which no other server can be elected.
     pub lease_left: Option<Duration>,
     pub voters: usize,
-    /// The leader's view of the members.
+    /// On the leader: how long each member of the ensemble has been silent, and how far it lags.
     pub members: Vec<MemberHealth>,
     /// The id and zone of each member that has a zone.
     pub zones: Vec<(u16, String)>,
-    /// The entries of `--servers` that belong to another ensemble, and the others that have not joined.
+    /// The servers in this server's `--servers` option that turned out to belong to another ensemble.
+    /// `not_joined` has the other listed servers that are not members yet.
     pub in_other_ensembles: Vec<String>,
     pub not_joined: Vec<String>,
-    /// The members that report closed ports or slow lookups, each with its list as JSON.
+    /// The members that report a network problem: a peer's closed port, or slow DNS lookups. Each item is the
+    /// member's id, and its list of problems as JSON.
     pub network_problems: Vec<(u16, String)>,
     /// Figures about the followers; `None` unless this server leads.
     pub following: Option<FollowerStats>,
@@ -196,7 +201,8 @@ pub(crate) struct ConnectionReport {
 pub(crate) struct LastOperation {
     /// ZooKeeper's abbreviation of the operation.
     pub operation: &'static str,
-    /// The last non-negative xid, or -1.
+    /// The xid of the client's last request, not counting pings and other requests with a fixed negative xid.
+    /// -1 before the first.
     pub xid: i64,
     pub zxid: i64,
     /// The time of the reply, in milliseconds since 1970.
@@ -227,7 +233,7 @@ impl Default for LastOperation {
 impl LastOperation {
     pub fn note(&mut self, op: i32, xid: i32, zxid: i64, at_ms: i64, took: Duration) {
         self.operation = operation(op);
-        // Pings and the like have fixed negative xids.
+        // Keep the previous xid for pings and similar requests, which have fixed negative xids.
         if xid >= 0 {
             self.xid = xid.into();
         }
@@ -488,7 +494,8 @@ fn environment() -> String {
 fn dump(report: &FourLetterReport) -> String {
     let mut text = "SessionTracker dump:\n".to_owned();
     if report.expiries.is_empty() && !report.session_ids.is_empty() {
-        // Only the leader knows the sessions' deadlines.
+        // Only the leader knows when the sessions will expire, so any other server lists the sessions with
+        // their timeouts instead.
         let _ = writeln!(text, "Global Sessions({}):", report.session_ids.len());
         for (session, timeout) in &report.session_ids {
             let _ = writeln!(text, "0x{session:x}\t{}ms", timeout.as_millis());
@@ -511,7 +518,9 @@ fn dump(report: &FourLetterReport) -> String {
         }
     }
 
-    // A silent connection ends with its session, so each is shown as an expiry set of its own.
+    // ZooKeeper lists connections in sets by their expiry time. Here an idle connection has no timer of its
+    // own, and ends when its session expires. So each connection is shown as a set of one, with the time of
+    // its last activity plus its session timeout.
     let count = report.clients.len();
     let _ = writeln!(text, "Connections dump:\nConnections Sets ({count})/({count}):");
     for client in &report.clients {

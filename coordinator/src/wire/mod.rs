@@ -4,7 +4,7 @@
 //! | file | job |
 //! |---|---|
 //! | `request` | turns writes into commands of the tree, and evaluates reads |
-//! | `access` | what a client may request in mode `required` |
+//! | `access` | what a client may request when the security mode `required` makes clients log in |
 //! | `outbox` | the bounded queue of frames for one client |
 //! | `four_letter` | the texts of four-letter words |
 

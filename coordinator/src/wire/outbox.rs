@@ -1,9 +1,10 @@
-//! The frames that wait to be sent to one client, in the order in which the driver queued them.
+//! The frames that wait to be sent to one client, in the order in which the driver (the task that runs Paxos
+//! and the tree) queued them.
 //!
 //! The driver never waits for a client. Instead, the server stops reading the requests of a client that reads
-//! slowly ([`ClientOutbox::wait_for_capacity`]). The client is disconnected when its backlog exceeds
-//! [`BYTES_MAX`], or when its backlog is large and all backlogs together exceed [`BYTES_ALL`]. The session
-//! survives the disconnect.
+//! slowly ([`ClientOutbox::wait_for_capacity`]). The client is disconnected when its unsent bytes exceed
+//! [`BYTES_MAX`], or when they exceed `BYTES_THROTTLE` while those of all clients together exceed
+//! [`BYTES_ALL`]. The session survives the disconnect.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
@@ -16,12 +17,13 @@ use tokio::sync::Notify;
 const OUTSTANDING_MAX: usize = 1000;
 /// With this many unsent bytes, the client's socket isn't read.
 const BYTES_THROTTLE: usize = 1 << 20;
-/// With more unsent bytes, the client is disconnected.
+/// A client with more unsent bytes than this is disconnected.
 const BYTES_MAX: usize = 64 << 20;
-/// With more unsent bytes in total, clients above [`BYTES_THROTTLE`] are disconnected. A quarter of the
-/// memory limit applies if that is less.
+/// While the unsent bytes of all clients together exceed this, any client with more than [`BYTES_THROTTLE`]
+/// is disconnected. A quarter of the process's memory limit applies instead if that is less.
 const BYTES_ALL: usize = 1 << 30;
-/// The most bytes that the driver writes to a socket itself.
+/// The most queued bytes that `flush_directly` writes to the socket on the caller's task. More bytes are left
+/// to the connection's sending task.
 const BYTES_DIRECT: usize = 4 << 10;
 
 /// The calls on a client's socket that never wait.
@@ -29,8 +31,8 @@ pub(crate) trait NonBlockingSocket: Send + Sync {
     /// Writes a prefix of `frames`, possibly empty, and returns its length.
     fn try_send(&self, frames: &[u8]) -> usize;
 
-    /// Sends TCP's acknowledgement now. Until then, a client with Nagle's algorithm holds its next request
-    /// back.
+    /// Sends a TCP ACK now, instead of delaying it. Until the ACK arrives, a client with Nagle's algorithm
+    /// holds its next request back.
     fn acknowledge(&self);
 }
 
@@ -44,9 +46,9 @@ pub(crate) struct ClientOutbox {
     socket: Option<Weak<dyn NonBlockingSocket>>,
     all: UnsentBytes,
     outstanding: AtomicUsize,
-    /// Wakes the sending task.
+    /// Wakes the task that writes the queued frames to the client's socket.
     sender: Notify,
-    /// Wakes the reading task.
+    /// Wakes the task that reads the client's requests, when it may read again or the connection has ended.
     reader: Notify,
 }
 
@@ -55,7 +57,8 @@ struct QueuedFrames {
     frames: BytesMut,
     /// Bytes that the sending task has taken, and may not have written yet.
     sending: usize,
-    /// Nothing more is queued, and the connection ends when all is sent.
+    /// Whether the connection is closing: no more frames are accepted, and it ends when the queued frames are
+    /// sent.
     closing: bool,
     /// The connection has ended.
     ended: bool,
@@ -64,7 +67,7 @@ struct QueuedFrames {
 }
 
 impl ClientOutbox {
-    /// An outbox that counts its unsent bytes in `all`.
+    /// An empty queue for one client. Its unsent bytes are also added to `all`, the total of all clients.
     pub fn new(all: UnsentBytes) -> Self {
         Self {
             state: Mutex::default(),
@@ -105,13 +108,14 @@ impl ClientOutbox {
         }
     }
 
-    /// Wakes the sending task.
+    /// Wakes the task that writes the queued frames to the client's socket.
     pub fn flush(&self) {
         self.sender.notify_one();
     }
 
-    /// As [`ClientOutbox::flush`], but writes a small backlog directly to the socket if the sending task is
-    /// idle.
+    /// Sends the queued frames, as [`ClientOutbox::flush`] does. But if there are at most `BYTES_DIRECT`
+    /// bytes and the connection's sending task is idle, writes them to the socket right here, which saves
+    /// waking that task.
     pub fn flush_directly(&self) {
         let mut state = self.state.lock();
         let is_direct =
@@ -123,7 +127,7 @@ impl ClientOutbox {
         }
 
         if state.frames.is_empty() {
-            // An idle connection keeps no buffer.
+            // Everything is sent, so free the buffer: an idle connection should hold no memory.
             state.frames = BytesMut::new();
         } else {
             self.flush();
@@ -175,12 +179,14 @@ impl ClientOutbox {
         self.outstanding.load(Ordering::Relaxed)
     }
 
-    /// Waits for frames to send, and takes them. `None` at the end.
+    /// Waits for frames to send, and takes them. `None` once the connection has ended, or is closing and has
+    /// nothing left to send.
     pub async fn next(&self) -> Option<BytesMut> {
         loop {
             {
                 let mut state = self.state.lock();
-                // The caller has sent the frames that it took before.
+                // A new call means that the caller has sent the frames from the previous call, so subtract
+                // them from the total of unsent bytes.
                 self.all.fetch_sub(std::mem::take(&mut state.sending), Ordering::Relaxed);
 
                 if state.ended {

@@ -1,5 +1,5 @@
-//! Classifies requests, turns writes into commands of the tree, and evaluates reads. Pure: the driver decides
-//! when each request is processed.
+//! Classifies requests, turns writes into commands of the tree, and evaluates reads. Pure: the driver (the
+//! task that runs Paxos and the tree) decides when each request is processed.
 //!
 //! Source: ZooKeeper 3.9's `FinalRequestProcessor`.
 
@@ -28,10 +28,10 @@ use crate::watches::{ConnectionId, TooManyWatches, WatchKind, ZkWatchManager};
 const MODE_PERSISTENT: i32 = 0;
 /// addWatch's mode of a persistent watch of a whole subtree.
 const MODE_RECURSIVE: i32 = 1;
-/// The most identities of one connection.
+/// The most authenticated identities, as from `addauth`, that one connection may have.
 const IDENTITIES_MAX: usize = 64;
-/// The most bytes of a connection's identities. The identities are copied into each of the connection's
-/// writes, and a small request must not become a large entry.
+/// The most bytes of a connection's identities. The identities are copied into the log entry of each of the
+/// connection's writes, and a small request must not become a large entry.
 const IDENTITIES_BYTES_MAX: usize = 4 << 10;
 /// The most bytes of data and names in the reply to a multiRead. ZooKeeper has no limit, but its Java client
 /// never accepted more by default, and a short request can name a large node thousands of times.
@@ -44,20 +44,22 @@ pub(crate) struct ClientTransport {
     pub is_tls: bool,
     /// Whether the client is a broker, and so is served before other clients.
     pub is_broker: bool,
-    /// The holder of the client's certificate.
+    /// Whom the client's TLS certificate identifies, such as a server of this cluster. `None` without a
+    /// trusted certificate.
     pub subject: Option<Subject>,
-    /// That certificate's subject as Java writes it, or empty.
+    /// The subject name in the client's TLS certificate, formatted as Java does. Empty without a certificate.
     pub distinguished_name: String,
 }
 
-/// The server's settings that travel with a write, so that all replicas apply it alike.
+/// The receiving server's settings for turning a write into a log entry. Those that affect the outcome are
+/// stored in the entry, so that all replicas apply it alike.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WriteRules {
     /// Whether hard quotas are enforced on the write.
     pub quotas_bind: bool,
     /// Whether the write's ACLs may use the schemes `sasl` and `x509`.
     pub login_schemes: bool,
-    /// The longest entry that the ledger takes.
+    /// The longest entry, in bytes, that the ledger (the Paxos log on disk) accepts.
     pub entry_bytes_max: usize,
 }
 
@@ -67,15 +69,17 @@ pub(crate) struct IncomingZkRequest {
     pub header: RequestHeader,
     pub request: Result<Request, JuteError>,
     pub at: Instant,
-    /// The request's share of the memory budget, returned with its response.
+    /// The request's reservation in the process's memory budget for requests. It is released when the
+    /// response is ready.
     pub permit: Option<Permit>,
 }
 
 /// A client's request, classified by how the server handles it.
 pub(crate) enum ClassifiedRequest {
-    /// A ping, which bypasses the order of requests.
+    /// A ping. Unlike other requests, it doesn't wait for the replies to the client's earlier requests.
     Ping,
-    /// A command, as an entry to be proposed; `last` ends the connection.
+    /// A write or a session's close. `entry` is the encoded command to propose to the replicated log, and
+    /// `shape` says how to build the reply. With `last`, the connection is closed after the reply.
     Command { entry: Bytes, shape: ReplyShape, last: bool },
     /// An `addauth`.
     Auth { scheme: String, auth: Bytes },
@@ -85,20 +89,23 @@ pub(crate) enum ClassifiedRequest {
     Reconfig(ReconfigRequest),
     /// A read, which is evaluated on the local tree.
     Read(Request),
-    /// The connection ends without a response.
+    /// An authentication request that can't be decoded. The connection is closed without a response.
     Malformed,
-    /// Fails with this code; `last` ends the connection.
+    /// A request that fails with the error `code`, without entering the replicated log. With `last`, the
+    /// connection is closed after the reply.
     Rejected { code: ErrorCode, last: bool },
 }
 
 /// The form of a write's reply, which depends on the requested operation.
 pub(crate) struct ReplyShape {
     op: i32,
-    /// The operations of a multi's parts.
+    /// For a multi, the opcode of each of its operations. Otherwise empty.
     parts: Vec<i32>,
 }
 
-/// Classifies a request with the operation `code`. A command gets this stamp and these rules.
+/// Decides how the server handles a request with the opcode `code`. A write is encoded as a log entry, with
+/// the client's identities `ids`, the server's `rules`, and `stamp`: the connection id and sequence number by
+/// which the tree drops duplicates.
 pub(crate) fn classify(
     code: i32,
     request: Result<Request, JuteError>,
@@ -111,7 +118,8 @@ pub(crate) fn classify(
     let request = match request {
         Ok(request) => request,
         Err(JuteError::UnknownOperation { .. }) => return unimplemented,
-        // A check is unimplemented outside a multi, whatever its body.
+        // As in ZooKeeper, a `check` outside a multi fails as unimplemented, even if its body can't be
+        // decoded.
         Err(_) if code == op::CHECK => return unimplemented,
         // A malformed authentication ends the connection.
         Err(_) if matches!(code, op::AUTH | op::SASL) => return ClassifiedRequest::Malformed,
@@ -152,7 +160,7 @@ pub(crate) fn classify(
                 identities,
             });
         }
-        // One unreadable part fails the whole multi.
+        // If ZooKeeper couldn't decode one of the operations, the whole multi fails with a marshalling error.
         Request::Multi(parts) if parts.iter().any(is_unreadable) => {
             TreeWrite::Rejected(ErrorCode::MARSHALLING_ERROR)
         }
@@ -173,7 +181,8 @@ pub(crate) fn classify(
     }
     let entry = TreeCommand::Write { session, stamp, ids, write }.encode();
     if entry.len() > rules.entry_bytes_max {
-        // The operator may allow frames that are longer than a ledger entry.
+        // Reject a write that is too long for the replicated log. That can happen because the operator may
+        // set the limit on request frames above the limit on log entries.
         return ClassifiedRequest::Rejected { code: ErrorCode::MARSHALLING_ERROR, last: false };
     }
     ClassifiedRequest::Command { entry, shape, last: false }
@@ -184,7 +193,8 @@ fn is_unreadable(part: &Request) -> bool {
     matches!(part, Request::Create(create) if create.ttl_ms.is_none() && !(0..=4).contains(&create.flags))
 }
 
-/// A part of a multi as ZooKeeper reads it: only the flags decide the kind of a create.
+/// An operation of a multi as ZooKeeper interprets it: a create's flags, not its opcode, decide whether the
+/// node is a container, a TTL node or an ordinary node.
 fn normalized(part: Request) -> Request {
     match part {
         Request::Create(create) => Request::Create(match create.flags {
@@ -200,7 +210,8 @@ fn normalized(part: Request) -> Request {
 /// The tree's form of one write. Unknown create flags are rejected.
 fn write_of(request: Request) -> TreeWrite {
     match request {
-        // This operation creates a container whatever its flags, unless they say sequential.
+        // As in ZooKeeper, `createContainer` creates a container even if its flags say persistent or
+        // ephemeral. Sequential flags are rejected.
         Request::Create(Create { op: op::CREATE_CONTAINER, path, data, acl, flags: 0 | 1, .. }) => {
             TreeWrite::Create { path, data, acl, kind: CreateKind::Container }
         }
@@ -250,7 +261,8 @@ pub(crate) fn write_reply(
     })
 }
 
-/// The identities that the credentials prove.
+/// The identities that a client gains by an `addauth` with this `scheme` and the credentials `auth`. A digest
+/// that equals `super_digest` also grants the `super` identity.
 pub(crate) fn prove(scheme: &str, auth: &[u8], super_digest: Option<&str>) -> Result<Vec<Id>, ErrorCode> {
     let id = |scheme: &str, id: String| Id { scheme: scheme.to_owned(), id };
     match scheme {
@@ -266,13 +278,14 @@ pub(crate) fn prove(scheme: &str, auth: &[u8], super_digest: Option<&str>) -> Re
             proved.push(id("digest", digest));
             Ok(proved)
         }
-        // The connection has its address as an identity already, and can't claim another.
+        // `addauth ip` succeeds but adds nothing: the connection already has its own address as an identity,
+        // and can't claim another.
         "ip" => Ok(Vec::new()),
         _ => Err(ErrorCode::AUTH_FAILED),
     }
 }
 
-/// A connection's identities and those that it has proved now.
+/// A connection's identities after an authentication: its `own`, and the newly `proved`.
 ///
 /// # Errors
 /// `AUTH_FAILED` when they are too many or too long.
@@ -291,7 +304,8 @@ pub(crate) struct TreeReader<'a> {
     pub connection: ConnectionId,
     pub session: SessionId,
     pub ids: &'a [Id],
-    /// Events to be sent before the reply.
+    /// The watch events that a reconnecting client has missed, which `setWatches` finds. They are to be sent
+    /// before the reply.
     pub missed: Vec<WatchEvent>,
 }
 
@@ -315,7 +329,8 @@ impl TreeReader<'_> {
             Request::Exists { path, .. } if path.contains('\0') => Err(ErrorCode::BAD_ARGUMENTS),
             Request::Exists { path, watch } => {
                 let found = self.tree.exists(&path, self.ids);
-                // A watch on a missing node fires at its creation.
+                // `exists` also sets its watch if the node is missing. That watch fires when the node is
+                // created.
                 if found.is_ok() || found == Err(ErrorCode::NO_NODE) {
                     self.watch(watch, WatchKind::Data, &path)?;
                 }
@@ -355,7 +370,8 @@ impl TreeReader<'_> {
                 let kind = match mode {
                     MODE_PERSISTENT => WatchKind::Persistent,
                     MODE_RECURSIVE => WatchKind::Recursive,
-                    // ZooKeeper detects this while it decodes the request.
+                    // An unknown mode is a marshalling error, because ZooKeeper detects it while decoding the
+                    // request.
                     _ => return Err(ErrorCode::MARSHALLING_ERROR),
                 };
                 self.watch(true, kind, &path)?;
@@ -400,7 +416,8 @@ impl TreeReader<'_> {
         Ok(Reply::Parts(replies))
     }
 
-    /// A multiRead sets no watches, whatever its parts request.
+    /// Evaluates one operation of a multiRead. As in ZooKeeper, no watch is set, even if the operation
+    /// requests one.
     fn read_part(&mut self, part: Request) -> PartReply {
         let part = match part {
             Request::GetData { path, .. } => Request::GetData { path, watch: false },
@@ -457,7 +474,8 @@ impl TreeReader<'_> {
         Ok(())
     }
 
-    /// Queues an event unless the client may not read its node, as for the events of live watches.
+    /// Queues a watch event that a reconnecting client has missed, unless the client may not read the node.
+    /// Events of ordinary watches are filtered in the same way.
     fn missed(&mut self, event: EventType, path: String) {
         if self.tree.exists(&path, self.ids) == Err(ErrorCode::NO_AUTH) {
             return;
