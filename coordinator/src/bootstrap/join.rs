@@ -19,10 +19,12 @@ use crate::peer::handshake::{PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::listener::PeerListenerContext;
 use crate::peer::send_request;
 
-/// Joins under a new id in place of the member `former`, and then moves the old files aside.
+/// Joins the ensemble under a new server id in place of the member `former`, whose data is unusable. Then
+/// moves that member's files to the subdirectory `aside/`, so that the server starts empty.
 ///
-/// That loses nothing: a majority has chosen the admission while the former id was silent, so that majority
-/// holds all that was ever chosen. Without such a majority the files stay, for `loggos coordinator recover`.
+/// Moving the files loses nothing: a majority has agreed to admit the new id while the former id was silent,
+/// so that majority holds all that was ever chosen. Without such a majority the files stay in place, for
+/// `loggos coordinator recover`.
 pub(crate) async fn rejoin(
     shared: &PeerListenerContext,
     options: &CoordinatorOptions,
@@ -39,8 +41,8 @@ pub(crate) async fn rejoin(
     let path = dir.to_owned();
     on_disk(dir, move || {
         let disk: Arc<dyn Disk> = Arc::new(FsDisk);
-        // After a crash from here on, the `members` file keeps the emptied directory from founding a new
-        // ensemble.
+        // Store the `members` file first. If the server crashes after its other files were moved away, that
+        // file shows that the directory belongs to an ensemble, so the server doesn't found a new one.
         store_last_membership(&disk, &path, identity.of_engine(), &identity.entry)?;
         let moved_to = aside::set_aside(&disk, &path)?;
 
@@ -89,7 +91,8 @@ impl Joiner<'_> {
         }
     }
 
-    /// Retries until the ensemble of `former`, or one that was recovered from it, has admitted this server.
+    /// Retries the join until this server has a new id in the ensemble of its `former` identity, or in the
+    /// ensemble that `loggos coordinator recover` has made to replace that ensemble.
     async fn join_anew(
         &mut self,
         options: &CoordinatorOptions,
@@ -101,18 +104,20 @@ impl Joiner<'_> {
         let mut named: BTreeSet<String> = all.cloned().collect();
 
         let is_superseded = matches!(unusable.cause, UnusableCause::Superseded);
-        // Ids are assigned in order, so a membership whose `next_id` isn't above the former id predates this
-        // server. An ensemble that a recovery has replaced must not be joined again.
+        // Whether a peer belongs to the ensemble that this server may rejoin. Ids are assigned in order, so a
+        // membership whose `next_id` isn't above the former id predates this server, and doesn't count. Nor
+        // does an ensemble that `loggos coordinator recover` has replaced.
         let is_own_ensemble = |info: &ServerInfo| {
             info.ensemble == former.ensemble && info.config.next_id > former.server && !is_superseded
         };
 
-        // Use a new token. The old token would get the former id back, whose votes this directory may have
-        // lost.
+        // The ensemble assigns one server id per random token, so draw a new token. The old token would get
+        // the former id back, whose votes this directory may have lost.
         let token = rand::random_range(1..=u64::MAX);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
-            // Servers that connect to this server lead to the ensemble, even if all known names are outdated.
+            // Also poll the peers that have connected to this server, because all peer addresses that this
+            // server has stored or was configured with may be outdated.
             let callers = BTreeSet::from_iter(self.shared.calls.addresses());
             let contacts: Vec<String> = named.union(&callers).cloned().collect();
             let infos = self.poll_all(&contacts).await;
@@ -120,9 +125,10 @@ impl Joiner<'_> {
             let responses =
                 || contacts.iter().zip(&infos).filter_map(|(at, info)| Some((at, info.as_ref()?)));
 
-            // Prefer a recovered ensemble to the ensemble that it replaces, then the membership with the
-            // latest admission, then a configured name to a caller's address, then the leader, to save a
-            // redirect.
+            // Choose the peer to join through. Prefer, in this order: an ensemble made by
+            // `loggos coordinator recover` to the ensemble that it replaces; the membership with the highest
+            // `next_id`; a stored or configured address to that of an incoming connection; the leader, to
+            // save a redirect.
             let serving = responses()
                 .filter(|(_, info)| !info.leader.is_none())
                 .filter(|(_, info)| is_own_ensemble(info) || info.ensemble.succeeds(former.ensemble))
@@ -160,7 +166,8 @@ impl Joiner<'_> {
                 });
             }
 
-            // By joining under its former name, this server inherits its former vote, even if it has also
+            // Prefer to join under this server's former peer address. The leader gives a voter's vote to a
+            // new server at that voter's address, so this server gets its vote back, even if it has also
             // moved.
             let own = responses()
                 .find(|(name, info)| info.boot == self.info.boot && named.contains(*name))
@@ -176,8 +183,8 @@ impl Joiner<'_> {
         }
     }
 
-    /// The name under which to join the ensemble that the server at `target` has described in `ensemble`;
-    /// `None` if it is too early to tell.
+    /// The name (peer address, `host:port`) under which to join the ensemble that the server at `target` has
+    /// described in `ensemble`; `None` if it is too early to tell.
     ///
     /// A server that joins under a member's name replaces that member. The choices, in order: a member's name
     /// that leads to this process, `preferred` unless another server responds there, `--peer-advertise`, and
@@ -215,8 +222,9 @@ impl Joiner<'_> {
             finder.check_given_name(given).await?;
         }
 
-        // A member's name that leads to this process is a predecessor's, and is inherited even if the
-        // operator has spelled this server's name differently.
+        // If a member's peer address now leads to this process, this server is that member's replacement.
+        // Join under that address as the membership spells it, even if the operator has spelled it
+        // differently.
         let mut names: Vec<String> = members.iter().map(|member| member.peer.clone()).collect();
         names.sort_by_key(|name| Some(name) != self.listening.given_name.as_ref().or(preferred));
         if let Some(inherited) = finder.first_own(names).await {
@@ -248,7 +256,8 @@ impl Joiner<'_> {
     pub(super) async fn request_join(&mut self, target: &str, member: EnsembleMember) {
         let request = PeerRequest::Change(MembershipChange::Join { member });
         let mut at = target.to_owned();
-        // The server that a redirect names may have lost the leadership since.
+        // Follow more than one redirect, because the server that a redirect names may have lost the
+        // leadership since.
         for _ in 0..3 {
             match send_request(self.trust, &at, None, &request).await {
                 Ok((PeerResponse::Redirect(leader), _)) if !leader.is_empty() => at = leader,
@@ -266,15 +275,17 @@ impl Joiner<'_> {
     }
 }
 
-/// The standing of the server that had the id `former`, and now joins `config` as `name`. Joining again must
-/// not undo an operator's removal, so a removed server is `Dismissed`, and isn't promoted automatically.
+/// Decides whether the server that had the id `former`, and now joins `config` at the peer address `name`,
+/// may get a vote automatically. Joining again must not undo an operator's removal, so a removed server is
+/// `Dismissed`, and isn't promoted automatically.
 fn standing(config: &EnsembleConfig, former: ServerId, name: &str) -> VoteProvenance {
     let namesake = config.members.iter().find(|member| member.peer == name);
     let is_dismissed = match namesake.or_else(|| config.member(former)) {
-        // A dismissal is inherited, unless an operator has given the predecessor a vote since.
+        // The member that this server replaces was `Dismissed` (barred from automatic promotion). This server
+        // is barred too, unless an operator has given that member a vote since.
         Some(predecessor) => predecessor.standing == VoteProvenance::Dismissed && !predecessor.role.votes(),
-        // The former id was removed. The leader records its automatic replacements, so any other removal was
-        // an operator's.
+        // The former id is no longer a member. The membership lists the ids that a leader has removed
+        // automatically, so an id that isn't listed was removed by an operator.
         None => !config.has_replaced(former),
     };
     if is_dismissed { VoteProvenance::Dismissed } else { VoteProvenance::Ordinary }

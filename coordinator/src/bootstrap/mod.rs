@@ -9,7 +9,7 @@
 //! assigned to tokens, so a server that has lost its disk joins under a new id. With `--servers`, the first
 //! listed server forms the ensemble once all others have responded that they are empty and have the same
 //! list. A server that learns of an existing ensemble never forms another. If a server has an imported tree
-//! (a `seed`), all full servers must have that tree first.
+//! (a `seed`), all servers except witnesses (which hold no tree) must have that tree first.
 
 mod join;
 pub(crate) mod own_name;
@@ -49,13 +49,14 @@ pub(crate) struct ListenAddresses {
     /// The name from `--peer-advertise`, if any.
     pub given_name: Option<String>,
     pub bulk: SocketAddr,
-    /// The client address; `None` on a witness.
+    /// The client address; `None` on a witness, which only votes and serves no clients.
     pub client: Option<SocketAddr>,
     pub zone: String,
 }
 
 impl ListenAddresses {
-    /// This server as a member; `peer` is where the others reach it.
+    /// This server's record for the membership, still without an id. `peer` is the address at which the
+    /// others reach this server, and `token` is the random number that identifies its data directory.
     pub fn member(&self, peer: String, token: u64) -> EnsembleMember {
         let host = address::host(&peer);
         let client = self.client.map(|client| advertised(host, client)).unwrap_or_default();
@@ -70,18 +71,20 @@ impl ListenAddresses {
         self.client.is_none()
     }
 
-    /// The name of a standalone server, which has no peer to tell it how it is reached.
+    /// The peer address (`host:port`) of a standalone server: `--peer-advertise`, or else derived from the
+    /// listen address and host name, since no peer can tell the server how it is reached.
     fn lone_name(&self) -> String {
         self.given_name.clone().unwrap_or_else(|| advertised(&own_name::host_name(), self.peer))
     }
 
-    /// This server's description for its peers, before it serves. If the client address has no host, the peer
-    /// fills that in.
+    /// The description that this server gives to peers while it is still starting. If the client address has
+    /// no host, the peer adds the host at which it has reached this server.
     pub fn info(&self, options: &CoordinatorOptions, identity: &StoredServerIdentity) -> ServerInfo {
         ServerInfo {
             boot: rand::random(),
             token: identity.token,
-            // A member that is still reading its ledger must not look like the founder of a second ensemble.
+            // Report the stored ensemble id already during startup. Otherwise the peers would take a member
+            // that is still reading its log for an empty server, with which they may form a second ensemble.
             ensemble: identity.ensemble,
             servers: options.servers.clone(),
             bulk_port: self.bulk.port(),
@@ -139,13 +142,14 @@ pub(crate) async fn ensure_member(
     let seed = joiner.seed;
     let path = dir.to_owned();
     let store = move || {
-        // After a crash before the identity is stored, the next start installs the seed again.
+        // Install the seed (an imported tree) as the first snapshot before storing the identity. After a
+        // crash in between, the server is no member yet, and the next start installs the seed again.
         if let Some(seed) = &seed {
             seed.install(&path, &identity.founding)?;
         }
         file.store(StoredServerIdentity { incarnation, token, ..identity })?;
 
-        // The seed is now the ledger's first snapshot, so the seed file is no longer needed.
+        // The seed (imported tree) is now the ledger's first snapshot, so the seed file is no longer needed.
         if seed.is_some() {
             remove_seed(&FsDisk, &path)?;
         }
@@ -206,7 +210,8 @@ impl<'a> Joiner<'a> {
         }
     }
 
-    /// In mode `required` a server trusts no peer before it has the secret.
+    /// Waits until this server has the cluster secret, if the security mode is `required`. In that mode a
+    /// server trusts no peer before it has the secret.
     async fn wait_for_secret(&mut self) {
         let since = Instant::now();
         while self.trust.mode() == Mode::Required && self.trust.credentials().is_none() {
@@ -239,7 +244,9 @@ impl<'a> Joiner<'a> {
                     return Ok(identity);
                 }
                 if self.seed.is_some() {
-                    // A member that is still starting doesn't know the tokens yet.
+                    // This server would have to join an existing ensemble, and lose its imported tree. Don't
+                    // fail yet if the peer reports no members: that peer is still starting, and may yet list
+                    // this server as a founder.
                     if !formed.config.members.is_empty() {
                         return Err(CoordinatorError::ImportedTree { path: seed_path(self.dir) });
                     }
@@ -321,8 +328,8 @@ impl<'a> Joiner<'a> {
             (Instant::now(), format!("{why}{cause}"))
         });
 
-        // Include the secret exchange's problem, which the exchange logs by itself: a different secret, for
-        // instance, is why the requests here fail.
+        // Add the last error of the task that shares the cluster secret, because that error may explain the
+        // wait. For instance, all requests here fail if a peer has a different secret.
         let reason = match self.shared.exchange.problem() {
             Some(problem) => format!("{NO_MEMBER_YET}: {problem}; {logged}"),
             None => format!("{NO_MEMBER_YET}: {logged}"),
@@ -370,14 +377,15 @@ fn formed<'a>(servers: &'a [String], infos: &'a [Option<ServerInfo>]) -> Option<
         .min_by_key(|(_, info)| info.leader.is_none())
 }
 
-/// The seed with the highest zxid, and a server that has it.
+/// Among the servers' seeds (imported trees), the one with the highest zxid, and a server that has it.
 fn newest_seed<'a>(servers: &'a [String], infos: &[Option<ServerInfo>]) -> Option<(&'a str, SeedId)> {
     let seeds =
         servers.iter().zip(infos).filter_map(|(server, info)| Some((server.as_str(), info.as_ref()?.seed?)));
     seeds.max_by_key(|(_, id)| id.zxid)
 }
 
-/// This directory's identity in the ensemble of `info`, if that ensemble has assigned an id to `token`.
+/// The identity to store in this data directory, if the membership in a peer's `info` has a member with
+/// `token`, the random number by which this directory has asked for a server id.
 fn adopted(info: &ServerInfo, token: u64) -> Option<StoredServerIdentity> {
     let member = info.config.members.iter().find(|member| member.token == token)?;
     Some(StoredServerIdentity {

@@ -21,20 +21,21 @@ use crate::peer::exchange::request_data;
 use crate::peer::handshake::{HostResolution, PeerRequest, PeerResponse, ServerInfo};
 use crate::peer::send_request;
 
-/// How long a restarting server waits for each name that it probes. DNS often lags, and other machines may be
-/// down.
+/// How long a restarting server waits for a response from each peer address that it tries while it looks for
+/// its own. DNS often lags, and other machines may be down.
 const RESTART_TIMEOUT: Duration = Duration::from_millis(300);
 /// A probe without a timeout beyond that of the request itself.
 const NO_TIMEOUT: Duration = Duration::MAX;
 
-/// Which server responds at a probed name.
+/// Which server responds when this server connects to a peer address (`host:port`).
 pub(super) enum NameProbeResult {
     ThisServer,
     Another(Box<ServerInfo>),
     Nobody,
 }
 
-/// Finds this server's name by probing candidates. The server's peer port must already be open.
+/// Finds the peer address (`host:port`) at which the others reach this server, by connecting to candidates
+/// and checking who responds. The server's peer port must already be open.
 pub(crate) struct NameFinder<'a> {
     pub trust: &'a Trust,
     pub listening: &'a ListenAddresses,
@@ -42,7 +43,8 @@ pub(crate) struct NameFinder<'a> {
 }
 
 impl NameFinder<'_> {
-    /// The name that a member of `config` announces at this start.
+    /// The peer address (`host:port`) that this server, a restarting member of `config`, announces to its
+    /// peers.
     pub async fn of_member(
         &self,
         identity: &StoredServerIdentity,
@@ -72,7 +74,8 @@ impl NameFinder<'_> {
                 return Ok(name);
             }
             if listed.is_empty() {
-                // Keep the recorded name anyway: a port mapping may work only from outside.
+                // No address that was tried leads to this server. Keep the address from the membership
+                // anyway, since a port mapping may work only from outside.
                 tracing::warn!(
                     name = own.peer,
                     "this server's name doesn't lead to it: mend that DNS entry, or restart with --peer-advertise"
@@ -119,10 +122,12 @@ impl NameFinder<'_> {
         Ok(())
     }
 
-    /// This server's entry in a `--servers` list that contains its `recorded` name. The entry may be a
-    /// different name, if two machines have swapped names.
+    /// This server's entry in the `--servers` list `listed`. The list contains `recorded`, this server's
+    /// address in the membership, but the result may be another entry if two machines have swapped names.
     async fn entry_in(&self, listed: &[String], recorded: &str) -> String {
-        // While DNS lags, another server's name can lead to an IP address that this machine has taken over.
+        // If `recorded` has this machine's host name, keep it without probing the list. While DNS lags,
+        // another server's name can lead to an IP address that this machine has taken over, and mislead the
+        // probe.
         if self.is_named_after_this_machine(recorded) {
             return recorded.to_owned();
         }
@@ -137,7 +142,8 @@ impl NameFinder<'_> {
         })
     }
 
-    /// Searches for a member's name when neither `--peer-advertise` nor `--servers` settles it.
+    /// Searches for the peer address at which the others reach this server, the member `own`, when neither
+    /// `--peer-advertise` nor `--servers` determines it. `None` if no address is found.
     async fn search(
         &self,
         own: &EnsembleMember,
@@ -167,7 +173,8 @@ impl NameFinder<'_> {
         self.after_move(own, config).await
     }
 
-    /// A new name for a member whose recorded name no longer leads to it.
+    /// Finds a new peer address for this server, the member `own`, whose address in the membership no longer
+    /// leads to it: the same host with the current port, or else the address that another member sees.
     async fn after_move(&self, own: &EnsembleMember, config: &EnsembleConfig) -> Option<String> {
         let at_new_port = address::with_port(&own.peer, self.listening.peer.port());
         if at_new_port != own.peer && matches!(self.probe(&at_new_port).await, NameProbeResult::ThisServer) {
@@ -188,8 +195,10 @@ impl NameFinder<'_> {
         None
     }
 
-    /// This machine's host name, if `peer` is a name too and the members resolve it. Otherwise the IP address
-    /// from which this machine reaches `peer`. `None` if `peer` doesn't respond.
+    /// This server's peer address (`host:port`) as the server at `peer` can reach it. Unless the listener is
+    /// bound to one IP address, the host is this machine's host name, if `peer` is a host name too and the
+    /// members resolve this machine's name. Otherwise it is the IP address from which this machine connects
+    /// to `peer`. `None` if `peer` doesn't respond.
     pub(super) async fn as_seen_by(&self, peer: &str, config: &EnsembleConfig) -> Option<String> {
         let listen = self.listening.peer;
         if !listen.ip().is_unspecified() {
@@ -259,8 +268,8 @@ impl NameFinder<'_> {
     }
 
     /// Whether `peer`'s DNS shows that a joiner's `--peer-advertise` is mistyped, or is a stopped member's
-    /// name. The joiner could not correct the name later, because an open ensemble sends its secret only to
-    /// that name.
+    /// name. The joiner could not correct the name later: that needs the cluster secret, which an ensemble in
+    /// security mode `open` sends only to the name under which a server has joined.
     pub(super) async fn is_mistaken(&self, name: &str, peer: &str, members: &[EnsembleMember]) -> bool {
         let (host, _) = host_and_port(name).unwrap_or_default();
         match self.resolve_at(peer, host.to_owned()).await {
