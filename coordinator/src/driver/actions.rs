@@ -20,8 +20,8 @@ impl Driver {
         let replica = &self.replica;
         match action {
             PaxosAction::Persist(write) => {
-                // Proposals are sent before the local write, so that the peers write to their disks in
-                // parallel.
+                // Send the queued proposals before starting the local write, so that the peers write to their
+                // disks in parallel.
                 self.links.flush();
                 self.storage.persist(write);
             }
@@ -70,8 +70,8 @@ impl Driver {
         }
     }
 
-    /// A witness has no tree and applies no slots, so it takes the membership from its engine, and stores the
-    /// membership for the next start.
+    /// On a witness, copies the latest membership from the Paxos engine. A witness votes but has no tree, so
+    /// it never applies a membership change from the log. Also stores the membership for the next start.
     fn update_witness_membership(&mut self) {
         let replica = &mut self.replica;
         if self.storage.is_stateless() && replica.config() != replica.engine.configs().latest().1 {
@@ -82,7 +82,8 @@ impl Driver {
         }
     }
 
-    /// Watchers can't be notified of the changes that a snapshot skips, so all clients must reconnect.
+    /// Replaces this server's tree by the snapshot of `slot` that was received from a peer. Disconnects all
+    /// clients, because their watches can't be fired for the changes that the snapshot skips.
     fn install_snapshot(&mut self, slot: Slot) {
         let Some((configs, tree)) = self.storage.take_received(slot) else {
             self.fail(DriverError::NoSnapshot(slot));
@@ -108,7 +109,8 @@ impl Driver {
 
         match value {
             SlotValue::LeaderStart { ballot, time } => {
-                // Read before `lead` replaces the tree's epoch, which is the previous leader's ballot.
+                // Note which server led before. The tree's epoch is the previous leader's ballot, which
+                // contains that server's id, so read it before `lead` overwrites it.
                 self.sessions.set_former_leader(Ballot::from_raw(replica.tree.epoch()).owner());
                 replica.tree.lead(ballot.raw(), time.raw());
             }
@@ -146,7 +148,8 @@ impl Driver {
             }
         };
 
-        // The lock-delay must be read before the entry is applied, because an expiry removes the session.
+        // If the entry expires a session, start the session's lock-delay: the time for which its ephemeral
+        // nodes outlive it. Do so before the entry is applied, which removes the session and its settings.
         self.lock_delays.before_apply(&self.replica.tree, &entry.command, || self.replica.uptime());
         let applied = self.replica.tree.apply(&entry);
         self.sessions.on_applied(&self.replica, &entry.command, &applied);

@@ -1,5 +1,6 @@
-//! Keeps the ensemble's agreed time by polling the voters' wall clocks (decision 0055). Every server polls,
-//! so that a new leader knows the time at once.
+//! Keeps the wall-clock time on which a majority of the voters agree, which is used for the timestamps of log
+//! entries, by polling the voters' wall clocks (decision 0055). Every server polls, so that a new leader
+//! knows the time at once.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,11 +22,11 @@ use crate::tree::TreeCommand;
 #[derive(Default)]
 pub(super) struct EnsembleClock {
     agreement: Agreement,
-    /// The membership whose clocks were last polled.
+    /// The membership whose servers were asked for their wall clocks in the last poll.
     config: Arc<EnsembleConfig>,
     requests: JoinSet<Option<(ServerId, i64)>>,
-    /// The servers that responded to the last poll. A response shows that the server's version can apply
-    /// [`TreeCommand::Rewind`].
+    /// The servers that responded to the last poll of their clocks. A response shows that the server's
+    /// version can apply [`TreeCommand::Rewind`].
     responders: BTreeSet<ServerId>,
 }
 
@@ -34,12 +35,13 @@ fn reading(now: ClockReadings) -> Reading {
 }
 
 impl EnsembleClock {
-    /// The ensemble's time, once a majority has agreed.
+    /// The current time in Unix milliseconds, as a majority of the voters' wall clocks have confirmed it;
+    /// `None` until a majority has agreed.
     pub fn time_ms(&self, now: ClockReadings) -> Option<i64> {
         self.agreement.reference().time(reading(now))
     }
 
-    /// The time for a new entry.
+    /// The timestamp for a new log entry, in Unix milliseconds.
     pub fn timestamp_ms(&self, now: ClockReadings) -> i64 {
         self.agreement.reference().timestamp(reading(now))
     }
@@ -76,7 +78,9 @@ impl EnsembleClock {
         }
     }
 
-    /// The entry that sets the tree's time back, if a wrong clock has put it ahead.
+    /// The `Rewind` log entry for the leader to propose, if the tree's time (taken from its entries'
+    /// timestamps) is ahead of the time on which the voters agree, because some clock was wrong. The entry
+    /// sets the tree's time back.
     pub fn rewind(&self, replica: &TreeReplica, now: ClockReadings) -> Option<Bytes> {
         let time_ms = self.time_ms(now)?.max(self.timestamp_ms(now));
         let is_ahead = replica.tree.time_ms().saturating_sub(time_ms) > TOLERANCE_MS;
@@ -85,7 +89,8 @@ impl EnsembleClock {
             return None;
         }
 
-        // A version that doesn't know the entry would skip it as malformed, and its tree would differ.
+        // Propose `Rewind` only if all peers have responded to the clock poll, which shows that their version
+        // knows that entry. An older version would skip the entry as malformed, and its tree would differ.
         let all_can_apply_it = peers.all(|member| self.responders.contains(&member.id));
         all_can_apply_it.then(|| TreeCommand::Rewind.encode())
     }

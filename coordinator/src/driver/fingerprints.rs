@@ -3,7 +3,8 @@
 //!
 //! A fingerprint covers the zxid, the leader's ballot, and the leader's time in milliseconds. Two histories
 //! differ in these values from the slot at which they diverge. Every snapshot holds the values, so a restart
-//! loses nothing. Equal histories that lead to different trees are detected by the digests instead.
+//! loses nothing. Equal histories that lead to different trees are detected by comparing digests of the whole
+//! tree instead (`paxos::digests`).
 
 use std::collections::VecDeque;
 
@@ -11,19 +12,20 @@ use crate::paxos::ballot::Slot;
 use crate::peer::notice::HistoryPosition;
 use crate::tree::Tree;
 
-/// The tree's fingerprint after each slot that is still in the log.
+/// A checksum (fingerprint) of the tree's zxid, leader ballot and time after each slot that is still in the
+/// log. A peer with another fingerprint for the same slot has applied a different history.
 pub(super) struct HistoryFingerprints {
     first_slot: u64,
     values: VecDeque<u32>,
 }
 
 impl HistoryFingerprints {
-    /// Begins with the tree of a snapshot.
+    /// Starts the list of fingerprints with that of `tree`, which was restored from the snapshot of `slot`.
     pub fn new(slot: Slot, tree: &Tree) -> Self {
         Self { first_slot: slot.raw(), values: [fingerprint(tree)].into() }
     }
 
-    /// Records the tree after the next slot.
+    /// Records the fingerprint of `tree` right after `slot` was applied. Slots must be recorded without gaps.
     pub fn push(&mut self, slot: Slot, tree: &Tree) {
         assert_eq!(slot.raw(), self.newest().slot + 1, "I8: slots are applied without gaps");
         self.values.push_back(fingerprint(tree));
@@ -43,7 +45,8 @@ impl HistoryFingerprints {
         HistoryPosition { slot: self.first_slot + last as u64, fingerprint: self.values[last] }
     }
 
-    /// Whether this server's fingerprint for the slot of `position` is known, and differs.
+    /// Whether a peer has applied a different history: this server still has a fingerprint (a checksum of the
+    /// tree's zxid, ballot and time) for the slot in the peer's `position`, and it differs from the peer's.
     pub fn contradicts(&self, position: HistoryPosition) -> bool {
         let index = position.slot.checked_sub(self.first_slot).and_then(|index| usize::try_from(index).ok());
         index.and_then(|index| self.values.get(index)).is_some_and(|own| *own != position.fingerprint)

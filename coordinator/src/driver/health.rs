@@ -31,7 +31,8 @@ pub(super) struct HealthReports {
 }
 
 impl HealthReports {
-    /// The report to send, if this server leads others and one is due.
+    /// The report on the members' health to broadcast, if this server leads an ensemble of several servers
+    /// and the next report is due.
     pub fn tick(&mut self, replica: &TreeReplica) -> Option<PeerNotice> {
         self.goal = (replica.view.ballot, self.goal_slot(replica));
 
@@ -44,7 +45,8 @@ impl HealthReports {
         Some(PeerNotice::Health { ballot: replica.view.ballot.raw(), health: measure(replica) })
     }
 
-    /// Keeps the report of the leader at `ballot`.
+    /// Stores the report on the members' health that the leader at `ballot` has sent, unless a later leader's
+    /// report is stored already.
     pub fn on_report(&mut self, ballot: Ballot, health: EnsembleHealth) {
         if self.received.as_ref().is_none_or(|received| received.ballot <= ballot) {
             self.received = Some(ReceivedHealthReport { ballot, at: Instant::now(), health });
@@ -76,7 +78,8 @@ impl HealthReports {
     /// version sends no report, and the first report may describe this server's previous process.
     pub fn is_in_sync(&self, replica: &TreeReplica) -> bool {
         let has_reached_goal = replica.engine.status().chosen_upto >= self.goal_slot(replica);
-        // A distant learner always trails the voters, and no quorum waits for it.
+        // The leader's report, if there is one, must show this server as in sync. A member without a vote is
+        // exempt: if it is distant it always trails the voters, and no quorum waits for it.
         let is_confirmed = self.current(replica).is_none_or(|health| {
             health.member(replica.identity.server.raw()).is_some_and(|own| own.in_sync || !own.votes)
         });

@@ -18,8 +18,8 @@ use crate::peer::send_request;
 
 /// The interval between probes of listed servers that are not members, or are silent members.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
-/// A former member that doesn't respond is probed only once in this many rounds, because it may stay in
-/// `--servers` for years.
+/// A server in `--servers` that has left the ensemble and doesn't respond is probed only once in this many
+/// probe intervals, because it may stay in the list for years.
 const FORMER_MEMBER_ROUNDS: u64 = 30;
 /// A member is probed once it has been silent for this long. A shorter silence may only be a restart.
 const SILENT_MS: u64 = 5000;
@@ -30,7 +30,8 @@ enum ListedServerStatus {
     /// A server of this ensemble. A server that is still starting reports no id.
     Own(ServerId),
     OtherEnsemble,
-    /// A server that doesn't answer `Info` requests, and shares no cluster secret with this server.
+    /// A member of some ensemble that has a different cluster secret, and so doesn't answer this server's
+    /// `Info` requests.
     OtherSecret,
     /// No response, or a server that is yet to join.
     Nobody,
@@ -42,7 +43,8 @@ impl ListedServerStatus {
             return Self::Own(info.server);
         }
 
-        // After a recovery, the servers of the old ensemble join the new ensemble automatically.
+        // Don't report an ensemble as foreign if `loggos coordinator recover` has made one of the two from
+        // the other: the servers of the old ensemble join the new ensemble automatically.
         let is_related = own.succeeds(info.ensemble) || info.ensemble.succeeds(own);
         if info.ensemble == EnsembleId::NONE || is_related { Self::Nobody } else { Self::OtherEnsemble }
     }
@@ -61,10 +63,11 @@ impl ListedServerStatus {
 #[derive(Default)]
 struct ProbeResults {
     found: BTreeMap<String, ListedServerStatus>,
-    /// The listed names at which this process has seen a server of this ensemble. `--servers` may spell a
-    /// name differently from the membership.
+    /// The id of the member that this process has found at each address in `--servers`. `--servers` may spell
+    /// a name differently from the membership.
     aliases: BTreeMap<String, ServerId>,
-    /// The names of the founders, which have joined even if they were retired since.
+    /// The peer addresses in the ensemble's first membership. These servers count as having joined, even if
+    /// they were removed since.
     founders: BTreeSet<String>,
 }
 
@@ -84,7 +87,8 @@ impl ProbeResults {
     fn is_in_other_ensemble(&self, name: &str, config: &EnsembleConfig) -> bool {
         match self.found.get(name) {
             Some(ListedServerStatus::OtherEnsemble) => true,
-            // A member may only have missed a replacement of the secret.
+            // A different cluster secret proves another ensemble only if the address is not a member's. A
+            // member may merely have missed a replacement of the secret.
             Some(ListedServerStatus::OtherSecret) => self.member(name, config).is_none(),
             Some(ListedServerStatus::Own(_) | ListedServerStatus::Nobody) | None => false,
         }
@@ -132,7 +136,7 @@ impl ListedServers {
         listed.filter(|name| self.results.is_in_other_ensemble(name, replica.config())).cloned().collect()
     }
 
-    /// The other listed servers that have not joined, as far as this server knows.
+    /// The other servers in `--servers` that have not joined, as far as this server knows.
     pub fn not_joined(&self, replica: &TreeReplica) -> Vec<String> {
         let listed = replica.options.servers.iter();
         listed.filter(|name| self.results.has_not_joined(name, replica.config())).cloned().collect()
@@ -198,7 +202,7 @@ impl ListedServers {
 }
 
 /// Finds out who responds at `name`. A server with another secret fails the TLS handshake, but announces its
-/// secret's id to anybody, and describes itself without TLS if its cluster is open.
+/// secret's id to anybody, and describes itself without TLS if its cluster's security mode is `open`.
 async fn probe(trust: &Trust, name: &str, own: EnsembleId) -> ListedServerStatus {
     if let Some(info) = request_info(trust, name).await {
         return ListedServerStatus::of_info(&info, own);

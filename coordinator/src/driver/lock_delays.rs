@@ -1,5 +1,5 @@
-//! Times lock-delays by the monotonic clock. Every server runs the timers, so that a new leader can continue
-//! them. Pure.
+//! Times lock-delays by the monotonic clock. A lock-delay keeps an expired session's ephemeral nodes for a
+//! while. Every server runs the timers, so that a new leader can continue them. Pure.
 //!
 //! When a session with a *lock-delay* expires, its ephemeral nodes *linger* for that long, so that the
 //! session's requests in flight end before another client gets its locks (Burrows 2006 §2.4). The tree knows
@@ -14,18 +14,20 @@ use loggos_protocol::ids::SessionId;
 
 use crate::tree::{Tree, TreeCommand};
 
-/// The most nodes that one sweep removes.
+/// The most ephemeral nodes of expired sessions whose removal one call of `sweep` proposes.
 const SWEEP_NODES: usize = 10_000;
 
 #[derive(Default)]
 pub(super) struct LockDelays {
-    /// The lingering nodes of each session, by the uptime at which their delay ends.
+    /// The paths of the ephemeral nodes that outlive their expired session for a lock-delay, keyed by the
+    /// server uptime at which the delay ends, and the session.
     ends: BTreeMap<(Duration, SessionId), Vec<Arc<str>>>,
     earliest_ms: Option<i64>,
 }
 
 impl LockDelays {
-    /// Resumes the delays in a snapshot.
+    /// Restarts the timers for a `tree` that was loaded from a snapshot, and still holds ephemeral nodes of
+    /// expired sessions. Each node is kept for the rest of its session's lock-delay, counted from `now`.
     pub fn restore(tree: &Tree, now: Duration) -> Self {
         let mut delays = Self::default();
         for (session, path, left) in tree.lingering() {
@@ -34,9 +36,11 @@ impl LockDelays {
         delays
     }
 
-    /// Starts the delay of a session that `command` is about to expire.
+    /// If `command` is about to expire a session that has a lock-delay, starts the timer after which the
+    /// session's ephemeral nodes are removed.
     pub fn before_apply(&mut self, tree: &Tree, command: &TreeCommand, now: impl FnOnce() -> Duration) {
-        // The tree ignores an expiry that an earlier leader proposed.
+        // Start no timer for an expiry that an earlier leader proposed (its `epoch` is outdated), because the
+        // tree ignores that entry.
         if let TreeCommand::Expire { session, epoch } = *command
             && epoch == tree.epoch()
             && let Some((delay, paths)) = tree.lock_delay(session)
@@ -45,9 +49,11 @@ impl LockDelays {
         }
     }
 
-    /// The entries that remove the nodes whose delay has ended.
+    /// The log entries that remove the ephemeral nodes of expired sessions, for the sessions whose lock-delay
+    /// (the time for which the nodes outlive the session) has ended by `now`.
     pub fn sweep(&mut self, tree: &Tree, now: Duration) -> Vec<Bytes> {
-        // An ended delay is forgotten only once all its nodes are gone, since a proposal may be lost.
+        // Collect the nodes whose timer has run out. A session's timer is dropped only once all its nodes are
+        // gone from the tree, since a proposed removal may be lost and must be repeated.
         let mut due = Vec::new();
         let ended = self.ends.extract_if(..=(now, SessionId::new(i64::MAX)), |(_, session), paths| {
             let before = due.len();
@@ -62,7 +68,8 @@ impl LockDelays {
         due.into_iter().map(|(_, path)| TreeCommand::Remove { path: path.to_string() }.encode()).collect()
     }
 
-    /// The earliest timestamp with which the tree accepts all `Remove` entries of the last sweep.
+    /// The earliest timestamp with which the tree accepts all `Remove` entries of the last sweep. With an
+    /// earlier timestamp, the tree would consider a node's lock-delay still running.
     pub const fn earliest_ms(&self) -> Option<i64> {
         self.earliest_ms
     }

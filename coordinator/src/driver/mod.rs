@@ -1,5 +1,5 @@
-//! The main loop of a coordination server. The driver feeds events to the Paxos engine, and routes the
-//! engine's actions to four components, the *owners*. Each owner has private state, reads the
+//! The main loop of a coordination server. This loop, the *driver*, feeds events to the Paxos engine, and
+//! routes the engine's actions to four components, the *owners*. Each owner has private state, reads the
 //! [`TreeReplica`], and doesn't refer to the other owners. One iteration of the loop is a *turn*.
 //!
 //! | file | job |
@@ -96,17 +96,17 @@ pub(crate) const PEER_EVENTS_MAX: usize = 1024;
 pub(crate) const PEER_REQUESTS_MAX: usize = 64;
 /// Capacity of the channels for the results of background work.
 const RESULTS_MAX: usize = 64;
-/// The most client inputs that one turn of the loop handles before replies are sent.
+/// The most client inputs that one iteration of the main loop handles before replies are sent.
 const TURN_INPUTS: usize = 512;
-/// After this long, a turn of the loop starts no more work for clients other than brokers.
+/// After this long, an iteration of the main loop starts no more work for clients other than brokers.
 const TURN_TIME: Duration = Duration::from_millis(2);
-/// Peer events handled in one turn.
+/// The most events from peer connections that one iteration of the main loop handles.
 const TURN_PEER_EVENTS: usize = 256;
-/// The longest sleep of the engine's timer.
+/// The longest time for which the main loop sleeps before it sends the Paxos engine a `Tick`.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// The period of the timer that detects pauses of the process: the timer's lateness is the pause's length.
 const STALL_PROBE: Duration = Duration::from_millis(50);
-/// The period at which gauges are set and logins are checked.
+/// The period at which gauges are set and clients whose login is no longer valid are disconnected.
 const GAUGES: Duration = Duration::from_secs(1);
 /// A stopping server has this long to complete pending writes and to transfer its leadership.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
@@ -121,10 +121,10 @@ pub(crate) enum DriverInput {
         connect: ConnectRequest,
         outbox: Arc<ClientOutbox>,
     },
-    /// A later frame.
+    /// A client's request: any frame after the connect request.
     Request { connection: ConnectionId, arrival: IncomingZkRequest },
-    /// A client's request waits for the memory budget, and blocks the pings behind it, so the session must be
-    /// touched.
+    /// A client's socket isn't being read, because its next request waits for memory. The client's pings are
+    /// stuck behind that request, so the server must extend the session without them.
     Queued { connection: ConnectionId },
     /// The socket is closed.
     Closed { connection: ConnectionId },
@@ -136,7 +136,7 @@ pub(crate) enum DriverInput {
     Admin(PendingRequest),
 }
 
-/// The parts that a driver is built from.
+/// The components from which the server's main loop (the driver) is built.
 pub(crate) struct DriverParts {
     pub replica: TreeReplica,
     pub info: ServerInfo,
@@ -144,19 +144,20 @@ pub(crate) struct DriverParts {
     pub links: PeerLinks,
     pub introduction: PeerIntroduction,
     pub calls: Arc<PeerContacts>,
-    /// Until when a lone server counts as newly founded, and so stops if a server of another ensemble
-    /// contacts it.
+    /// Until when a standalone server counts as newly founded. If a server of another ensemble connects to it
+    /// as a member before then, this server stops, since it is probably a member that has lost its disk.
     pub new_until: Instant,
     pub policy_feed: PolicyFeed,
-    /// The identity file, if this server is a witness. A witness has no snapshots, so it stores the
-    /// membership in that file.
+    /// The identity file, if this server is a witness (a voter without a tree). A witness has no snapshots,
+    /// so it stores the membership in that file.
     pub stateless: Option<IdentityFile>,
     pub client_log: ClientLog,
 }
 
-/// The channels that feed a driver.
+/// The channels from which the server's main loop (the driver) takes its inputs.
 pub(crate) struct DriverInbox {
-    /// New connections, pings, operators, and everything from brokers.
+    /// The inputs that are served first: new connections, pings, operators' requests, and everything from
+    /// brokers.
     pub urgent: mpsc::Receiver<DriverInput>,
     pub inputs: mpsc::Receiver<DriverInput>,
     pub peers: mpsc::Receiver<PeerEvent>,
@@ -206,7 +207,8 @@ pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<()
     let mut stopping: Option<Instant> = None;
 
     loop {
-        // Postponing a timer is much cheaper than setting a new one.
+        // Reuse one timer for the next deadline, because postponing a timer is much cheaper than creating a
+        // new one.
         deadline.as_mut().reset(tokio::time::Instant::now() + driver.until_deadline());
         let has_capacity = driver.clients.has_capacity();
         let has_backlog = driver.clients.has_deferred() || (has_capacity && !backlog.is_empty());
@@ -235,7 +237,8 @@ pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<()
                 for event in events.drain(..) {
                     driver.on_peer_event(event);
                 }
-                // A steady stream of votes must not keep the leader from its heartbeats.
+                // Run the leader's timers here if they are due. This `select!` prefers peer events to the
+                // timer, so a steady stream of votes would otherwise keep the leader from sending heartbeats.
                 if driver.replica.view.leading && driver.replica.engine.next_deadline() <= clocks().at {
                     driver.feed(PaxosEvent::Tick);
                 }
@@ -250,7 +253,9 @@ pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<()
             },
             1.. = inbox.inputs.recv_many(&mut inputs, TURN_INPUTS), if has_capacity && backlog.is_empty() => {
                 backlog.extend(inputs.drain(..));
-                // A connection's `Connect` was sent before its requests, and must be handled before them.
+                // Drain the urgent channel first. A connection's `Connect` travels on that channel, and must
+                // be handled before the connection's requests, which were just taken from the ordinary
+                // channel.
                 for _ in 0..inbox.urgent.len() {
                     let Ok(input) = inbox.urgent.try_recv() else { break };
                     if stopping.is_none() {
@@ -278,7 +283,7 @@ pub(crate) async fn run(start: DriverParts, mut inbox: DriverInbox) -> Result<()
     driver.finish().await
 }
 
-/// The results of the work that the driver hands to other tasks.
+/// The channels on which the main loop receives the results of the work that it hands to other tasks.
 struct BackgroundResults {
     completions: mpsc::Receiver<StorageCompletion>,
     replies: mpsc::Receiver<PeerReply>,
@@ -327,8 +332,8 @@ impl Driver {
         self.route_client_outputs();
     }
 
-    /// Runs one step of the engine. Steps never nest: all actions of a step are performed before the next
-    /// step begins.
+    /// Passes one event to the Paxos engine, and performs the resulting actions. Calls never nest: all
+    /// actions of one event are performed before the next event is passed.
     fn step(&mut self, event: Option<PaxosEvent>) {
         let Some(event) = event else { return };
         if self.membership.is_retired() {
@@ -338,8 +343,9 @@ impl Driver {
         let mut actions = PaxosActions::new();
         let mut now = clocks();
         let time_ms = self.clock_survey.timestamp_ms(now);
-        // Lock-delays end by the monotonic clock, but the tree checks a `Remove` against the entry's
-        // timestamp, so the timestamp must not precede the delay's end.
+        // Stamp new entries no earlier than the end of any lock-delay that has run out. A lock-delay keeps an
+        // expired session's ephemeral nodes for a while. It is timed by the monotonic clock, but the tree
+        // rejects a node's `Remove` entry whose timestamp precedes the delay's end.
         now.wall = Timestamp::new(time_ms.max(self.lock_delays.earliest_ms().unwrap_or(time_ms)));
 
         self.replica.engine.step(now, event, &mut actions);
@@ -362,7 +368,8 @@ impl Driver {
         }
     }
 
-    /// Serves clients other than brokers for the rest of this turn's time. Returns whether the time ran out.
+    /// Serves clients other than brokers until this iteration of the main loop has used up `TURN_TIME`.
+    /// Returns whether the time ran out.
     fn serve_backlog(&mut self, backlog: &mut VecDeque<DriverInput>) -> bool {
         while self.clients.has_deferred() || (self.clients.has_capacity() && !backlog.is_empty()) {
             if !self.clients.has_time() {
@@ -390,7 +397,7 @@ impl Driver {
             }
             DriverInput::Queued { connection } => self.clients.on_queued(&self.replica, connection),
             DriverInput::Closed { connection } => self.clients.on_closed(connection),
-            // The caller may have stopped waiting.
+            // Ignore a failed send, because the caller may have stopped waiting for the response.
             DriverInput::Word { word, response } => drop(response.send(self.report(word))),
             DriverInput::Status(response) => drop(response.send(self.status())),
             DriverInput::Admin(PendingRequest { request: PeerRequest::Unauthenticated, response }) => {
@@ -463,7 +470,9 @@ impl Driver {
             self.clock_survey.tick(replica, now);
         }
 
-        // Followers sweep too, to forget the delays whose nodes are gone.
+        // Collect the removals of ephemeral nodes that have outlived their expired session for its
+        // lock-delay. Only the leader proposes them, but followers run this too, to drop the timers of nodes
+        // that are gone.
         let mut entries = self.lock_delays.sweep(&replica.tree, replica.uptime());
         entries.extend(self.clock_survey.rewind(replica, now));
         entries.extend(self.sessions.sweep(replica, self.clock_survey.time_ms(now)));
@@ -473,15 +482,18 @@ impl Driver {
     }
 
     fn expire_sessions(&mut self) {
-        // While the client sockets aren't read, a silent session may still be alive, so nothing expires.
+        // Expire no session while too many writes are pending. The client sockets aren't read then, so a
+        // session that seems silent may be alive.
         if self.clients.has_capacity() {
-            // Propose the expiries at once, because a later ping must be ordered after these entries.
+            // Propose the expiries at once. The leader confirms a ping only after the entries queued before
+            // it, so a later ping can't be confirmed for a session that is about to expire.
             let expiries = self.sessions.expire(&self.replica);
             self.feed(expiries);
         }
     }
 
-    /// Proposes the entries collected in this turn, and sends the queued messages and replies.
+    /// Ends an iteration of the main loop: passes on the session keep-alives and proposes the log entries
+    /// that the iteration has collected, and sends the queued peer messages and client replies.
     fn end_turn(&mut self) {
         let touches = self.sessions.take_touches();
         self.feed(touches);
@@ -518,7 +530,8 @@ impl Driver {
         self.failure.get_or_insert(error);
     }
 
-    /// A stopping server ends when it has stepped down and completed all writes, or at the deadline.
+    /// Whether a server that began to stop at `since` may end now: it has completed its clients' writes and
+    /// handed over any leadership, or it was removed from the ensemble, or the deadline has passed.
     fn may_stop(&self, since: Instant) -> bool {
         let alone = self.replica.config().voters().len() <= 1;
         let idle = self.clients.is_idle() && (alone || !self.replica.view.leading);

@@ -1,8 +1,9 @@
 //! Finds closed peer ports and slow DNS lookups before a failover needs them, and shares them with all
 //! members.
 //!
-//! Each server sends its report every second, even an empty one, and on both channels. So a channel between
-//! two followers, which is idle otherwise, shows within seconds that it is broken.
+//! Each server sends a report of its network problems every second, even an empty one, and on both of its
+//! connections (channels) to each peer. So a channel between two followers, which is idle otherwise, shows
+//! within seconds that it is broken.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -46,7 +47,9 @@ impl NetworkReports {
         self.sent_at.is_none_or(|at| at.elapsed() >= REPORT_INTERVAL)
     }
 
-    /// Examines the links, and sends this server's report. `health` is the leader's view, if that is known.
+    /// Looks for closed ports and slow DNS lookups on the `links` to the peers, and sends this server's
+    /// report of them to all members. `health` is the leader's view of which members respond, if that is
+    /// known.
     pub fn report(&mut self, links: &PeerLinks, health: Option<&EnsembleHealth>) {
         let now = Instant::now();
         self.sent_at = Some(now);
@@ -76,7 +79,8 @@ impl NetworkReports {
         for problem in problems {
             let key = (problem.kind, problem.address.clone());
             if self.observed.contains_key(&key) {
-                // Both channels to a peer use the same port, so the problem would be listed twice.
+                // Skip a problem that is listed already. The two connections to a peer may use the same port,
+                // and then fail alike.
                 continue;
             }
 

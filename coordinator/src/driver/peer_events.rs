@@ -1,12 +1,13 @@
 //! Handles what other servers send, and stops this server if its data proves unusable (decision 0071).
 //!
-//! Each connection begins with an introduction, from which the roster detects two conflicts: a server on an
-//! *old copy* of a directory may have forgotten its votes, and a *diverged* server has applied another
-//! history. The messages of such a server are dropped, which Paxos always allows, and a *refusal* tells the
-//! server why. A refusal names one process by its random `boot` number.
+//! Each connection begins with an introduction, a message with the sender's incarnation and log position,
+//! from which `PeerIntroductions` detects two conflicts: a server on an *old copy* of a directory may have
+//! forgotten its votes, and a *diverged* server has applied another history. The messages of such a server
+//! are dropped, which Paxos always allows, and a *refusal* tells the server why. A refusal names one process
+//! by its random `boot` number.
 //!
-//! Stopping as unusable deletes nothing. The server joins again under a new id, and sets its old files aside
-//! only afterwards, when its admission has shown that a majority runs without it.
+//! Stopping as unusable deletes nothing. The server joins again under a new id, and moves its old files to
+//! `aside/` only afterwards, when its admission has shown that a majority runs without it.
 
 use std::time::Instant;
 
@@ -79,13 +80,14 @@ impl Driver {
 
     fn on_refusal(&mut self, from: ServerId, boot: u64, conflict: PeerConflict) {
         if boot != self.membership.boot() {
-            // The refusal is for another process, a copy of this server. Tell the sender that the original
-            // still runs.
+            // The peer has told a process with this server's id to stop, but `boot` identifies another
+            // process, which runs on a copy of this directory. Introduce this process again, so that the peer
+            // knows that the original still runs.
             self.links.introduce_again(from);
             return;
         }
-        // Ignore a refusal from a server on an old copy: this server may be the last with acknowledged
-        // writes.
+        // Ignore the demand to stop if its sender itself runs on an old copy of its data directory: this
+        // server may be the last that has some acknowledged writes.
         if self.roster.conflict_with(from) == Some(PeerConflict::OldCopy) {
             return;
         }
@@ -93,8 +95,9 @@ impl Driver {
         let has_other_leader = self.replica.leaderless.is_none() && self.replica.view.leader != from;
         match conflict {
             PeerConflict::OldCopy => self.fail_as_unusable(UnusableCause::OldCopy),
-            // The sender may be a deposed leader whose clock stood still, and so may not speak for the
-            // majority.
+            // The sender says that this server's history has diverged, but this server follows another
+            // leader. Ignore that: the sender may be a deposed leader whose clock stood still, and so may not
+            // speak for the majority.
             PeerConflict::Diverged if has_other_leader => {}
             PeerConflict::Diverged => self.fail_as_unusable(UnusableCause::Diverged),
         }
@@ -130,8 +133,9 @@ impl Driver {
         }
     }
 
-    /// Sends refusals to the members that are in conflict with this server. On the leader, also proposes
-    /// updates of outdated member records.
+    /// Tells each member that runs on an old copy of its data directory, or whose history has diverged, to
+    /// stop using its server id. On the leader, also proposes to update the members whose addresses or zone
+    /// have changed.
     pub(super) fn tick_roster(&mut self) {
         self.fingerprints.release_below(self.replica.engine.status().floor);
         self.publish_position();
@@ -140,14 +144,16 @@ impl Driver {
 
         let replica = &self.replica;
         for (server, (process, conflict)) in self.roster.conflicts() {
-            // Switch to the conflicting process's address only if the original process is no longer
-            // connected.
+            // `process` claims this member's id, but runs on an old copy of its directory or has diverged.
+            // Connect to that process's address, to tell it so, only if the member's original process is no
+            // longer connected.
             if !self.links.is_connected(server) && replica.config().member(server).is_some() {
                 self.links.on_address(server, process.address.clone());
             }
 
             let may_refuse = match conflict {
-                // Only the leader of a majority can say which of two histories is right.
+                // This server and the peer have applied different histories. Only a leader that a majority
+                // follows knows that its own history is right, and may tell the peer to stop.
                 PeerConflict::Diverged => replica.leads_majority(),
                 PeerConflict::OldCopy => replica.leaderless.is_none() && replica.view.leader != server,
             };
@@ -180,9 +186,11 @@ impl Driver {
         self.roster.compare(&self.fingerprints, highest);
     }
 
-    /// Stops a sole voter if incoming peer connections show that its real ensemble runs elsewhere.
+    /// Stops this server if it is the only voter, and a peer's incoming connection shows that it really
+    /// belongs to a larger ensemble: the server has lost its disk, or runs on an old copy of its directory.
     pub(super) fn check_calls(&mut self) {
-        // Only a leader is sure to have applied every membership that it has voted for.
+        // The check compares the peers with this server's membership, so wait until this server leads. Only a
+        // leader is sure to have applied every membership that it has voted for.
         if !self.replica.view.leading {
             return;
         }

@@ -1,8 +1,10 @@
-//! Tracks the introduction that each server sends when it connects. From the introductions follows whether a
-//! server's messages may reach the engine, and whether its record in the membership is outdated. Pure.
+//! Tracks the introduction that each server sends when it connects: its addresses, incarnation (count of
+//! starts) and log position. The introductions determine whether a server's messages may reach the engine,
+//! and whether its record in the membership is outdated. Pure.
 //!
-//! Two servers in [`PeerConflict`] drop each other's messages, which Paxos always allows. So only servers
-//! with the same history can form a majority, whose leader then refuses the other servers.
+//! Two servers are in [`PeerConflict`] if one runs on an old copy of its directory, or their histories
+//! differ. They drop each other's messages, which Paxos always allows. So only servers with the same history
+//! can form a majority, whose leader then tells the other servers to rejoin under new ids.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,27 +13,31 @@ use crate::paxos::ballot::{ServerId, Slot};
 use crate::paxos::membership::{EnsembleConfig, EnsembleMember, MembershipChange};
 use crate::peer::notice::{PeerConflict, PeerIntroduction};
 
-/// What this server knows of one server from its introductions and heartbeat acknowledgements.
+/// What this server knows of one server from that server's heartbeat acknowledgements, and from the
+/// introduction (addresses and log position) that it sends on each new connection.
 #[derive(Default)]
 struct IntroducedPeer {
-    /// The introduction of the server's latest process that did not run on an old copy of its directory.
+    /// The introduction (the first message on a connection) from the server's latest process, not counting
+    /// processes that ran on an old copy of its data directory.
     introduction: PeerIntroduction,
     /// The highest slot up to which the server has reported its log as stored.
     stored_slot: u64,
-    /// The introduction of a later process that runs on an old copy of the directory. The original process
-    /// may still be running too.
+    /// The introduction (the first message on a connection) from a later process that has this server's id,
+    /// but runs on an old copy of its data directory. The original process may still be running too.
     old_copy: Option<PeerIntroduction>,
-    /// Whether the server's fingerprint differs from this server's at the same slot.
+    /// Whether the server has applied a different history: its fingerprint (a checksum of the tree's zxid,
+    /// ballot and time) differs from this server's at the same slot.
     differs: bool,
-    /// Whether the server claims a slot beyond all that this leader has proposed. Only set while this leader
-    /// holds its lease.
+    /// Whether the server claims to have applied a slot beyond all that this leader has proposed. Only set
+    /// while this leader holds its lease.
     is_ahead: bool,
 }
 
 impl IntroducedPeer {
-    /// Whether `new` comes from an old copy of the directory. A genuine directory's incarnation rises with
-    /// each start, and its stored prefix never shrinks. Restarts raise an old copy's incarnation too, so once
-    /// a copy was seen, only a longer stored prefix than the copy's proves a different directory.
+    /// Whether the process that has sent the introduction `new` runs on an old copy of this peer's data
+    /// directory. On the real directory, the incarnation rises with each start, and the stored log never gets
+    /// shorter. But restarts raise a copy's incarnation too. So once a copy was seen, a process counts as
+    /// that copy unless its stored log is longer than the copy's.
     fn is_old_copy(&self, new: &PeerIntroduction) -> bool {
         new.incarnation <= self.introduction.incarnation
             || new.stored_slot.is_some_and(|slot| slot < self.stored_slot)
@@ -42,7 +48,8 @@ impl IntroducedPeer {
         self.differs || self.is_ahead
     }
 
-    /// The server's process that is in conflict with this server, if any, and the kind of conflict.
+    /// The introduction of this peer's process that must not take part in Paxos, if any, and the reason: the
+    /// process runs on an old copy of the data directory, or its history has diverged.
     fn conflict(&self) -> Option<(&PeerIntroduction, PeerConflict)> {
         match &self.old_copy {
             Some(copy) => Some((copy, PeerConflict::OldCopy)),
@@ -51,7 +58,8 @@ impl IntroducedPeer {
     }
 }
 
-/// The introductions of this server and its peers. Peers of older versions send none.
+/// The latest introduction of this server and of each peer: the first message on a connection, with the
+/// sender's addresses, incarnation and log position. Peers of older versions send none.
 #[derive(Default)]
 pub(super) struct PeerIntroductions {
     entries: BTreeMap<ServerId, IntroducedPeer>,
@@ -60,8 +68,8 @@ pub(super) struct PeerIntroductions {
 impl PeerIntroductions {
     pub fn introduce(&mut self, server: ServerId, introduction: PeerIntroduction) {
         let entry = self.entries.entry(server).or_default();
-        // An equal `boot` means that the original process still runs, so forget any copy that was seen
-        // meanwhile.
+        // `boot` is a random number that identifies a process. If it is unchanged, the peer's original
+        // process still runs, so forget any process on a copy of its directory that was seen meanwhile.
         if entry.introduction.boot == introduction.boot {
             entry.old_copy = None;
             entry.introduction = introduction;
@@ -76,7 +84,8 @@ impl PeerIntroductions {
         }
     }
 
-    /// Records that the process of `server` with this incarnation has durably stored the prefix up to `slot`.
+    /// Records that the process of `server` with this incarnation (count of starts) has stored its log up to
+    /// `slot` on disk. A later process with a shorter log runs on an old copy of the directory.
     pub fn on_stored(&mut self, server: ServerId, incarnation: u64, slot: Slot) {
         if let Some(entry) = self.entries.get_mut(&server)
             && entry.introduction.incarnation == incarnation
@@ -85,7 +94,9 @@ impl PeerIntroductions {
         }
     }
 
-    /// Marks the servers whose position is not in this server's history.
+    /// Marks the peers whose history has diverged from this server's: a peer's fingerprint differs from that
+    /// in `own` at the same slot, or the peer has applied a slot above `highest_possible`, the last slot that
+    /// this leader has proposed.
     pub fn compare(&mut self, own: &HistoryFingerprints, highest_possible: Option<Slot>) {
         for entry in self.entries.values_mut() {
             let Some(position) = entry.introduction.position else { continue };
@@ -94,14 +105,16 @@ impl PeerIntroductions {
         }
     }
 
-    /// This server's own history was replaced by a snapshot, so earlier comparisons are void.
+    /// Forgets which peers' histories differed from this server's, because a snapshot has just replaced this
+    /// server's history.
     pub fn on_snapshot_installed(&mut self) {
         for entry in self.entries.values_mut() {
             entry.differs = false;
         }
     }
 
-    /// Whether messages from and to this incarnation of `server` may pass.
+    /// Whether Paxos messages from and to this incarnation of `server` may pass. They are dropped if the
+    /// server's history has diverged, or this incarnation runs on an old copy of the data directory.
     pub fn admits(&self, server: ServerId, incarnation: u64) -> bool {
         self.entries.get(&server).is_none_or(|entry| {
             !entry.has_diverged()
@@ -113,13 +126,14 @@ impl PeerIntroductions {
         self.entries.get(&server)?.conflict().map(|(_, conflict)| conflict)
     }
 
-    /// The servers in conflict with this one.
+    /// The peers that run on an old copy of their data directory or have a diverged history, each with the
+    /// offending process's introduction and the kind of conflict.
     pub fn conflicts(&self) -> impl Iterator<Item = (ServerId, (&PeerIntroduction, PeerConflict))> {
         self.entries.iter().filter_map(|(server, entry)| Some((*server, entry.conflict()?)))
     }
 
-    /// Drops the entries of removed servers, except for servers in conflict, whose messages must still be
-    /// dropped.
+    /// Drops the entries of removed servers, except for servers that run on an old copy of their directory or
+    /// have diverged, whose messages must still be dropped.
     pub fn forget_removed(&mut self, config: &EnsembleConfig) {
         self.entries.retain(|server, entry| !config.has_removed(*server) || entry.conflict().is_some());
     }
@@ -139,13 +153,15 @@ impl PeerIntroductions {
                 return is_succeeded.then(|| MembershipChange::Remove([member.id].into()));
             }
 
-            // A replacement stays registered under its predecessor's name until the predecessor is removed.
+            // Don't update the address of a non-voter that shares it with an older member. The non-voter is
+            // that member's replacement, which the leader recognises by the shared address until the older
+            // member is removed.
             if !member.role.votes() && namesakes.any(|other| other.id < member.id) {
                 return None;
             }
             let current = self.entries.get(&member.id)?.introduction.applied_to(member)?;
-            // Peers learn the bulk port from each handshake, so a new bulk port alone needs no membership
-            // change.
+            // Peers learn the bulk port (the port for catch-up traffic) from each handshake, so a new bulk
+            // port alone needs no membership change.
             let is_outdated = EnsembleMember { bulk_port: member.bulk_port, ..current.clone() } != *member;
             is_outdated.then_some(MembershipChange::Update { member: current })
         })

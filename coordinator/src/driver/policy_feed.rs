@@ -1,4 +1,5 @@
-//! Passes changes of the membership and of the policy node on to the secret exchange.
+//! Passes changes of the membership, and of the tree's node with the security policy, on to the secret
+//! exchange: the task that shares the cluster secret and the policy among the servers.
 
 use std::sync::Arc;
 
@@ -9,7 +10,8 @@ use super::replica::TreeReplica;
 use crate::paxos::membership::EnsembleConfig;
 use crate::peer::exchange::{SecretExchange, ServerList};
 
-/// Remembers the membership and the policy version that were last passed to the secret exchange.
+/// Remembers the membership and the mzxid of the security policy's node that were last passed to the task
+/// that shares the cluster secret, so that only changes are passed on.
 pub(crate) struct PolicyFeed {
     exchange: Arc<SecretExchange>,
     config: Arc<EnsembleConfig>,
@@ -24,7 +26,8 @@ impl PolicyFeed {
     }
 
     pub fn tick(&mut self, replica: &TreeReplica) {
-        // Until the log is replayed, a founder that others have joined still seems to be the only member.
+        // Pass on a membership of one server only once this server leads. Until it has replayed its log, the
+        // first server of an ensemble that has grown still seems to be the only member.
         let is_known = replica.config().members.len() > 1 || replica.view.leading;
         if is_known && !Arc::ptr_eq(&self.config, replica.config()) {
             self.config = Arc::clone(replica.config());

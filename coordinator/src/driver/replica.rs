@@ -91,8 +91,8 @@ impl TreeReplica {
         self.view.leading && until.is_some_and(|until| until > clocks().at)
     }
 
-    /// The session's effective timeout: the value that the client has declared in the tree, or else the
-    /// negotiated value. `None` if the session has ended.
+    /// The session's effective timeout: the value negotiated at connect, unless the client has since lowered
+    /// it by writing a timeout to a special node of the tree. `None` if the session has ended.
     pub fn session_timeout(&self, session: SessionId) -> Option<Duration> {
         let negotiated = Duration::from_millis(self.tree.session_timeout_ms(session)?.into());
         let declared = self.tree.declared_timeout_ms(session).map(Duration::from_millis);

@@ -99,7 +99,8 @@ impl Driver {
         }
         metrics::WATCHES.set(self.clients.watch_count() as f64);
         metrics::LEADING.set(view.leading.into());
-        // Slots and zxids count from 0 in each ensemble, so they stay below 2^53.
+        // Slots and zxids count from 0 in each ensemble, so they stay below 2^53, and convert to `f64`
+        // exactly.
         metrics::APPLIED_SLOT.set(applied.raw() as f64);
         metrics::ZXID.set(tree.zxid().raw() as f64);
 
@@ -149,7 +150,7 @@ fn settings(replica: &TreeReplica) -> Vec<(&'static str, String)> {
         ("dataLogSize", votes.to_string()),
         ("tickTime", tick.as_millis().to_string()),
         ("maxClientCnxns", options.connections_per_address.to_string()),
-        // The timeout of a client that requests 0.
+        // Report the timeout that an ordinary client gets if it requests 0, which may be above `session_min`.
         ("minSessionTimeout", options.session_timeout(0).as_millis().to_string()),
         ("maxSessionTimeout", options.session_max.as_millis().to_string()),
         ("clientPortListenBacklog", BACKLOG.to_string()),

@@ -1,4 +1,5 @@
-//! Restores the state machines from a snapshot, for a start and for a recovery.
+//! Restores the tree and the membership history from a snapshot, at startup and for
+//! `loggos coordinator recover`.
 
 use std::path::Path;
 

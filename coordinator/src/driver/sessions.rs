@@ -1,9 +1,10 @@
-//! Keeps sessions alive by *touches*, and expires sessions, containers and TTL nodes.
+//! Keeps sessions alive by *touches* (notes that a session's client was heard from), and expires sessions,
+//! containers and TTL nodes.
 //!
 //! Only the leader expires a session, and only while it hears from a majority. The other servers collect the
 //! sessions that they hear from, and report them to the leader in batches. A ping gets its response only when
-//! the leader has registered the ping's batch, also for the leader's own clients. So a response guarantees
-//! the session a full timeout.
+//! the leader has confirmed (*registered*) the batch with the ping's session, also for the leader's own
+//! clients. So a response guarantees the session a full timeout.
 //!
 //! Sessions that are due together expire in small batches, one after the other, so that clients' writes get
 //! in between.
@@ -25,30 +26,33 @@ use crate::session_expiry::SessionExpiry;
 use crate::tree::{AppliedEntry, TreeCommand};
 use crate::watches::ConnectionId;
 
-/// The shortest time between two batches of touches. This bounds the cost of many idle sessions.
+/// The shortest time between two batches of session keep-alives (touches) that this server sends to the
+/// leader. This bounds the cost of many idle sessions.
 const BATCH_INTERVAL: Duration = Duration::from_millis(20);
 /// An expiry that isn't applied within this time is proposed again.
 const EXPIRE_AGAIN: Duration = Duration::from_secs(1);
-/// The most extra time that sessions get after an outage.
+/// The most extra time that sessions get from a new leader, after a period without any leader.
 const OUTAGE_GRACE_MAX: Duration = Duration::from_secs(3);
-/// The most nodes that one sweep removes.
+/// The most unused containers and TTL nodes that one periodic check removes.
 const SWEEP_NODES: usize = 10_000;
 
-/// A ping whose response waits until the leader has registered batch number `batch` of the touches.
+/// A client's ping whose response waits until the leader has confirmed the batch of session keep-alives with
+/// the number `batch`, which includes the client's session.
 pub(super) struct PendingPing {
     batch: u64,
     pub connection: ConnectionId,
     pub at: Instant,
 }
 
-/// Tracks which sessions are alive: sends touches to the leader, and expires sessions while this server
-/// leads.
+/// Tracks which sessions are alive: sends session keep-alives (touches) to the leader, and expires sessions
+/// while this server leads.
 #[derive(Default)]
 pub(super) struct ZkSessionTracker {
     /// The sessions' deadlines; empty unless this server leads.
     expiry: SessionExpiry,
-    /// In mode `required`, the sessions whose last extension came from a reconnect. A reconnect needs no
-    /// login, so it extends a session only once until the next touch.
+    /// In security mode `required`, the sessions whose deadline was last extended by a reconnect. A reconnect
+    /// needs no login, so further reconnects don't extend the session until a logged-in client has sent a
+    /// request on it.
     moved: BTreeSet<SessionId>,
     /// The last session in the latest batch of expiries. Once that session has ended, the whole batch is
     /// applied.
@@ -56,7 +60,7 @@ pub(super) struct ZkSessionTracker {
     batches: TouchBatches,
     batch_sent: Option<Instant>,
     pings: VecDeque<PendingPing>,
-    /// The leader before the latest one.
+    /// The server that led before the current leader.
     former_leader: ServerId,
     /// The length of the last period without a leader.
     outage: Duration,
@@ -65,8 +69,8 @@ pub(super) struct ZkSessionTracker {
 }
 
 impl ZkSessionTracker {
-    /// Extends a session whose client has sent a request: directly on the leader, otherwise with the next
-    /// batch.
+    /// Extends a session whose client has sent a request: directly on the leader, otherwise by adding it to
+    /// the next batch of keep-alives for the leader.
     pub fn touch(&mut self, replica: &TreeReplica, session: SessionId) {
         if replica.view.leading {
             self.moved.remove(&session);
@@ -76,14 +80,16 @@ impl ZkSessionTracker {
         }
     }
 
-    /// Queues a ping until the leader has registered the next batch, even if the session was in the last
-    /// batch.
+    /// Adds the session to the next batch of keep-alives, and holds the ping's response until the leader has
+    /// confirmed that batch. An earlier batch with the same session doesn't count, since it predates the
+    /// ping.
     pub fn ping(&mut self, connection: ConnectionId, session: SessionId, at: Instant) {
         let batch = self.batches.touch([session]);
         self.pings.push_back(PendingPing { batch, connection, at });
     }
 
-    /// The time until the next batch of touches is due.
+    /// The time until the next batch of session keep-alives (touches) must be sent to the leader;
+    /// `Duration::MAX` if there is nothing to send.
     pub fn touches_due(&self) -> Duration {
         match self.batch_sent {
             _ if !self.batches.is_due() => Duration::MAX,
@@ -92,7 +98,8 @@ impl ZkSessionTracker {
         }
     }
 
-    /// The event that sends the next batch of touches to the leader, if a batch is due.
+    /// The event that makes the Paxos engine send the next batch of session keep-alives (touches) to the
+    /// leader, if a batch is due.
     pub fn take_touches(&mut self) -> Option<PaxosEvent> {
         if !self.touches_due().is_zero() {
             return None;
@@ -107,13 +114,15 @@ impl ZkSessionTracker {
         Some(PaxosEvent::Touches { batch, payload: payload.freeze() })
     }
 
-    /// The leader has registered the batches up to `batch`. Returns the pings that may get their response.
+    /// Handles the leader's confirmation of this server's batches of session keep-alives up to number
+    /// `batch`. Returns the pings that were waiting for those batches, and may now get their response.
     pub fn on_registered(&mut self, batch: u64) -> impl Iterator<Item = PendingPing> {
         self.batches.registered(batch);
         std::iter::from_fn(move || self.pings.pop_front_if(|ping| ping.batch <= batch))
     }
 
-    /// On the leader, extends the sessions in a received batch of touches.
+    /// On the leader, extends the deadlines of the sessions in a server's batch of keep-alives. `payload` is
+    /// the list of session ids, 8 bytes each.
     pub fn on_touched(&mut self, replica: &TreeReplica, mut payload: &[u8]) {
         let now = replica.uptime();
         while let Ok(session) = payload.try_get_i64() {
@@ -168,19 +177,21 @@ impl ZkSessionTracker {
         self.former_leader = server;
     }
 
-    /// Gives every session a full timeout, because a new leader hasn't seen the earlier touches. Two round
-    /// trips are added for the touches to arrive, and more after an outage, from which links and clients
-    /// return gradually.
+    /// Starts the session deadlines on a new leader. Every session gets a full timeout, because this server
+    /// hasn't seen the earlier keep-alives. Two round trips are added for the next keep-alives to arrive, and
+    /// more after a long time without a leader, from which links and clients return gradually.
     ///
-    /// A client inside the process of a former leader that fell silent gets less time. That is safe: the
-    /// client's last `sync` needed a majority, and the majority that elected this server hasn't responded to
-    /// the former leader for a whole lease. The client relies on a `sync` for only three quarters of its
-    /// timeout (see `tree/setting`).
+    /// If the former leader has fallen silent, the session of a client in that server's own process (its
+    /// broker) gets a lease and a quarter of its timeout less. That is safe: the client's last `sync` needed
+    /// a majority, and the majority that elected this server hasn't responded to the former leader for a
+    /// whole lease. The client relies on a `sync` for only three quarters of its timeout (see
+    /// `tree/setting`).
     pub fn on_elected(&mut self, replica: &TreeReplica) {
         self.expiry = SessionExpiry::default();
         let now = replica.uptime();
         let former = self.former_leader;
-        // This server counts as responding, in case it is the former leader itself.
+        // `responding` always includes this server. So if this server is itself the former leader, the former
+        // leader doesn't count as silent.
         let responding = replica.engine.members_within(clocks().at, u64::MAX);
         let fell_silent =
             replica.engine.leads_after_silence() && !former.is_none() && !responding.contains(&former);
@@ -195,24 +206,25 @@ impl ZkSessionTracker {
         }
     }
 
-    /// Drops the deadlines, and touches all sessions that are connected here, so that the next leader hears
-    /// of them.
+    /// Called when this server stops leading. Drops the session deadlines, and queues a keep-alive for each
+    /// session that is `connected` here, so that the next leader hears of those sessions.
     pub fn on_step_down(&mut self, connected: impl Iterator<Item = SessionId>) {
         self.expiry = SessionExpiry::default();
         self.moved.clear();
         self.batches.touch(connected);
     }
 
-    /// Whether the latest batch of expiries is applied, so that the next needn't wait for a tick.
+    /// Whether the latest batch of session expiries that this leader has proposed is applied, so that the
+    /// next batch can be proposed at once, instead of at the next tick.
     pub fn has_applied_expiries(&self, replica: &TreeReplica) -> bool {
         self.last_expiring.is_some_and(|session| replica.tree.session_timeout_ms(session).is_none())
     }
 
     /// The proposal that expires the next batch of sessions whose deadlines have passed.
     ///
-    /// An expiry deletes ephemeral nodes, so each entry names this leader's epoch. The tree ignores an entry
-    /// that is chosen after the `LeaderStart` of a successor, because the successor gives the session a new
-    /// timeout.
+    /// An expiry deletes ephemeral nodes, so each `Expire` entry names this leader's epoch. The tree ignores
+    /// an entry that is chosen after a later leader's first entry (`LeaderStart`), because that leader gives
+    /// the session a new timeout.
     pub fn expire(&mut self, replica: &TreeReplica) -> Option<PaxosEvent> {
         self.last_expiring = None;
         if !replica.leads_majority() {
@@ -228,7 +240,8 @@ impl ZkSessionTracker {
             self.last_expiring = Some(session);
             metrics::EXPIRED.increment(1);
             tracing::info!(session = format_args!("{:#x}", session.raw()), "a session expires");
-            // The proposal may be lost, so the session stays tracked until its end is applied.
+            // The proposed expiry may be lost, so keep tracking the session. If the session still exists
+            // after `EXPIRE_AGAIN`, its expiry is proposed again.
             if let Some(timeout) = replica.session_timeout(session) {
                 self.expiry.track_until(session, timeout, timeout.min(EXPIRE_AGAIN), now);
             }
@@ -237,8 +250,8 @@ impl ZkSessionTracker {
         (!entries.is_empty()).then_some(PaxosEvent::Propose(entries))
     }
 
-    /// Entries that remove unused containers and TTL nodes. Without an agreed `time_ms`, no node is removed
-    /// because of its age.
+    /// Entries that remove unused containers and TTL nodes. `time_ms` is the time on which the voters' clocks
+    /// agree; if it is `None`, no node is removed because of its age.
     ///
     /// The tree checks each node again when it applies the entry, so a node that is used meanwhile stays.
     pub fn sweep(&mut self, replica: &TreeReplica, time_ms: Option<i64>) -> Vec<Bytes> {

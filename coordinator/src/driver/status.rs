@@ -20,11 +20,11 @@ pub struct MemberStatus {
     pub leader: bool,
     pub peer: String,
     pub bulk_port: u16,
-    /// The member's client address; empty for a witness.
+    /// The member's client address; empty for a witness, which only votes and serves no clients.
     pub client: String,
     /// The member's zone, or empty.
     pub zone: String,
-    /// The id of the broker that last ran under this member's peer address.
+    /// The id of the broker that last ran in the same process as the server at this member's peer address.
     pub broker: Option<i32>,
     /// Whether an operator has removed this server under a former id, so that it isn't promoted
     /// automatically.
@@ -52,22 +52,24 @@ pub struct EnsembleStatus {
     pub leader: u16,
     /// The leader's client address.
     pub leader_client: String,
-    /// The leader's ballot, as round and owner.
+    /// The leader's ballot, as `round.server_id`.
     pub ballot: String,
     /// The remaining time of this server's leader lease; 0 if this server doesn't lead.
     pub lease_left_ms: u64,
-    /// The round trip by which this server stretches its timeouts; 0 on a fast network.
+    /// The measured network round trip between the servers, which this server adds to its election and resend
+    /// timeouts; 0 on a fast network.
     pub round_trip_ms: u64,
     /// The last slot applied here.
     pub applied: u64,
-    /// Slots up to this one are covered by a snapshot.
+    /// The last slot that was deleted from this server's log, because a snapshot covers it.
     pub log_floor: u64,
     /// The newest zxid here.
     pub zxid: i64,
     /// Whether votes may have been lost on this disk, and are not yet restored from the other servers.
     pub uncertain: bool,
-    /// The number of votes held for slots that aren't released yet. A witness accumulates votes while a full
-    /// voter is down.
+    /// The number of Paxos votes (accepted proposals) that this server still holds. A witness, which has no
+    /// log, keeps each vote until all voters with a tree have the value, so its count grows while one of them
+    /// is down.
     pub votes_kept: usize,
     pub connections: usize,
     /// Sessions of the whole ensemble.
@@ -75,7 +77,7 @@ pub struct EnsembleStatus {
     /// All members, ordered by id.
     pub members: Vec<MemberStatus>,
     /// Whether a membership change is in progress, so that a majority of the previous voters is still needed.
-    /// A witness doesn't know this.
+    /// A witness (a voter without a tree) applies no log, so it can't tell, and reports only its own removal.
     pub reconfiguring: bool,
     /// Whether this server has a leader, and has caught up with it.
     pub in_sync: bool,
@@ -144,7 +146,8 @@ impl Driver {
             connections: self.clients.count(),
             sessions: replica.tree.session_count(),
             members: replica.config().members.iter().map(member).collect(),
-            // For a removed server, the change is complete only once a peer has shown a leader without it.
+            // A server that was removed reports the change as in progress until a peer has shown that it has
+            // a leader, and a membership without this server. Until then this server's vote may be needed.
             reconfiguring: !self.membership.is_retired()
                 && (self.membership.is_removed()
                     || (!self.storage.is_stateless() && replica.engine.is_changing())),

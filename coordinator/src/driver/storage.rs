@@ -1,4 +1,5 @@
-//! The driver's access to the ledger: votes, snapshots, scrubbing, and digests of the tree.
+//! The main loop's access to the ledger, this server's Paxos state on disk: it writes votes and snapshots,
+//! scrubs them for corruption, and computes the tree's digests that the servers compare.
 //!
 //! Votes go to the journal. All other slow work runs on blocking threads and comes back as a
 //! [`StorageCompletion`].
@@ -31,46 +32,50 @@ use crate::paxos::message::{Envelope, PaxosMessage};
 use crate::peer::PeerLinks;
 use crate::tree::Tree;
 
-/// The rate limit for scrubbing votes.
+/// The rate limit for scrubbing: reading the stored Paxos votes in the background to detect corruption.
 const SCRUB_BYTES_PER_SECOND: u64 = 4 << 20;
-/// Trees with more nodes than this are digested less often than configured, so that the work per slot is
-/// constant.
+/// Trees with more nodes than this are hashed for the comparison between servers less often than
+/// `digest_slots` says, so that the average work per slot stays constant.
 const DIGEST_NODES: usize = 1 << 16;
-/// How often the ledger's reserved disk space is checked, while votes are being written or the reserve is
-/// incomplete.
+/// How often the server checks and refills its reserve: a file whose space is freed for the Paxos log when
+/// the disk is full. The check is skipped if the reserve is complete and nothing was written since.
 const RESERVE_INTERVAL: Duration = Duration::from_secs(2);
 /// The approximate size of a node in a snapshot, excluding its path and data.
 const NODE_BYTES: usize = 128;
-/// After a snapshot has failed, a full disk's ledger isn't rewritten for this long.
+/// On a full disk, the server takes a snapshot and rewrites its Paxos log to free the old files. After a
+/// snapshot has failed, it waits this long before it tries that again.
 const REWRITE_BACKOFF: Duration = Duration::from_secs(5);
 
-/// How long an unusable member waits for its background writes to end, and how often it checks.
+/// How long a server that must rejoin under a new id waits for its background disk writes to end before it
+/// moves its files away, and how often it checks.
 const WRITERS_DEADLINE: Duration = Duration::from_secs(60);
 const WRITERS_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The result of work on a blocking thread.
 pub(super) enum StorageCompletion {
-    /// A result that concerns the engine only.
+    /// A result that is passed to the Paxos engine as this event, without further handling.
     Event(PaxosEvent),
     /// A snapshot chunk was read for a peer.
     Chunk(Envelope),
-    /// A peer's snapshot is complete.
+    /// The snapshot of this slot was completely downloaded from a peer.
     Received(Slot, Snapshot),
-    /// The promise file and the snapshots were scrubbed, with these errors.
+    /// The file with the Paxos promise and the snapshots were read to detect corruption, with these errors.
     Scrubbed(Vec<LedgerError>),
-    /// A part of the votes was scrubbed.
+    /// The next part of the journal of Paxos votes was read to detect corruption.
     VotesScrubbed(Result<VotesScrubbed, LedgerError>),
     Digest(StateDigest),
-    /// The ledger's reserved disk space was refilled as far as the disk allows.
+    /// The reserve file, which sets space aside for a full disk, was refilled as far as the disk allows.
+    /// `is_whole` says whether the file has its full size.
     ReserveKept {
         is_whole: bool,
     },
     LastMembershipStored,
-    /// The work panicked. The driver resumes the panic, since it would otherwise wait forever for the result.
+    /// The work panicked. The main loop resumes the panic, since it would otherwise wait forever for the
+    /// result.
     Panicked(Box<dyn Any + Send>),
 }
 
-/// The progress of a scrub over the votes.
+/// The progress of a scrub, which reads the journal of Paxos votes piece by piece to detect corruption.
 enum Scrub {
     Idle,
     /// When the next read is due, and the journal position at which it starts.
@@ -78,8 +83,8 @@ enum Scrub {
     Reading,
 }
 
-/// A rewrite of the ledger: the engine writes its state again from memory, so that all older votes can be
-/// deleted.
+/// A rewrite of the ledger (the Paxos log on disk), after corruption or on a full disk: the Paxos engine
+/// writes its state again from memory, so that all older votes can be deleted.
 #[derive(Clone, Copy)]
 struct Rewrite {
     /// The end of the vote journal when the rewrite began.
@@ -88,13 +93,15 @@ struct Rewrite {
     repairs: bool,
 }
 
-/// Publishes the newest durable ticket, which covers all earlier ones. A failure is final.
+/// Publishes the sequence number of the newest ledger write that is durable, which implies that all earlier
+/// writes are too. After an error, nothing else is published.
 type DurableTicketSender = watch::Sender<Result<LedgerWriteId, LedgerError>>;
 
-/// Performs the driver's I/O on the data directory.
+/// Performs the main loop's I/O on the data directory: the Paxos log, snapshots and identity files.
 pub(super) struct DriverStorage {
     ledger: Arc<Ledger>,
-    /// The file in which a witness stores the membership; `None` on a full server.
+    /// The identity file, in which a witness (a voter without a tree or snapshots) stores the membership;
+    /// `None` on other servers.
     stateless: Option<Arc<Mutex<IdentityFile>>>,
     durable: DurableTicketSender,
     metrics: metrics::LedgerWriteMetrics,
@@ -107,14 +114,16 @@ pub(super) struct DriverStorage {
     snapshot_failed_at: Option<Instant>,
     /// When the reserved disk space is next checked; `None` while a check runs.
     reserve_due: Option<Instant>,
-    /// The end of the vote journal when the reserved disk space was last found complete.
+    /// The end of the vote journal when the reserve (disk space set aside for a full disk) was last found at
+    /// its full size. While the journal still ends there, the reserve needs no new check.
     reserve_whole_at: Option<JournalPosition>,
     /// The membership that was last written to the file `members`, and whether that write is still running.
     last_membership: Arc<EnsembleConfig>,
     stores_last_membership: bool,
     digesting: bool,
-    /// The newest tree that waits for a digest. A newer tree replaces a waiting tree, so that all servers end
-    /// up digesting the same slot.
+    /// The latest copy of the tree, with its slot, that waits to be hashed for the comparison between
+    /// servers. A newer copy replaces a waiting copy, so that slow and fast servers end up hashing the same
+    /// slot.
     to_digest: Option<(Slot, Tree)>,
 }
 
@@ -145,7 +154,7 @@ impl DriverStorage {
         }
     }
 
-    /// Whether the directory belongs to a witness.
+    /// Whether the directory belongs to a witness: a server that votes, but stores no tree.
     pub const fn is_stateless(&self) -> bool {
         self.stateless.is_some()
     }
@@ -189,7 +198,8 @@ impl DriverStorage {
         });
     }
 
-    /// Updates the file `members`, by which this server finds its ensemble if its ledger becomes unusable.
+    /// Updates the file `members`, by which this server finds its ensemble again if its Paxos log or identity
+    /// is lost or corrupt.
     pub fn store_last_membership(&mut self, replica: &TreeReplica) {
         let own = replica.identity;
         let is_new = !Arc::ptr_eq(&self.last_membership, replica.config());
@@ -264,14 +274,15 @@ impl DriverStorage {
         self.received.take_if(|received| received.0 == slot).map(|(_, configs, tree)| (configs, tree))
     }
 
-    /// Starts the scrubbing and disk maintenance that is due. Returns the event to feed to the engine, if
-    /// any.
+    /// Starts the disk maintenance that is due: reading the files to detect corruption, refilling the
+    /// reserved space, and freeing space on a full disk. Returns the event to feed to the engine, if any.
     pub fn tick(&mut self, replica: &TreeReplica) -> Option<PaxosEvent> {
         self.scrub_if_due(replica);
         self.keep_reserve_if_due(&replica.tree);
 
-        // On a full disk, rewrite the ledger now: ordinary snapshots release votes only after many more
-        // files. A witness needs no rewrite, because it releases its votes continuously.
+        // On a full disk, take a snapshot and rewrite the open votes now, so that all older log files can be
+        // deleted. Ordinary snapshots would free them only after many more files were written. A witness (a
+        // voter without a tree) needs no rewrite, because it deletes its votes continuously.
         let backs_off = self.snapshot_failed_at.is_some_and(|at| at.elapsed() < REWRITE_BACKOFF);
         if self.rewrite.is_none() && !backs_off && !self.is_stateless() && self.ledger.take_lack_of_space() {
             return Some(self.start_rewrite(false));
@@ -310,7 +321,8 @@ impl DriverStorage {
         }
     }
 
-    /// The engine has rewritten all that it needs: deletes the older data, including any corrupt part.
+    /// Deletes the ledger's data from before a rewrite, including any corrupt part. That is safe, because the
+    /// Paxos engine has written its open votes again, and a snapshot covers the slots up to `upto`.
     pub fn finish_repair(&mut self, upto: Slot) {
         let Some(Rewrite { before, repairs }) = self.rewrite.take() else { return };
         let ledger = Arc::clone(&self.ledger);
@@ -337,7 +349,8 @@ impl DriverStorage {
         });
     }
 
-    /// Digests the tree if the servers compare their states at the slot just applied.
+    /// Starts to compute a digest (hash) of the tree, if the slot just applied is one at which the servers
+    /// compare their trees.
     pub fn digest_if_due(&mut self, replica: &TreeReplica) {
         // Larger trees are digested less often. The factor is a power of two, so that even servers whose
         // trees differ in size digest some common slots.
@@ -358,8 +371,9 @@ impl DriverStorage {
         match completion {
             StorageCompletion::Event(event) => {
                 if matches!(event, PaxosEvent::SnapshotNotStored { .. }) {
-                    // A rewrite for disk space is abandoned, and restarts when space runs out again. A repair
-                    // stays pending, and ends with the next ordinary snapshot.
+                    // A snapshot has failed. Abandon a rewrite of the ledger that was meant to free disk
+                    // space; it restarts when space runs out again. A rewrite that repairs corruption stays
+                    // pending, and ends with the next ordinary snapshot.
                     self.rewrite.take_if(|rewrite| !rewrite.repairs);
                     self.snapshot_failed_at = Some(Instant::now());
                 }
@@ -404,12 +418,13 @@ impl DriverStorage {
     }
 
     pub async fn close(self) {
-        // A failure loses nothing: every acknowledged write is durable already.
+        // Ignore a failure to close the ledger. That loses nothing, because every acknowledged write is
+        // durable already.
         let _ = spawn_blocking(move || self.ledger.close()).await;
     }
 
-    /// Closes the ledger, and waits for all background work on it. A snapshot that was written later would
-    /// land among the files of this server's next id.
+    /// Closes the ledger, and waits for all background work on it. The server is about to move its files away
+    /// and rejoin under a new id, and a snapshot that was written later would land among the new id's files.
     pub async fn close_and_await_writers(self, dir: &Path) -> Result<(), LedgerError> {
         let ledger = Arc::downgrade(&self.ledger);
         self.close().await;
@@ -467,8 +482,10 @@ impl DriverStorage {
         Some(self.start_rewrite(true))
     }
 
-    /// Starts a rewrite of the ledger. The caller must feed the event at once: the event restarts any rewrite
-    /// in progress, whose completion would otherwise delete votes that it has not rewritten.
+    /// Starts to write the Paxos state again from memory, so that older files can be deleted: to repair
+    /// corruption if `repairs`, otherwise to free disk space. The caller must feed the returned event to the
+    /// Paxos engine at once: the event restarts any rewrite in progress, whose completion would otherwise
+    /// delete votes that it has not rewritten.
     fn start_rewrite(&mut self, repairs: bool) -> PaxosEvent {
         self.rewrite = Some(Rewrite { before: self.ledger.durable_end(), repairs });
         PaxosEvent::CorruptionFound
@@ -481,7 +498,8 @@ impl DriverStorage {
         let Some((slot, tree)) = self.to_digest.take() else { return };
 
         self.digesting = true;
-        // Not through `spawn`: a long digest must not keep the ledger alive after a stop.
+        // Don't use `spawn`, which holds a reference to the ledger. Hashing a large tree takes long, and must
+        // not keep the ledger open after the server has stopped.
         self.complete(Box::new(move || {
             let value = tree.digest() ^ tree.epoch().rotate_left(32) ^ tree.zxid().raw().cast_unsigned();
             StorageCompletion::Digest(StateDigest { slot, value })
@@ -497,7 +515,7 @@ impl DriverStorage {
         let completions = self.completions.clone();
         spawn_blocking(move || {
             let completion = catch_unwind(AssertUnwindSafe(work)).unwrap_or_else(StorageCompletion::Panicked);
-            // Sending fails only after the driver has ended.
+            // Ignore a failed send, which only means that the server's main loop has ended.
             drop(completions.blocking_send(completion));
         });
     }

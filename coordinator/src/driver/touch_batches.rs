@@ -1,7 +1,8 @@
 //! Collects the sessions that this server has heard from, in numbered batches for the leader. Pure.
 //!
-//! Each batch replaces the previous batch, so it repeats all sessions that the leader hasn't registered yet.
-//! A registration waits for earlier writes, which may take longer than a session's timeout.
+//! A batch is sent without waiting until the leader has confirmed (*registered*) the previous batch, because
+//! a confirmation waits for earlier writes, which may take longer than a session's timeout. Each batch
+//! replaces the previous batch, so it repeats all sessions that aren't confirmed yet.
 
 use std::collections::BTreeMap;
 
@@ -9,15 +10,16 @@ use loggos_protocol::ids::SessionId;
 
 #[derive(Default)]
 pub(super) struct TouchBatches {
-    /// For each session that the leader hasn't registered, the number of the first batch after its last
-    /// touch.
+    /// The sessions whose latest keep-alive the leader hasn't confirmed yet, each with the number of the
+    /// first batch that carries that keep-alive.
     unregistered: BTreeMap<SessionId, u64>,
     last: u64,
     is_due: bool,
 }
 
 impl TouchBatches {
-    /// Makes the next batch due, with these sessions, and returns its number.
+    /// Adds keep-alives for `sessions` to the next batch for the leader, marks that batch as due, and returns
+    /// its number.
     pub fn touch(&mut self, sessions: impl IntoIterator<Item = SessionId>) -> u64 {
         let next = self.last + 1;
         self.unregistered.extend(sessions.into_iter().map(|session| (session, next)));
@@ -36,9 +38,10 @@ impl TouchBatches {
         (self.last, self.unregistered.keys().copied())
     }
 
-    /// Drops the sessions in the batches up to `batch`, which the leader has registered.
+    /// Drops the sessions whose keep-alives went out in the batches up to number `batch`, which the leader
+    /// has confirmed.
     ///
-    /// A session that was touched again since then has a higher batch number, and stays.
+    /// A session that was heard from again since then has a higher batch number, and stays.
     pub fn registered(&mut self, batch: u64) {
         self.unregistered.retain(|_, first| *first > batch);
     }

@@ -22,26 +22,29 @@ use crate::wire::request::{ClientTransport, IncomingZkRequest, ReplyShape};
 /// The result of a client's request: a reply, or a ZooKeeper error code.
 pub(super) type RequestResult = Result<Reply, ErrorCode>;
 
-/// The driver's state for one ZooKeeper client connection.
+/// The state that the server's main loop keeps for one ZooKeeper client connection.
 pub(super) struct ZkClientConnection {
     pub outbox: Arc<ClientOutbox>,
     pub peer: SocketAddr,
     pub session: SessionId,
     pub timeout: Duration,
     pub stage: ConnectionStage,
-    /// The stamp for this connection's next log entry: the connection's fence and a sequence number.
+    /// The stamp for this connection's next log entry: a random number that identifies the connection (its
+    /// fence), and a sequence number. The tree uses both to skip duplicate and outdated entries.
     pub stamp: SessionStamp,
     pub login: ClientAuthState,
-    /// Requests without a response, oldest first; empty unless a write or a barrier is in progress.
+    /// Requests without a response, oldest first; empty unless a write or a `sync` is in progress.
     pub pending: VecDeque<OutstandingRequest>,
     /// Arrival times of the pings whose response waits until the client has logged in. Bounded by the
     /// connection's limit on outstanding requests.
     pub early_pings: Vec<Instant>,
-    /// Whether the client's reads were postponed to a later turn of the driver's loop.
+    /// Whether the client's reads were postponed to a later iteration of the server's main loop, because the
+    /// time for clients other than brokers was used up.
     pub is_deferred: bool,
     /// Whether the client is a broker. Brokers are served before other clients.
     pub is_broker: bool,
-    /// Proposed entries that aren't applied, oldest first.
+    /// This client's log entries that were proposed to Paxos and aren't applied to the tree yet, oldest
+    /// first. They are kept so that they can be proposed again.
     pub unapplied: VecDeque<Bytes>,
     /// When an entry of `unapplied` was last applied, or all were last proposed. Retries are timed from here.
     pub progress: Instant,
@@ -62,7 +65,7 @@ pub(super) enum ConnectionStage {
     Reconfiguring,
     /// The client is in ZooKeeper's read-only mode: it reads the local tree while there is no leader.
     ReadOnly,
-    /// Further requests are ignored.
+    /// The connection is being closed, and the client's further requests are ignored.
     Closing,
 }
 
@@ -72,8 +75,8 @@ pub(super) struct PendingConnect {
     pub session: SessionId,
     pub password: Bytes,
     pub at: Instant,
-    /// Whether a read barrier has passed. After the barrier, a session that this server doesn't know doesn't
-    /// exist.
+    /// Whether this server has caught up with the leader since the connect request arrived, as by a `sync`.
+    /// From then on, a session that this server doesn't know doesn't exist.
     pub synced: bool,
     /// Requests that the client sent without waiting for the response.
     pub early: Vec<IncomingZkRequest>,

@@ -1,7 +1,7 @@
 //! Logs and audits failed logins, and delays their responses to slow down password guessing.
 //!
-//! ZooKeeper's `addauth` accepts any digest, so only the next request shows whether a password was right. All
-//! later requests of the connection are therefore delayed together with the response.
+//! ZooKeeper's `addauth` accepts any digest, so only the next request shows whether a password was right. So
+//! the connection's later requests are delayed too, or a client could learn the result without waiting.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::client_log::ClientProblem;
 use crate::watches::ConnectionId;
 use crate::wire::request::IncomingZkRequest;
 
-/// The delay of an address's first failure: the default of Kafka's
+/// The delay of the response to the first failed login from an IP address: the default of Kafka's
 /// `connection.failed.authentication.delay.ms`.
 const FIRST_DELAY: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,8 @@ pub(super) struct DelayedLoginResponse {
 }
 
 impl ZkClientConnections {
-    /// Logs and audits a connection's failed login, if there is one, and returns when its delay ends.
+    /// Logs and audits a connection's failed login, if there is one, and returns the time until which the
+    /// response must be delayed.
     pub(super) fn report_failed_login(
         &mut self,
         replica: &TreeReplica,
@@ -58,7 +59,8 @@ impl ZkClientConnections {
         }
     }
 
-    /// Continues the connections whose delay has ended.
+    /// Sends the delayed responses to failed logins that are now due, and handles the requests that those
+    /// clients have sent meanwhile.
     pub(super) fn resume_delayed(&mut self, replica: &TreeReplica) {
         let now = Instant::now();
         let due: Vec<_> = self.delayed.extract_if(.., |_, delayed| delayed.until <= now).collect();

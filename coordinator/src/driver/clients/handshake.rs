@@ -3,7 +3,7 @@
 //! A session is moved by an entry of the log. Once that entry is applied, every request sent on earlier
 //! connections has taken effect or never will. This server may lag behind the leader. So a client that has
 //! seen a newer zxid waits for up to a third of its timeout, and a session is rejected as unknown, or as
-//! another ensemble's, only after a read barrier.
+//! another ensemble's, only after a read barrier (an internal `sync` with the leader).
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,7 +24,8 @@ use crate::wire::request::ClientTransport;
 /// The session id of every read-only client that connected without a session. The id is valid for one
 /// connection only.
 const READ_ONLY_SESSION: SessionId = SessionId::new(i64::MAX >> 1);
-/// The most sessions of other ensembles that a lone server remembers.
+/// The limit on how many sessions of other ensembles a standalone server remembers, in order to reject those
+/// sessions when their clients reconnect.
 const FOREIGN_MAX: usize = 16 << 10;
 
 impl ZkClientConnections {
@@ -46,7 +47,8 @@ impl ZkClientConnections {
         let login = ClientAuthState::new(replica, transport, connect.session.raw() != 0);
         self.connections
             .insert(connection, ZkClientConnection::new(outbox, transport, login, timeout, &connect));
-        // A certificate can't be guessed, so its rejection is not delayed.
+        // Log a rejected client certificate, if any, and ignore the returned delay. Delays slow down the
+        // guessing of passwords, and a certificate can't be guessed.
         self.report_failed_login(replica, connection);
 
         let read_only =
@@ -64,7 +66,8 @@ impl ZkClientConnections {
         }
     }
 
-    /// Continues the handshakes of clients that this server has caught up with.
+    /// Continues the handshakes of clients that had seen a newer zxid than this server, once this server has
+    /// applied that zxid.
     pub fn resume_handshakes(&mut self, replica: &TreeReplica) {
         let ready: Vec<_> = self.ahead.extract_if(.., |(_, seen, _)| *seen <= replica.tree.zxid()).collect();
         for (connection, ..) in ready {
@@ -73,8 +76,9 @@ impl ZkClientConnections {
         }
     }
 
-    /// A handshake's read barrier has passed. If the client is still ahead, this ensemble never issued its
-    /// zxid.
+    /// Continues a handshake after its read barrier (an internal `sync` with the leader). If the client's
+    /// last zxid is still above this server's, this ensemble never issued that zxid, so the session is
+    /// rejected.
     pub(super) fn on_handshake_synced(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         let Some(&(_, seen, _)) = self.ahead.iter().find(|(id, ..)| *id == connection) else {
             self.propose_handshake(replica, connection);
@@ -83,9 +87,10 @@ impl ZkClientConnections {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let ConnectionStage::Opening(PendingConnect { session, .. }) = client.stage else { return };
 
-        // A lone server may be a wiped member that was started without `--servers`, while its ensemble still
-        // runs. So the session is not rejected before its timeout has passed: by then the client has found
-        // another server of that ensemble, or the session has expired there too.
+        // The client's session is from another ensemble. But this standalone server may be a wiped member of
+        // that ensemble that was started without `--servers`, while the other members still run. So the
+        // session is not rejected before its timeout has passed: by then the client has found another server
+        // of that ensemble, or the session has expired there too.
         if replica.config().members.len() == 1 {
             match self.foreign.iter().find(|known| (known.0, known.1) == (session, seen)) {
                 Some((.., since)) if since.elapsed() >= client.timeout => {}
@@ -104,7 +109,8 @@ impl ZkClientConnections {
         self.dirty.insert(connection);
     }
 
-    /// Disconnects the clients that this server hasn't caught up with in time.
+    /// Disconnects the connecting clients that have seen a zxid which this server has not applied by the end
+    /// of their wait.
     pub(super) fn expire_handshakes(&mut self, replica: &TreeReplica) {
         let now = Instant::now();
         let late: Vec<_> = self.ahead.extract_if(.., |(.., until)| *until < now).collect();
@@ -113,7 +119,9 @@ impl ZkClientConnections {
         }
     }
 
-    /// Proposes the entry that creates or moves the session, under a new fence.
+    /// Proposes the log entry that creates the client's session, or moves an existing session to this
+    /// connection. The entry carries a new fence: a random number by which the tree tells this connection's
+    /// commands from those of earlier connections.
     pub(super) fn propose_handshake(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         let ConnectionStage::Opening(handshake) = &client.stage else { return };
@@ -132,8 +140,9 @@ impl ZkClientConnections {
             if client.login.keeps_session_alive(replica) {
                 self.outputs.push_back(ClientWork::Touch(session));
             }
-            // The tree moves the session only if its fence is still `before`, so a delayed duplicate of the
-            // entry can't take the session back from a newer connection.
+            // `before` is the fence (random id) of the session's current connection. The tree moves the
+            // session only if that is still its fence, so a delayed duplicate of the entry can't take the
+            // session back from a newer connection.
             let before = replica.tree.attachment(session).unwrap_or_default().fence;
             TreeCommand::Attach { session, before, fence }
         } else if handshake.synced {
@@ -155,7 +164,8 @@ impl ZkClientConnections {
         fence: ConnectionFence,
         applied: &AppliedEntry,
     ) {
-        // The session has left its earlier connection, unless this is a skipped duplicate of its creation.
+        // The session now belongs to the connection that `fence` identifies, so close any earlier connection
+        // of the session to this server. An entry that the tree has skipped as a duplicate has moved nothing.
         if !applied.skipped
             && let Some(session) = applied.session()
             && let Some(&earlier) = self.by_session.get(&session)
@@ -168,7 +178,8 @@ impl ZkClientConnections {
         self.pop_applied(connection);
         match applied.session() {
             Some(session) => self.open(replica, connection, session),
-            // Another connection moved the session first: try again from the session's new fence.
+            // Another connection has taken over the session since this handshake was proposed. Propose it
+            // again, to take the session from that connection.
             None if applied.outcome == Err(ErrorCode::SESSION_MOVED) => {
                 self.propose_handshake(replica, connection)
             }
@@ -216,7 +227,8 @@ impl ZkClientConnections {
                 client.accept_session(READ_ONLY_SESSION, [0; 16], ConnectionStage::ReadOnly)
             }
             None if session == READ_ONLY_SESSION => client.reject_session(),
-            // The session may have begun or ended in a slot that isn't applied here.
+            // Close the connection without reporting the session as expired. This server has no leader and
+            // may lag, so the session may have begun or ended in log entries that aren't applied here.
             _ => client.outbox.abort(),
         }
         self.dirty.insert(connection);

@@ -1,5 +1,5 @@
-//! Authenticates and authorizes a client: a server by its certificate, or a registry user by digest, SASL
-//! DIGEST-MD5 or certificate.
+//! Authenticates and authorizes a client: a server by its certificate, or a registry user (a user of the
+//! coordinator's tree) by digest, SASL DIGEST-MD5 or certificate.
 
 use std::time::{Duration, Instant};
 
@@ -46,10 +46,11 @@ pub(super) struct ClientAuthState {
     /// The nonce of a pending SASL challenge.
     nonce: Option<String>,
     since: Instant,
-    /// Whether every request so far was authorized under mode `required`. If not, the client may hold watches
-    /// on forbidden nodes.
+    /// Whether every request so far was authorized under security mode `required`. If not, the client may
+    /// hold watches on forbidden nodes.
     always_checked: bool,
-    /// Whether the client has resumed an existing session, which may hold the locks of another login.
+    /// Whether the client has resumed an existing session instead of creating one. Such a session may own
+    /// ephemeral nodes that were created under another login.
     has_resumed: bool,
     /// The last login attempt, if it has failed and is not reported yet.
     pub failure: Option<FailedLogin>,
@@ -96,15 +97,17 @@ impl ClientAuthState {
         self.is_tls && (self.user.is_some() || self.is_super())
     }
 
-    /// Whether this connection's requests extend its session. Without this check, a revoked user could keep
-    /// its locks by reconnecting.
+    /// Whether this connection's requests extend its session. In security mode `required`, a resumed session
+    /// is extended only after a login. Otherwise a revoked user could keep its ephemeral nodes by
+    /// reconnecting.
     pub fn keeps_session_alive(&self, replica: &TreeReplica) -> bool {
         !self.has_resumed || replica.trust.mode() != Mode::Required || self.is_authenticated()
     }
 
-    /// Checks a request against the mode and the user's subtrees.
+    /// Checks that the client may send `request`. In security mode `required`, the client must have logged
+    /// in, and may access only the subtrees that its user was granted.
     ///
-    /// TLS is not checked here: in mode `required`, the server refuses a connection without it.
+    /// TLS is not checked here: in security mode `required`, the server refuses a connection without it.
     pub fn authorize(
         &mut self,
         replica: &TreeReplica,
@@ -123,13 +126,13 @@ impl ClientAuthState {
                 let is_permitted = access::permits(Some(&user.record), request);
                 if is_permitted { Ok(()) } else { Err(ClientProblem::Forbidden { user: user.name.clone() }) }
             }
-            // The caller rejects the request as malformed.
+            // Let a logged-in user's undecodable request pass, because the caller rejects it as malformed.
             (Some(_), Err(_)) => Ok(()),
         }
     }
 
-    /// Handles `addauth`. As in ZooKeeper every digest is an identity for ACLs, but only a user's password
-    /// logs in.
+    /// Handles `addauth`. As in ZooKeeper, any digest is accepted and becomes an identity for ACL checks. The
+    /// client also counts as logged in only if the digest has the name and password of a registered user.
     pub fn add_auth(&mut self, replica: &TreeReplica, scheme: &str, auth: &[u8]) -> Result<Reply, ErrorCode> {
         if scheme == "x509" && self.ids.iter().any(|id| id.scheme == scheme) {
             return Ok(Reply::Empty);
@@ -152,7 +155,8 @@ impl ClientAuthState {
         Ok(Reply::Empty)
     }
 
-    /// Handles a SASL token. The reply's token has the same encoding as a path.
+    /// Handles one step of a SASL DIGEST-MD5 login. The server's token is returned as `Reply::Path`, because
+    /// on the wire it is encoded like a path.
     pub fn sasl(&mut self, replica: &TreeReplica, token: &[u8]) -> Result<Reply, ErrorCode> {
         let reply = match self.nonce.take() {
             Some(nonce) => {
@@ -215,7 +219,8 @@ fn id(scheme: &str, id: &str) -> Id {
 /// The user that a certificate logs in as.
 fn holder(replica: &TreeReplica, subject: &Subject) -> Option<User> {
     match subject {
-        // An older certificate was issued to a deleted or replaced user of this name.
+        // Reject a certificate that was issued before the user's `not_before` time: it belongs to a deleted
+        // or replaced user of the same name.
         Subject::RegistryUser { name, issued_at } => {
             find_user(replica, name).filter(|user| user.record.not_before <= *issued_at)
         }
@@ -228,8 +233,8 @@ fn holder(replica: &TreeReplica, subject: &Subject) -> Option<User> {
             let stored = replica.tree.stat(&user.path)?.mtime_ms / 1000;
             let is_own = (since..=since.max(stored).saturating_add(CREATION_SLACK)).contains(issued_at);
 
-            // The config node of a Kafka user outlives the user, so its ctime shows when the name was first
-            // used.
+            // Check whether a Kafka user of this name existed when the certificate was issued. A Kafka user's
+            // config node outlives the user, so the node's ctime shows when the name was first used.
             let namesake = replica.tree.stat(&entity_path(&ClientEntity::user(name)));
             let is_ambiguous =
                 namesake.is_some_and(|node| node.ctime_ms / 1000 - CREATION_SLACK <= *issued_at);

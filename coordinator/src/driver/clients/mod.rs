@@ -10,8 +10,9 @@
 //! | `reconfig` | a client's `reconfig`, in order with its other requests |
 //! | `statistics` | counters for four-letter words |
 //!
-//! A command is kept until it is applied, and is proposed again after a change of leader or a timeout. The
-//! session's fence and the command's sequence number make duplicates harmless.
+//! A command is kept until it is applied, and is proposed again after a change of leader or a timeout.
+//! Duplicates are harmless, because each command carries its connection's id (the fence) and a sequence
+//! number.
 //!
 //! A *fence* is a random number that identifies a session's connection. The tree stores each session's
 //! current fence, applies a command only if it has that fence and the next sequence number, and marks any
@@ -49,24 +50,28 @@ use failed_logins::DelayedLoginResponse;
 use reconfig::PendingReconfig;
 use statistics::ServerStats;
 
-/// With this many unapplied commands, the driver stops reading requests.
+/// While this many client commands are proposed but not yet applied, the server stops reading requests from
+/// clients other than brokers.
 const UNAPPLIED_MAX: usize = 32 << 10;
 /// A client's commands are proposed again after this long without progress: they may have been lost.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Replaces `RETRY_AFTER` for large commands while the link to the leader has lost nothing. Such commands
 /// most likely wait in a send queue, which duplicates would only lengthen.
 const RETRY_LARGE_AFTER: Duration = Duration::from_secs(15);
-/// The most sockets that the driver itself writes to in one turn of its loop. The remaining replies are
-/// written by the connections' tasks.
+/// The most client sockets that the server's main loop (the driver) writes to directly in one iteration. The
+/// remaining replies are written by the connections' own tasks.
 const DIRECT_WRITES_MAX: usize = 64;
 
-/// Work that the clients need from the engine, the session tracker or the membership. The driver routes it.
+/// Work that the client connections hand to other components: the Paxos engine, the session tracker or the
+/// membership manager. The server's main loop passes each item on.
 pub(super) enum ClientWork {
     /// A client sent a request, so its session's deadline must be extended.
     Touch(SessionId),
-    /// A ping that the leader must register. Completed by [`ZkClientConnections::respond_to_ping`].
+    /// A client's ping, which gets its response only after the leader has confirmed that it has extended the
+    /// session. Completed by [`ZkClientConnections::respond_to_ping`].
     Ping { connection: ConnectionId, session: SessionId, at: Instant },
-    /// A request for a read barrier. Completed by [`ZkClientConnections::on_barrier_reached`] or
+    /// A request for a read barrier: a wait until this server has applied all writes that were acknowledged
+    /// so far. Completed by [`ZkClientConnections::on_barrier_reached`] or
     /// [`ZkClientConnections::on_barrier_rejected`].
     Barrier(ReadId),
     /// A `reconfig` to send to the leader. Completed by [`ZkClientConnections::on_reconfig_response`].
@@ -78,7 +83,8 @@ pub(super) enum ClientWork {
 pub(super) struct ZkClientConnections {
     connections: BTreeMap<ConnectionId, ZkClientConnection>,
     by_session: BTreeMap<SessionId, ConnectionId>,
-    /// Connections whose handshake entry is proposed.
+    /// The connections whose `CreateSession` or `Attach` entry is proposed but not yet applied, by the random
+    /// connection id (fence) in that entry.
     opening: BTreeMap<ConnectionFence, ConnectionId>,
     /// Connections whose client has seen a zxid that this server hasn't applied yet, with that zxid and the
     /// deadline of the wait.
@@ -87,27 +93,34 @@ pub(super) struct ZkClientConnections {
     /// first connect to this server; oldest first.
     foreign: VecDeque<(SessionId, Zxid, Instant)>,
     reconfigs: BTreeMap<ConnectionId, PendingReconfig>,
-    /// Connections that wait after a failed login.
+    /// The connections whose response to a failed login is being delayed, to slow down password guessing.
     delayed: BTreeMap<ConnectionId, DelayedLoginResponse>,
     backoff: Backoff,
     watches: ZkWatchManager,
-    /// Read barriers in progress, for a `sync` or a handshake.
+    /// The connection that waits for each read barrier in progress. A barrier waits until this server has
+    /// caught up with the leader, for a `sync` or a session handshake.
     barriers: BTreeMap<ReadId, ConnectionId>,
-    /// Barriers to be requested again at the next tick.
+    /// The read barriers (waits to catch up with the leader) that have failed because the leader was lost or
+    /// has changed. They are requested again at the next tick that has a leader.
     rejected_barriers: Vec<ReadId>,
     last_barrier: ReadId,
     /// The number of unapplied commands of all connections.
     unapplied: usize,
-    /// Entries to be proposed at the end of this turn of the driver's loop.
+    /// Clients' log entries, to be proposed to Paxos together at the end of this iteration of the server's
+    /// main loop.
     proposals: Vec<Bytes>,
     outputs: VecDeque<ClientWork>,
-    /// Connections whose next read is ready, but was postponed because the turn's time ran out.
+    /// Connections whose next read could be served, but was postponed to a later iteration of the main loop,
+    /// because this iteration's time for clients other than brokers ran out.
     deferred: VecDeque<ConnectionId>,
-    /// Until when clients other than brokers are served in this turn; `None` until the first is served.
+    /// Until when clients other than brokers are served in this iteration of the main loop; `None` until the
+    /// iteration serves the first such client.
     turn_ends: Option<Instant>,
-    /// Connections whose outbox has grown in this turn.
+    /// Connections for which frames were queued in this iteration of the main loop, and must be flushed at
+    /// its end.
     dirty: BTreeSet<ConnectionId>,
-    /// Connections that have sent a request in this turn.
+    /// Connections that have sent a request in this iteration of the main loop. Those that get no reply in
+    /// this iteration are sent a TCP ACK at its end.
     heard: BTreeSet<ConnectionId>,
     /// Whether this server was removed from its ensemble, and so rejects all clients.
     stopped: bool,
@@ -139,19 +152,19 @@ impl ZkClientConnections {
         self.unapplied < UNAPPLIED_MAX
     }
 
-    /// Whether this turn has time left for clients other than brokers. The first call in a turn starts the
-    /// timer.
+    /// Whether this iteration of the main loop has time left for clients other than brokers. The first call
+    /// in an iteration starts the timer.
     pub fn has_time(&mut self) -> bool {
         let now = Instant::now();
         now < *self.turn_ends.get_or_insert(now + TURN_TIME)
     }
 
-    /// Whether any client's reads were postponed to a later turn.
+    /// Whether any client's reads were postponed to a later iteration of the main loop, for lack of time.
     pub fn has_deferred(&self) -> bool {
         !self.deferred.is_empty()
     }
 
-    /// Whether all commands are applied.
+    /// Whether every command that the connected clients have proposed is applied to the tree.
     pub const fn is_idle(&self) -> bool {
         self.unapplied == 0
     }
@@ -164,8 +177,8 @@ impl ZkClientConnections {
         std::mem::take(&mut self.proposals)
     }
 
-    /// Sends the frames that were queued in this turn, and a TCP acknowledgement to clients that must wait
-    /// for a reply.
+    /// Ends an iteration of the main loop: sends the frames that were queued for clients. A client that has
+    /// sent a request and gets no reply yet is sent a TCP ACK at once.
     pub fn flush(&mut self) {
         self.turn_ends = None;
         let dirty = std::mem::take(&mut self.dirty);
@@ -215,7 +228,8 @@ impl ZkClientConnections {
         }
 
         for session in ended {
-            // A client that closed its own session must still get the reply.
+            // Disconnect the client of each session that has ended, except the client that has closed its own
+            // session with this command, which must still get the reply.
             if let Some(connection) = self.by_session.remove(&session)
                 && Some(connection) != responded
             {
@@ -259,7 +273,8 @@ impl ZkClientConnections {
         self.rejected_barriers.push(id);
     }
 
-    /// Handles timeouts and retries. `lossless_for` is how long the link to the leader has lost no command.
+    /// Handles the clients' timeouts and retries. `lossless_for` is for how long no write that was forwarded
+    /// to the leader can have been lost, such as by a broken connection.
     pub fn tick(&mut self, replica: &TreeReplica, lossless_for: Duration) {
         if replica.is_isolated() {
             let clients = self.disconnect_if(|client| !client.is_read_only());
@@ -297,8 +312,8 @@ impl ZkClientConnections {
         });
     }
 
-    /// The addresses of the clients that mode `required` would reject. A combined server's broker is left
-    /// out, because it switches to TLS automatically.
+    /// The addresses of the clients that security mode `required` would reject. A broker that runs in the
+    /// same process as a coordination server is left out, because it switches to TLS automatically.
     pub fn unauthenticated(&self, replica: &TreeReplica) -> BTreeSet<IpAddr> {
         let is_unauthenticated = |client: &&ZkClientConnection| {
             !client.login.is_authenticated() && replica.tree.server_beside(client.session) == 0
@@ -370,7 +385,8 @@ impl ZkClientConnections {
         }
     }
 
-    /// Drops a connection's oldest entry, which has been applied.
+    /// Drops the oldest of the log entries that are kept for a connection's retries, because that entry has
+    /// been applied.
     fn pop_applied(&mut self, connection: ConnectionId) {
         let Some(client) = self.connections.get_mut(&connection) else { return };
         if client.unapplied.pop_front().is_some() {

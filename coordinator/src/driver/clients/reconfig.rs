@@ -29,7 +29,8 @@ enum ReconfigStage {
     /// Not yet sent: the client's earlier requests are in progress, or no leader is known.
     Waiting,
     Submitted,
-    /// The leader has made the change. The reply waits until this server has applied this config version.
+    /// The leader has made the change, which has this config version. The reply to the client waits until
+    /// this server has applied that version too.
     Chosen(Zxid),
 }
 
@@ -48,13 +49,15 @@ impl ZkClientConnections {
                 self.finish_reconfigs(replica);
             }
             Some(PeerResponse::Failed(code)) => self.finish(replica, connection, Err(ErrorCode::new(code))),
-            // Nothing was changed. The next tick sends the `reconfig` to the new leader.
+            // The server that was asked no longer leads, and has changed nothing. The next tick sends the
+            // `reconfig` to the new leader.
             Some(PeerResponse::Redirect(_)) => reconfig.state = ReconfigStage::Waiting,
             _ => self.disconnect(connection),
         }
     }
 
-    /// Responds to the requests whose change is applied here.
+    /// Responds to each client whose `reconfig` the leader has made, once this server has applied the new
+    /// membership.
     pub fn finish_reconfigs(&mut self, replica: &TreeReplica) {
         let version = replica.config_version();
         let applied =
@@ -83,7 +86,8 @@ impl ZkClientConnections {
         self.submit_reconfig(replica, connection);
     }
 
-    /// Holds back a request that follows a `reconfig`.
+    /// Queues a request that arrived while the same client's `reconfig` is in progress. The request is
+    /// handled once the `reconfig` has completed.
     pub(super) fn hold(&mut self, connection: ConnectionId, arrival: IncomingZkRequest) {
         if let Some(reconfig) = self.reconfigs.get_mut(&connection) {
             reconfig.held.push(arrival);

@@ -29,8 +29,8 @@ use crate::wire::request::{self, ClassifiedRequest, IncomingZkRequest, TreeReade
 const MANY_CLIENTS: usize = 1000;
 
 impl ZkClientConnections {
-    /// Touches the session of a client whose socket isn't being read because the request memory budget is
-    /// full.
+    /// Keeps alive the session of a client whose socket isn't being read, because the memory budget for
+    /// requests is used up. The client's pings can't arrive meanwhile.
     pub fn on_queued(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         let Some(client) = self.connections.get(&connection) else { return };
         self.heard.insert(connection);
@@ -97,7 +97,8 @@ impl ZkClientConnections {
         self.dispatch(replica, connection, call, request, permit);
     }
 
-    /// Begins the work of an admitted request.
+    /// Starts to process a client's decoded request, after the authorization check: proposes a write, queues
+    /// a read, or prepares an error reply.
     fn dispatch(
         &mut self,
         replica: &TreeReplica,
@@ -128,7 +129,8 @@ impl ZkClientConnections {
             }
             ClassifiedRequest::Command { entry, shape, last } => {
                 client.stamp.number += 1;
-                // Serve the client's postponed reads first, because they must not see this later write.
+                // Serve the client's earlier reads that were postponed for lack of time first, because they
+                // must not see this later write.
                 if client.is_deferred {
                     while self.respond_to_next(replica, connection) {}
                 }
@@ -138,7 +140,7 @@ impl ZkClientConnections {
             ClassifiedRequest::Reconfig(_) if !replica.options.reconfig => {
                 reject(ErrorCode::RECONFIG_DISABLED)
             }
-            // A standalone ZooKeeper returns the same error.
+            // Reject `reconfig` on a standalone server, with the error that a standalone ZooKeeper returns.
             ClassifiedRequest::Reconfig(_) if replica.config().members.len() <= 1 => {
                 reject(ErrorCode::UNIMPLEMENTED)
             }
@@ -187,13 +189,15 @@ impl ZkClientConnections {
         } else if client.login.keeps_session_alive(replica) {
             self.outputs.push_back(ClientWork::Ping { connection, session: client.session, at: call.at });
         } else {
-            // The ping may have overtaken the login. Its response promises the session a full timeout, so the
-            // response waits until the client has logged in.
+            // The client has resumed a session but not logged in yet, and may have sent the ping ahead of its
+            // login. A ping's response promises the session a full timeout, so the response waits until the
+            // login.
             client.early_pings.push(call.at);
         }
     }
 
-    /// The reply to a step of a login, and whether it closes the connection.
+    /// Handles the `outcome` of an `addauth` or SASL request. Returns the reply, and whether the connection
+    /// closes after that reply. After a success, also handles the pings that waited for the login.
     fn after_login(
         &mut self,
         replica: &TreeReplica,
@@ -219,7 +223,8 @@ impl ZkClientConnections {
         (OutstandingRequestState::Decided(outcome), has_failed)
     }
 
-    /// Responds to a ping that the leader has registered.
+    /// Responds to a ping that arrived at `at`, now that the leader has confirmed that it has extended the
+    /// session.
     pub fn respond_to_ping(&mut self, replica: &TreeReplica, connection: ConnectionId, at: Instant) {
         let call = ReplyContext { xid: XID_PING, op: op::PING, at };
         let state = OutstandingRequestState::Decided(Ok(Reply::Empty));
@@ -254,14 +259,14 @@ impl ZkClientConnections {
         }
     }
 
-    /// Responds to a client's pending requests in order, until a request isn't ready or this turn's time is
-    /// up.
+    /// Responds to a client's pending requests in order, until a request isn't ready or this iteration of the
+    /// main loop has no time left for reads.
     pub(super) fn respond_to_ready(&mut self, replica: &TreeReplica, connection: ConnectionId) {
         while let Some(client) = self.connections.get(&connection)
             && let Some(next) = client.pending.front().filter(|next| next.is_ready())
         {
-            // A read can't be postponed while a later write of its client is in progress: the read would see
-            // that write.
+            // A read may be postponed if the main loop is short of time, but not while a later write of the
+            // same client is in progress: the read would then see that write.
             let may_wait =
                 matches!(next.state, OutstandingRequestState::Read(_)) && client.unapplied.is_empty();
             if may_wait && !client.is_broker && !self.has_time() {
@@ -291,7 +296,8 @@ impl ZkClientConnections {
         }
     }
 
-    /// Continues with the client whose reads have waited longest.
+    /// Serves the client whose reads were postponed first, when an earlier iteration of the main loop ran out
+    /// of time.
     pub fn resume_deferred(&mut self, replica: &TreeReplica) {
         let Some(connection) = self.deferred.pop_front() else { return };
         if let Some(client) = self.connections.get_mut(&connection) {
@@ -352,7 +358,8 @@ impl ZkClientConnections {
                 let outcome = reader.read(request);
                 metrics::NOTIFICATIONS.increment(reader.missed.len() as u64);
                 for event in reader.missed {
-                    // Events that a client missed while it was disconnected have no zxid.
+                    // These are the watch events that the client missed while it was disconnected, found by
+                    // `setWatches`. Their zxids are unknown, so send -1.
                     client.outbox.queue(|out| encode_notification(out, Zxid::new(-1), &event));
                 }
                 outcome
@@ -372,15 +379,15 @@ impl ZkClientConnections {
 }
 
 fn write_rules(replica: &TreeReplica) -> WriteRules {
-    // Versions that don't know the `sasl` and `x509` ACL schemes have no peer TLS either, so required peer
-    // TLS proves that every server knows the schemes.
+    // Allow the `sasl` and `x509` ACL schemes only once every server knows them. Versions that don't know
+    // them have no TLS between servers either, so mandatory peer TLS proves that no such version runs.
     let login_schemes = replica.trust.peer_tls() == PeerTls::Required;
     let entry_bytes_max = ledger::entry_bytes_max(replica.options.ledger_file_bytes);
     WriteRules { quotas_bind: replica.options.enforce_quota, login_schemes, entry_bytes_max }
 }
 
-/// Starts a read. Two virtual nodes, the policy in force and the minimum session timeout, are answered from
-/// this server's own state instead of the tree.
+/// Starts a read. Two virtual nodes, the security policy in force and the minimum session timeout, are
+/// answered from this server's own state instead of the tree.
 fn begin_read(
     replica: &TreeReplica,
     client: &ZkClientConnection,
@@ -388,8 +395,8 @@ fn begin_read(
 ) -> OutstandingRequestState {
     match request {
         Request::GetData { path, .. } if path == POLICY_IN_FORCE && client.login.is_super() => {
-            // While the cluster secret is being replaced, only the record in the tree is addressed to the
-            // brokers.
+            // While the cluster secret is being replaced, return the policy node from the tree, because only
+            // that copy has the new secret encrypted for the brokers. Otherwise encrypt the policy in force.
             let record = replica.trust.policy().and_then(|policy| match policy.secret.is_replacing() {
                 true => replica.tree.data(POLICY),
                 false => Some(policy.seal().into()),

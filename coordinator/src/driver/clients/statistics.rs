@@ -93,7 +93,7 @@ impl ZkClientConnections {
         report
     }
 
-    /// Packets received from clients, and sent to them.
+    /// The total numbers of packets received from clients and sent to them, in this order.
     fn packets(&self) -> (u64, u64) {
         self.connections.values().fold(self.statistics.packets, |(received, sent), client| {
             (received.wrapping_add(client.received), sent.wrapping_add(client.sent))

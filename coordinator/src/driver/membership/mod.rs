@@ -33,9 +33,10 @@ use crate::watches::ConnectionId;
 use promotion_log::PromotionLog;
 pub(crate) use server_list::{config_text, summary};
 
-/// The most changes that may wait for their outcome.
+/// The most requested membership changes that may wait for their outcome at a time.
 const CHANGES_MAX: usize = 64;
-/// The interval at which a server without a leader polls its peers.
+/// The interval at which a server without a leader polls its peers. The poll shows whether the server was
+/// removed while it was down.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A peer's response to a request that this server has sent.
@@ -46,7 +47,7 @@ pub(super) enum PeerReply {
     Info { address: String, info: Box<ServerInfo> },
 }
 
-/// What a server does once its removal is complete.
+/// What a server does after it was removed from the membership, once the ensemble runs without it.
 pub(super) enum RemovalAction {
     JoinsAnew,
     /// The server waits to be stopped. An operator has removed it while it ran, probably to shut it down, and
@@ -54,7 +55,7 @@ pub(super) enum RemovalAction {
     AwaitsStop,
 }
 
-/// The caller that waits for a change.
+/// The client, operator or joining server that waits for the outcome of a membership change.
 struct Requester {
     response: oneshot::Sender<PeerResponse>,
     /// A ZooKeeper client gets error codes; an operator or a joining server gets messages.
@@ -118,7 +119,7 @@ impl MembershipManager {
                     PeerResponse::ServerInfo(Box::new(ServerInfo { config, leader, ..self.info.clone() })),
                 )
             }
-            // The listener and the driver handle these.
+            // These requests never get here: `peer/listener` and `Driver::on_input` answer them.
             PeerRequest::Announcement { .. }
             | PeerRequest::Policy { .. }
             | PeerRequest::Unauthenticated
@@ -171,7 +172,7 @@ impl MembershipManager {
     ) -> Option<PaxosEvent> {
         let identity = replica.identity;
         let replies = self.replies.clone();
-        // Sending fails only after the driver has ended.
+        // Ignore a failed send, which only means that the server's main loop has ended.
         let reply = async move |response| drop(replies.send(PeerReply::Reconfig(connection, response)).await);
 
         if replica.view.leading {
@@ -219,7 +220,8 @@ impl MembershipManager {
         self.removed
     }
 
-    /// Logs overdue promotions, and polls the peers while this server is isolated.
+    /// On the leader, logs why members have no vote yet. On a server that has had no leader for a while,
+    /// polls the peers to learn whether this server was removed or its peers have moved.
     pub fn tick(&mut self, replica: &TreeReplica, calls: &PeerContacts) {
         self.promotion_log.tick(&replica.engine, clocks().at);
         self.has_served |= replica.leaderless.is_none();
@@ -232,7 +234,8 @@ impl MembershipManager {
         self.polled = Some(Instant::now());
         let identity = replica.identity;
         let others = replica.config().members.iter().filter(|member| member.id != identity.server);
-        // `--servers` and `--join` may name servers that have moved or joined while this server was down.
+        // Poll the addresses in `--servers` and `--join` too. They may lead to servers that have moved or
+        // joined while this server was down.
         let named =
             others.map(|member| &member.peer).chain(&replica.options.servers).chain(&replica.options.join);
         for address in named.cloned().chain(calls.addresses()).collect::<BTreeSet<String>>() {
@@ -248,7 +251,8 @@ impl MembershipManager {
         }
     }
 
-    /// Retires this server if the membership that a peer reports proves that the removal is complete.
+    /// Checks whether the membership that `peer` reports proves that the ensemble runs without this server.
+    /// If so, stops this server's part in Paxos, and returns what the server does next.
     pub fn retire_if_removed(&mut self, replica: &TreeReplica, peer: &ServerInfo) -> Option<RemovalAction> {
         let own = replica.identity.server;
         // A peer without a leader may still need this server's vote to complete the removal.
@@ -317,7 +321,8 @@ fn redirect(replica: &TreeReplica) -> PeerResponse {
     PeerResponse::Redirect(replica.leader().map(|member| member.peer.clone()).unwrap_or_default())
 }
 
-/// The change that a `reconfig` requests. The checks are in ZooKeeper's order.
+/// Validates a client's `reconfig`, and returns the membership change that it requests. The checks run in
+/// ZooKeeper's order, so that the same error code results.
 fn validate(replica: &TreeReplica, request: &ReconfigRequest) -> Result<MembershipChange, ErrorCode> {
     if replica.engine.is_changing() {
         return Err(ErrorCode::RECONFIG_IN_PROGRESS);
@@ -340,9 +345,10 @@ fn has_responding_namesake(replica: &TreeReplica, joiner: &EnsembleMember) -> bo
     namesakes.any(|member| member.token != joiner.token && responding.contains(&member.id))
 }
 
-/// Whether a live voter would be replaced by a server that is not live.
+/// Whether `change` would take the vote from a voter that responds and has caught up, and give a vote to a
+/// server that is silent or lags.
 fn swaps_in_unready(replica: &TreeReplica, change: &MembershipChange) -> bool {
-    // The engine rejects an invalid change, with the reason.
+    // Let an invalid change pass here, because the Paxos engine rejects it later with a more precise reason.
     let Ok(next) = apply_change(replica.config(), change) else { return false };
     let voters = next.voters();
 

@@ -8,7 +8,8 @@ use crate::paxos::ballot::ServerId;
 use crate::paxos::engine::{PaxosEngine, PromotionBlocker};
 use crate::paxos::monotonic_time::MonotonicTime;
 
-/// The interval between checks. A member that gets its vote sooner is not logged.
+/// The interval at which the leader checks for members without a vote. A member that is promoted within one
+/// interval is not logged.
 const INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
@@ -34,8 +35,9 @@ impl PromotionLog {
         }
     }
 
-    /// The reasons to log now. A member's reason is logged at the member's second check, and again whenever
-    /// the kind of reason changes.
+    /// Filters `reasons` (why each member has no vote) down to those to log now. A member's reason is first
+    /// logged at the second periodic check that finds the member without a vote, and again whenever the kind
+    /// of reason changes.
     fn news(
         &mut self,
         mut reasons: BTreeMap<ServerId, PromotionBlocker>,

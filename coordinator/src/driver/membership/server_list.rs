@@ -7,7 +7,7 @@
 //! ZooKeeper 3.9.
 //!
 //! A *witness* votes, but holds no tree. An *aspirant* is a witness without a vote, for which ZooKeeper has
-//! no role. So a `reconfig` that doesn't name it leaves it as it is.
+//! no role. So a `reconfig` that doesn't name an aspirant leaves that aspirant in the ensemble.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -31,8 +31,9 @@ pub(crate) fn summary(config: &EnsembleConfig) -> String {
 }
 
 /// The data of `/zookeeper/config`: a line per server, and the version. It is empty for a standalone server,
-/// as in ZooKeeper, so that clients keep the addresses that they know. A witness has no client address, which
-/// ZooKeeper allows too, so no client connects to it. Aspirants aren't shown.
+/// as in ZooKeeper, so that clients keep the addresses that they know. A witness (a voter without a tree) is
+/// listed without a client address, which ZooKeeper allows too, so no client connects to it. Aspirants
+/// (witnesses that have no vote yet) aren't listed.
 pub(crate) fn config_text(config: &EnsembleConfig, zxid: Zxid) -> Bytes {
     if config.members.len() <= 1 {
         return Bytes::new();
@@ -175,7 +176,8 @@ fn parse_members(text: &str) -> Result<BTreeMap<i64, Line>, ErrorCode> {
         }
         let (key, value) = line.split_once(['=', ':']).unwrap_or((line, ""));
         match key.trim() {
-            // The server assigns the version itself.
+            // Ignore a version in the request, because the server assigns the new membership's version
+            // itself.
             "version" => {}
             key => match key.strip_prefix("server.") {
                 Some(id) => {
@@ -229,7 +231,7 @@ impl Line {
             Some((Some(host), at)) if !matches!(host.as_str(), "0.0.0.0" | "::") => {
                 same(host, *at, &member.client)
             }
-            // The client port on any address.
+            // The line names no client host, or a wildcard address, so only the client port must match.
             Some((_, at)) => address::split(&member.client).is_some_and(|(_, own)| own == *at),
         };
         client && self.bulk_port == member.bulk_port && same(&self.host, self.peer_port, &member.peer)
