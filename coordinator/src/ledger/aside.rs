@@ -15,18 +15,20 @@ use crate::error::LedgerError;
 
 const DIR: &str = "aside";
 const MOVING: &str = "moving";
-/// The files that belong to no server id, and so are not moved.
+/// The entries of the data directory that stay in place when a former server id's files are moved to
+/// `aside/`, because they belong to no particular id.
 const STAYS: [&str; 4] = [DIR, MEMBERS_FILE, reserve::FILE, "lost+found"];
-/// How many sets of files are kept.
+/// How many directories `aside/N` are kept. Each holds the files of one former server id.
 const KEPT: usize = 3;
 
-/// Sets the files in `dir` aside, and returns their new directory.
+/// Moves the files in `dir`, except those in `STAYS`, to a new directory `aside/N`, and returns that
+/// directory. No server reads the files there.
 pub(crate) fn set_aside(disk: &Arc<dyn Disk>, dir: &Path) -> Result<PathBuf, LedgerError> {
     let moved = Reserve::new(Arc::clone(disk), dir).spend_on(|| move_files(&**disk, dir));
     moved.map_err(|e| LedgerError::io("set aside the files of", dir, &e))
 }
 
-/// Finishes a move that a crash has interrupted.
+/// Finishes moving a former server id's files to `aside/`, if a crash has interrupted that.
 pub(crate) fn resume(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
     if disk.exists(&dir.join(DIR).join(MOVING)).map_err(|e| LedgerError::io("look into", dir, &e))? {
         set_aside(disk, dir)?;
@@ -58,8 +60,8 @@ fn move_files(disk: &dyn Disk, dir: &Path) -> io::Result<PathBuf> {
     disk.rename(&moving, &target)?;
     disk.sync_dir(&aside)?;
 
-    // Deleting the oldest sets is safe: a majority continued without these files, and no server reads them
-    // again. They are kept only for operators.
+    // Delete the oldest `aside/N` directories. That is safe: a majority continued without these files, and no
+    // server reads them again. They are kept only for operators.
     for old in numbers.iter().rev().skip(KEPT - 1) {
         if let Err(error) = disk.remove_dir_all(&aside.join(old.to_string())) {
             tracing::warn!(%error, path = %aside.display(), "can't delete files that were set aside earlier");
@@ -89,7 +91,8 @@ mod tests {
         let dir = dir.path();
         fs::write(dir.join(MEMBERS_FILE), "").unwrap();
 
-        // Each bit says whether a file had moved before the crash.
+        // Try every state in which a crash can interrupt the move to `aside/`. Bit n of `moved` says whether
+        // file n was moved already.
         for moved in 0..1 << FILES.len() {
             let moving = dir.join(DIR).join(MOVING);
             fs::create_dir_all(&moving).unwrap();

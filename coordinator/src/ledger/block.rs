@@ -32,7 +32,8 @@ pub(super) struct TwoCopyFile {
     reserve: Reserve,
     number: u64,
     copy_len: usize,
-    /// If present, a write waits for space on a full disk until this flag is set.
+    /// If present, a write that finds the disk full is retried until it succeeds, or until this flag is set
+    /// because the ledger is closed. If `None`, such a write fails at once.
     closed: Option<Arc<AtomicBool>>,
 }
 
@@ -75,7 +76,8 @@ impl TwoCopyFile {
                 Ok((block, Some(payload)))
             }
             // The first write was interrupted, so no value was ever acknowledged. A truncated file looks the
-            // same: the caller tells the two cases apart by the files that are written after this file.
+            // same: the caller detects that case by checking whether files exist that are only created after
+            // this file's first write.
             None if !existed || length < copy_len as u64 => Ok((block, None)),
             None if block.is_blank(length)? => Ok((block, None)),
             None => Err(LedgerError::Corrupt {
@@ -121,7 +123,8 @@ impl TwoCopyFile {
             });
             let Err(error) = written else { return Ok(()) };
 
-            // Some file systems need space even to overwrite. The other copy is intact meanwhile.
+            // On a full disk, wait and retry: some file systems need free space even to overwrite. The file's
+            // other copy of the value is intact meanwhile.
             let waits = self.closed.as_ref().is_some_and(|closed| !closed.load(Ordering::Acquire));
             if !is_full(&error) || !waits {
                 return Err(LedgerError::io("write", &self.path, &error));
@@ -142,8 +145,8 @@ impl TwoCopyFile {
     pub fn repair(&mut self, payload: &[u8]) -> Result<bool, LedgerError> {
         for copy in 0..2 {
             if self.read(copy)?.is_none() {
-                // The sequence number stays the same, so that a torn write leaves the intact copy's bytes as
-                // they are.
+                // Keep the sequence number, so that the intact copy is overwritten with identical bytes, and
+                // a torn write can't damage it.
                 self.write_copies(payload)?;
                 return Ok(true);
             }
@@ -157,7 +160,8 @@ impl TwoCopyFile {
         match self.file.read_exact_with_retries(&mut bytes, (copy * self.copy_len) as u64) {
             Ok(()) => {}
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => return Ok(None),
-            // The caller falls back to the other copy.
+            // Treat an unreadable copy as missing, so that the caller uses the file's other copy of the
+            // value.
             Err(error) if is_unreadable(&error) => {
                 tracing::error!(
                     %error, path = %self.path.display(), copy,

@@ -19,9 +19,9 @@ use crate::paxos::membership::EnsembleConfig;
 
 /// The bytes of each copy in the identity file, enough for memberships of the maximum size.
 const COPY_LEN: usize = 64 << 10;
-/// The file with a second identity, whose `entry` is the last membership that included this server. The file
-/// stays when the other files are set aside, so that an unusable member finds its ensemble. A server that was
-/// always alone has no such file.
+/// The name of the file that stores the last membership that included this server, as the `entry` of a
+/// `StoredServerIdentity`. The file stays when an unusable member's other files are moved to `aside/`, so
+/// that the server still finds its ensemble. A server that was always standalone has no such file.
 pub(super) const MEMBERS_FILE: &str = "members";
 
 /// The identity stored in a data directory.
@@ -47,7 +47,7 @@ impl StoredServerIdentity {
         !self.server.is_none()
     }
 
-    /// The engine's identity in this incarnation.
+    /// The ensemble id, server id and incarnation (count of starts), in the form that the Paxos engine takes.
     pub const fn of_engine(&self) -> event::ServerIdentity {
         event::ServerIdentity { ensemble: self.ensemble, server: self.server, incarnation: self.incarnation }
     }
@@ -90,7 +90,9 @@ pub struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// Opens the file in the existing `dir`, and begins the next incarnation. A new directory gets `token`.
+    /// Opens the identity file in the existing directory `dir`, and durably increments its incarnation (the
+    /// count of starts). A new file stores `token`, the random number that identifies the directory in join
+    /// requests.
     pub fn open(disk: &Arc<dyn Disk>, dir: &Path, token: u64) -> Result<Self, LedgerError> {
         let path = dir.join("identity");
         let (block, found) = TwoCopyFile::open(disk, &path, COPY_LEN)?;
@@ -100,8 +102,8 @@ impl IdentityFile {
             Some(bytes) => StoredServerIdentity::decode(bytes.into()).ok_or_else(|| {
                 LedgerError::Corrupt { path: path.clone(), why: "it is of another version".to_owned() }
             })?,
-            // The identity is durable before the ledger is created, so an empty file here is not an
-            // interrupted first write.
+            // The identity file is empty although the ledger's promise file exists. The identity is durable
+            // before the ledger is created, so this is corruption, and not an interrupted first write.
             None if has_ledger => {
                 return Err(LedgerError::Corrupt { path, why: "it is missing or truncated".to_owned() });
             }

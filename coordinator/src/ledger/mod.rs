@@ -13,10 +13,10 @@
 //! A write of the engine becomes durable in the order of its parts: the promise first, then the records.
 //! Writes become durable in the order in which they were submitted.
 //!
-//! Three terms recur. A *hint* is an entry among the votes that says how far the chosen prefix reaches. The
-//! *uncertainty marker* is stored with the promise once votes are found corrupt: above the marker's slot, the
-//! server must not claim to have accepted nothing, even after a restart. The *reserve* is a file whose space
-//! is given up when the disk is full.
+//! Three terms recur. A *hint* is a journal entry with the commit index: the slot up to which all values were
+//! known to be chosen. The *uncertainty marker* is stored with the promise once votes are found corrupt:
+//! above the marker's slot, the server must not claim to have accepted nothing, even after a restart. The
+//! *reserve* is a file whose space is given up when the disk is full.
 
 pub(crate) mod aside;
 mod block;
@@ -53,13 +53,15 @@ pub use snapshot::{Snapshot, SnapshotDownloadProgress};
 use votes::VoteJournal;
 pub(crate) use votes::{JOURNAL_FILE_BYTES, entry_bytes_max};
 
-/// Bytes of each copy of the promise.
+/// The size in bytes of each of the two copies of the Paxos promise in the file `promise`.
 const PROMISE_COPY_LEN: usize = 4096;
-/// The part of the reserved disk space that is kept for a restart, and for the small files.
+/// The fixed part of the disk space that is set aside for a full disk. This part is for a restart, and for
+/// small files such as the promise.
 const RESERVE_BASE_BYTES: u64 = 2 << 20;
 /// The name of an empty marker file: the directory's ensemble was replaced by a recovered ensemble.
 pub(crate) const SUPERSEDED: &str = "superseded";
-/// The name of an empty marker file: another ensemble has contacted this newly founded server as its member.
+/// The name of an empty marker file that keeps the server from starting. It records that the server has
+/// founded an ensemble by mistake: a server of another ensemble has connected to it as a member.
 pub(crate) const CALLED: &str = "called";
 
 /// The callback that runs when a write and all earlier writes are durable, or have failed. It must not block.
@@ -69,13 +71,15 @@ pub type OnDurable = Arc<dyn Fn(Result<LedgerWriteId, LedgerError>) + Send + Syn
 #[derive(Debug)]
 pub struct LedgerState {
     pub promised: Ballot,
-    /// Records above the snapshot, and some below it, in the order in which they were written.
+    /// The stored votes and learned values for the slots above the snapshot, and for the last `keep` slots
+    /// that it covers, in the order in which they were written.
     pub records: Vec<LedgerRecord>,
-    /// How far the chosen prefix reached, as a hint.
+    /// The highest commit index stored with the votes: all slots up to here are chosen. The true commit index
+    /// may be higher.
     pub chosen_upto: Slot,
     /// The newest snapshot that can be read.
     pub snapshot: Option<Snapshot>,
-    /// Votes for slots above this one may be lost.
+    /// Set if corruption was found: this server's votes for the slots above this slot may be lost.
     pub uncertain_above: Option<Slot>,
 }
 
@@ -83,7 +87,7 @@ pub struct LedgerState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct JournalPosition(Lsn);
 
-/// The result of scrubbing a part of the votes.
+/// The result of reading a part of the journal of votes to detect corruption (a scrub).
 #[derive(Debug)]
 pub struct VotesScrubbed {
     /// Where to continue; `None` at the end.
@@ -105,7 +109,8 @@ pub fn check_layout(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError>
     }
 }
 
-/// Rejects a directory whose ensemble is known to have been replaced.
+/// Rejects a directory with the marker file which says that `loggos coordinator recover` has replaced its
+/// ensemble.
 pub fn check_not_superseded(disk: &Arc<dyn Disk>, dir: &Path) -> Result<(), LedgerError> {
     let is_superseded =
         disk.exists(&dir.join(SUPERSEDED)).map_err(|e| LedgerError::io("look into", dir, &e))?;
@@ -141,14 +146,16 @@ pub struct Ledger {
     /// The size of the newest snapshot.
     snapshot_bytes: AtomicU64,
     queue: Mutex<WriteQueue>,
-    /// Set once a write without the `uncertain` flag is durable. By then, the records that replace any lost
-    /// votes are durable too.
+    /// Set once a write is durable whose `uncertain` flag is clear, meaning that the Paxos engine no longer
+    /// misses any vote that corruption has destroyed. By then, the records that replace those votes are
+    /// durable too.
     certain: Arc<AtomicBool>,
     closed: Arc<AtomicBool>,
     inline: bool,
 }
 
-/// The promise, and whether lost votes are suspected.
+/// The file `promise` and its content: the highest promised ballot, and the slot above which corruption may
+/// have destroyed votes, if any.
 #[derive(Debug)]
 struct PromiseBlock {
     block: TwoCopyFile,
@@ -156,13 +163,14 @@ struct PromiseBlock {
     uncertain_above: Option<Slot>,
 }
 
-/// The writes that wait for a write of the promise block.
+/// The Paxos engine's writes that wait while the file `promise` is updated, because a promise must be durable
+/// before the votes that follow it.
 #[derive(Default)]
 struct WriteQueue {
     /// Whether `write_queued` is running. Later writes must then queue too, to stay in order.
     busy: bool,
     waiting: VecDeque<(PaxosWrite, OnDurable)>,
-    /// Whether the promise block has the uncertainty marker.
+    /// Whether the file `promise` records that corruption may have destroyed votes.
     marked: bool,
     failed: Option<LedgerError>,
 }
@@ -196,8 +204,9 @@ impl Ledger {
         let open = || Self::open_with(Arc::clone(&disk), dir, keep, inline, file_bytes);
         let (ledger, state) = Reserve::new(Arc::clone(&disk), dir).spend_on(open)?;
 
-        // Create the reserve only if it is missing: resizing it here could shrink the reserve of a tree that
-        // has outgrown its snapshot.
+        // Create the reserve (a file that sets space aside for a full disk) only if it is missing. Only the
+        // snapshot's size is known here, so a resize could shrink the reserve of a tree that has grown since
+        // that snapshot.
         if !disk.exists(&dir.join(reserve::FILE)).unwrap_or(false) {
             ledger.keep_reserve(0);
         }
@@ -248,9 +257,9 @@ impl Ledger {
         let state = LedgerState {
             promised,
             records: found.records,
-            // Discard the hint if a newer snapshot is lost. That snapshot may have come from a peer, and
-            // superseded votes for values that were not chosen. With the hint, those votes would count as
-            // chosen.
+            // Discard the stored commit index if a newer snapshot than the loaded one is lost. That snapshot
+            // may have come from a peer, and covered slots in which this server had voted for values that
+            // were not chosen. With the commit index, those votes would count as chosen.
             chosen_upto: if newer_lost { Slot::ZERO } else { found.chosen_upto },
             snapshot,
             uncertain_above,
@@ -266,8 +275,8 @@ impl Ledger {
         ))
     }
 
-    /// Makes a write of the engine durable, and then runs the callback. Never blocks, unless the ledger is
-    /// inline.
+    /// Makes a write of the engine durable, and then runs the callback. Never blocks, unless the ledger was
+    /// opened with `inline`, to write in the caller's thread.
     pub fn persist(self: &Arc<Self>, write: PaxosWrite, on_durable: OnDurable) {
         let mut queue = self.queue.lock();
         let clears_marker = queue.marked && !self.suspects(&write);
@@ -303,7 +312,8 @@ impl Ledger {
         }
     }
 
-    /// Writes the queued promises, and the writes queued after them.
+    /// Works off the queue in order: for each write, updates the file `promise` if necessary, and then
+    /// appends the write's records to the journal.
     fn write_queued(&self) {
         loop {
             let mut queue = self.queue.lock();
@@ -331,14 +341,15 @@ impl Ledger {
         }
     }
 
-    /// Whether the uncertainty marker must stay. The first write without the `uncertain` flag may hold the
-    /// records that replace the lost votes. The marker is written before a write's records, so only a later
-    /// write may clear it.
+    /// Whether the file `promise` must keep its marker that votes may have been lost to corruption. The first
+    /// write without the `uncertain` flag may hold the records that replace the lost votes. The promise file
+    /// is written before a write's records, so only a later write may clear the marker.
     fn suspects(&self, write: &PaxosWrite) -> bool {
         write.uncertain || !self.certain.load(Ordering::Acquire)
     }
 
-    /// Updates the promise block for `write`, and returns whether the uncertainty marker is still set.
+    /// Stores the promise of `write` in the file `promise`, and clears that file's marker for lost votes if
+    /// it is no longer needed. Returns whether the marker is still set.
     fn write_promise(&self, write: &PaxosWrite) -> Result<bool, LedgerError> {
         let mut promise = self.promise.lock();
         let mut above = promise.uncertain_above;
@@ -374,14 +385,16 @@ impl Ledger {
         Ok(meta)
     }
 
-    /// Refills the reserved disk space, to hold a file of votes and two snapshots of a tree of about
-    /// `tree_bytes`. Returns whether the reserve is complete. Blocks on the disk.
+    /// Resizes the reserve, a file whose space is freed when the disk is full, to make room for a journal
+    /// file and two snapshots of a tree of about `tree_bytes`. Returns whether the reserve is complete.
+    /// Blocks on the disk.
     pub fn keep_reserve(&self, tree_bytes: u64) -> bool {
         let bytes = if self.inline {
             reserve::SIMULATED_BYTES
         } else {
             let snapshot_bytes = self.snapshot_bytes.load(Ordering::Relaxed).max(tree_bytes);
-            // Rounded down to whole MiB, so that the reserve's size seldom changes.
+            // Rounded down to whole MiB, so that the file that reserves this disk space seldom has to be
+            // resized.
             (RESERVE_BASE_BYTES + JOURNAL_FILE_BYTES + 2 * snapshot_bytes) >> 20 << 20
         };
         self.reserve.keep(bytes).is_ok()
@@ -420,20 +433,22 @@ impl Ledger {
         self.votes.release(upto.min(oldest))
     }
 
-    /// Deletes a witness's votes up to `upto`, which every full voter knows to be chosen. A hint for `upto`
-    /// is written first and kept, so that the witness doesn't seem to have accepted nothing in those slots.
-    /// Blocks on the disk.
+    /// Deletes the votes up to `upto` on a witness (a voter without a tree or snapshots). Every voter with a
+    /// tree knows that those slots are chosen. A journal entry with `upto` as the commit index is written
+    /// first and kept, so that after a restart the witness doesn't seem to have accepted nothing in those
+    /// slots. Blocks on the disk.
     pub fn release_as_witness(&self, upto: Slot) -> Result<(), LedgerError> {
         self.append_hint(upto)?;
         self.votes.release(upto.minus(1))
     }
 
-    /// The end of the durable votes.
+    /// The position in the journal up to which the votes are durable.
     pub fn durable_end(&self) -> JournalPosition {
         JournalPosition(self.votes.durable_end())
     }
 
-    /// Scrubs the next part of the votes, or the first for `None`. Blocks on the disk.
+    /// Reads the next part of the journal of votes to detect corruption, starting at `from`, or at the
+    /// beginning for `None`. Blocks on the disk.
     pub fn scrub_votes(&self, from: Option<JournalPosition>) -> Result<VotesScrubbed, LedgerError> {
         let Scrubbed { next, bytes, corruption } =
             self.votes.scrub(from.map(|JournalPosition(position)| position))?;
@@ -444,24 +459,26 @@ impl Ledger {
     /// votes. A newer snapshot and the later writes replace both. Blocks on the disk.
     pub fn delete_before(&self, position: JournalPosition, upto: Slot) -> Result<(), LedgerError> {
         self.reserve.spend_on(|| self.snapshots.lock().delete_before(upto))?;
-        // On a full disk, the new snapshot took its space from the reserve. The reserve takes the old
-        // snapshot's space before another program does.
+        // On a full disk, the new snapshot was written into space freed from the reserve file. Grow that file
+        // again into the space of the deleted snapshots, before another program takes that space.
         let _ = self.reserve.take_back(self.snapshot_bytes.load(Ordering::Relaxed));
         self.votes.release_before(position.0)
     }
 
-    /// Deletes a witness's votes before `position`. A witness has no snapshot, so a new hint must show that
-    /// it may have voted up to `upto`. Blocks on the disk.
+    /// Deletes the votes before `position` on a witness (a voter without a tree). A witness has no snapshot,
+    /// so it first appends `upto` as its commit index, which shows after a restart that it may have voted up
+    /// to that slot. Blocks on the disk.
     pub fn delete_before_as_witness(&self, position: JournalPosition, upto: Slot) -> Result<(), LedgerError> {
         self.append_hint(upto)?;
         self.votes.release_before(position.0)
     }
 
-    /// Replaces the ledger's content by a snapshot beyond all votes, and clears the uncertainty marker.
-    /// Blocks on the disk.
+    /// Replaces the ledger's content by a snapshot beyond all votes, and clears the marker that says that
+    /// votes may be lost. Blocks on the disk.
     pub fn reset(&self, slot: Slot, head: &[u8], state: &[u8]) -> Result<(), LedgerError> {
         self.write_snapshot(slot, head, state)?;
-        // Append first, so that corrupt votes at the journal's end lie before the released position.
+        // Append an entry first, which moves the journal's end past any corrupt votes at that end. The
+        // deletion below then covers those votes too.
         self.append_hint(slot)?;
         self.delete_before(self.durable_end(), slot)?;
 
@@ -486,8 +503,8 @@ impl Ledger {
         receiver.recv().unwrap_or(Err(JournalError::Closed.into()))
     }
 
-    /// Scrubs the snapshots and the promise, repairs a copy of the promise, and returns the remaining errors.
-    /// Blocks on the disk.
+    /// Reads the snapshots and the file `promise` to detect corruption. If one of the promise's two copies is
+    /// corrupt, rewrites it. Returns the errors that weren't repaired. Blocks on the disk.
     pub fn scrub(&self) -> Vec<LedgerError> {
         self.votes.repair_release();
         let repaired = self.promise.lock().repair();
@@ -538,8 +555,8 @@ impl PromiseBlock {
         self.write(self.promised, Some(slot))
     }
 
-    /// Repairs an unreadable copy of the promise, and returns whether it did. Before the first promise there
-    /// is nothing to repair.
+    /// Rewrites the file `promise` if one of its two copies of the promise is unreadable, and returns whether
+    /// it did. Before the first promise there is nothing to repair.
     fn repair(&mut self) -> Result<bool, LedgerError> {
         if self.promised.is_none() {
             return Ok(false);

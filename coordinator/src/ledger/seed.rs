@@ -7,12 +7,14 @@ use loggos_storage::disk::{Disk, OpenMode, ReplaceOptions};
 
 use crate::error::LedgerError;
 
-/// The path of the seed file. The file holds a snapshot of the tree, with its own version and checksum.
+/// The path of the seed file. The file holds a snapshot of an imported tree, with which a new ensemble
+/// starts, with its own version and checksum.
 pub(crate) fn seed_path(dir: &Path) -> PathBuf {
     dir.join("imported-tree")
 }
 
-/// The seed of `dir`, if it has one. Blocks on the disk.
+/// Reads the seed file in `dir`, which holds an imported tree for a new ensemble; `None` if there is no such
+/// file. Blocks on the disk.
 pub(crate) fn read_seed(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, LedgerError> {
     let path = seed_path(dir);
     let read = || -> std::io::Result<Option<Bytes>> {
@@ -28,10 +30,11 @@ pub(crate) fn read_seed(disk: &dyn Disk, dir: &Path) -> Result<Option<Bytes>, Le
     read().map_err(|e| LedgerError::io("read", &path, &e))
 }
 
-/// Removes the seed of a directory that has become a member's. Blocks on the disk.
+/// Removes the seed file (an imported tree) from `dir`, after the server has become a member of an ensemble.
+/// Blocks on the disk.
 ///
-/// That is safe because the caller has made the seed the ledger's first snapshot, and has stored the
-/// identity.
+/// The removal is safe because the caller has made the imported tree the ledger's first snapshot, and has
+/// stored the identity.
 pub(crate) fn remove_seed(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError> {
     let path = seed_path(dir);
     disk.remove_file(&path)
@@ -39,7 +42,8 @@ pub(crate) fn remove_seed(disk: &dyn Disk, dir: &Path) -> Result<(), LedgerError
         .map_err(|e| LedgerError::io("remove", &path, &e))
 }
 
-/// Stores a snapshot of a tree as the seed of `dir`, atomically. Blocks on the disk.
+/// Stores a snapshot of a tree as the seed file of `dir`, atomically. A new ensemble that is formed on `dir`
+/// starts with that tree. Blocks on the disk.
 pub fn write_seed(disk: &dyn Disk, dir: &Path, state: &[u8]) -> Result<(), LedgerError> {
     let path = seed_path(dir);
     let temporary = path.with_extension("tmp");

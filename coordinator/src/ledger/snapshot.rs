@@ -4,7 +4,8 @@
 //!
 //! Layout, big-endian: magic 8 bytes, slot u64, length of the head u32, length of the state u64, CRC-32 of
 //! all that and the head u32, head, state, then the CRC-32 of each MiB of the state, and the CRC-32 of those.
-//! The same bytes are sent in chunks to a server that lags behind the log.
+//! The same bytes are sent in chunks to a server that lags behind the log. The *head* is the encoded
+//! membership history, and the *state* is the encoded tree.
 
 use std::io::IoSlice;
 use std::path::{Path, PathBuf};
@@ -26,9 +27,9 @@ const PREFIX: &str = "snapshot-";
 const TEMPORARY: &str = ".tmp";
 /// How many snapshots are kept.
 const KEPT: usize = 3;
-/// Bytes of the state under one checksum.
+/// A snapshot's encoded tree has one checksum per this many bytes.
 const PIECE: usize = 1 << 20;
-/// The longest valid head, which is the engine's part of a snapshot.
+/// The most bytes of a snapshot's head, the section that holds the membership history.
 const HEAD_LIMIT: usize = 16 << 20;
 /// Bytes of one chunk for a peer.
 const CHUNK: usize = 256 << 10;
@@ -57,9 +58,11 @@ pub(super) struct SnapshotStore {
     dir: PathBuf,
     /// The slots of the kept snapshots, oldest first.
     kept: Vec<Slot>,
-    /// Marks the newest snapshot that was ever stored.
+    /// A marker file with the slot of the newest snapshot that was ever stored, by which a start detects that
+    /// this snapshot is missing.
     covered: SnapshotMark,
-    /// Marks the oldest snapshot from which a start can recover, because all later votes are still kept.
+    /// A marker file with the slot of the oldest snapshot from which a start can recover, because all later
+    /// votes are still kept.
     required: SnapshotMark,
     /// The snapshot being received: its slot, its file and its length so far.
     incoming: Option<(Slot, Arc<dyn DiskFile>, u64)>,
@@ -116,8 +119,8 @@ impl SnapshotStore {
             return Err(LedgerError::SnapshotLost { path: store.path(lost) });
         }
 
-        // Add the `covered` mark, which earlier versions didn't write. Errors are ignored, because a full
-        // disk must not prevent the start.
+        // Write the marker file `covered-<slot>` for the newest snapshot, since earlier versions didn't write
+        // it. Errors are ignored, because a full disk must not prevent the start.
         if let Some(slot) = found
             && found > store.covered.slot()
         {
@@ -278,7 +281,7 @@ impl SnapshotStore {
             let file = self.disk.open(&temporary, mode).map_err(io)?;
             self.incoming = Some((slot, Arc::clone(&file), 0));
             // Allocate the whole file now, so that a full disk fails at the first chunk. Only the first chunk
-            // can be retried with space from the reserve.
+            // can be retried after freeing the disk space that the ledger has set aside.
             file.reserve(0, total.max(1)).map_err(io)?;
         }
 

@@ -31,7 +31,8 @@ impl SnapshotMark {
         self.slot
     }
 
-    /// Records a durable snapshot, unless there has been a newer one.
+    /// Creates the marker file for the durable snapshot of `slot`, and removes the previous marker file. Does
+    /// nothing if the current marker has that slot or a later one.
     pub fn advance(&mut self, disk: &dyn Disk, slot: Slot) -> Result<(), LedgerError> {
         let path = self.path(slot);
         let io = |e| LedgerError::io("make", &path, &e);
@@ -41,7 +42,8 @@ impl SnapshotMark {
             disk.sync_dir(&self.dir).map_err(io)?;
             self.slot = Some(slot);
 
-            // An old mark that can't be removed does no harm, since the mark with the highest slot counts.
+            // Ignore a failure to remove the previous marker file. It does no harm, since only the marker
+            // with the highest slot counts.
             if let Some(previous) = previous {
                 drop(disk.remove_file(&previous));
             }

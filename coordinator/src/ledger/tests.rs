@@ -29,7 +29,8 @@ fn open(disk: &SimDisk) -> Result<(Arc<Ledger>, LedgerState), LedgerError> {
         .map(|(ledger, memory)| (Arc::new(ledger), memory))
 }
 
-/// The writes that a history has issued, and how many of them are acknowledged.
+/// The writes that a random test run has issued to the ledger, and how many of them were acknowledged as
+/// durable.
 #[derive(Default)]
 struct Model {
     issued: Vec<PaxosWrite>,
@@ -147,7 +148,8 @@ fn what_was_acknowledged_survives_a_crash_at_every_step() {
             let after = disk.after_crash(seed ^ crash_at, Faults::default());
             let (ledger, memory) = open(&after).unwrap_or_else(|error| panic!("{context}: {error}"));
             model.check(&memory, &context);
-            // A second incarnation continues on the recovered state.
+            // Check that the ledger, reopened after the crash, takes further writes and keeps the recovered
+            // state.
             let promised = memory.promised;
             let kept = memory.records.len();
             let mut second = Model { snapshot: model.snapshot, ..Model::default() };
@@ -204,7 +206,8 @@ fn corrupt_votes_make_the_server_uncertain_until_a_write_clears_that() {
     drop(ledger);
     let (ledger, memory) = open(&disk).expect("again");
     assert_eq!(memory.uncertain_above, Some(Slot::new(3)));
-    // A snapshot that covers the corruption releases its file; the marker stays until the engine is certain.
+    // A snapshot that covers the corrupt votes lets their file be deleted. The ledger still reports
+    // `uncertain_above`, until it gets writes without the `uncertain` flag.
     ledger.write_snapshot(Slot::new(10), b"", b"").expect("a healthy disk");
     ledger.release(Slot::new(10)).expect("a healthy disk");
     drop(ledger);
@@ -247,8 +250,8 @@ fn the_uncertainty_marker_stays_until_the_lost_votes_are_durably_replaced() {
     let mut model = Model::default();
     (1..=3).for_each(|slot| assert!(model.persist(&ledger, accepted(slot))));
     drop(ledger);
-    // The next group commit overwrites the corrupt last group, after which only the uncertainty marker
-    // records the loss.
+    // Corrupt the journal's last group commit. The next append overwrites that group, after which only the
+    // marker in the file `promise` records that votes were lost.
     disk.rot(&Path::new(DIR).join("votes").join(&journal_files(&disk)[0].name), 2 * 4096 + 2000);
     let mut marked = 0;
     for crash_at in 1.. {
@@ -256,7 +259,8 @@ fn the_uncertainty_marker_stays_until_the_lost_votes_are_durably_replaced() {
         let mut model = Model::default();
         let done = open(&corrupt).is_ok_and(|(ledger, memory)| {
             assert_eq!(memory.uncertain_above, Some(Slot::new(1)));
-            // The lost slots are learned again, which ends the uncertainty.
+            // Write the votes that the corruption has destroyed again, without the `uncertain` flag, so that
+            // the ledger stops reporting a loss.
             model.persist(&ledger, accepted(3)) && model.persist(&ledger, accepted(4))
         });
         let (_, memory) = open(&corrupt.after_crash(crash_at, Faults::default())).expect("it starts");
@@ -507,7 +511,8 @@ mod system_tests {
         let mut model = Model::default();
         assert!(model.persist(&ledger, write.clone()), "it is no failure of the disk");
         drop(ledger);
-        // Most disk steps prepare journal files: one file before the first append, and another before the
+        // Crash after three quarters of the write's disk operations, so in the middle of the write. Most of
+        // those operations prepare journal files: one file before the first append, and another before the
         // last.
         let crash_at = before + (healthy.steps() - before) * 3 / 4;
         let (_, memory) = open(&healthy).expect("again");

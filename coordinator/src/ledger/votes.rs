@@ -1,10 +1,10 @@
 //! The ledger's votes and learned values, in a journal: a growing chain of files, which are deleted as
 //! snapshots cover them.
 //!
-//! Each write of the engine is one append: a *hint* of how far the chosen prefix reaches, then the records. A
-//! long write is several appends, and the last has the hint. A torn end was never acknowledged, and the
-//! journal truncates it. Corruption elsewhere has destroyed acknowledged records, and is reported as the slot
-//! above which votes may be missing.
+//! Each write of the engine is one append: a *hint*, which is an entry with the commit index, then the
+//! records. A long write is several appends, and the last has the hint. A torn end was never acknowledged,
+//! and the journal truncates it. Corruption elsewhere has destroyed acknowledged records, and is reported as
+//! the slot above which votes may be missing.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -27,11 +27,12 @@ pub(crate) const JOURNAL_FILE_BYTES: u64 = 16 << 20;
 /// One append fills at most 1/n of a journal file. Writes are split, because a leader's whole window of
 /// proposals may not fit into a file.
 const PIECES_PER_FILE: usize = 4;
-/// One `ReleasePoint` is kept per this many bytes of the journal.
+/// One `ReleasePoint`, a position up to which the journal may later be deleted, is kept in memory per this
+/// many bytes of the journal.
 const RELEASE_POINT_BYTES: u64 = 1 << 20;
-/// The tag of an entry that holds the end of the chosen prefix.
+/// The first byte of a journal entry that holds the commit index: the slot up to which all values are chosen.
 const HINT: u8 = 0;
-/// The tag of an entry that holds a record.
+/// The first byte of a journal entry that holds a `LedgerRecord`: a vote or a learned value.
 const RECORD: u8 = 1;
 
 /// The longest entry that may be proposed. With its framing it fits into a journal file of `file_bytes`.
@@ -41,10 +42,11 @@ pub(crate) const fn entry_bytes_max(file_bytes: u64) -> usize {
 
 /// The callback for when an append is durable, or has failed.
 pub(super) type AppendCallback = Box<dyn FnOnce(Result<(), LedgerError>) + Send>;
-/// The callback shared by all pieces of a write. The last piece runs it, or the first that fails.
+/// The callback of a write that is split into several journal appends. It runs once: when the last append is
+/// durable, or when any append fails.
 type SharedAppendCallback = Arc<Mutex<Option<AppendCallback>>>;
 
-/// The records and the chosen prefix that a replay of the vote journal has recovered.
+/// The records and the commit index that a replay of the vote journal has recovered.
 #[derive(Debug, Default)]
 pub(super) struct ReplayedVotes {
     /// The records, in the order in which they were written.
@@ -56,8 +58,8 @@ pub(super) struct ReplayedVotes {
     pub corruption: Option<(PathBuf, u64)>,
 }
 
-/// A journal position, with the highest slot in the records and hints before it. The journal can be deleted
-/// up to this position once that slot is released.
+/// A journal position, with the highest slot that any entry before it mentions. The journal can be deleted up
+/// to this position once the votes up to that slot are no longer needed.
 #[derive(Clone, Copy, Debug)]
 struct ReleasePoint {
     highest: Slot,
@@ -77,7 +79,8 @@ struct Piece {
 pub(super) struct VoteJournal {
     journal: Journal,
     release_points: Arc<Mutex<VecDeque<ReleasePoint>>>,
-    /// The stored release position; it never decreases.
+    /// The position before which the journal may be deleted, as stored in the file `released`. It never
+    /// decreases.
     released: Mutex<Lsn>,
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -119,8 +122,8 @@ impl VoteJournal {
         Ok((votes, found))
     }
 
-    /// Stores the release position again if its file is missing or corrupt. The file also shows that a
-    /// journal has existed. Blocks on the disk.
+    /// Rewrites the file `released`, which holds the position where the journal's needed part begins, if that
+    /// file is missing or corrupt. The file also shows that a journal has existed. Blocks on the disk.
     pub fn repair_release(&self) {
         let released = self.released.lock();
         if matches!(read_release(&self.disk, &self.dir), Ok(None))
@@ -145,8 +148,9 @@ impl VoteJournal {
             piece.entries.push(Entry { head: [RECORD].into(), body });
         }
 
-        // The hint goes only into the last piece. Recovery treats a vote below the hint as the chosen value,
-        // so any record that corrects such a vote must be written by then.
+        // The commit index (the `HINT` entry) goes only into the write's last append. Recovery treats a vote
+        // up to that index as the chosen value, so any record that corrects such a vote must be written by
+        // then.
         let mut hint = vec![HINT];
         hint.extend_from_slice(&chosen_upto.raw().to_be_bytes());
         piece.entries.insert(0, Entry { head: hint.into(), body: Bytes::new() });
@@ -156,7 +160,8 @@ impl VoteJournal {
 
     fn append_piece(&self, piece: Piece, last: bool, done: &SharedAppendCallback) {
         if done.lock().is_none() {
-            // An earlier piece has failed, and the hint must not be written without its records.
+            // An earlier append of the same write has failed. Skip the rest, because the commit index in the
+            // last append must not be stored without the records before it.
             return;
         }
 
@@ -179,8 +184,8 @@ impl VoteJournal {
 
     /// Deletes the part of the journal that concerns only slots up to `upto`. Blocks on the disk.
     ///
-    /// `Ledger` passes only slots that a snapshot covers or, on a witness, that every full voter knows as
-    /// chosen.
+    /// The deletion is safe, because `Ledger` passes only slots that a snapshot covers or, on a witness
+    /// (which has no snapshots), that every voter with a tree knows as chosen.
     pub fn release(&self, upto: Slot) -> Result<(), LedgerError> {
         let mut lsn = None;
         {
@@ -227,7 +232,7 @@ impl VoteJournal {
         self.store_release(lsn)
     }
 
-    /// Scrubs the next file. Blocks on the disk.
+    /// Reads the journal's next file from position `from` on, to detect corruption. Blocks on the disk.
     pub fn scrub(&self, from: Option<Lsn>) -> Result<Scrubbed, LedgerError> {
         Ok(self.journal.scrub(from)?)
     }
@@ -291,7 +296,8 @@ impl Replay {
                 add_release_point(&mut self.release_points, ReleasePoint { highest, end });
             }
             Replayed::Corruption { path, position } => {
-                // Any vote lost here lies above the prefix that earlier records mark as chosen.
+                // Votes may be lost from here on. They can only be for slots above the commit index that was
+                // read before the corruption.
                 let known = self.found.chosen_upto;
                 self.found.uncertain_above.get_or_insert(known);
                 self.found.corruption.get_or_insert((path, position));
@@ -319,8 +325,8 @@ impl Replay {
     }
 }
 
-/// Reads the release position, from which the journal is still needed. The position is stored so that a start
-/// doesn't read released records.
+/// Reads the file `released`, which holds the position from which the journal is still needed; `None` if the
+/// file is missing or corrupt. The position is stored so that a start skips the obsolete records.
 fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerError> {
     let path = dir.join("released");
     let io = |e: std::io::Error| LedgerError::io("read", &path, &e);
@@ -338,7 +344,8 @@ fn read_release(disk: &Arc<dyn Disk>, dir: &Path) -> Result<Option<Lsn>, LedgerE
 
     let (lsn, mut crc) = bytes.split_at(16);
     if !was_read || crc.get_u32() != crc32fast::hash(lsn) {
-        // Replay then finds the journal's beginning missing, which counts as corruption of the votes.
+        // Continue without the position. If the journal's first files were deleted, replay then finds them
+        // missing, and reports that as corruption of the votes.
         tracing::error!(path = %path.display(), "the ledger's release mark is corrupt; it is written again");
         return Ok(None);
     }
