@@ -3,7 +3,8 @@
 //! The acceptor follows rule P1a of "Paxos Made Simple": *accept a proposal numbered n iff no response was
 //! given to a prepare numbered above n* (`basic` shows the rule for one slot). The acceptor decides in
 //! memory; the engine writes the decision to disk, and sends no response before the write is durable. The
-//! acceptor holds only the slots that are still open: the chosen prefix belongs to the learner.
+//! acceptor holds only its votes for slots above the commit index; the chosen values up to that index are
+//! kept by the learner.
 
 use std::collections::BTreeMap;
 
@@ -28,7 +29,8 @@ pub enum PrepareDecision {
 /// An acceptor's decision on a proposal (phase 2).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AcceptDecision {
-    /// Accepted. A new promise and then the record must be durable before the response.
+    /// The proposal is accepted. Before the response, the new promise, if any, and then the vote's record
+    /// must be made durable.
     Accepted {
         /// The proposal's ballot was above the promise and is now promised.
         new_promise: bool,
@@ -47,11 +49,12 @@ struct VoteLoss {
     above: Slot,
     /// The promised ballot at the time of the crash.
     promised: Ballot,
-    /// The lost votes no longer matter once the chosen prefix reaches this slot.
+    /// The lost votes no longer matter once this server knows the chosen values of all slots up to this one;
+    /// `None` until a leader has reported its last proposed slot.
     ends_at: Option<Slot>,
 }
 
-/// The Multi-Paxos acceptor of one server: its promise, and its votes for the open slots.
+/// The Multi-Paxos acceptor of one server: its promise, and its votes for the slots above the commit index.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acceptor {
     promised: Ballot,
@@ -96,7 +99,8 @@ impl Acceptor {
         self.uncertain = Some(VoteLoss { above, promised: self.promised, ends_at: None });
     }
 
-    /// Phase 1 for all slots at once.
+    /// Handles a prepare request (Paxos phase 1) for all slots at once: promises `ballot`, unless a higher
+    /// ballot was promised.
     pub fn prepare(&mut self, ballot: Ballot) -> PrepareDecision {
         match ballot.cmp(&self.promised) {
             std::cmp::Ordering::Less => PrepareDecision::Rejected,
@@ -108,7 +112,8 @@ impl Acceptor {
         }
     }
 
-    /// Phase 2 for one open slot.
+    /// Handles a proposal (Paxos phase 2) for a slot that isn't known to be chosen: votes for `value`, unless
+    /// a higher ballot was promised.
     ///
     /// # Errors
     /// [`SafetyViolation::TwoValues`] if this ballot carried another value for this slot before: the process
@@ -175,12 +180,13 @@ impl Acceptor {
         self.uncertain.is_some()
     }
 
-    /// Records that the leader at `ballot` has told this incarnation that it proposed up to `last_proposed`
-    /// (which, if above 0, includes its `LeaderStart`).
+    /// Tells an acceptor that may have lost votes to corruption that the leader at `ballot` has proposed the
+    /// slots up to `last_proposed`. The leader must have reported that to this process, so after the loss. 0
+    /// means that the leader hasn't proposed its own first value (`LeaderStart`) yet, and is ignored.
     ///
-    /// Lost votes can't matter beyond that slot: no vote at the same ballot lies beyond it, and a higher
-    /// ballot's phase 1 succeeded without relying on this acceptor. This holds only for the membership that
-    /// the leader has prepared; the next membership may have voted in later slots.
+    /// Lost votes can't matter beyond `last_proposed`: no vote at the same ballot lies beyond it, and a
+    /// higher ballot's phase 1 succeeded without relying on this acceptor. This holds only for the membership
+    /// that the leader has prepared; the next membership may have voted in later slots.
     pub fn on_leader_progress(&mut self, ballot: Ballot, last_proposed: Slot) {
         if let Some(uncertain) = &mut self.uncertain
             && uncertain.ends_at.is_none()
@@ -191,10 +197,11 @@ impl Acceptor {
         }
     }
 
-    /// Drops the votes of the chosen prefix, which has reached `chosen_upto` with the memberships `configs`.
+    /// Drops the votes for the slots up to the commit index `chosen_upto`. Also ends the suspicion of lost
+    /// votes, if those can no longer matter. `configs` is the membership history up to that slot.
     ///
-    /// No candidate misses those votes: a promise reports their slots as chosen, from the learner's log, and
-    /// a prepare that begins below that log is rejected.
+    /// Dropping the votes of chosen slots hides nothing from a candidate: a promise reports their slots as
+    /// chosen, from the learner's log, and a prepare that begins below that log is rejected.
     pub fn chosen(&mut self, chosen_upto: Slot, configs: &ConfigHistory) {
         while let Some(entry) = self.accepted.first_entry()
             && *entry.key() <= chosen_upto
@@ -204,7 +211,9 @@ impl Acceptor {
         }
         assert_eq!(self.weight == 0, self.accepted.is_empty(), "the weight follows the votes");
 
-        // If the voters change after `end`, the acceptor stays uncertain until a leader reports a later end.
+        // All slots up to `end`, the last in which a lost vote could matter, are chosen now, so the acceptor
+        // can vouch for its votes again. But if the voters change after `end`, it must wait until a leader
+        // reports a later last slot.
         if let Some(uncertain) = &mut self.uncertain
             && let Some(end) = uncertain.ends_at.take_if(|end| *end <= chosen_upto)
             && configs.is_stable(end)
@@ -300,7 +309,8 @@ mod tests {
                     let outcome = acceptor.prepare(b);
                     prop_assert_eq!(outcome == PrepareDecision::Rejected, b < before);
                 } else {
-                    // One value per ballot, as proposers guarantee.
+                    // Derive the value from the ballot, since a real proposer never proposes two values for a
+                    // slot at one ballot.
                     let outcome = acceptor.accept(b, Slot::new(slot), &value(round as u8)).unwrap();
                     prop_assert_eq!(outcome == AcceptDecision::Rejected, b < before);
                 }

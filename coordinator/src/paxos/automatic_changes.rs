@@ -26,7 +26,7 @@ pub const SAFE_VOTERS_MIN: usize = 3;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MembershipHealth {
     pub leader: ServerId,
-    /// Members that respond and, if they hold the state, have nearly caught up.
+    /// Members that respond and, unless they are witnesses without a tree, have nearly caught up.
     pub caught_up: BTreeSet<ServerId>,
     /// Voters silent for longer than `replace_after`.
     pub dead: BTreeSet<ServerId>,
@@ -43,7 +43,8 @@ pub fn automatic_change(config: &EnsembleConfig, health: &MembershipHealth) -> O
     let planner = Planner { config, health };
     let grown = planner.grown();
 
-    // A plan that survives the loss of any zone is preferred to a plan that only has more voters.
+    // Among the plans that add or move votes, prefer one whose quorum survives the loss of any zone, even if
+    // another plan has more voters. The replacement of a lost voter comes before both.
     let larger_first = grown.clone().into_iter().chain(planner.spreads());
     let zone_proof = larger_first.filter(|plan| planner.survives_every_zone(&plan.voters));
     let replacement = planner.replacement_at_same_address().or_else(|| planner.replacement());
@@ -55,8 +56,8 @@ pub fn automatic_change(config: &EnsembleConfig, health: &MembershipHealth) -> O
     Some(plan.into_change(config))
 }
 
-/// Whether growth is possible, but withheld: the grown ensemble would not survive the loss of a zone that the
-/// present ensemble survives.
+/// Whether the leader could add two voters, but doesn't: the grown ensemble would not survive the loss of a
+/// zone that the present ensemble survives.
 pub fn is_growth_harmful(config: &EnsembleConfig, health: &MembershipHealth) -> bool {
     let planner = Planner { config, health };
     planner.grown().is_some_and(|plan| !planner.is_harmless(&plan))
@@ -66,7 +67,7 @@ pub fn is_growth_harmful(config: &EnsembleConfig, health: &MembershipHealth) -> 
 #[derive(Clone)]
 struct VoterPlan {
     voters: BTreeSet<ServerId>,
-    /// The lost voter, which leaves the ensemble. Other members that lose their vote stay as spares.
+    /// The lost voter, which leaves the ensemble. Other members that lose their vote stay as non-voters.
     replaced: Option<ServerId>,
 }
 
@@ -97,14 +98,16 @@ impl<'a> Planner<'a> {
         self.config.members.iter().filter(|member| member.role.votes())
     }
 
-    /// The non-voters that may be promoted: learners if `with_state`, otherwise aspirants.
+    /// The non-voters that may be promoted: learners (which hold the tree) if `with_state`, otherwise
+    /// aspirants (future witnesses, which hold no tree).
     fn spares(&self, with_state: bool) -> impl Iterator<Item = &'a EnsembleMember> {
         let members =
             self.config.members.iter().filter(|member| member.standing != VoteProvenance::Dismissed);
         members.filter(move |member| !member.role.votes() && member.role.holds_state() == with_state)
     }
 
-    /// The spares that have caught up.
+    /// The non-voters that may be promoted and have caught up: those that hold the tree if `with_state`,
+    /// otherwise the future witnesses.
     fn ready(&self, with_state: bool) -> impl Iterator<Item = &'a EnsembleMember> {
         self.spares(with_state).filter(|member| self.health.caught_up.contains(&member.id))
     }
@@ -116,8 +119,8 @@ impl<'a> Planner<'a> {
         others: impl Iterator<Item = &'a EnsembleMember>,
         seats: usize,
     ) -> Option<BTreeSet<ServerId>> {
-        // No candidate is out of sync: the callers pass only servers that have caught up, or are worth
-        // waiting for.
+        // Mark no candidate as out of sync: the callers pass only servers that have caught up, or that the
+        // leader is willing to wait for.
         let candidate = |member: &'a EnsembleMember| VoterCandidate {
             id: member.id,
             role: member.role,
@@ -131,7 +134,8 @@ impl<'a> Planner<'a> {
         choose_voters(&Vec::from_iter(kept.map(candidate)), &Vec::from_iter(others.map(candidate)), seats)
     }
 
-    /// The replacement of `old` by the best of `spares`.
+    /// The plan that replaces the voter `old` by the best of the non-voters in `spares`; `None` if there is
+    /// none, or the best hasn't caught up yet.
     fn replacing(
         &self,
         old: &EnsembleMember,
@@ -179,8 +183,9 @@ impl<'a> Planner<'a> {
             let full_voters = self.choose(&present, self.ready(true), seats - 1)?;
             self.choose(&full_voters, self.ready(false), seats)?
         } else {
-            // A witness is only added to a single voter, because an ensemble with a witness is meant to stay
-            // small.
+            // Don't grow an ensemble that has several voters and a witness (a member without a tree). A
+            // witness only completes a single voter to three, because an ensemble with a witness is meant to
+            // stay small.
             return None;
         };
         Some(VoterPlan { voters, replaced: None })
@@ -189,8 +194,9 @@ impl<'a> Planner<'a> {
     /// Plans that spread the votes over more zones, if the loss of a zone would end the quorum: the best
     /// voters for each ensemble size, from the present size down.
     ///
-    /// Only votes that a leader assigned can move, so founders and an operator's voters stay. No vote moves
-    /// while a voter is down, or a restart would cost that voter its vote.
+    /// Only a voter that a leader has promoted automatically can lose its vote to another server. The
+    /// ensemble's first voters, and those that an operator has chosen, keep theirs. No vote moves while a
+    /// voter is down, or a restart would cost that voter its vote.
     fn spreads(&self) -> Vec<VoterPlan> {
         let present = self.config.voters();
         let may_move = self.health.grows_to > 0 && present.is_subset(&self.health.caught_up);
@@ -200,7 +206,8 @@ impl<'a> Planner<'a> {
 
         let mut plans = Vec::new();
         for seats in (SAFE_VOTERS_MIN..=present.len()).rev().step_by(2) {
-            // A full voter's vote goes only to a learner, and a witness's only to an aspirant.
+            // Plan separately for the servers with a tree and for the witnesses, which have none. A vote
+            // moves only to a non-voter of the same kind.
             for with_state in [true, false] {
                 let (movable, kept): (Vec<&EnsembleMember>, Vec<&EnsembleMember>) =
                     self.voters().partition(|voter| {
@@ -400,7 +407,8 @@ mod tests {
         assert_eq!(voters(members, &[4, 5], &[]), Some(ids(&[1, 2, 3, 4, 5])));
     }
 
-    /// Founders in the zones `voting`, then learners in the zones `spare`. A `-` stands for no zone.
+    /// A membership with one voter per character of `voting`, then one learner per character of `spare`. Each
+    /// character is that server's zone, and `-` stands for no zone.
     fn ensemble(voting: &str, spare: &str) -> EnsembleConfig {
         let voters = voting.chars().map(|zone| (EnsembleRole::Voter, zone));
         let drawn = voters.chain(spare.chars().map(|zone| (EnsembleRole::Learner, zone)));
@@ -492,7 +500,7 @@ mod tests {
         assert_eq!(joined(&swapped, "b").voters(), swapped.voters());
     }
 
-    /// Valid memberships, in which a leader has given some of the votes.
+    /// Generates valid memberships, in which some voters are marked as promoted automatically by a leader.
     fn any_config() -> impl Strategy<Value = EnsembleConfig> {
         let spare = (prop::bool::weighted(0.9), prop::bool::weighted(0.1));
         let drawn = prop::collection::vec(("[aabc]?", any::<bool>(), spare), 1..10);
@@ -537,7 +545,9 @@ mod tests {
     }
 
     proptest! {
-        /// Also checks that the changes are valid, respect the operator's choices, and come to an end.
+        /// After each automatic change, the ensemble must survive every loss of a server or zone that it
+        /// survived before. Also checks that the changes are valid, respect the operator's choices, and come
+        /// to an end.
         #[test]
         fn each_change_keeps_every_loss_survived(start in any_config(), away in some_ids(), dead in some_ids()) {
             let mut config = start;

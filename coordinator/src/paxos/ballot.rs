@@ -5,8 +5,8 @@
 
 use std::fmt;
 
-/// The id of one data directory in an ensemble. It is assigned through the log and never reused (I12); `0`
-/// means none.
+/// The id of one data directory in an ensemble. It is assigned through the log and never reused (invariant
+/// I12); `0` means none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ServerId(u16);
 
@@ -39,8 +39,8 @@ impl fmt::Display for ServerId {
     }
 }
 
-/// The paper's proposal number: `round << 16 | owner`, compared as an integer. The owner is part of it, so
-/// that two proposers can never issue the same number.
+/// A Paxos proposal number: `round << 16 | owner`, compared as an integer. The owner is the proposer's server
+/// id. It is part of the number, so that two proposers can never issue the same number.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Ballot(u64);
 
@@ -91,7 +91,7 @@ impl fmt::Debug for Ballot {
     }
 }
 
-/// One instance of Paxos. The first slot is 1.
+/// A position in the replicated log, whose value one instance of Paxos decides. The first slot is 1.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Slot(u64);
 
@@ -213,15 +213,16 @@ impl EnsembleId {
         self.0
     }
 
-    /// The id for the ensemble that a recovery creates from this ensemble. The upper 64 bits stay, the next
-    /// 32 bits count the recoveries, and the lowest bits are random, so that two recoveries of the same
-    /// ensemble get different ids.
+    /// The id for the ensemble that `loggos coordinator recover` creates from this ensemble. The upper 64
+    /// bits stay, the next 32 bits count the recoveries, and the lowest bits are random, so that two
+    /// recoveries of the same ensemble get different ids.
     pub const fn successor(self, random: u32) -> Self {
         let generation = self.generation().wrapping_add(1);
         Self(self.0 >> 64 << 64 | (generation as u128) << 32 | random as u128 | 1)
     }
 
-    /// Whether this ensemble was recovered from `earlier`, directly or not.
+    /// Whether `loggos coordinator recover` has made this ensemble from the ensemble `earlier`, in one
+    /// recovery or several.
     pub const fn succeeds(self, earlier: Self) -> bool {
         self.0 >> 64 == earlier.0 >> 64
             && self.generation().wrapping_sub(earlier.generation()).cast_signed() > 0

@@ -56,7 +56,8 @@ impl<V: Clone> SingleDecreeAcceptor<V> {
         Some(self.accepted.clone())
     }
 
-    /// Phase 2: returns whether the proposal is accepted, which P1a alone decides.
+    /// Phase 2: accepts the proposal unless a higher ballot was promised (rule P1a of "Paxos Made Simple").
+    /// Returns whether the proposal is accepted.
     pub fn accept(&mut self, proposal: &Proposal<V>) -> bool {
         if proposal.ballot < self.promised {
             return false;
@@ -92,8 +93,9 @@ impl<V: Clone> SingleDecreeProposer<V> {
         self.promises.insert(acceptor, accepted);
     }
 
-    /// P2c: once a majority has promised, the value of the highest-numbered proposal that it has accepted, or
-    /// the proposer's own value if it has accepted none.
+    /// The proposal to issue; `None` until a majority of `acceptors` has promised. By rule P2c of "Paxos Made
+    /// Simple", its value is that of the highest-numbered proposal that those acceptors have accepted, or the
+    /// proposer's own value if they have accepted none.
     pub fn proposal(&self, acceptors: &BTreeSet<ServerId>) -> Option<Proposal<V>> {
         let responses: Vec<_> = acceptors.iter().filter_map(|acceptor| self.promises.get(acceptor)).collect();
         if responses.len() < majority(acceptors.len()) {
@@ -214,7 +216,8 @@ mod tests {
         assert_eq!(ensemble.chosen, BTreeSet::from(['v']));
     }
 
-    /// P1: if acceptors waited for a second proposal or a prepare, a single proposal would never be chosen.
+    /// Rule P1 says that an acceptor accepts the first proposal that it receives. If acceptors waited for a
+    /// second proposal or a prepare, a single proposal would never be chosen.
     #[test]
     fn without_p1_the_only_proposal_would_never_be_chosen() {
         let only = proposal(1, 1, 'v');
@@ -228,7 +231,8 @@ mod tests {
         assert_eq!(ensemble.chosen, BTreeSet::from(['v']));
     }
 
-    /// P1a: a broken promise lets an old proposal be chosen beside a new one.
+    /// Rule P1a says that an acceptor rejects proposals below its promise. Without the rule, an old proposal
+    /// is chosen as well as a new one.
     #[test]
     fn without_p1a_two_values_are_chosen() {
         let history = |rule: fn(&mut SingleDecreeAcceptor<char>, &Proposal<char>) -> bool| {
@@ -255,7 +259,8 @@ mod tests {
         assert_eq!(history(|acceptor, p| acceptor.accept(p)), BTreeSet::from(['w']));
     }
 
-    /// P2c, first half: what a majority has accepted binds later proposers.
+    /// Rule P2c, first half: a later proposer must adopt a value that its majority of acceptors has accepted,
+    /// or it overwrites a chosen value.
     #[test]
     fn without_p2c_a_later_proposer_overwrites_what_was_chosen() {
         let history = |keeps_p2c: bool| {
@@ -274,8 +279,8 @@ mod tests {
         assert_eq!(history(true), BTreeSet::from(['v']));
     }
 
-    /// P2c, second half: of several accepted proposals the *highest-numbered* binds; a lower one may never
-    /// have been chosen.
+    /// Rule P2c, second half: of several accepted proposals, a proposer must adopt the *highest-numbered*. A
+    /// lower one may never have been chosen.
     #[test]
     fn the_highest_numbered_proposal_binds() {
         let mut ensemble = Three::new();
@@ -289,7 +294,8 @@ mod tests {
         assert_eq!(ensemble.chosen, BTreeSet::from(['v', 'w']), "what the lower one would have done");
     }
 
-    /// P2c needs a majority: fewer acceptors may all have missed the chosen value.
+    /// A proposer needs promises from a majority before it picks a value (rule P2c): fewer acceptors may all
+    /// have missed the chosen value.
     #[test]
     fn a_minority_of_promises_allows_no_proposal() {
         let mut ensemble = Three::new();

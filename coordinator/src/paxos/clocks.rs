@@ -12,7 +12,8 @@ use super::ballot::ServerId;
 use super::event::PaxosOptions;
 use super::monotonic_time::MonotonicTime;
 
-/// The length of one window of observation.
+/// How long a peer's clock readings are compared with one base reading, before a new base is taken. A peer
+/// with a clock fault is trusted again after a whole such window without a fault.
 const WINDOW: Duration = Duration::from_secs(30);
 
 /// Bounds of (other clock - own clock), in microseconds.
@@ -22,10 +23,11 @@ struct ClockOffsetBounds {
     most: i64,
 }
 
-/// One peer's clock in the current window: its first offset, and whether a later offset has contradicted it.
+/// One peer's clock during the current `WINDOW`: its offset from this server's clock at the window's start,
+/// and whether a later reading has shown that the offset has drifted too far.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct ClockObservation {
-    /// When the heartbeat of `base` was sent, and when it was acknowledged.
+    /// When the heartbeat that measured the offset `base` was sent, and when its acknowledgement arrived.
     began: (MonotonicTime, MonotonicTime),
     base: ClockOffsetBounds,
     /// Whether a clock fault was found in this window, and whether in the previous window.
@@ -54,12 +56,15 @@ impl ClockRateMonitor {
         let fresh = ClockObservation { began: (sent, now), base: seen, fault: false, fault_before: false };
         let observation = self.observations.entry(server).or_insert(fresh);
 
-        // The longest possible time between the two clock readings, whichever was first.
+        // The longest time that can lie between the peer's base reading and this reading of its clock.
+        // Acknowledgements may arrive out of order, so either reading may be the earlier one.
         let span = now.since(observation.began.0).max(observation.began.1.since(sent));
-        // The least change of the clock offset that any message delays can explain.
+        // By how much the peer's clock has at least gained (`ahead`) or lost (`behind`) since the base
+        // reading, whatever the message delays were.
         let ahead = seen.least - observation.base.most;
         let behind = observation.base.least - seen.most;
-        // Tolerate half of the clock drift that leases allow for.
+        // The offset may change by half of the clock drift that leases allow for (`clock_drift_ppm`). More is
+        // a fault.
         let allowed = span.as_micros() as i64 * i64::from(options.clock_drift_ppm) / 2_000_000;
         observation.fault |= ahead.max(behind) > allowed;
 

@@ -2,8 +2,8 @@
 //! and the leader compares the digests for the same slot. Pure.
 //!
 //! State machines that apply the same values are equal, unless a server has a bug, faulty RAM or another
-//! version of the rules. A server that differs from the majority of full voters must stop, because its
-//! responses may be wrong. If no majority agrees, the difference is only logged.
+//! version of the rules. A server that differs from the majority of full voters (the voters that hold a tree)
+//! must stop, because its responses may be wrong. If no majority agrees, the difference is only logged.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -13,10 +13,10 @@ use super::quorum::majority;
 /// How many of its own digests a server keeps. The majority's digest, which the leader sends, may be for an
 /// earlier slot.
 const OWN_KEPT: usize = 8;
-/// For how many slots a leader keeps the reported digests.
+/// For how many slots a leader keeps the digests (hashes of the tree) that the members have reported.
 const SLOTS_KEPT: usize = 8;
 
-/// The digest of the state after a slot.
+/// A hash of a server's tree after a slot was applied. The servers compare these to detect diverged trees.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct StateDigest {
     /// The slot; 0 for no digest at all.
@@ -24,17 +24,18 @@ pub struct StateDigest {
     pub value: u64,
 }
 
-/// Recent digests of this server and of its peers.
+/// Recent digests (hashes of the tree) of this server and of its peers.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct DigestTracker {
     own: VecDeque<StateDigest>,
     reported: BTreeMap<Slot, BTreeMap<ServerId, u64>>,
-    /// The last slot for which a dispute was reported.
+    /// The last slot for which `dispute` has reported that no majority of the servers' digests agrees.
     disputed: Slot,
 }
 
 impl DigestTracker {
-    /// Records a digest of this server.
+    /// Records a digest (hash) of this server's own tree, unless a digest for the same or a later slot is
+    /// recorded.
     pub fn note(&mut self, digest: StateDigest) {
         if self.newest().slot < digest.slot {
             self.own.push_back(digest);
@@ -45,7 +46,7 @@ impl DigestTracker {
         }
     }
 
-    /// This server's newest digest.
+    /// The newest digest (hash) of this server's own tree; one with slot 0 if there is none yet.
     pub fn newest(&self) -> StateDigest {
         self.own.back().copied().unwrap_or_default()
     }
@@ -55,7 +56,7 @@ impl DigestTracker {
         self.own.iter().any(|own| own.slot == verdict.slot && own.value != verdict.value)
     }
 
-    /// Records a digest that `server` has reported.
+    /// Records a digest (hash) of the tree that `server` has reported.
     pub fn record(&mut self, server: ServerId, digest: StateDigest) {
         if digest.slot == Slot::ZERO {
             return;
@@ -67,7 +68,8 @@ impl DigestTracker {
         }
     }
 
-    /// The newest digest on which a majority of the full voters agrees.
+    /// The newest digest of the tree on which a majority of `full`, the voters that hold a tree, agrees; a
+    /// digest with slot 0 if there is none.
     pub fn verdict(&self, full: &BTreeSet<ServerId>) -> StateDigest {
         let agreed = |(slot, reported): (&Slot, &BTreeMap<ServerId, u64>)| {
             let (value, votes) = counted(reported, full).max_by_key(|(_, votes)| *votes)?;
@@ -76,8 +78,8 @@ impl DigestTracker {
         self.reported.iter().rev().find_map(agreed).unwrap_or_default()
     }
 
-    /// A slot whose reported digests differ so much that no majority can agree any more. Each such slot is
-    /// returned once.
+    /// A slot for which the reported digests of the tree differ so much that no majority of `full`, the
+    /// voters with a tree, can agree any more. Each such slot is returned once.
     pub fn dispute(&mut self, full: &BTreeSet<ServerId>) -> Option<Slot> {
         let is_disputed = |reported: &BTreeMap<ServerId, u64>| {
             let heard: usize = counted(reported, full).map(|(_, votes)| votes).sum();
@@ -97,7 +99,8 @@ impl DigestTracker {
     }
 }
 
-/// Each distinct digest, with the number of full voters that have reported it.
+/// Each distinct digest in `reported`, with the number of servers in `full` (the voters that hold a tree)
+/// that have reported it.
 fn counted<'a>(
     reported: &'a BTreeMap<ServerId, u64>,
     full: &'a BTreeSet<ServerId>,
@@ -153,7 +156,8 @@ mod tests {
     }
 
     proptest! {
-        /// A differing minority never decides the agreed digest, and equal states are never disputed.
+        /// A minority of servers with a wrong digest of the tree never determines the digest that counts as
+        /// agreed, and never causes a report that no majority agrees.
         #[test]
         fn a_minority_never_decides(count in 1u16..8, wrong in prop::collection::vec(1u64..4, 0..4)) {
             let wrong = &wrong[..wrong.len().min(usize::from(count) - majority(usize::from(count)))];

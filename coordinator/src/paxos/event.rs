@@ -23,7 +23,8 @@ use super::value::SlotValue;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct LedgerWriteId(pub u64);
 
-/// Identifies a read barrier. The driver assigns it, and gets it back with the outcome.
+/// Identifies a read barrier: a `sync`, which waits until this server has applied all acknowledged writes.
+/// The engine's caller assigns the id, and gets it back with the outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ReadId(pub u64);
 
@@ -34,14 +35,14 @@ pub struct MembershipChangeId(pub u64);
 /// An input of the Paxos engine.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum PaxosEvent {
-    /// The first event of every incarnation. Emits `Apply` for the slots above the snapshot that are known to
-    /// be chosen.
+    /// The first event after every start of the process. Emits `Apply` for the slots above the snapshot that
+    /// are known to be chosen.
     Start,
     /// `next_deadline()` has passed. Harmless at any other time.
     Tick,
     /// A frame from a peer, with a valid checksum and ensemble id.
     Received(Envelope),
-    /// The write with this ticket, and all before it, are on stable storage.
+    /// The ledger write with this sequence number, and all writes before it, are on stable storage.
     Persisted(LedgerWriteId),
     /// Entries to be chosen. The leader queues them, a follower forwards them, and without a leader they are
     /// dropped. The driver keeps them until they are applied, and proposes them again after
@@ -49,11 +50,11 @@ pub enum PaxosEvent {
     Propose(Vec<Bytes>),
     /// A read that must see every write acknowledged before now. Completed by `ReadReady` or `ReadRejected`.
     Read(ReadId),
-    /// The sessions that were active on this server and that the leader hasn't registered yet, as opaque
-    /// bytes. Heartbeat acknowledgements carry the batch to the leader until `TouchesRegistered`. At most one
-    /// batch is in flight: a newer batch replaces it.
+    /// A batch of session keep-alives (touches): the sessions that were active on this server and that the
+    /// leader hasn't confirmed yet, as opaque bytes. Heartbeat acknowledgements carry the batch to the leader
+    /// until `TouchesRegistered`. At most one batch is in flight: a newer batch replaces it.
     Touches {
-        /// Numbers the batches of this incarnation, from 1.
+        /// The batch's number, counted from 1 at each start of the process.
         batch: u64,
         payload: Bytes,
     },
@@ -83,7 +84,8 @@ pub enum PaxosEvent {
         slot: Slot,
         /// The snapshot's length in bytes.
         bytes: u64,
-        /// The engine's part of the snapshot, from `TakeSnapshot`.
+        /// The encoded membership history that the snapshot holds, as its author's `TakeSnapshot` supplied
+        /// it.
         head: Bytes,
     },
     /// A received snapshot is corrupt, or could not be stored. It is fetched again from its start.
@@ -96,9 +98,11 @@ pub enum PaxosEvent {
     /// A part of the ledger or of a snapshot is corrupt, or the disk is full, so the engine must rewrite its
     /// state. Completed by `Repaired`.
     CorruptionFound,
-    /// The digest of this server's state after a slot (see `digests`).
+    /// The digest (hash) of this server's tree after a slot, for the comparison with the other servers (see
+    /// `digests`).
     Digest(StateDigest),
-    /// The process was stalled for this long until now (see `pause_monitor`).
+    /// This process was paused for this long until now, such as by suspension or lack of CPU (see
+    /// `pause_monitor`).
     Stalled(Duration),
     /// Transfer the leadership to the given server, or to the most up-to-date one.
     Transfer(Option<ServerId>),
@@ -118,7 +122,8 @@ pub enum PaxosAction {
     Persist(PaxosWrite),
     /// Send to a peer. The message may be lost, delayed or duplicated.
     Send(Envelope),
-    /// Apply the chosen value of the next slot. Slots come in order, without gaps, and once per incarnation.
+    /// Apply the chosen value of the next slot. Slots come in order, without gaps, and once per run of the
+    /// process.
     Apply { slot: Slot, value: SlotValue },
     /// The leader has changed, or this server has become ready to lead.
     Leader(LeaderView),
@@ -126,14 +131,16 @@ pub enum PaxosAction {
     ReadReady(ReadId),
     /// The read barrier failed, because no leader is known or the leader has changed. The driver must retry.
     ReadRejected(ReadId),
-    /// The leader (this server) has received touches from `from`, itself included.
+    /// The leader (this server) has received session keep-alives (touches) from the server `from`, which may
+    /// be itself. The sessions' deadlines must be extended.
     Touched {
         /// The server where the sessions are connected.
         from: ServerId,
-        /// The payload of that server's `PaxosEvent::Touches`.
+        /// The encoded session ids, as that server has passed them in `PaxosEvent::Touches`.
         payload: Bytes,
     },
-    /// The leader has registered this server's touches up to this batch.
+    /// The leader has confirmed this server's batches of session keep-alives (touches) up to number `batch`,
+    /// so the pings that waited for them may be answered.
     TouchesRegistered { batch: u64 },
     /// The outcome of `Reconfigure`. `Ok` once a majority of the new voters durably knows that the new
     /// membership is in force.
@@ -172,7 +179,8 @@ pub enum PaxosAction {
     /// The repair is complete: data written before the last `CorruptionFound` may be deleted, because a
     /// snapshot of at least this slot and the later writes replace that data.
     Repaired { upto: Slot },
-    /// The states of full voters differ after this slot, and no majority agrees.
+    /// The trees of the voters differ after this slot, and no majority has the same digest, so nobody can
+    /// tell which tree is right.
     StatesDiffer { slot: Slot },
     /// Replace the state by the snapshot just received; the next `Apply` is for the slot after it.
     Restore { slot: Slot },
@@ -200,26 +208,28 @@ pub struct LeaderView {
     /// The leader, or none.
     pub leader: ServerId,
     pub ballot: Ballot,
-    /// Whether this server is the leader, and its `LeaderStart` has been applied.
+    /// Whether this server is the leader, and its first own entry (`LeaderStart`) has been applied, so that
+    /// it has all earlier writes and may serve.
     pub leading: bool,
 }
 
 /// One write to the ledger. Its parts are made durable in the order of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct PaxosWrite {
-    /// To be echoed by `Persisted`.
+    /// The write's sequence number, which `PaxosEvent::Persisted` must return once the write is durable.
     pub ticket: LedgerWriteId,
-    /// A new promise, which is written to the promise block before any record.
+    /// A new promise, which is written to the ledger's file `promise` before any record.
     pub promise: Option<Ballot>,
     pub records: Vec<LedgerRecord>,
-    /// How far the chosen prefix reached: a hint that shortens recovery, never needed for safety.
+    /// The commit index at the time of this write. Storing it only shortens recovery, and is never needed for
+    /// safety.
     pub chosen_upto: Slot,
-    /// Whether votes may still be missing because of corruption found at startup. The ledger keeps its
-    /// uncertainty marker until a write has this flag cleared.
+    /// Whether votes may still be missing because of corruption found at startup. The ledger keeps a marker
+    /// of that loss on disk until a write has this flag cleared.
     pub uncertain: bool,
 }
 
-/// One record of the ledger.
+/// One record of the ledger, a server's Paxos log on disk: a vote, or a value that is known to be chosen.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum LedgerRecord {
     /// This acceptor accepted `value` at `ballot` in `slot`.
@@ -248,13 +258,14 @@ pub struct RecoveredPaxosState {
     pub promised: Ballot,
     /// The ledger's records, in the order in which they were written.
     pub records: Vec<LedgerRecord>,
-    /// The highest commit hint (`PaxosWrite::chosen_upto`) in the ledger. It must be 0 if an older snapshot
+    /// The highest commit index (`PaxosWrite::chosen_upto`) in the ledger. It must be 0 if an older snapshot
     /// is used because the newest is unreadable: votes in the slots between the two snapshots may be
     /// superseded, which only the newer snapshot shows.
     pub chosen_upto: Slot,
     /// The slot and length of the snapshot that was loaded, if any.
     pub snapshot: Option<SnapshotMeta>,
-    /// The memberships, from the snapshot's head. A founder's first membership is at slot 0.
+    /// The membership history that was stored in the snapshot. On a server that has founded the ensemble, the
+    /// first membership is at slot 0.
     pub configs: ConfigHistory,
     /// The membership that admitted this server, or the founding membership for a founder. Until the server
     /// has caught up to its admission, it fetches from these members, because the members of earlier
@@ -293,7 +304,7 @@ pub struct PaxosOptions {
     pub election_max: Duration,
     /// How much clock rates may differ, in parts per million of each clock.
     pub clock_drift_ppm: u32,
-    /// The most slots in flight.
+    /// The most slots that the leader may have proposed beyond its commit index.
     pub window: u64,
     /// With this many bytes in flight, no further slot is proposed.
     pub window_bytes: usize,
@@ -308,7 +319,8 @@ pub struct PaxosOptions {
     pub queue_entries: usize,
     /// A proposal or fetch without a response is sent again after this long.
     pub resend: Duration,
-    /// The delay before chosen slots are announced, if no client waits for them and no proposal follows.
+    /// The delay before the leader sends a new commit index in a heartbeat of its own, if no client waits for
+    /// it and no proposal carries it.
     pub announce_after: Duration,
     /// A snapshot is due after this many applied entries.
     pub snapshot_entries: u64,
@@ -319,7 +331,8 @@ pub struct PaxosOptions {
     pub keep_slots: u64,
     /// The most bytes of the slots kept below the snapshot.
     pub keep_bytes: usize,
-    /// The longest measured round trip by which timeouts are stretched; zero keeps them as they are.
+    /// The limit on the measured network round trip that is added to the election and resend timeouts. Zero
+    /// turns that adjustment off.
     pub round_trip_max: Duration,
     /// A caught-up learner replaces a voter that has been silent for this long.
     pub replace_after: Duration,
@@ -361,7 +374,7 @@ impl Default for PaxosOptions {
     }
 }
 
-/// The actions of a step, in order.
+/// The actions that the engine emits for one event, in order.
 #[derive(Debug, Default)]
 pub struct PaxosActions {
     list: Vec<PaxosAction>,
@@ -392,7 +405,7 @@ pub struct PaxosStatus {
     pub identity: ServerIdentity,
     pub leader: LeaderView,
     pub promised: Ballot,
-    /// The chosen and applied prefix.
+    /// The commit index: all slots up to here are chosen, and applied on this server.
     pub chosen_upto: Slot,
     /// Slots up to this one are no longer in the log, only in the snapshot.
     pub floor: Slot,
@@ -404,7 +417,7 @@ pub struct PaxosStatus {
     pub round_trip: Duration,
     /// Whether votes may have been lost to corruption, and may still matter.
     pub uncertain: bool,
-    /// The number of votes held for open slots. A witness keeps its votes until every full voter has stored
-    /// the chosen values.
+    /// The number of votes held for slots above the commit index. A witness (a voter without a tree) keeps
+    /// its votes until every voter with a tree has stored the chosen values.
     pub votes_kept: usize,
 }

@@ -1,5 +1,6 @@
-//! The learner: the chosen prefix, values chosen beyond a gap, and the part of the log kept for other
-//! servers.
+//! The Paxos learner. It holds the *chosen prefix*, which is the log of chosen values up to the first gap, as
+//! far as that log is kept for other servers to catch up from. It also holds the values chosen beyond the
+//! gap.
 //!
 //! Chosen values never change. A second value for a chosen slot proves a safety violation, and stops the
 //! process. The chosen prefix is also the applied one: the engine emits `Apply` for each slot as the prefix
@@ -20,7 +21,7 @@ const SNAPSHOT_SPREAD: u64 = 16;
 pub struct Learner {
     /// Slots up to this one are no longer in the log, only in the snapshot.
     floor: Slot,
-    /// The values of `(floor, chosen_upto]`.
+    /// The chosen values of the slots above `floor`, up to and including `chosen_upto`.
     log: VecDeque<SlotValue>,
     chosen_upto: Slot,
     /// Values known to be chosen beyond the first gap. The proposer's window bounds them.
@@ -48,7 +49,7 @@ impl Learner {
         }
     }
 
-    /// The end of the chosen prefix; everything up to here is applied.
+    /// The commit index: the values of all slots up to here are known to be chosen, and are applied.
     pub fn chosen_upto(&self) -> Slot {
         self.chosen_upto
     }
@@ -74,8 +75,8 @@ impl Learner {
         }
     }
 
-    /// The values of the log from slot `from` on, which must be above the floor: as many as fit into
-    /// `bytes_limit`, but at least one.
+    /// The values of the log from slot `from` on, which must be above `floor`, the last slot that has left
+    /// the log: as many as fit into `bytes_limit`, but at least one.
     pub fn values_from(&self, from: Slot, bytes_limit: usize) -> Vec<SlotValue> {
         let mut bytes = 0;
         let mut values = Vec::new();
@@ -109,7 +110,8 @@ impl Learner {
         }
     }
 
-    /// Extends the prefix by one slot if its value is known, and returns it to be applied.
+    /// Advances the commit index by one slot if that slot's chosen value is known, and returns the slot and
+    /// the value to be applied.
     pub fn advance(&mut self) -> Option<(Slot, SlotValue)> {
         let slot = self.chosen_upto.next();
         let value = self.beyond.remove(&slot)?;
@@ -160,8 +162,9 @@ impl Learner {
         self.snapshot_in_progress = false;
     }
 
-    /// A local snapshot is stored: truncates the log's head, and keeps a tail below the snapshot that is
-    /// bounded in slots and bytes. Returns the new floor if it moved.
+    /// Drops the log entries that a newly stored snapshot covers, except for the last `keep_slots` slots or
+    /// `keep_bytes` bytes, which lagging servers may still fetch. Returns the last dropped slot, if any was
+    /// dropped.
     pub fn snapshot_stored(&mut self, meta: SnapshotMeta, options: &PaxosOptions) -> Option<Slot> {
         self.snapshot_in_progress = false;
         if self.snapshot.is_some_and(|known| known.slot >= meta.slot) || meta.slot > self.chosen_upto {
@@ -191,7 +194,8 @@ impl Learner {
         Some(floor)
     }
 
-    /// Advances a witness, which holds no values, over the prefix that every full voter has.
+    /// On a witness, which keeps no log, advances the commit index to `upto` without the values. Every voter
+    /// with a tree has the values up to there.
     pub fn skip_to(&mut self, upto: Slot) {
         if upto > self.chosen_upto {
             self.floor = upto;
@@ -201,7 +205,7 @@ impl Learner {
         }
     }
 
-    /// Values known to be chosen beyond the prefix.
+    /// The values known to be chosen in slots above the commit index, which wait for a gap to be filled.
     pub fn beyond(&self) -> impl Iterator<Item = (Slot, &SlotValue)> {
         self.beyond.iter().map(|(slot, value)| (*slot, value))
     }

@@ -18,7 +18,8 @@ use super::quorum::reached_by_majority;
 
 /// Subtracted from every lease, for the leader's work between reading the clock and responding.
 const LEASE_MARGIN: Duration = Duration::from_millis(20);
-/// The most rounds that wait for their acknowledgements.
+/// The most rounds of heartbeats whose send times are remembered. An acknowledgement of an older round is
+/// ignored.
 const ROUNDS_LIMIT: usize = 256;
 
 /// The acceptor's side of a lease: the leader that it has granted the lease to, and until when.
@@ -29,8 +30,8 @@ pub struct LeaseGrant {
 }
 
 impl LeaseGrant {
-    /// The grant to assume after a start. Grants are not stored, so a full lease is assumed for the owner of
-    /// the promised ballot (I15).
+    /// The lease that this acceptor must assume to have granted before a restart. Grants are not stored, so
+    /// it assumes a full lease from `now` for the owner of the `promised` ballot (invariant I15).
     pub fn after_start(
         promised: Ballot,
         now: MonotonicTime,
@@ -44,7 +45,7 @@ impl LeaseGrant {
         }
     }
 
-    /// Extends the grant on a message from the leader at `ballot`.
+    /// Grants the leader at `ballot` a full lease from `now`, because a message from that leader has arrived.
     pub fn extend(&mut self, ballot: Ballot, now: MonotonicTime, options: &PaxosOptions) {
         *self = Self { ballot, until: now.after(options.lease) };
     }
@@ -73,7 +74,8 @@ impl LeaseGrant {
 pub struct LeaderLease {
     round: u64,
     sent: VecDeque<(u64, MonotonicTime)>,
-    /// Per acceptor the newest acknowledged round and the moment when it was sent.
+    /// For each acceptor, the newest round of heartbeats that it has acknowledged, and when that round was
+    /// sent.
     acknowledged: BTreeMap<ServerId, (u64, MonotonicTime)>,
     since: MonotonicTime,
     clocks: ClockRateMonitor,
@@ -107,12 +109,13 @@ impl LeaderLease {
         self.round
     }
 
-    /// The newest round begun.
+    /// The number of the latest round of heartbeats that the leader has sent.
     pub fn round(&self) -> u64 {
         self.round
     }
 
-    /// `server` has acknowledged `round`.
+    /// Records that `server` has acknowledged the heartbeat with the number `round`, and so grants the lease
+    /// from the time when that heartbeat was sent.
     pub fn acknowledge(&mut self, server: ServerId, round: u64, now: MonotonicTime) {
         let Some((_, sent)) = self.sent.iter().find(|(number, _)| *number == round) else { return };
         assert!(round <= self.round, "I16: no round is acknowledged before it begins");
@@ -121,7 +124,8 @@ impl LeaderLease {
         *entry = (*entry).max((round, counted));
     }
 
-    /// Records the clock reading in `server`'s acknowledgement of `round`.
+    /// Records the `clock` reading in `server`'s acknowledgement of the heartbeat with the number `round`, to
+    /// check that the server's clock runs at the same rate as the leader's.
     pub fn sample_clock(
         &mut self,
         server: ServerId,
@@ -142,12 +146,13 @@ impl LeaderLease {
         self.clocks.reset(server);
     }
 
-    /// When the newest round acknowledged by `server` was sent.
+    /// When the leader sent the newest heartbeat that `server` has acknowledged.
     pub fn heard(&self, server: ServerId) -> Option<MonotonicTime> {
         self.acknowledged.get(&server).map(|(_, sent)| *sent)
     }
 
-    /// The newest round acknowledged by majorities of all of `configs`.
+    /// The number of the newest round of heartbeats that a majority of each membership in `configs` has
+    /// acknowledged; 0 if there is none.
     pub fn confirmed_round<'a>(
         &self,
         configs: impl Iterator<Item = &'a std::sync::Arc<EnsembleConfig>>,
@@ -178,8 +183,8 @@ impl LeaderLease {
         least
     }
 
-    /// Until when the leader may rely on the lease. Every membership that governs an open slot must have
-    /// granted it, by servers whose clocks are trusted.
+    /// Until when the leader may rely on the lease. A majority of each membership in `configs` must have
+    /// granted the lease, not counting servers whose clock rate was found faulty.
     pub fn lease_until<'a>(
         &self,
         configs: impl Iterator<Item = &'a std::sync::Arc<EnsembleConfig>>,
@@ -205,7 +210,8 @@ impl LeaderLease {
     }
 }
 
-/// The part of a lease that the leader may count on: `L (1 - 2 rho) - 20 ms`.
+/// The part of a lease that the leader may count on: its length, less the allowed drift of both the leader's
+/// and the acceptor's clock, less `LEASE_MARGIN`.
 fn usable(options: &PaxosOptions) -> Duration {
     let drift = options.lease * (2 * options.clock_drift_ppm) / 1_000_000;
     options.lease.saturating_sub(drift).saturating_sub(LEASE_MARGIN)

@@ -28,8 +28,9 @@ impl MemberDowntime {
         self.members.get(&member).copied().unwrap_or_default()
     }
 
-    /// The downtimes of which this leader has itself observed at least `span`. The rest of a count proves
-    /// less: a former leader's count may be outdated, and nobody can respond to a paused leader.
+    /// The members that have been silent for at least `span` while this server was leading without a pause,
+    /// each with its whole downtime. Other downtime proves less: a former leader's count may be outdated, and
+    /// nobody can respond to a paused leader.
     pub fn witnessed_for(&self, span: Duration) -> BTreeMap<ServerId, Duration> {
         if self.counted_at.since(self.listening_since) < span {
             return BTreeMap::new();
@@ -40,7 +41,7 @@ impl MemberDowntime {
         silences
     }
 
-    /// Takes over the leader's count.
+    /// On a follower, replaces the members' downtimes by those that the leader has reported.
     pub fn adopt(&mut self, reported: BTreeMap<ServerId, Duration>) {
         self.members = reported;
     }

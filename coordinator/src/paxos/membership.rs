@@ -23,13 +23,13 @@ pub const ZONE_LIMIT: usize = 255;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum EnsembleRole {
-    /// Votes, holds the state, serves clients, may lead.
+    /// Votes, holds the tree, serves clients, may lead.
     Voter,
-    /// Holds the state and serves clients; its votes don't count.
+    /// Holds the tree and serves clients, but has no vote, like a ZooKeeper observer.
     Learner,
-    /// Votes, but holds no state: Cheap Paxos' auxiliary acceptor.
+    /// Votes, but holds no tree and serves no clients: the auxiliary acceptor of Cheap Paxos.
     Witness,
-    /// A future witness that has no vote yet. It never holds state.
+    /// A server that has joined to become a witness (a voter without a tree), and has no vote yet.
     Aspirant,
 }
 
@@ -69,8 +69,8 @@ pub enum VoteProvenance {
     /// A leader promoted the member, to grow the ensemble or to spread the votes over zones.
     Promoted,
     /// Records that a leader has automatically removed the silent server with this id, which may therefore
-    /// return as a spare. A voter with this standing got its vote from a leader; a spare only holds the
-    /// record (see `spare_eviction`).
+    /// rejoin and be promoted again. On a voter, this also means that a leader gave the voter its vote. A
+    /// non-voter only stores the record on the removed server's behalf (see `spare_eviction`).
     Replaces(ServerId),
     /// An operator has removed this server under a former id, so only an operator may promote it.
     Dismissed,
@@ -91,9 +91,11 @@ pub struct EnsembleMember {
     /// The server's name: its peer address, `host:port`. A replacement joins under its predecessor's spelling
     /// of it, so names can be compared as text.
     pub peer: String,
-    /// The port of its bulk channel, on the same host.
+    /// The port, on the host of `peer`, of the separate connections for catch-up traffic: chosen values and
+    /// snapshots.
     pub bulk_port: u16,
-    /// The server's client address, `host:port`; empty if it holds no state.
+    /// The server's client address, `host:port`; empty for a witness, which has no tree and serves no
+    /// clients.
     pub client: String,
     /// The server's zone, meaning a failure domain, or empty.
     pub zone: String,
@@ -162,8 +164,9 @@ impl EnsembleConfig {
 
         for new in self.members.iter_mut().filter(|new| new.role.votes() && !before.is_voter(new.id)) {
             new.standing = match replaced {
-                // A new server at the old voter's address inherits the old voter's record of an earlier
-                // replacement.
+                // The old voter's standing names a server that it had itself replaced. A new server at the
+                // old voter's address keeps that record, so that the server named there can still rejoin as
+                // automatically removed.
                 Some(old) if new.peer == old.peer && is_stand_in(old) => old.standing,
                 Some(old) => VoteProvenance::Replaces(old.id),
                 None if is_stand_in(new) => new.standing,
@@ -173,8 +176,8 @@ impl EnsembleConfig {
     }
 
     /// Marks the votes that an operator has assigned in the change from `before` to this membership, so that
-    /// no leader moves them. An operator who changes the number of voters also takes over the votes that
-    /// automatic growth had added.
+    /// no leader moves them. If the operator has changed the number of voters, the voters that a leader had
+    /// promoted are marked in the same way.
     pub fn record_requested_change(&mut self, before: &Self) {
         let is_resized = self.voters().len() != before.voters().len();
         for voter in self.members.iter_mut().filter(|member| member.role.votes()) {
@@ -193,15 +196,15 @@ impl EnsembleConfig {
 /// A requested change of the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum MembershipChange {
-    /// Admits a server without a vote: as a learner, or as an aspirant if its role holds no state. The leader
-    /// assigns its id. Repeating it with the same token is harmless.
+    /// Admits a server without a vote: as a learner, or as an aspirant (a future witness) if it holds no
+    /// tree. The leader assigns its id. Repeating it with the same token is harmless.
     Join {
-        /// The joining server's addresses, token, and whether it holds a state; its id is ignored.
+        /// The joining server's addresses, token, and whether it holds a tree; its id is ignored.
         member: EnsembleMember,
     },
     /// Gives the member with this id these addresses and this zone.
     Update { member: EnsembleMember },
-    /// Makes these ids the voters; aspirants among them become witnesses. Members that lose their vote leave
+    /// Makes these ids the voters; those without a tree become witnesses. Members that lose their vote leave
     /// the ensemble.
     Voters(BTreeSet<ServerId>),
     /// Gives `add` a vote, and removes the voters in `remove`. All other voters stay, whether the requester
@@ -228,7 +231,7 @@ pub enum ChangeError {
     /// A majority of the new membership is not caught up.
     #[error("the new membership has no live majority")]
     NoQuorum,
-    /// The membership is at its limit, and no spare can make room.
+    /// The membership has the most members allowed, and no silent non-voter can be evicted to make room.
     #[error(
         "the coordinator has no room for another member: it has {MEMBERS_LIMIT}, and no spare is silent. From the \
          eighth server on, start brokers with --coordinator HOST:2181,... instead of --join"
@@ -241,8 +244,8 @@ pub enum ChangeError {
     Unknown,
 }
 
-/// The memberships that still matter: the current one, earlier ones that still govern open slots, and a
-/// chosen one that isn't in force yet.
+/// The memberships that still matter: the current one, earlier ones that still govern slots above the commit
+/// index, and a chosen one that isn't in force yet.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct ConfigHistory {
     /// Each membership with the slot in which it was chosen; ascending and never empty. The founding one is
@@ -273,15 +276,19 @@ impl ConfigHistory {
         if slot == Slot::ZERO { Slot::FIRST } else { slot.plus(self.alpha) }
     }
 
-    /// The membership that governs `slot`: the last one chosen at or before `slot - alpha`.
+    /// The membership that governs `slot`: the last one chosen at or before `slot - alpha`. `alpha` is the
+    /// fixed number of slots after which a chosen membership takes effect.
     ///
-    /// Only for slots up to `chosen + alpha`, and not below those kept in the history.
+    /// The result is valid only for slots up to `alpha` beyond the commit index, and not for slots whose
+    /// membership was pruned from the history.
     pub fn at(&self, slot: Slot) -> &Arc<EnsembleConfig> {
         let governing = self.entries.iter().rev().find(|(chosen, _)| self.governs_from(*chosen) <= slot);
         &governing.unwrap_or(&self.entries[0]).1
     }
 
-    /// The memberships that govern a slot in `(chosen_upto, chosen_upto + alpha]`, each once.
+    /// The memberships that govern the slots that may be proposed next: those after the commit index
+    /// `chosen_upto`, up to `alpha` slots ahead. While a membership change takes effect, these include the
+    /// old and the new membership.
     pub fn open(&self, chosen_upto: Slot) -> impl Iterator<Item = &Arc<EnsembleConfig>> {
         let first = chosen_upto.next();
         let last = chosen_upto.plus(self.alpha);
@@ -299,14 +306,16 @@ impl ConfigHistory {
         (*slot, config)
     }
 
-    /// Whether the latest membership does not govern all open slots yet. The next change must wait until slot
-    /// `i + alpha` is chosen.
+    /// Whether the latest chosen membership is still taking effect, given the commit index `chosen_upto`. A
+    /// membership chosen in slot `i` governs from slot `i + alpha` on, and the next change must wait until
+    /// that slot is chosen.
     pub fn pending(&self, chosen_upto: Slot) -> bool {
         let (slot, _) = self.latest();
         slot != Slot::ZERO && chosen_upto < self.governs_from(slot)
     }
 
-    /// Whether the voters of `slot` also vote in all later slots, as far as the prefix up to `slot` shows.
+    /// Whether the last membership that was chosen up to `slot` already governs `slot`, so that no change of
+    /// the voters is pending there.
     pub fn is_stable(&self, slot: Slot) -> bool {
         let last = self.entries.iter().rfind(|(chosen, _)| *chosen <= slot);
         last.is_some_and(|(chosen, _)| self.governs_from(*chosen) <= slot)
@@ -334,7 +343,8 @@ impl ConfigHistory {
         assert!(!self.entries.is_empty(), "I11: some membership governs every open slot");
     }
 
-    /// The members of all open and pending memberships.
+    /// The members of all memberships that govern the slots after the commit index `chosen_upto`, including a
+    /// membership that is chosen but not yet in force.
     pub fn everyone(&self, chosen_upto: Slot) -> BTreeSet<ServerId> {
         self.open(chosen_upto).flat_map(|config| config.members.iter().map(|m| m.id)).collect()
     }
@@ -410,7 +420,9 @@ pub fn apply_change(
         }
     }
 
-    // ZooKeeper's tools change one server at a time, and so pass through even numbers of voters.
+    // Allow an even number of voters for a `Roles` change, which is what ZooKeeper's `reconfig` makes: its
+    // tools change one server at a time, and so pass through even numbers. Also allow it if the number
+    // doesn't change.
     let allows_even =
         matches!(change, MembershipChange::Roles(_)) || next.voters().len() == config.voters().len();
     check_shape(&next, allows_even)?;
@@ -423,9 +435,9 @@ pub fn apply_change(
     Ok(next)
 }
 
-/// Requires a full voter, more full voters than witnesses, at most [`VOTERS_LIMIT`] voters, and an odd number
-/// of voters unless `allows_even` is set. Witnesses delete a value once every full voter holds it, so an
-/// ensemble with a witness needs several full voters.
+/// Requires a full voter (a voter that holds the tree), more full voters than witnesses, at most
+/// [`VOTERS_LIMIT`] voters, and an odd number of voters unless `allows_even` is set. Witnesses delete a value
+/// once every full voter holds it, so an ensemble with a witness needs several full voters.
 fn check_shape(config: &EnsembleConfig, allows_even: bool) -> Result<(), ChangeError> {
     let voters = config.voters().len();
     let full = config.members.iter().filter(|m| m.role == EnsembleRole::Voter).count();

@@ -10,9 +10,9 @@ use super::digests::StateDigest;
 use super::monotonic_time::MonotonicTime;
 use super::value::SlotValue;
 
-/// A flag in the id of a `ReadIndex`: the sender extends the lease that it grants when the response arrives,
-/// so the request can replace a heartbeat round. Released versions never set the flag, and echo it with the
-/// id.
+/// A flag bit in the id of a `ReadIndex` request. With it, the follower commits to extend the leader's lease
+/// when the response arrives, so the leader may count the request in place of a heartbeat acknowledgement.
+/// Released versions never set the flag, and echo it with the id.
 pub const EXTENDS_GRANT: u64 = 1 << 63;
 
 /// A message with its addresses.
@@ -21,11 +21,11 @@ pub struct Envelope {
     /// The ensemble; frames of another one are dropped.
     pub ensemble: EnsembleId,
     pub from: ServerId,
-    /// The sender's incarnation.
+    /// The sender's incarnation: the count of its process's starts.
     pub from_incarnation: Incarnation,
     pub to: ServerId,
-    /// The recipient's incarnation, as far as the sender knows it. A reply must name the current incarnation;
-    /// a request may leave it unknown.
+    /// The recipient's incarnation (the count of its process's starts), as far as the sender knows it. A
+    /// reply must name the current incarnation; a request may leave it unknown.
     pub to_incarnation: Incarnation,
     /// The slot of the latest membership that the sender has applied.
     pub config_slot: Slot,
@@ -56,15 +56,18 @@ pub struct Promise {
     pub ballot: Ballot,
     /// The first slot that the prepare asked about.
     pub from_slot: Slot,
-    /// The sender's chosen prefix.
+    /// The sender's commit index: it knows the chosen values of all slots up to here.
     pub chosen_upto: Slot,
     /// The sender's reports on the slots from `from_slot` on.
     pub items: Vec<(Slot, SlotReport)>,
-    /// From this slot on a missing report proves nothing, because records may have been lost.
+    /// The first slot for which corruption may have destroyed the sender's vote; `Slot::MAX` if nothing was
+    /// lost. From this slot on, a missing report doesn't prove that the sender has accepted nothing.
     pub certain_below: Slot,
-    /// Numbers the sender's responses, so that the parts of two are not mixed.
+    /// A number that is equal in all messages (parts) of one promise, so that the candidate doesn't mix the
+    /// parts of two responses to a resent prepare.
     pub response_id: u64,
-    /// The index of this part. A promise counts once all its parts have arrived.
+    /// A large promise is split into `parts` messages, and this is the index of this message. A promise
+    /// counts once all its parts have arrived.
     pub part: u32,
     pub parts: u32,
 }
@@ -73,20 +76,23 @@ pub struct Promise {
 pub struct Heartbeat {
     pub ballot: Ballot,
     /// The leader's commit index. It confirms only the votes that a follower has cast at this ballot. A
-    /// witness instead gets the prefix that every full voter knows durably, also in `Accept`, and may delete
-    /// its votes up to that slot.
+    /// witness (a voter without a tree) instead gets the lowest commit index that any voter with a tree has
+    /// stored, also in `Accept`, and may delete its votes up to that slot.
     pub chosen_upto: Slot,
     /// The number of this heartbeat round, counted within the leadership.
     pub round: u64,
-    /// The highest slot proposed at this ballot; 0 until `LeaderStart` is proposed.
+    /// The highest slot proposed at this ballot; 0 until the leader has proposed its first own entry,
+    /// `LeaderStart`.
     pub last_proposed: Slot,
-    /// The recipient's last batch of touches that this leader has registered.
+    /// The number of the recipient's last batch of session keep-alives (touches) that this leader has
+    /// confirmed.
     pub touches: u64,
     /// The leader gives up its lease: acceptors need not wait for its end.
     pub released: bool,
     /// The leader's monotonic clock, for comparing clock rates.
     pub clock: MonotonicTime,
-    /// The majority's latest digest, as far as the leader knows.
+    /// The latest digest (hash) of the tree on which a majority agrees, as far as the leader knows. A
+    /// recipient whose own digest for that slot differs must stop.
     pub verdict: StateDigest,
 }
 
@@ -95,20 +101,22 @@ pub struct Heartbeat {
 pub struct HeartbeatAck {
     /// The ballot of the acknowledged heartbeat.
     pub ballot: Ballot,
-    /// The round of the acknowledged heartbeat.
+    /// The `round` number of the acknowledged heartbeat.
     pub round: u64,
-    /// The sender's chosen and applied prefix, as far as its values are durable there.
+    /// The slot up to which the sender has applied the chosen values, and has them on disk.
     pub applied_upto: Slot,
-    /// The prefix that the sender would know to be chosen after a crash, and so will never fetch or prepare
-    /// again.
+    /// The commit index that the sender has stored on disk. Even after a crash, the sender will never fetch
+    /// or prepare the slots up to here again.
     pub known_upto: Slot,
-    /// The number of the sender's batch of session touches that isn't registered yet, or 0.
+    /// The number of the sender's batch of session keep-alives (touches) that the leader hasn't confirmed
+    /// yet, or 0.
     pub touches: u64,
-    /// The session ids in that batch of touches, encoded.
+    /// The encoded session ids of the batch of keep-alives whose number is `touches`.
     pub payload: Bytes,
     /// The sender's monotonic clock.
     pub clock: MonotonicTime,
-    /// The sender's latest digest.
+    /// The latest digest (hash) of the sender's tree, which the leader compares with the other members'
+    /// digests.
     pub digest: StateDigest,
 }
 
@@ -119,7 +127,7 @@ pub enum PaxosMessage {
     Canvass {
         /// The ballot that the sender would use.
         ballot: Ballot,
-        /// The sender's chosen prefix.
+        /// The sender's commit index.
         chosen_upto: Slot,
     },
     /// The pre-vote is granted.
@@ -132,9 +140,10 @@ pub enum PaxosMessage {
     CanvassNo {
         /// The ballot of the `Canvass`.
         ballot: Ballot,
-        /// The sender's promise.
+        /// The highest ballot that the sender has promised.
         promised: Ballot,
-        /// The sender's chosen prefix, with which the candidate catches up first.
+        /// The sender's commit index. A candidate that is behind this slot fetches the missing values from
+        /// the sender.
         chosen_upto: Slot,
     },
     /// Phase 1a for all slots from `from_slot` on.
@@ -152,7 +161,7 @@ pub enum PaxosMessage {
         ballot: Ballot,
         slot: Slot,
         value: SlotValue,
-        /// The leader's chosen prefix.
+        /// The leader's commit index.
         chosen_upto: Slot,
     },
     /// Phase 2b: the sender's votes in these slots are durable. Sent to the ballot's owner, or by that leader
@@ -165,11 +174,11 @@ pub enum PaxosMessage {
     Reject {
         /// The ballot rejected.
         ballot: Ballot,
-        /// The sender's promise.
+        /// The highest ballot that the sender has promised.
         promised: Ballot,
         /// The remaining time of a lease that the sender has granted to another leader.
         lease_left: Duration,
-        /// The sender's chosen prefix. A candidate that is too far behind must catch up to it first.
+        /// The sender's commit index. A candidate that is too far behind must catch up to it first.
         chosen_upto: Slot,
     },
     Heartbeat(Heartbeat),
@@ -184,7 +193,7 @@ pub enum PaxosMessage {
         /// The slot of the first value.
         first: Slot,
         values: Vec<SlotValue>,
-        /// The sender's chosen prefix.
+        /// The sender's commit index, which shows whether it has further values to fetch.
         chosen_upto: Slot,
     },
     /// Offers a snapshot to a server that needs slots which have left the sender's log.
@@ -239,7 +248,8 @@ pub enum PaxosMessage {
 }
 
 impl PaxosMessage {
-    /// Whether the message is a response, which must name the recipient's current incarnation.
+    /// Whether the message is a response, which must name the recipient's current incarnation (count of
+    /// starts), so that it can't match a request of a later run.
     pub fn is_reply(&self) -> bool {
         matches!(
             self,
@@ -254,7 +264,8 @@ impl PaxosMessage {
         )
     }
 
-    /// Whether the message belongs on the bulk channel, where it can't delay heartbeats.
+    /// Whether the message is catch-up traffic. That goes over a separate connection, the bulk channel, where
+    /// it can't delay heartbeats.
     pub fn is_bulk(&self) -> bool {
         matches!(
             self,

@@ -1,7 +1,8 @@
 //! The engine's pending disk writes, and the messages that must wait until those writes are durable.
 //!
-//! All writes of one step are issued as one [`PaxosWrite`] with a ticket. Promises, votes and prepares are
-//! held under the newest ticket, and are released in order once that ticket's write is durable.
+//! All that the engine writes while it handles one event (a step) is issued as one [`PaxosWrite`], with a
+//! sequence number, its *ticket*. Promises, votes and prepares wait for the newest write so far, and are sent
+//! in order once that write is durable.
 
 use std::collections::VecDeque;
 
@@ -27,18 +28,19 @@ pub(super) struct DurabilityOutbox {
     issued: LedgerWriteId,
     persisted: LedgerWriteId,
     promise: Option<Ballot>,
-    /// The ticket of the write that holds the latest promise, until that write is durable.
+    /// The sequence number of the write that holds the latest promise, until that write is durable.
     promise_ticket: Option<LedgerWriteId>,
     records: Vec<LedgerRecord>,
     held: VecDeque<(LedgerWriteId, HeldOutput)>,
-    /// Each write in flight, with its time and the prefix that was chosen by then.
+    /// Each disk write in flight: its sequence number, when it was issued, and the commit index that it
+    /// stores.
     in_flight: VecDeque<(LedgerWriteId, MonotonicTime, Slot)>,
-    /// The chosen prefix according to the durable writes.
+    /// The highest commit index that a durable write has stored.
     known_upto: Slot,
 }
 
 impl DurabilityOutbox {
-    /// Adds a promise to this step's write.
+    /// Adds a promise to the disk write that is issued at the end of the current engine step.
     pub fn promise(&mut self, ballot: Ballot) {
         self.promise = self.promise.max(Some(ballot));
         self.promise_ticket = Some(self.last_ticket());
@@ -49,17 +51,19 @@ impl DurabilityOutbox {
         self.promise_ticket.is_none()
     }
 
-    /// Adds a record to this step's write.
+    /// Adds a vote or a learned value to the disk write that is issued at the end of the current engine step.
     pub fn record(&mut self, record: LedgerRecord) {
         self.records.push(record);
     }
 
-    /// Holds an output until all writes so far, including this step's, are durable.
+    /// Holds back an output until all disk writes so far are durable, including the write that the current
+    /// engine step has yet to issue.
     pub fn hold(&mut self, held: HeldOutput) {
         self.held.push_back((self.last_ticket(), held));
     }
 
-    /// The ticket that covers all writes so far, including this step's.
+    /// The sequence number of the latest disk write, counting the write that the current engine step has yet
+    /// to issue. Once that write is durable, all writes so far are.
     pub fn last_ticket(&self) -> LedgerWriteId {
         if self.is_dirty() { LedgerWriteId(self.issued.0 + 1) } else { self.issued }
     }
@@ -73,7 +77,8 @@ impl DurabilityOutbox {
         self.held.push_front((LedgerWriteId(0), held));
     }
 
-    /// Issues this step's write, if the step has anything to write.
+    /// Returns the promise and the records that were added since the last call, as one disk write for the
+    /// caller to perform; `None` if nothing was added.
     pub fn flush(&mut self, chosen_upto: Slot, uncertain: bool, now: MonotonicTime) -> Option<PaxosWrite> {
         if !self.is_dirty() {
             return None;
@@ -91,7 +96,7 @@ impl DurabilityOutbox {
         })
     }
 
-    /// All writes up to `ticket` are durable.
+    /// Records that all disk writes up to the sequence number `ticket` are durable.
     pub fn persisted(&mut self, ticket: LedgerWriteId) {
         self.persisted = self.persisted.max(ticket.min(self.issued));
         self.promise_ticket = self.promise_ticket.filter(|ticket| !self.is_durable(*ticket));
@@ -121,18 +126,20 @@ impl DurabilityOutbox {
         self.is_idle() && !self.is_dirty()
     }
 
-    /// Whether this step has something to write.
+    /// Whether the current engine step has added a promise or records that `flush` hasn't issued as a disk
+    /// write yet.
     pub fn is_dirty(&self) -> bool {
         self.promise.is_some() || !self.records.is_empty()
     }
 
-    /// The part of the chosen prefix whose values are durable on this server. After a crash, the server may
-    /// not know that those values are chosen.
+    /// The slot, at most the commit index `chosen_upto`, up to which the chosen values are durable on this
+    /// server. After a crash, the server may not know that those values are chosen.
     pub fn durable_upto(&self, chosen_upto: Slot) -> Slot {
         if self.is_clean() { chosen_upto } else { self.known_upto }
     }
 
-    /// The prefix that would be known as chosen after a crash now, counting only this incarnation's writes.
+    /// The commit index that this process has durably stored, and so would still know after a crash. It is 0
+    /// until the first write after a start is durable.
     pub fn known_upto(&self) -> Slot {
         self.known_upto
     }

@@ -10,11 +10,11 @@ use std::time::Duration;
 use super::event::PaxosOptions;
 use super::monotonic_time::MonotonicTime;
 
-/// Stalls count as recurring from this number on.
+/// The election timeout is extended only once the process has paused this many times within `WINDOW`.
 const REPEATS: usize = 4;
-/// The window in which stalls are counted.
+/// The period within which pauses of this process are counted.
 const WINDOW: Duration = Duration::from_secs(10);
-/// The most stalls that are kept.
+/// The limit on how many recent pauses of this process are remembered.
 const KEPT: usize = 64;
 /// The election timeout is extended by at most this fraction of `PaxosOptions::election_min`. A process that
 /// was suspended a few times looks like a starved process, and its failover must stay below a second.
@@ -27,7 +27,7 @@ pub struct PauseMonitor {
 }
 
 impl PauseMonitor {
-    /// Records a stall of `span` that ended at `now`.
+    /// Records that this process was paused for `span`, until `now`.
     pub fn note(&mut self, now: MonotonicTime, span: Duration) {
         if self.recent.len() == KEPT {
             self.recent.pop_front();
@@ -35,7 +35,8 @@ impl PauseMonitor {
         self.recent.push_back((now, span));
     }
 
-    /// The length of the recurring stalls.
+    /// The length of this process's recurring pauses: the shortest of the `REPEATS` longest pauses within
+    /// `WINDOW`, or zero if there were fewer.
     pub fn recurring(&self, now: MonotonicTime) -> Duration {
         let recent = self.recent.iter().filter(|(at, _)| at.after(WINDOW) > now);
         let mut spans: Vec<Duration> = recent.map(|(_, span)| *span).collect();
@@ -43,8 +44,8 @@ impl PauseMonitor {
         spans.get(REPEATS - 1).copied().unwrap_or_default()
     }
 
-    /// The extension of the election timeout. It is zero while twice the recurring stall fits into that
-    /// timeout.
+    /// By how much to extend the election timeout because this process keeps being paused. It is zero while
+    /// the timeout is at least twice as long as the recurring pause.
     pub fn stretch(&self, now: MonotonicTime, options: &PaxosOptions) -> Duration {
         let most = options.election_min.mul_f64(STRETCH_LIMIT);
         (self.recurring(now) * 2).saturating_sub(options.election_min).min(most)

@@ -12,15 +12,16 @@ pub enum PlantedBug {
     PromiseNotDurable,
     /// A vote is sent before it is on disk.
     VoteNotDurable,
-    /// A promise made by accepting is written in the vote's record only, not in the promise block.
+    /// A promise made by accepting is written in the vote's record only, not in the ledger's file `promise`.
     PromiseInRecordOnly,
     /// The commit index is applied to values that were accepted at an older ballot.
     CommitIndexIgnoresBallot,
-    /// Recovery takes the value of the lowest ballot reported, not of the highest.
+    /// A new leader re-proposes the value of the lowest ballot that the promises report, instead of the
+    /// highest.
     RecoveryPicksLowest,
     /// An acceptor that may have lost votes reports that it accepted nothing.
     CorruptionCountsAsEmpty,
-    /// A server that has lost its disk votes again under its old id once it has seen an instance complete.
+    /// A server that has lost its disk votes again under its old id once it has seen one more slot chosen.
     RejoinAfterOneInstance,
     /// A leader proposes under a new membership without its majority's promises.
     NoPhaseOneAtNewVoters,
@@ -38,9 +39,11 @@ pub enum PlantedBug {
     OwnVoteCountsEarly,
     /// A follower's vote and the leader's choose a value, however many voters there are.
     AnyPairChooses,
-    /// The read index is the leader's chosen prefix, although a follower may be ahead of it.
+    /// The read index is the leader's commit index, although a follower that was sent the leader's own votes
+    /// may have committed further slots.
     ReadIndexOmitsSharedVotes,
-    /// Any member's request for the read index replaces the round, even a learner's.
+    /// The leader confirms a read without a round of heartbeats on any member's `ReadIndex` request, even if
+    /// that member and the leader are no majority.
     AnyMemberConfirmsRead,
 }
 

@@ -1,8 +1,8 @@
 //! The proposer: phase 1 once per leadership, and phase 2 pipelined in a window of slots.
 //!
-//! The proposer first proposes, slot by slot, the values that the promises of phase 1 require (P2c), then its
-//! own `LeaderStart`, and then clients' entries. It does no I/O: the engine sends the proposals, and passes
-//! the durable votes back.
+//! The proposer first proposes, slot by slot, the values that the promises of phase 1 require (rule P2c of
+//! "Paxos Made Simple"), then a `LeaderStart` entry that marks the start of its leadership, and then clients'
+//! entries. It does no I/O: the engine sends the proposals, and passes the durable votes back.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -90,17 +90,17 @@ pub(super) struct Proposer {
     next: Slot,
     in_flight: BTreeMap<Slot, InFlightProposal>,
     queue: Queue,
-    /// The number of entries that have a slot.
+    /// The number of clients' entries that were taken from the queue and proposed in a slot at this ballot.
     assigned: u64,
     /// A membership to be proposed before the queued entries.
     config: Option<Arc<EnsembleConfig>>,
-    /// The slot of this leader's `LeaderStart`; 0 until that is proposed.
+    /// The slot of this leader's first own entry, `LeaderStart`; 0 until that is proposed.
     start: Slot,
     mutations: PlantedBugs,
 }
 
 impl Proposer {
-    /// A proposer whose phase 1 has succeeded for the first open slot.
+    /// A proposer whose phase 1 has succeeded for the first slot after the commit index.
     pub fn new(ballot: Ballot, promises: Promises, mutations: PlantedBugs) -> Self {
         assert_eq!(ballot, promises.ballot(), "I4: a proposer relies on promises for its own ballot");
         let next = promises.from();
@@ -130,12 +130,12 @@ impl Proposer {
         self.promises.add(server, promise);
     }
 
-    /// The highest slot proposed; 0 until `LeaderStart` is proposed.
+    /// The highest slot proposed; 0 until this leader's first own entry, `LeaderStart`, is proposed.
     pub fn last_proposed(&self) -> Slot {
         if self.start == Slot::ZERO { Slot::ZERO } else { self.next.minus(1) }
     }
 
-    /// The slot of this leader's `LeaderStart`; 0 until that is proposed.
+    /// The slot of this leader's first own entry, `LeaderStart`; 0 until that is proposed.
     pub fn start(&self) -> Slot {
         self.start
     }
@@ -187,7 +187,8 @@ impl Proposer {
         }
 
         let slot = self.next;
-        // Beyond `alpha` slots, the membership is not known yet.
+        // Propose at most `window` slots beyond the commit index, and never more than `alpha`. A membership
+        // takes effect `alpha` slots after it is chosen, so the voters of later slots aren't known yet.
         if slot.since(view.learner.chosen_upto()) > view.options.window.min(view.options.alpha) {
             return None;
         }
@@ -200,8 +201,9 @@ impl Proposer {
         let value = match self.promises.find(slot, &voters) {
             ValueConstraint::Unknown => return None,
             ValueConstraint::Bound(value) => value,
-            // `LeaderStart` must follow every value that may be chosen, since reads are served once it is
-            // applied.
+            // Fill a free slot below the last reported vote with a no-op. This leader's first own entry,
+            // `LeaderStart`, must follow every value that may be chosen, since reads are served once that
+            // entry is applied.
             ValueConstraint::Free if slot <= self.promises.highest_reported() => SlotValue::Noop,
             ValueConstraint::Free => self.own_value(slot, now, view)?,
         };
@@ -214,7 +216,8 @@ impl Proposer {
             sent: now.at,
         };
         let earlier = self.in_flight.insert(slot, proposal);
-        // Slot numbers saturate, so the last one may repeat.
+        // A slot is proposed only once per ballot. The exception is `Slot::MAX`, since slot numbers stop
+        // rising there.
         assert!(earlier.is_none() || slot == Slot::MAX, "I3: a ballot proposes once per slot");
         Some((slot, value))
     }
@@ -266,7 +269,8 @@ impl Proposer {
         self.in_flight.values().map(|proposal| proposal.bytes).sum()
     }
 
-    /// Whether proposals wait for more promises about the next slot.
+    /// Whether the next slot can't be proposed yet, because too few of its voters have given a promise that
+    /// vouches for their vote in that slot.
     pub fn lacks_promises(&self, configs: &ConfigHistory) -> bool {
         self.promises.find(self.next, &configs.at(self.next).voters()) == ValueConstraint::Unknown
     }

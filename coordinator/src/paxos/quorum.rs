@@ -9,7 +9,7 @@ pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// The votes for one proposal or pre-vote. Only the votes of the membership's voters count (I12).
+/// The votes for one proposal or pre-vote. Only the votes of the membership's voters count (invariant I12).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct VoteTally {
     votes: BTreeSet<ServerId>,

@@ -12,7 +12,7 @@ use super::monotonic_time::MonotonicTime;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub struct RoundTrip {
     samples: [Duration; 2],
-    /// When the last slow sample ended.
+    /// When the last sample was recorded. A request that was sent before then gives no new sample.
     sampled_at: Option<MonotonicTime>,
 }
 

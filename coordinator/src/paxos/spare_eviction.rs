@@ -1,4 +1,5 @@
-//! Admits a server to a full membership by evicting the spare (non-voter) that has been silent longest. Pure.
+//! Admits a server to a membership that has reached `MEMBERS_LIMIT`, by evicting the spare (non-voter) that
+//! has been silent longest. Pure.
 //!
 //! The eviction loses nothing, because no quorum counts a spare, and a single change both removes the spare
 //! and admits the joiner. If the spare returns, it joins under a new id. The membership records the spare
@@ -15,11 +16,12 @@ use super::membership::{
     apply_change,
 };
 
-/// A spare is evicted only after this long a silence, so that a restart or its first start doesn't cost it
-/// its place.
+/// A non-voter (spare) is evicted only after this long a silence, so that a restart or its first start
+/// doesn't cost it its place.
 pub const SILENCE_MIN: Duration = Duration::from_secs(10);
 
-/// The membership with `joiner`. If `config` is full, a spare among the `silent` members leaves it.
+/// The membership after `joiner` is admitted. If `config` is at `MEMBERS_LIMIT`, a non-voter is evicted from
+/// among the `silent` members, which are given with their downtimes.
 pub fn admit(
     config: &EnsembleConfig,
     joiner: &EnsembleMember,
@@ -30,8 +32,8 @@ pub fn admit(
         return apply_change(config, &join);
     }
 
-    // Prefer a spare at the joiner's own address: the leader would remove that spare anyway once the joiner
-    // has its name.
+    // Evict the non-voter that has been silent longest, but prefer one at the joiner's own address. The
+    // leader would remove that member anyway, once the joiner has taken over its address.
     let spares = config.members.iter().filter(|member| !member.role.votes());
     let displaced = spares
         .filter_map(|spare| Some((spare, *silent.get(&spare.id)?)))
@@ -45,13 +47,15 @@ pub fn admit(
 /// Carries the `VoteProvenance::Replaces` records over from `before` to `next`, the membership after
 /// `change`. Such a record names a server that was removed automatically, and so may return and be promoted.
 ///
-/// A member holds only one record, and may itself leave or get another record. So the spares hold the records
-/// that no voter holds, the newest spare the newest record. If there are too few spares, the oldest records
-/// are dropped, which only means that those servers aren't promoted automatically.
+/// A member holds only one record, and may itself leave or get another record. So the records that no voter
+/// holds are stored on the non-voters, the newest record on the newest non-voter. If there are too few
+/// non-voters, the oldest records are dropped, which only means that those servers aren't promoted
+/// automatically.
 pub fn pass_on_records(before: &EnsembleConfig, change: &MembershipChange, next: &mut EnsembleConfig) {
     let mut replaced: Vec<ServerId> = before.members.iter().filter_map(replaced_by).collect();
     if matches!(change, MembershipChange::Join { .. }) {
-        // A dismissed spare gets no record, because its eviction must not undo an operator's removal.
+        // Record each evicted non-voter as removed automatically, which lets it be promoted if it returns.
+        // Skip a `Dismissed` member, which an operator once removed: its eviction must not undo that removal.
         let undismissed = before.members.iter().filter(|member| member.standing != VoteProvenance::Dismissed);
         replaced.extend(undismissed.map(|member| member.id).filter(|id| next.has_removed(*id)));
     }
@@ -98,7 +102,7 @@ mod tests {
         }
     }
 
-    /// Three voters, and spares up to the limit.
+    /// A membership of `MEMBERS_LIMIT` members: three voters, and the rest without a vote.
     fn full() -> EnsembleConfig {
         let role = |number| if number <= 3 { EnsembleRole::Voter } else { EnsembleRole::Learner };
         EnsembleConfig::founding(
@@ -146,7 +150,8 @@ mod tests {
         assert!(next.has_replaced(displaced) && next.has_replaced(ServerId::new(3)));
     }
 
-    /// A joiner's standing, and the seconds of silence of the members at some positions.
+    /// Generates a series of joins. Each has the joiner's `VoteProvenance`, and the silent members as pairs
+    /// of a position in the member list and seconds of silence.
     fn joins() -> impl Strategy<Value = Vec<(VoteProvenance, Vec<(usize, u64)>)>> {
         let standing = prop_oneof![7 => Just(VoteProvenance::Ordinary), 1 => Just(VoteProvenance::Dismissed)];
         // The last positions are drawn more often, so that recent joiners get evicted too.

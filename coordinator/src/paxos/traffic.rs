@@ -7,7 +7,8 @@
 //! - drops a payload that it has already sent on this connection;
 //! - sends a copy of each heartbeat, acknowledgement and vote on the bulk channel during a backlog.
 //!
-//! Both are safe, because Paxos tolerates loss, duplication and reordering.
+//! Dropping a resend and sending a second copy are both safe, because Paxos tolerates loss, duplication and
+//! reordering.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -21,16 +22,20 @@ pub const PAYLOAD_BYTES_MIN: usize = 4 << 10;
 /// The time to send a byte on the slowest link that is planned for, 8 Mbit/s. The real backlog is hidden in
 /// the buffers of kernels, routers and proxies, so it is estimated at this rate.
 const BYTE_TIME: Duration = Duration::from_micros(1);
-/// A send backlog below this endangers no timeout, so urgent messages need no copy on the bulk channel.
+/// If a connection's queued data takes less than this long to send, no timeout is at risk. Heartbeats and
+/// votes then need no copy on the peer's second connection, the bulk channel.
 const BACKLOG_HARMLESS: Duration = Duration::from_millis(50);
-/// The limit of the estimated backlog, about a full send queue. On a fast link the estimate would otherwise
-/// grow without end.
+/// The limit of a connection's estimated backlog (the time to deliver all that was sent), which is about the
+/// time for a full send queue. On a fast link the estimate would otherwise grow without end.
 const BACKLOG_MAX: Duration = Duration::from_secs(32);
-/// The time for the recipient to store a payload and respond.
+/// The time allowed for the recipient to store a large message and respond, before a resend of that message
+/// is let through.
 const RESPONSE_TIME: Duration = Duration::from_secs(1);
-/// After this long a payload is always sent again, because its recipient may have had no room for it.
+/// After this long a resend of a large message is always let through, because its recipient may have had no
+/// room for it.
 const REPEAT_AFTER_MAX: Duration = Duration::from_secs(5);
-/// The most payloads that are remembered: twice the leader's window.
+/// The most large messages that are remembered to filter out their resends: twice the number of slots that a
+/// leader may have in flight.
 const CARRIED_MAX: usize = 64;
 
 /// Identifies the content of a large message.
@@ -46,8 +51,9 @@ impl Payload {
     fn of(message: &PaxosMessage) -> Option<Self> {
         let is_large = message.weight() >= PAYLOAD_BYTES_MIN;
         match message {
-            // Resends of a multi-part promise are always tracked: even a small part of a second response
-            // would make the candidate discard the first response's parts.
+            // Filter the resends of a promise that is split into several messages (parts), even if this part
+            // is small. Any part of a second response would make the candidate discard the first response's
+            // parts.
             PaxosMessage::Promise(promise) if is_large || promise.parts > 1 => Some(Self::Promise {
                 ballot: promise.ballot,
                 from_slot: promise.from_slot,
@@ -66,7 +72,7 @@ impl Payload {
     }
 }
 
-/// A payload that was sent on the connection.
+/// A large message that was sent on the connection, and the time before which its resends are dropped.
 #[derive(Clone, Copy, Debug)]
 struct SentPayload {
     payload: Payload,
@@ -79,9 +85,11 @@ struct SentPayload {
 #[derive(Clone, Debug, Default)]
 pub struct ResendFilter {
     carried: VecDeque<SentPayload>,
-    /// The response id of the last promise whose first part was sent.
+    /// The `response_id` of the last promise whose first message (part) was sent. Only that promise's further
+    /// parts are sent.
     promise: Option<u64>,
-    /// When the slowest planned link would have delivered all that was sent.
+    /// When all data sent so far would have been delivered at the rate of `BYTE_TIME`. The time until then is
+    /// the connection's estimated backlog.
     drained_at: MonotonicTime,
 }
 
@@ -104,15 +112,16 @@ impl ResendFilter {
         true
     }
 
-    /// A copy of `envelope` for the bulk channel, if it is urgent and may have to wait on this connection.
+    /// A copy of `envelope` to send on the peer's second connection (the bulk channel), if it is a heartbeat,
+    /// acknowledgement or vote that may have to wait behind large messages on this connection.
     pub fn overtaking_copy(&self, envelope: &Envelope, now: MonotonicTime) -> Option<Envelope> {
         if self.drained_at.since(now) <= BACKLOG_HARMLESS {
             return None;
         }
 
         let message = match &envelope.message {
-            // The copy omits the commit index, or the follower would fetch the very values that the copy has
-            // overtaken.
+            // The heartbeat's copy overtakes the queued proposals, so it omits the commit index. Otherwise
+            // the follower would fetch values that are already on their way to it.
             PaxosMessage::Heartbeat(heartbeat) => {
                 PaxosMessage::Heartbeat(Heartbeat { chosen_upto: Slot::ZERO, ..heartbeat.clone() })
             }
@@ -132,8 +141,8 @@ impl ResendFilter {
         if let PaxosMessage::Promise(promise) = &envelope.message
             && promise.part > 0
         {
-            // A promise counts only with all its parts, so later parts are sent exactly if the first part
-            // was.
+            // A large promise is split into several messages (parts), and counts only with all of them. So
+            // later parts are sent exactly if the first part of the same response was.
             return self.promise != Some(promise.response_id);
         }
 
@@ -150,8 +159,9 @@ impl ResendFilter {
         }
 
         if message.is_bulk() {
-            // A peer fetches one range or chunk at a time, so only the latest is remembered. A request for an
-            // earlier one means that the peer has started over.
+            // A peer that catches up fetches one range of values or one snapshot chunk at a time, so only the
+            // latest response is remembered. A request for an earlier one means that the peer has started
+            // over.
             self.carried.clear();
         } else if self.carried.len() == CARRIED_MAX {
             self.carried.pop_front();

@@ -12,7 +12,8 @@ use super::membership::EnsembleConfig;
 /// The value of a slot. Cloning is cheap: payloads are shared.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum SlotValue {
-    /// Fills a gap in the log, or one of the `alpha` slots until a membership change takes effect.
+    /// Fills a gap in the log, or one of the `alpha` slots that must pass between the choice of a membership
+    /// and its taking effect.
     Noop,
     /// The first new value of each leadership. The ballot of the latest applied `LeaderStart` is the tree's
     /// epoch.
@@ -21,7 +22,7 @@ pub enum SlotValue {
         /// The leader's time.
         time: Timestamp,
     },
-    /// A new membership, which governs from alpha slots later.
+    /// A new membership, which takes effect `PaxosOptions::alpha` slots after the slot in which it is chosen.
     Config {
         config: Arc<EnsembleConfig>,
         /// The leader's time.

@@ -3,9 +3,9 @@
 //! *For any v and n, if a proposal with value v and number n is issued, then there is a set S consisting of a
 //! majority of acceptors such that either (a) no acceptor in S has accepted any proposal numbered less than
 //! n, or (b) v is the value of the highest-numbered proposal among all proposals numbered less than n
-//! accepted by the acceptors in S.* The promises of phase 1 are S; they cover all slots from `from` on, for
-//! as long as the leader leads, so that voters of a later membership can be added to them. `basic` shows the
-//! rule for one slot.
+//! accepted by the acceptors in S.* The promises of phase 1 are the set S of this rule; they cover all slots
+//! from `from` on, for as long as the leader leads, so that voters of a later membership can be added to
+//! them. `basic` shows the rule for one slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,13 +15,14 @@ use super::planted_bugs::{PlantedBug, PlantedBugs};
 use super::quorum::majority;
 use super::value::SlotValue;
 
-/// The most parts that a promise may have.
+/// The most messages (parts) into which one promise may be split.
 const PARTS_LIMIT: u32 = 4096;
 
 /// The constraint that the promises of phase 1 put on a slot's value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValueConstraint {
-    /// Too few acceptors have promised and are certain of their vote in the slot, so the proposer must wait.
+    /// Too few acceptors have promised, not counting those that may have lost their vote in the slot to
+    /// corruption. The proposer must wait.
     Unknown,
     /// This value may have been chosen: it must be proposed.
     Bound(SlotValue),
@@ -29,7 +30,7 @@ pub enum ValueConstraint {
     Free,
 }
 
-/// A promise with all its parts.
+/// An acceptor's whole promise, assembled from all the messages (parts) into which it was split.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct CompletePromise {
     /// The first slot that the promise covers.
@@ -38,7 +39,7 @@ struct CompletePromise {
     certain_below: Slot,
 }
 
-/// The parts of a promise that have arrived so far.
+/// The messages (parts) that have arrived so far of a promise that was split because of its size.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 struct PartialPromise {
     response_id: u64,
@@ -77,10 +78,12 @@ impl Promises {
         self.complete.contains_key(&server)
     }
 
-    /// Adds a part of a promise (phase 1b). True when that completes the server's first promise, or one that
-    /// is certain about more slots.
+    /// Adds one message (part) of a promise (phase 1b). Returns true if that completes the server's first
+    /// promise, or a repeated promise with a higher `certain_below`, which rules out lost votes in more
+    /// slots.
     pub fn add(&mut self, server: ServerId, promise: Promise) -> bool {
-        // The voters of a later membership are prepared later, from a later slot.
+        // Accept a promise that begins at a later slot than the first prepare did. After a membership change,
+        // the leader sends the new voters a prepare from its then current slot.
         let fits = promise.ballot == self.ballot && promise.from_slot >= self.from;
         let sane = promise.parts >= 1 && promise.parts <= PARTS_LIMIT && promise.part < promise.parts;
         let known = self.complete.get(&server).map(|complete| complete.certain_below);
@@ -98,7 +101,9 @@ impl Promises {
         if (parts.response_id, parts.from, parts.expected)
             != (promise.response_id, promise.from_slot, promise.parts)
         {
-            // The acceptor has responded twice, and may have split its reports differently.
+            // This message belongs to another response than the parts collected so far: the acceptor has
+            // answered a resent prepare, and may have split that response differently. Start over with the
+            // new response.
             *parts = fresh;
         }
         parts.received.insert(promise.part, promise);
@@ -142,7 +147,9 @@ impl Promises {
             .unwrap_or(Slot::ZERO)
     }
 
-    /// P2c for `slot`, whose membership is `voters`.
+    /// Which value the leader must propose in `slot`, given the promises of that slot's `voters`: the
+    /// reported value with the highest ballot, or any value if none is reported (rule P2c of "Paxos Made
+    /// Simple").
     pub fn find(&self, slot: Slot, voters: &BTreeSet<ServerId>) -> ValueConstraint {
         let mut certain = 0;
         let mut best: Option<(Ballot, &SlotValue)> = None;

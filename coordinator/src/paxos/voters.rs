@@ -27,7 +27,7 @@ pub fn share_zone(one: &str, other: &str) -> bool {
 }
 
 /// The best set of `seats` voters: all of `kept`, and the rest from `others`. `None` if no such set has more
-/// full voters than witnesses.
+/// voters with a tree than witnesses, which have none.
 pub fn choose_voters<'a>(
     kept: &[VoterCandidate<'a>],
     others: &[VoterCandidate<'a>],
@@ -58,10 +58,11 @@ struct Rank {
     is_retiring: bool,
     is_stateless: bool,
     votes_in_zone: usize,
-    /// Among equal candidates a voter keeps its vote, so that nothing changes without a gain.
+    /// Whether the candidate has no vote now. Among otherwise equal candidates a current voter wins, so that
+    /// nothing changes without a gain.
     is_spare: bool,
-    /// Two new votes in one zone can make that zone's loss fatal, while one new vote in each of two zones
-    /// can't.
+    /// How many non-voters in the candidate's zone this change promotes already. Two new votes in one zone
+    /// can make that zone's loss end the quorum, while one new vote in each of two zones can't.
     new_votes_in_zone: usize,
     follows: bool,
     id: ServerId,

@@ -29,11 +29,11 @@ const VERSION: u8 = 2;
 /// The longest valid `host:port`.
 pub(crate) const ADDRESS_LIMIT: usize = 300;
 /// Separates a member's zone from its `VoteProvenance` in the encoding. Released versions reject an extra
-/// field in a member, but pass the zone on unchanged. So the standing is appended to the zone, after a
-/// control character, which no zone name contains.
+/// field in a member, but pass the zone on unchanged. So the `VoteProvenance` (the member's `standing`) is
+/// appended to the zone, after a control character, which no zone name contains.
 const STANDING_SEPARATOR: char = '\t';
 /// The most memberships that a decoded history may hold. A real history has far fewer: at most one per
-/// `alpha` slots of the retained log.
+/// `PaxosOptions::alpha` slots of the retained log, since a membership change takes that many slots.
 const HISTORY_LIMIT: usize = 1024;
 
 /// Why bytes can't be decoded.
@@ -101,7 +101,8 @@ pub(crate) trait PaxosFields: BufExt {
         mut item: impl FnMut(&mut Self) -> Result<T, CodecError>,
     ) -> Result<Vec<T>, CodecError> {
         let count = self.try_get_u32()? as usize;
-        // Each item takes at least a byte, so a false count allocates nothing.
+        // Each item takes at least a byte, so reject a count above the remaining bytes. A corrupt count then
+        // can't cause a large allocation.
         if count > self.remaining().min(limit) {
             return Err(CodecError::Range("a count"));
         }
@@ -227,8 +228,8 @@ pub(crate) fn put_member(out: &mut BytesMut, member: &EnsembleMember) {
     put_bytes(out, member.client.as_bytes());
     let zone = match member.standing {
         VoteProvenance::Ordinary => member.zone.clone(),
-        // `Promoted` is encoded as replacing server 0, which doesn't exist. Older versions would drop an
-        // unknown standing, but keep `replaces`.
+        // `Promoted` is encoded as replacing server 0, which doesn't exist. Older versions would drop a new
+        // word for it when they re-encode the member, but they know and keep `replaces`.
         VoteProvenance::Promoted => format!("{}{STANDING_SEPARATOR}replaces 0", member.zone),
         VoteProvenance::Replaces(id) => format!("{}{STANDING_SEPARATOR}replaces {}", member.zone, id.raw()),
         VoteProvenance::Dismissed => format!("{}{STANDING_SEPARATOR}dismissed", member.zone),
@@ -287,7 +288,7 @@ pub fn decode_record(mut reader: Bytes) -> Result<LedgerRecord, CodecError> {
     reader.end(record)
 }
 
-/// A membership as bytes, for the identity and the handshakes.
+/// Encodes a membership with its format version, as the identity file stores it.
 pub fn encode_config(config: &EnsembleConfig) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(VERSION);
@@ -312,7 +313,8 @@ pub fn encode_history(history: &ConfigHistory) -> Bytes {
     out.freeze()
 }
 
-/// Decodes the memberships of a snapshot. The bytes don't hold `alpha`, so pass the ensemble's.
+/// Decodes the memberships of a snapshot. The bytes don't hold `alpha`, the number of slots after which a
+/// chosen membership takes effect, so the caller passes it.
 pub fn decode_history(mut reader: Bytes, alpha: u64) -> Result<ConfigHistory, CodecError> {
     reader.version()?;
     let entries =

@@ -1,4 +1,5 @@
-//! Addresses outgoing messages, and checks the ensemble, recipient and incarnations of incoming ones.
+//! Addresses outgoing messages, and checks the ensemble, recipient and incarnations of incoming ones. An
+//! incarnation is one run of a server's process, numbered by its count of starts.
 
 use std::collections::BTreeMap;
 
@@ -6,20 +7,23 @@ use crate::paxos::ballot::{Incarnation, ServerId, Slot};
 use crate::paxos::event::{PaxosAction, PaxosActions, ServerIdentity};
 use crate::paxos::message::{Envelope, PaxosMessage};
 
-/// The result of checking an incoming envelope's ensemble, recipient and incarnations.
+/// The result of checking an incoming envelope's ensemble, recipient and incarnations (which run of the
+/// sender's and the recipient's process it names).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum EnvelopeCheck {
-    /// Not for this server, or from or to an earlier incarnation.
+    /// The message is dropped: it isn't for this server, or it is from or for another incarnation (run of the
+    /// process) than the current one.
     Rejected,
-    /// A request to an earlier incarnation of this server. The request is dropped, but its sender must learn
-    /// the current incarnation.
+    /// A request to an earlier incarnation (run of the process) of this server. The request is dropped, but
+    /// its sender must learn the current incarnation.
     StaleIncarnation,
     Admitted,
-    /// Valid, and the first message from a new incarnation of its sender.
+    /// The message is valid, and is the first from its sender since the sender has restarted.
     NewIncarnation,
 }
 
-/// Addresses outgoing envelopes and checks incoming envelopes, by tracking each peer's incarnation.
+/// Addresses outgoing envelopes and checks incoming envelopes, by tracking each peer's incarnation (the count
+/// of its starts).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct EnvelopeAddressing {
     identity: ServerIdentity,
@@ -29,12 +33,14 @@ pub(super) struct EnvelopeAddressing {
 }
 
 impl EnvelopeAddressing {
-    /// Starts without knowing any peer's incarnation.
+    /// Starts without knowing any peer's incarnation (count of starts). `config_slot` is the slot of this
+    /// server's latest membership.
     pub fn new(identity: ServerIdentity, config_slot: Slot) -> Self {
         Self { identity, incarnations: BTreeMap::new(), config_slot }
     }
 
-    /// Checks an envelope, and records its sender's incarnation.
+    /// Checks that an incoming message is for this run of this server, and not from an earlier run of its
+    /// sender. Records the sender's incarnation (count of starts).
     pub fn admit(&mut self, envelope: &Envelope) -> EnvelopeCheck {
         let me = &self.identity;
         let is_for_me =

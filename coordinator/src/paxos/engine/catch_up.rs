@@ -14,9 +14,11 @@ use crate::paxos::value::SlotValue;
 const RESPONSE_BYTES: usize = 1 << 20;
 /// The fetch timeout, in multiples of `PaxosOptions::resend`. After a timeout another server is tried.
 const TIMEOUT_RESENDS: u32 = 4;
-/// A source that has begun a large response may pause for this long, as TCP does on a slow link with losses.
+/// A peer that has begun to send a large catch-up response may pause for this long, as TCP does on a slow
+/// link with losses, before the request is retried.
 const SILENCE_MAX: Duration = Duration::from_secs(3);
-/// After this many failed attempts, the fetch waits for the leader's next message.
+/// After this many failed attempts, a fetch of missing values is abandoned. The leader's next commit index
+/// starts a new fetch.
 const TRIES_LIMIT: u32 = 6;
 
 /// A fetch of chosen values that is in progress.
@@ -72,14 +74,16 @@ impl PaxosEngine {
         others.get(drawn).copied().unwrap_or(fallback)
     }
 
-    /// Repeats a fetch from a server that has restarted, and so drops requests to its earlier incarnation.
+    /// If this server is fetching missing values from the peer `restarted`, sends the request again. A
+    /// restarted server drops requests that were addressed to its previous run.
     pub(super) fn fetch_again(&self, step: &mut Step<'_>, restarted: ServerId) {
         if self.fetch.as_ref().is_some_and(|fetch| fetch.source == restarted) {
             self.send_fetch(step, restarted);
         }
     }
 
-    /// Sends a fetch to every member, which announces this incarnation and finds newly chosen values.
+    /// Asks every other member for the chosen values that this server lacks. The request also tells the
+    /// members this server's incarnation (count of starts), which their messages must name.
     pub(super) fn probe_all(&mut self, step: &mut Step<'_>) {
         for member in self.sources() {
             if member != self.identity.server {
@@ -88,14 +92,17 @@ impl PaxosEngine {
         }
     }
 
-    /// Sends a fetch to one server, which announces this incarnation.
+    /// Asks `server` for the chosen values that this server lacks. The request also tells `server` this
+    /// server's incarnation (count of starts), which its messages must name.
     pub(super) fn probe(&self, step: &mut Step<'_>, server: ServerId) {
-        // A witness needs no values, so it fetches beyond all of them.
+        // A witness keeps no log and needs no values. It asks from the highest slot on, so that the request
+        // only announces its incarnation.
         let from = if self.is_witness() { Slot::MAX } else { self.learner.chosen_upto().next() };
         self.addressing.send(step.actions, server, PaxosMessage::FetchChosen { from });
     }
 
-    /// Another server lacks values from `first` on.
+    /// Handles a catch-up request from the server `from`, which lacks the chosen values from slot `first` on.
+    /// Sends those values, or offers a snapshot if they have left the log.
     pub(super) fn on_fetch(&mut self, step: &mut Step<'_>, from: ServerId, first: Slot) {
         if self.is_witness() {
             return;
@@ -141,12 +148,13 @@ impl PaxosEngine {
 
     /// Learns a chosen value from another server's log. A leader that proposed a different value steps down.
     ///
-    /// Otherwise the leader's commit index would make followers treat their votes for its own value as
+    /// If such a leader stayed, its commit index would make followers treat their votes for its own value as
     /// chosen.
     fn learn_elsewhere(&mut self, step: &mut Step<'_>, slot: Slot, value: SlotValue) -> StepResult {
         let is_new = slot > self.learner.chosen_upto() && self.learner.value(slot).is_none();
-        // If this server has voted for the value, the vote's record suffices. That doesn't hold if a later
-        // vote in the slot may have been lost here, because other servers may rely on the lost vote.
+        // Write the chosen value to disk, unless this server's stored vote has the same value. The vote isn't
+        // enough if corruption may have destroyed a later vote of this server in the slot, because other
+        // servers may rely on the lost vote.
         let certain = slot < self.acceptor.certain_below();
         let voted = certain && self.acceptor.accepted(slot).is_some_and(|(_, known)| *known == value);
         if is_new && !voted {
@@ -162,7 +170,8 @@ impl PaxosEngine {
         self.learner.learn(slot, value, Ballot::NONE)
     }
 
-    /// A witness learns only memberships.
+    /// On a witness, which keeps no log, adopts the new memberships among the chosen `values` (for the slots
+    /// from `first` on), and ignores the other values.
     fn learn_memberships(&mut self, step: &mut Step<'_>, first: Slot, values: &[SlotValue]) {
         let mut slot = first;
         for value in values {
@@ -177,8 +186,8 @@ impl PaxosEngine {
         }
     }
 
-    /// Continues or ends the fetch after a response. `before` is this server's chosen prefix before the
-    /// response, and `theirs` is the sender's chosen prefix.
+    /// Continues or ends the fetch after a response. `before` is this server's commit index before the
+    /// response, and `theirs` is the sender's commit index.
     fn fetched(&mut self, step: &mut Step<'_>, from: ServerId, before: Slot, theirs: Slot) {
         let now_at = self.learner.chosen_upto();
         let leads = self.is_leader();
@@ -198,8 +207,9 @@ impl PaxosEngine {
             fetch.tries = 0;
             self.send_fetch(step, from);
         } else if from == fetch.source && theirs <= now_at {
-            // The source has nothing more: it lags, or the commit index that announced further slots has
-            // overtaken its response on the bulk channel.
+            // The server that was asked has no further values, so ask `next_source`, or end the fetch. Either
+            // that server lags, or it sent its response before further slots were chosen, and a newer commit
+            // index arrived first over the other connection.
             let Some(next) = fetch.next_source.take() else {
                 self.fetch = None;
                 return;

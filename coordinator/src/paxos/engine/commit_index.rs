@@ -19,14 +19,15 @@ const WAITING_ROUNDS: u32 = 20;
 /// The commit index as announced to each member.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct CommitAnnouncements {
-    /// The index announced to all members, by a proposal or a round of heartbeats.
+    /// The highest commit index that was sent to all members, with a proposal or with heartbeats.
     announced: Slot,
     /// When a higher commit index must be sent in a heartbeat of its own, if no proposal carries it first.
     due: MonotonicTime,
     members: BTreeMap<ServerId, Recipient>,
 }
 
-/// The announcements to one member.
+/// The commit index that the leader last sent to one member, and whether that member needs the next index at
+/// once.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct Recipient {
     announced: Slot,
@@ -77,13 +78,15 @@ impl CommitAnnouncements {
 }
 
 impl PaxosEngine {
-    /// At the end of a step, announces the chosen slots that no proposal has announced.
+    /// At the end of an engine step, sends the leader's new commit index in a heartbeat to the members that
+    /// need it now, unless a proposal has carried that index already.
     pub(super) fn announce(&mut self, step: &mut Step<'_>) {
         let chosen_upto = self.learner.chosen_upto();
         let Phase::Leader(leading) = &mut self.state else { return };
         if leading.transfer.is_some() && leading.announcements.announced < chosen_upto {
-            // A leadership transfer waits for the members' progress, which they report only in a new
-            // heartbeat round.
+            // During a leadership transfer, announce the commit index with a new round of heartbeats. The
+            // transfer waits for the target's progress, which members report only when they acknowledge a new
+            // round.
             self.begin_round(step);
             return;
         }
@@ -107,7 +110,9 @@ impl PaxosEngine {
 
         let chosen_upto = self.learner.chosen_upto();
         leading.announcements.sent_to_all(chosen_upto);
-        // A removed server must stop hearing a leader, or it would never learn that its removal is complete.
+        // Send no further commit indexes to servers that are no longer members. A removed server must stop
+        // hearing a leader, because only a server without a leader polls its peers, and so learns that its
+        // removal is complete.
         let everyone = self.configs.everyone(chosen_upto);
         leading.announcements.members.retain(|server, _| everyone.contains(server));
 
@@ -124,7 +129,8 @@ impl PaxosEngine {
         self.advance_barriers(step);
     }
 
-    /// Sends one member the current round and commit index.
+    /// Sends `member` a heartbeat with the current commit index. The heartbeat has the number of the latest
+    /// round of heartbeats, and begins no new round.
     pub(super) fn send_heartbeat(&mut self, step: &mut Step<'_>, member: ServerId) {
         let touches = self.registered_touches(step, member);
         let chosen_upto = self.learner.chosen_upto();

@@ -10,13 +10,15 @@ use crate::paxos::event::{PaxosAction, SafetyViolation};
 use crate::paxos::membership::EnsembleRole;
 
 impl PaxosEngine {
-    /// The driver has computed this server's digest after a slot.
+    /// Handles the digest (hash) of this server's own tree after a slot, which was computed in the
+    /// background.
     pub(super) fn on_digest(&mut self, step: &mut Step<'_>, digest: StateDigest) -> StepResult {
         self.digests.note(digest);
         self.on_digest_of(step, self.identity.server, digest)
     }
 
-    /// Records a member's digest. Only a leader compares.
+    /// Records the digest (hash) of the tree that the member `from` has reported. A leader then compares the
+    /// members' digests, and fails if its own differs from the majority's.
     pub(super) fn on_digest_of(
         &mut self,
         step: &mut Step<'_>,
@@ -35,7 +37,8 @@ impl PaxosEngine {
         self.on_verdict(self.digests.verdict(&full))
     }
 
-    /// Compares this server's digest with the majority's.
+    /// Compares the digest (hash) of this server's tree with `verdict`, the majority's digest for the same
+    /// slot.
     ///
     /// # Errors
     /// [`SafetyViolation::StateDiffers`] if the digests differ.
@@ -46,7 +49,8 @@ impl PaxosEngine {
         Ok(())
     }
 
-    /// The majority's digest, which heartbeats carry.
+    /// The newest digest (hash) of the tree on which a majority of the voters with a tree agrees. Heartbeats
+    /// carry it, so that each member can check its own digest.
     pub(super) fn verdict(&self) -> StateDigest {
         self.digests.verdict(&self.full_voters())
     }

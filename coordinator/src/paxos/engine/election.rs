@@ -1,8 +1,9 @@
 //! Leader election: pre-vote (`Canvass`), phase 1a, and backoff.
 //!
 //! `Follower -> PreCandidate -> Candidate -> Leader`. Timeouts, pre-votes and backoff serve only liveness;
-//! safety rests on ballots, promises and P2c. A candidate's own promise is durable before its prepare is
-//! sent, so that no ballot is used with two values, even across a crash.
+//! safety rests on ballots, promises and the rule that a new leader re-proposes the values reported to it
+//! (P2c of "Paxos Made Simple"). A candidate's own promise is durable before its prepare is sent, so that no
+//! ballot is used with two values, even across a crash.
 
 use std::time::Duration;
 
@@ -25,10 +26,10 @@ const DOUBLINGS_LIMIT: u32 = 6;
 
 /// An election waits for disk writes that take up to this long, instead of starting over.
 const WRITE_TIME_MAX: Duration = Duration::from_secs(10);
-/// An election waits this long for the next part of a promise.
+/// A large promise (phase 1b) is sent as several messages. An election waits this long for the next of them.
 const PART_TIME_MAX: Duration = Duration::from_secs(2);
 
-/// A phase 1 in progress.
+/// A candidate's state during Paxos phase 1: the promises received so far, and its timers.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Candidacy {
     promises: Promises,
@@ -57,7 +58,8 @@ impl PaxosEngine {
         }
     }
 
-    /// Whether this server may lead a slot that is open.
+    /// Whether this server may become leader: it is a voter with a tree in some membership that governs the
+    /// slots after its commit index.
     pub(super) fn is_eligible(&self) -> bool {
         self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(self.identity.server))
     }
@@ -101,7 +103,8 @@ impl PaxosEngine {
         self.promises_due = if is_slow { step.at().after(took * 3) } else { MonotonicTime::ZERO };
     }
 
-    /// Extends the election's deadline if `promise`, which was just sent or received, has further parts.
+    /// A large promise is sent as several messages (parts). If `promise`, which was just sent or received, is
+    /// not the last part, extends the election's deadline.
     pub(super) fn await_parts(&mut self, now: MonotonicTime, promise: &Promise) {
         if promise.part.saturating_add(1) < promise.parts {
             self.promises_due = self.promises_due.max(now.after(PART_TIME_MAX));
@@ -114,7 +117,8 @@ impl PaxosEngine {
         self.view.leader.is_none() && (is_writing || now < self.promises_due)
     }
 
-    /// The election timeout has passed.
+    /// Handles the election timeout: starts a pre-vote if this server may lead, and otherwise asks the
+    /// members for newly chosen values. Keeps waiting if a running election is only slow.
     pub(super) fn election_due(&mut self, step: &mut Step<'_>) {
         if self.awaits_promises(step.at()) {
             self.await_leader(step);
@@ -129,8 +133,8 @@ impl PaxosEngine {
         if self.is_eligible() {
             self.canvass(step);
         } else if self.receiving_until() <= step.at() {
-            // Probe only while no large response is arriving, or each member would send the same values
-            // again.
+            // This server can't lead, so it asks all members for chosen values, but only while no large
+            // response is arriving, or each member would send the same values again.
             self.probe_all(step);
         }
     }
@@ -161,7 +165,8 @@ impl PaxosEngine {
         let ballot = self.next_ballot();
         assert_eq!(ballot.owner(), self.identity.server, "I3: no two servers share a ballot");
         if self.grant.left(ballot, step.at()) > Duration::ZERO {
-            // The lease granted to another server binds this server's own candidacy too.
+            // This server has granted a lease to another leader, and so must support no candidate until the
+            // lease ends, not even itself. Retry then.
             let jitter = self.rng.span(Duration::ZERO, self.options.heartbeat);
             self.election_at = self.grant.until().after(jitter);
             return;
@@ -314,7 +319,7 @@ impl PaxosEngine {
         }
     }
 
-    /// Begins phase 2, once a majority of the first open slot's voters has promised.
+    /// Begins phase 2, once a majority of the voters of the first slot after the commit index has promised.
     ///
     /// A former leader may still believe that it leads, which is safe: every majority of those voters now has
     /// a member that rejects lower ballots, and that has reported its earlier votes. The proposer checks slot
@@ -368,9 +373,9 @@ impl PaxosEngine {
         self.step_down_if_behind(step, from, chosen_upto);
     }
 
-    /// Steps down to catch up if `from` knows more chosen values (up to `theirs`), and this leader lacks
-    /// promises for its next slot. Such a leader can't proceed: its own votes may be lost, and the other
-    /// servers are too far ahead to report their votes.
+    /// Steps down to catch up if `from` has a higher commit index (`theirs`), and this leader has too few
+    /// usable promises to propose in its next slot. Such a leader can't proceed: its own votes may be lost,
+    /// and the other servers are too far ahead to report their votes.
     pub(super) fn step_down_if_behind(&mut self, step: &mut Step<'_>, from: ServerId, theirs: Slot) {
         let Phase::Leader(leading) = &self.state else { return };
         if theirs > self.learner.chosen_upto() && leading.proposer.lacks_promises(&self.configs) {
@@ -398,7 +403,7 @@ impl PaxosEngine {
         self.await_leader(step);
     }
 
-    /// The voters of all open slots, except this server.
+    /// The other voters of all memberships that govern the slots after this server's commit index.
     pub(super) fn other_voters(&self) -> Vec<ServerId> {
         let open = self.configs.open(self.learner.chosen_upto());
         let mut voters: std::collections::BTreeSet<ServerId> =

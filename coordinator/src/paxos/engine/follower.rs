@@ -1,7 +1,7 @@
 //! The follower: votes on proposals (phase 2b), follows the commit index, and acknowledges heartbeats.
 //!
-//! A *witness* votes, but keeps no log: it holds each vote until every full voter knows the chosen value. An
-//! acceptor is *uncertain* after corruption may have destroyed some of its votes.
+//! A *witness* votes, but keeps no log: it holds each vote until every voter with a tree knows the chosen
+//! value. An acceptor is *uncertain* after corruption may have destroyed some of its votes.
 
 use std::time::Duration;
 
@@ -16,13 +16,15 @@ use crate::paxos::outbox::HeldOutput;
 use crate::paxos::planted_bugs::PlantedBug;
 use crate::paxos::value::SlotValue;
 
-/// How many slots beyond its chosen prefix a server votes in. A server that lags further catches up first.
-/// Not voting is always safe, and keeps the server's memory bounded.
+/// How many slots beyond its commit index a server votes in. A server that lags further catches up first. Not
+/// voting is always safe, and keeps the server's memory bounded.
 const AHEAD_LIMIT: u64 = 16_384;
-/// The most votes that a witness keeps while a full voter is away.
+/// The most votes that a witness (a voter without a tree) keeps. It can delete a vote only once every voter
+/// with a tree has the value, so its votes pile up while such a voter is down.
 const WITNESS_VOTES_LIMIT: usize = 1 << 20;
-/// The most bytes of values that a witness keeps. Beyond either limit, the ensemble waits until the missing
-/// full voter is back or replaced.
+/// The most bytes of values in the votes that a witness (a voter without a tree) keeps while a voter with a
+/// tree is down. Beyond this limit or `WITNESS_VOTES_LIMIT` the witness stops voting, so the ensemble waits
+/// until that voter is back or replaced.
 const WITNESS_BYTES_LIMIT: usize = 256 << 20;
 
 impl PaxosEngine {
@@ -58,7 +60,8 @@ impl PaxosEngine {
     /// Whether a vote for `slot` would leave memory bounded.
     fn has_capacity_for(&self, slot: Slot) -> bool {
         if self.is_witness() {
-            // A witness may not know the chosen prefix, so it counts its votes.
+            // A witness (a voter without a log) isn't told the leader's real commit index, so it can't limit
+            // its votes by their distance from that index. It limits their number and size instead.
             let (votes, bytes) = self.acceptor.kept();
             let known = self.acceptor.accepted(slot).is_some();
             known || (votes < WITNESS_VOTES_LIMIT && bytes < WITNESS_BYTES_LIMIT)
@@ -67,8 +70,8 @@ impl PaxosEngine {
         }
     }
 
-    /// Votes for a proposal (P1a), whether from this server or another. Returns false if a promise forbids
-    /// the vote.
+    /// Votes for a proposal, whether from this server or another. Returns false if a promise forbids the
+    /// vote.
     ///
     /// # Errors
     /// One ballot carried two values: the process must stop.
@@ -91,8 +94,8 @@ impl PaxosEngine {
                 let planted = self.mutations.has(PlantedBug::AcceptBelowPromise);
                 assert!(ballot == self.acceptor.promised() || planted, "I2: a vote is cast at the promise");
                 if new_promise && !self.mutations.has(PlantedBug::PromiseInRecordOnly) {
-                    // The promise is written separately, because it must survive corruption of the vote's
-                    // record.
+                    // Store the promise in its own file too, although the vote's record has the ballot. The
+                    // promise must survive corruption of that record.
                     self.outbox.promise(ballot);
                 }
                 self.outbox.record(LedgerRecord::Accepted { ballot, slot, value: value.clone() });
@@ -112,15 +115,17 @@ impl PaxosEngine {
 
     /// Votes in a slot whose value is known to be chosen. Such a vote needs no record, only the promise.
     ///
-    /// The value is durable on the majority that chose it, where every later phase 1 finds it.
+    /// Omitting the record is safe, because the value is durable on the majority that chose it, where every
+    /// later phase 1 finds it.
     fn vote_for_chosen(&mut self, ballot: Ballot, slot: Slot, value: &SlotValue) -> AcceptDecision {
         if ballot < self.acceptor.promised() {
             return AcceptDecision::Rejected;
         }
 
-        // A different value was chosen at a later ballot, which this server never promised: it learned the
-        // value from a peer's log. The proposer is merely outdated, since P2b doesn't constrain earlier
-        // ballots.
+        // Reject a proposal for another value than the chosen one, without treating it as a safety violation.
+        // The value was chosen at a later ballot, which this server never promised: it learned the value from
+        // a peer's log. Paxos binds only ballots above the choosing ballot to that value, so the proposer is
+        // merely outdated.
         if self.learner.value(slot).is_some_and(|known| known != value) {
             return AcceptDecision::Rejected;
         }
@@ -154,8 +159,9 @@ impl PaxosEngine {
     /// Handles the commit index of the leader at `ballot`.
     fn on_commit_index(&mut self, step: &mut Step<'_>, ballot: Ballot, chosen_upto: Slot) -> StepResult {
         if self.is_witness() {
-            // For a witness, `chosen_upto` is not the leader's commit index, but the lowest index that any
-            // full voter has stored.
+            // For a witness (a voter without a log), `chosen_upto` is not the leader's commit index, but the
+            // lowest index that any voter with a tree has stored. The witness may delete its votes up to
+            // there.
             self.release_upto(step, chosen_upto);
             return Ok(());
         }
@@ -171,8 +177,9 @@ impl PaxosEngine {
         Ok(())
     }
 
-    /// Learns the announced slots in which this server voted at the announcing ballot. A vote at an older
-    /// ballot may be for another value, so that slot must be fetched.
+    /// Marks the slots up to the leader's commit index as chosen, using this server's own votes at that
+    /// leader's ballot, and applies them. A vote at an older ballot may be for another value, so that slot
+    /// must be fetched.
     pub(super) fn confirm(&mut self, step: &mut Step<'_>) -> StepResult {
         let (ballot, upto) = self.announced;
         let mut slot = self.learner.chosen_upto().next();
@@ -186,7 +193,8 @@ impl PaxosEngine {
         self.deliver(step)
     }
 
-    /// Drops a witness's votes up to `upto`, which every full voter knows durably.
+    /// On a witness (a voter without a log), drops the votes up to `upto`. That is safe, because every voter
+    /// with a tree has stored those slots as chosen.
     fn release_upto(&mut self, step: &mut Step<'_>, upto: Slot) {
         debug_assert!(self.is_witness(), "I8: only a server without state skips slots");
         if upto > self.learner.chosen_upto() {
@@ -194,7 +202,8 @@ impl PaxosEngine {
             self.configs.prune_below(upto);
             let before = self.acceptor.kept();
             self.acceptor.chosen(upto, &self.configs);
-            // While both full voters respond, a witness has no votes to release.
+            // Delete from disk only if votes were dropped. Usually there are none, because the leader sends a
+            // witness no proposals while all voters with a tree respond.
             if self.acceptor.kept() != before {
                 step.act(PaxosAction::Release { upto });
             }
@@ -223,7 +232,8 @@ impl PaxosEngine {
         self.follow(step, ballot);
         let new_promise = self.acceptor.prepare(ballot) == PrepareDecision::Promised;
         if new_promise {
-            // The lease granted below must survive a restart, and only the promise is stored (I15).
+            // Store the promise, because the lease granted below must survive a restart. The grant itself
+            // isn't stored: a restarted server assumes a lease for the promised ballot (invariant I15).
             self.outbox.promise(ballot);
         }
 
@@ -237,15 +247,17 @@ impl PaxosEngine {
         self.touches_registered(step, (ballot, heartbeat.touches, heartbeat.last_proposed));
         self.on_verdict(heartbeat.verdict)?;
         self.on_commit_index(step, ballot, heartbeat.chosen_upto)?;
-        // Only a heartbeat that names this incarnation was certainly sent after the votes were lost. An older
-        // heartbeat may report too low a `last_proposed`.
+        // If corruption may have destroyed votes here, the leader's `last_proposed` bounds the slots that are
+        // affected. Use it only if the heartbeat is addressed to this run of the process, and so was sent
+        // after the loss. An older heartbeat may report too low a slot.
         if addressed {
             self.end_uncertainty(ballot, heartbeat.last_proposed);
         }
 
         // An acknowledgement lets the leader rely on the lease, so none may be sent before the promise is
-        // durable (I15). Only the heartbeat that caused the promise is acknowledged after the write. Later
-        // heartbeats get no response until then, or their responses would pile up behind a stalled disk.
+        // durable (invariant I15). Only the heartbeat that caused the promise is acknowledged after the
+        // write. Later heartbeats get no response until then, or their responses would pile up behind a
+        // stalled disk.
         if !new_promise && !self.outbox.is_promise_durable() {
             return Ok(());
         }
@@ -264,8 +276,9 @@ impl PaxosEngine {
         Ok(())
     }
 
-    /// Tells an uncertain acceptor that the leader at `ballot`, which may be this server, has proposed up to
-    /// `last_proposed`. Lost votes beyond that slot don't matter.
+    /// If corruption may have destroyed votes of this server, tells its acceptor that the leader at `ballot`,
+    /// which may be this server, has proposed up to `last_proposed`. Lost votes beyond that slot don't
+    /// matter.
     pub(super) fn end_uncertainty(&mut self, ballot: Ballot, last_proposed: Slot) {
         if self.acceptor.is_uncertain() {
             self.acceptor.on_leader_progress(ballot, last_proposed);

@@ -1,15 +1,16 @@
 //! Carries session keep-alives (*touches*) to the leader, and returns the leader's confirmation that it has
 //! *registered* them.
 //!
-//! The confirmation guarantees the sessions a full timeout. So the leader confirms only if no other leader
-//! can have been timing the sessions when the touches arrived. A valid lease proves that, and so does a
-//! majority's acknowledgement of a later round of heartbeats, which works at any latency. A server passes the
-//! confirmation on only after applying all entries that the leader had queued when the touches arrived,
-//! because one of those entries may expire a session.
+//! The leader's confirmation of session keep-alives (touches) guarantees the sessions a full timeout. So the
+//! leader confirms only if no other leader can have been timing the sessions when the touches arrived. A
+//! valid lease proves that, and so does a majority's acknowledgement of a later round of heartbeats, which
+//! works at any latency. A server passes the confirmation on only after applying all entries that the leader
+//! had queued when the touches arrived, because one of those entries may expire a session.
 //!
-//! Each server numbers its batches of touches, and a batch repeats every touch that isn't registered yet (see
-//! the driver's `touch_batches`). So a newer batch may replace a pending batch, and the confirmation of a
-//! batch covers all earlier batches, even those that the leader never received.
+//! Each server numbers its batches of touches (session keep-alives), and a batch repeats every touch that the
+//! leader hasn't confirmed yet (see the driver's `touch_batches`). So a newer batch may replace a pending
+//! batch, and the confirmation of a batch covers all earlier batches, even those that the leader never
+//! received.
 
 use std::collections::BTreeMap;
 
@@ -21,20 +22,23 @@ use crate::paxos::event::PaxosAction;
 use crate::paxos::lease::LeaderLease;
 use crate::paxos::proposer::Proposer;
 
-/// This server's batches of session touches, until the leader has registered them.
+/// This server's batches of session keep-alives (touches), until the leader has confirmed (registered) them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LocalTouches {
-    /// The newest batch that hasn't been registered by a leader yet.
+    /// The newest batch of session keep-alives that no leader has confirmed yet: its number, and the encoded
+    /// session ids.
     pending: Option<(u64, Bytes)>,
-    /// A batch that a leader has registered, with the leader's ballot and the slot that must be applied here
-    /// before the registration is reported.
+    /// A leader's confirmation of a batch of session keep-alives, which isn't passed on to the clients yet:
+    /// the leader's ballot, the batch's number, and the slot that this server must apply first.
     registered: Option<(Ballot, u64, Slot)>,
-    /// The last batch whose registration was reported to the driver.
+    /// The number of the last batch of session keep-alives whose confirmation was reported in
+    /// `PaxosAction::TouchesRegistered`.
     reported: u64,
 }
 
 impl LocalTouches {
-    /// The batch that the leader at `ballot` hasn't registered yet.
+    /// The number and payload of this server's batch of session keep-alives that the leader at `ballot`
+    /// hasn't confirmed yet, if any.
     pub fn unregistered_by(&self, ballot: Ballot) -> Option<&(u64, Bytes)> {
         let is_registered =
             |batch| self.registered.is_some_and(|(by, upto, _)| by == ballot && upto >= batch);
@@ -42,52 +46,61 @@ impl LocalTouches {
     }
 }
 
-/// A point in a leader's progress: a number of entries, and a heartbeat round.
+/// A point in a leader's progress: a count of the clients' log entries at this ballot, and the number of a
+/// heartbeat round. A batch of session keep-alives is confirmed once the leader has passed the point at which
+/// the batch arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 struct LeaderProgressPoint {
     entries: u64,
     round: u64,
 }
 
-/// A leader's record of one server's batches of touches.
+/// A leader's record of one server's batches of session keep-alives (touches): the numbers of the newest
+/// batch received, the next to confirm, and the last confirmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct ServerTouchBatches {
     newest: u64,
-    /// The next batch to register, and the leader's progress when the batch arrived. The batch is registered
-    /// once the leader has passed that point.
+    /// The number of the next batch of keep-alives to confirm, and the leader's queued entries and heartbeat
+    /// round when the batch arrived. The batch is confirmed once those entries have slots, and the lease or a
+    /// later round shows that this server still leads.
     next: Option<(u64, LeaderProgressPoint)>,
     registered: u64,
 }
 
-/// A leader's record of the batches of touches from all servers, including itself.
+/// A leader's record of the batches of session keep-alives (touches) from all servers, including itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct TouchRegistry(BTreeMap<ServerId, ServerTouchBatches>);
 
 impl TouchRegistry {
-    /// Forgets the batches of a restarted server, which numbers its batches from 1 again.
+    /// Forgets the batches of session keep-alives from a restarted server, which numbers its batches from 1
+    /// again.
     pub fn reset(&mut self, server: ServerId) {
         self.0.remove(&server);
     }
 
-    /// Records a batch. False for a duplicate.
+    /// Records that the batch of session keep-alives with number `batch` has arrived from `server`, when the
+    /// leader's progress was `now`. Returns false for a duplicate.
     fn receive(&mut self, server: ServerId, batch: u64, now: LeaderProgressPoint) -> bool {
         let batches = self.0.entry(server).or_default();
         let is_new = batch > batches.newest;
         if is_new {
             batches.newest = batch;
-            // A later batch doesn't replace a waiting batch, whose registration it would delay.
+            // If an earlier batch still waits for its confirmation, leave it in `next`. Replacing it with
+            // each newer batch would keep postponing the confirmation.
             batches.next.get_or_insert((batch, now));
         }
         is_new
     }
 
-    /// Whether a batch of `server` isn't registered yet.
+    /// Whether a batch of session keep-alives from `server` has arrived, and isn't confirmed yet.
     fn waits(&self, server: ServerId) -> bool {
         self.0.get(&server).is_some_and(|batches| batches.next.is_some())
     }
 
-    /// Registers the waiting batch of `server` if the leader has passed the batch's arrival, and returns the
-    /// last registered batch. `done` holds the entries that have slots, and the last confirmed round.
+    /// Confirms the waiting batch of session keep-alives from `server` if that is safe now, and returns the
+    /// number of the last confirmed batch. All entries queued before the batch arrived must have slots, and a
+    /// majority must have acknowledged a later heartbeat round. `done` holds the count of entries with slots
+    /// and the last acknowledged round; `now` holds the entries queued and the round begun.
     fn register(
         &mut self,
         server: ServerId,
@@ -106,15 +119,16 @@ impl TouchRegistry {
     }
 }
 
-/// The leader's current point: the entries queued so far, and the latest heartbeat round begun.
+/// The leader's current progress, as noted when a batch of session keep-alives arrives: the number of entries
+/// queued so far, and the latest round of heartbeats sent.
 fn begun(proposer: &Proposer, leader_lease: &LeaderLease) -> LeaderProgressPoint {
     LeaderProgressPoint { entries: proposer.enqueued(), round: leader_lease.round() }
 }
 
 impl PaxosEngine {
-    /// Sends a batch of touches to the leader at once, and again with every heartbeat acknowledgement until
-    /// the batch is registered. The batch travels in an acknowledgement, which also grants the lease, and so
-    /// needs a durable promise (I15).
+    /// Sends a batch of session keep-alives (touches) to the leader at once, and again with every heartbeat
+    /// acknowledgement until the leader confirms the batch. The batch travels in an acknowledgement, which
+    /// also grants the lease, and so needs a durable promise (invariant I15).
     pub(super) fn touch(&mut self, step: &mut Step<'_>, batch: u64, payload: Bytes) {
         self.touches.pending = Some((batch, payload.clone()));
         if self.is_leader() {
@@ -129,14 +143,16 @@ impl PaxosEngine {
         }
     }
 
-    /// A new leader registers its own pending batch.
+    /// On a new leader, handles the batch of session keep-alives that this server had sent as a follower, and
+    /// that no leader has confirmed.
     pub(super) fn touch_again(&mut self, step: &mut Step<'_>) {
         if let Some((batch, payload)) = self.touches.pending.take() {
             self.touch(step, batch, payload);
         }
     }
 
-    /// Handles a batch of touches from `from` on the leader. False for a duplicate.
+    /// On the leader, handles the batch of session keep-alives (touches) with number `batch` from the server
+    /// `from`, so that the sessions in `payload` are extended. Returns false for a duplicate.
     pub(super) fn touched(
         &mut self,
         step: &mut Step<'_>,
@@ -153,15 +169,18 @@ impl PaxosEngine {
         is_new
     }
 
-    /// The last batch of `server` that this leader has registered.
+    /// Confirms the waiting batch of session keep-alives (touches) from `server` if that is safe now, and
+    /// returns the number of that server's last confirmed batch.
     pub(super) fn registered_touches(&mut self, step: &Step<'_>, server: ServerId) -> u64 {
         let Phase::Leader(leading) = &mut self.state else { return 0 };
 
-        // Until this leader's `LeaderStart` is applied, a former leader's expiries may still be chosen.
+        // Confirm no keep-alives until this leader's first own entry (`LeaderStart`) is applied. Before that,
+        // a session expiry that a former leader proposed may still take effect.
         let done = if leading.started && leading.keep_alives.waits(server) {
             let has_lease = step.at() < leading.lease_until(&self.configs, &self.learner, &self.options);
             let open = self.configs.open(self.learner.chosen_upto());
-            // Under a lease no round is needed, so every round counts as confirmed.
+            // A valid lease already proves that no other server leads, so the keep-alives needn't wait for a
+            // majority to acknowledge a heartbeat round. `u64::MAX` makes every round count as acknowledged.
             let round = if has_lease { u64::MAX } else { leading.leader_lease.confirmed_round(open) };
             Some(LeaderProgressPoint { entries: leading.proposer.assigned(), round })
         } else {
@@ -172,7 +191,8 @@ impl PaxosEngine {
         leading.keep_alives.register(server, done, now)
     }
 
-    /// The leader's own clients wait for registration like all others.
+    /// On the leader, confirms the keep-alives (touches) of the sessions that are connected to the leader
+    /// itself, under the same conditions as a follower's keep-alives.
     pub(super) fn register_own_touches(&mut self, step: &mut Step<'_>) {
         if self.touches.pending.is_none() {
             return;
@@ -186,12 +206,13 @@ impl PaxosEngine {
         }
     }
 
-    /// Handles a leader's registration of touches: the leader's ballot, the batch, and the last slot that the
-    /// leader had proposed by then.
+    /// Handles the leader's confirmation of a batch of touches (session keep-alives). `registration` is the
+    /// leader's ballot, the batch's number, and the leader's last proposed slot, which this server must apply
+    /// before it passes the confirmation on.
     pub(super) fn touches_registered(&mut self, step: &mut Step<'_>, registration: (Ballot, u64, Slot)) {
         let (ballot, batch, _) = registration;
-        // A registration that waits for its slot is not replaced. Under load, each later registration would
-        // name a higher slot, and none would ever complete.
+        // If an earlier confirmation from this leader still waits for its slot to be applied here, keep that
+        // one. Under load, each later confirmation would name a higher slot, and none would ever complete.
         let waits = self.touches.registered.is_some_and(|(by, _, _)| by == ballot);
         if batch > self.touches.reported && !waits {
             self.touches.registered = Some(registration);
@@ -199,7 +220,8 @@ impl PaxosEngine {
         self.touches_applied(step);
     }
 
-    /// Reports a registered batch once its slot is applied.
+    /// Reports that the leader has confirmed a batch of session keep-alives, once this server has applied all
+    /// slots that the leader had proposed by then. One of those slots may expire a session in the batch.
     pub(super) fn touches_applied(&mut self, step: &mut Step<'_>) {
         let chosen_upto = self.learner.chosen_upto();
         if let Some((_, batch, _)) = self.touches.registered.take_if(|(_, _, slot)| *slot <= chosen_upto) {

@@ -1,7 +1,8 @@
 //! The leader: proposes (phase 2a), counts votes, and tracks the progress of its followers.
 //!
-//! A slot is *open* until it joins the chosen prefix. A *witness* votes, but keeps no log. An *uncertain*
-//! voter may have lost votes to corruption, so its promise can't show that a slot is free.
+//! A slot is *open* until it and all earlier slots are known to be chosen. A *witness* votes, but keeps no
+//! log. An *uncertain* voter may have lost votes to corruption, so its promise can't show that a slot is
+//! free.
 
 use std::collections::BTreeMap;
 
@@ -30,17 +31,18 @@ use crate::paxos::value_choice::Promises;
 /// The leader's record of another member's replication progress.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct MemberProgress {
-    /// The member's chosen prefix, as far as it is durable there.
+    /// The slot up to which the member has applied the chosen values, and has them on disk.
     pub applied: Slot,
-    /// The prefix that the member would know to be chosen after a crash.
+    /// The commit index that the member has stored on disk, and so would still know after a crash.
     known: Slot,
     /// The member's lag in slots at its last acknowledgement.
     pub lag: u64,
-    /// The leader's chosen prefix at an earlier acknowledgement, and the deadline for the member to reach
-    /// that slot.
+    /// The leader's commit index at an earlier acknowledgement, and the deadline for the member to reach that
+    /// slot.
     goal: Option<(Slot, MonotonicTime)>,
-    /// Whether the member reached its last `goal` in time. The lag alone can't show that the member keeps up,
-    /// since under load a learner always lacks the newest slots.
+    /// Whether the member has reached an earlier commit index of the leader (its last `goal`) within an
+    /// election timeout. The lag alone can't show that the member keeps up, since under load a learner always
+    /// lacks the newest slots.
     pub keeps_pace: bool,
     /// When the member first acknowledged a heartbeat of this leader.
     pub first_heard: MonotonicTime,
@@ -74,8 +76,8 @@ impl MemberProgress {
 pub(super) struct PaxosLeaderState {
     pub proposer: Proposer,
     pub leader_lease: LeaderLease,
-    /// Whether this leader's `LeaderStart` is applied, so that the end of the chosen prefix is known and
-    /// reads may be served.
+    /// Whether this leader's first own entry (`LeaderStart`) is applied. From then on the leader has applied
+    /// all that earlier leaders got chosen, and may serve reads.
     pub started: bool,
     pub members: BTreeMap<ServerId, MemberProgress>,
     pub keep_alives: TouchRegistry,
@@ -90,8 +92,8 @@ pub(super) struct PaxosLeaderState {
     /// Whether this leadership began by a transfer, rather than after the former leader was silent for a
     /// lease.
     pub by_transfer: bool,
-    /// When the next periodic heartbeat round is due. Rounds for reads don't postpone it, or steady reads
-    /// would starve the periodic checks.
+    /// When the next periodic heartbeat round is due. The extra rounds that confirm reads don't postpone it,
+    /// or steady reads would keep the checks in `tick_leader` from ever running.
     heartbeat_at: MonotonicTime,
     pub announcements: CommitAnnouncements,
     pub shared_votes: SharedVotes,
@@ -170,7 +172,8 @@ impl PaxosEngine {
         }
     }
 
-    /// Sends entries to the leader, in pieces of at most a batch.
+    /// Forwards clients' log entries to the leader, split into messages of at most `batch_entries` entries
+    /// and `batch_bytes` bytes.
     fn forward(&mut self, step: &mut Step<'_>, entries: Vec<Bytes>) {
         let mut piece = Vec::new();
         let mut bytes = 0;
@@ -201,7 +204,8 @@ impl PaxosEngine {
         }
     }
 
-    /// Phase 2a: proposes as much as the window allows.
+    /// Phase 2a: sends new proposals to the voters, until none is ready or the limit of slots and bytes in
+    /// flight (the window) is reached.
     pub(super) fn fill_window(&mut self, step: &mut Step<'_>) -> StepResult {
         loop {
             let push_upto = self.push_upto();
@@ -249,8 +253,8 @@ impl PaxosEngine {
         self.addressing.send(step.actions, to, PaxosMessage::Accept { ballot, slot, value, chosen_upto });
     }
 
-    /// The recipients of a proposal: the voters of the slot's membership. A witness is included only while a
-    /// full voter isn't responding (Cheap Paxos' auxiliary acceptor).
+    /// The recipients of a proposal: the voters of the slot's membership. A witness (a voter without a tree)
+    /// is included only while a voter with a tree isn't responding (Cheap Paxos' auxiliary acceptor).
     fn acceptors_of(&self, slot: Slot, now: MonotonicTime) -> Vec<ServerId> {
         let config = self.configs.at(slot);
         let Phase::Leader(leading) = &self.state else { return Vec::new() };
@@ -273,7 +277,8 @@ impl PaxosEngine {
             .collect()
     }
 
-    /// The commit index to send to `to`. A witness gets only the prefix whose votes it may delete.
+    /// The commit index to send to `to`. A witness (a voter without a log) deletes its votes up to the index
+    /// that it gets, so it is sent the lowest index that any voter with a tree has stored.
     pub(super) fn chosen_for(&self, to: ServerId) -> Slot {
         let chosen_upto = self.learner.chosen_upto();
         let stateless =
@@ -281,8 +286,9 @@ impl PaxosEngine {
         if self.configs.open(chosen_upto).any(stateless) { self.known_by_all() } else { chosen_upto }
     }
 
-    /// The prefix that every full voter of an open membership durably knows to be chosen. No such voter will
-    /// send a prepare for these slots, so a witness may delete its votes in them.
+    /// The lowest commit index that any voter with a tree has stored on disk, among the memberships that
+    /// govern the next slots. No such voter will send a prepare for the slots up to there, so a witness (a
+    /// voter without a tree) may delete its votes in them.
     fn known_by_all(&self) -> Slot {
         let chosen_upto = self.learner.chosen_upto();
         let open = self.configs.open(chosen_upto);
@@ -291,7 +297,8 @@ impl PaxosEngine {
         full.map(|member| self.known_by(member.id)).min().unwrap_or(Slot::ZERO)
     }
 
-    /// The prefix that a member would know to be chosen after a crash, as far as this leader has heard.
+    /// The commit index that the member `id` has stored on disk, and so would know after a crash, as far as
+    /// this leader has heard.
     pub(super) fn known_by(&self, id: ServerId) -> Slot {
         let Phase::Leader(leading) = &self.state else { return Slot::ZERO };
         if id == self.identity.server {
@@ -325,14 +332,16 @@ impl PaxosEngine {
         self.deliver(step)
     }
 
-    /// Advances all that waits on the leader for the chosen prefix, which has grown to `upto`.
+    /// Called when the commit index has risen to `upto`. On the leader, continues what was waiting for that:
+    /// the start of the leadership, session keep-alives, reads, a membership change and a leadership
+    /// transfer.
     pub(super) fn on_prefix_grown(&mut self, step: &mut Step<'_>, upto: Slot) {
         let Phase::Leader(leading) = &mut self.state else { return };
         leading.proposer.chosen(upto);
 
         // `LeaderStart` is this leader's first own value, proposed after all values that an earlier leader
-        // may have had chosen. Once `LeaderStart` is in the chosen prefix, every acknowledged write is
-        // applied here.
+        // may have had chosen. Once `LeaderStart` and all earlier slots are chosen, every acknowledged write
+        // is applied here.
         let start = leading.proposer.start();
         if !leading.started && start != Slot::ZERO && start <= upto {
             leading.started = true;
@@ -386,8 +395,8 @@ impl PaxosEngine {
     }
 
     /// Resends the prepare if the next proposal lacks promises. The prepare goes to voters that haven't
-    /// promised, such as those of a new membership, and to voters that were uncertain of their votes when
-    /// they promised, including this server.
+    /// promised, such as those of a new membership, and to voters whose promise said that corruption may have
+    /// destroyed their votes, including this server.
     fn request_promises(&mut self, step: &mut Step<'_>) {
         let others = self.other_voters();
         let Phase::Leader(leading) = &mut self.state else { return };
@@ -446,8 +455,9 @@ impl PaxosEngine {
 
         let has_new_touches = self.touched(step, from, ack.touches, ack.payload);
         if has_new_touches {
-            // Clients' pings wait for the heartbeat that confirms their touches, so send it now. The driver
-            // bounds the rate of batches.
+            // The follower's clients get no response to their pings until a heartbeat confirms these session
+            // keep-alives, so send one now. Followers limit how often they send a new batch, which bounds
+            // these heartbeats.
             self.send_heartbeat(step, from);
         }
 

@@ -13,8 +13,8 @@ pub struct MemberSyncState {
     pub silent_for: Duration,
     /// The time since the member was last known to have caught up.
     pub behind_for: Duration,
-    /// The number of chosen slots that the member lacks; `None` if it holds no state, or has not responded to
-    /// this leader.
+    /// The number of chosen slots that the member lacks; `None` if it is a witness without a log, or has not
+    /// responded to this leader.
     pub lag: Option<u64>,
     /// Whether the member has responded and been caught up within an election timeout. A lag in slots can't
     /// show this, because a slot may hold a byte or a megabyte.

@@ -82,10 +82,12 @@ use super::planted_bugs::PlantedBugs;
 use super::quorum::VoteTally;
 use super::round_trip::RoundTrip;
 
-/// A step either succeeds or proves a safety violation.
+/// The result of handling an event: an error means that a safety rule of Paxos was violated, and the server
+/// must stop.
 type StepResult = Result<(), SafetyViolation>;
 
-/// The context of a step: its time, and the list of its actions.
+/// The context for handling one event: the current clock readings, and the list that collects the resulting
+/// actions.
 struct Step<'a> {
     now: ClockReadings,
     actions: &'a mut PaxosActions,
@@ -135,7 +137,7 @@ pub struct PaxosEngine {
     acceptor: Acceptor,
     learner: Learner,
     configs: ConfigHistory,
-    /// See [`RecoveredPaxosState::entry`].
+    /// The membership that admitted this server to the ensemble. See [`RecoveredPaxosState::entry`].
     entry: Arc<EnsembleConfig>,
     outbox: DurabilityOutbox,
     grant: LeaseGrant,
@@ -145,8 +147,9 @@ pub struct PaxosEngine {
     seen: Ballot,
     /// The latest commit index from a leader, with that leader's ballot.
     announced: (Ballot, Slot),
-    /// The ballot of the latest leader that has sent its own votes here, and the slot up to which those votes
-    /// are durable (see `shared_votes`).
+    /// The ballot of the latest leader that has told this follower of its own votes, and the slot up to which
+    /// those votes are durable. With three voters, the follower's vote then completes a majority (see
+    /// `shared_votes`).
     leader_votes: (Ballot, Slot),
     /// The election timer.
     election_at: MonotonicTime,
@@ -155,8 +158,8 @@ pub struct PaxosEngine {
     promises_due: MonotonicTime,
     /// Whether the election was already postponed once because this process was paused.
     stall_postponed: bool,
-    /// Whether the election was postponed for another candidate, since this server last ran or heard a
-    /// leader.
+    /// Whether this server has postponed its own candidacy after granting another server a pre-vote. That
+    /// happens only once until this server runs for election or hears a leader.
     deferred: bool,
     /// Candidacies that failed since a leader was last heard.
     failures: u32,
@@ -167,7 +170,8 @@ pub struct PaxosEngine {
     /// The servers that have sent a message since a fetch from them last timed out.
     responsive: BTreeSet<ServerId>,
     download: Option<SnapshotDownload>,
-    /// The server that last sent a part of a large response, and until when more is expected.
+    /// The server from which a large catch-up response is partly received, and until when the rest is
+    /// expected.
     receiving: Option<(ServerId, MonotonicTime)>,
     stored: StoredSnapshots,
     repair: Option<LedgerRepair>,
@@ -175,13 +179,13 @@ pub struct PaxosEngine {
     stalls: PauseMonitor,
     silences: MemberDowntime,
     reads: LocalReads,
-    /// The number of promises sent. It serves as the response id, which keeps the parts of different promises
-    /// apart.
+    /// The number of promises sent. A large promise is split into several messages, which carry this number
+    /// as `response_id`, so that the candidate doesn't mix two promises.
     promises_sent: u64,
     /// This server's random offset of the snapshot thresholds, so that the servers don't take snapshots at
     /// the same time.
     snapshot_share: u64,
-    /// The content of the last `PaxosAction::Peers`.
+    /// The peers that were last reported in `PaxosAction::Peers`, so that only changes are reported.
     reported_peers: EnsembleConfig,
     /// Whether `PaxosEvent::Start` was handled.
     started: bool,
@@ -271,7 +275,7 @@ impl PaxosEngine {
         }
     }
 
-    /// Asserts the invariants that hold between two steps.
+    /// Asserts the invariants that hold between two calls of `step`.
     fn check_invariants(&self) {
         let promised = self.acceptor.promised();
         let chosen_upto = self.learner.chosen_upto();
@@ -323,8 +327,8 @@ impl PaxosEngine {
         }
     }
 
-    /// The end of the prefix that is known to be chosen, even if this server hasn't received all the values
-    /// yet.
+    /// The highest commit index that this server has heard of. The server may not have received all values up
+    /// to that slot yet.
     pub fn known_chosen(&self) -> Slot {
         self.announced.1.max(self.learner.chosen_upto())
     }
@@ -448,7 +452,9 @@ impl PaxosEngine {
         match self.addressing.admit(&envelope) {
             EnvelopeCheck::Rejected => return Ok(()),
             EnvelopeCheck::StaleIncarnation => {
-                // The sender may be a member that this server doesn't know yet, and so has never probed.
+                // The sender has addressed an earlier run of this process. Send it a fetch request, which
+                // tells it the current incarnation. The requests sent at startup missed any member that this
+                // server doesn't know yet.
                 self.probe(step, from);
                 return Ok(());
             }
@@ -458,8 +464,8 @@ impl PaxosEngine {
 
         self.responsive.insert(from);
         if !self.is_leader() {
-            // A leader of version 0.3.0 sends no health reports, so only a message can reset the sender's
-            // recorded silence.
+            // Reset the sender's downtime, which this server would continue to count as leader. The leader's
+            // health reports usually do that, but a leader of version 0.3.0 sends none.
             self.silences.end(from);
         }
 
@@ -529,7 +535,7 @@ impl PaxosEngine {
         matches!(self.state, Phase::Leader(_))
     }
 
-    /// Whether this server holds no state: a witness or an aspirant.
+    /// Whether this server holds no tree: it is a witness, or an aspirant (a witness that has no vote yet).
     fn is_witness(&self) -> bool {
         self.configs.latest().1.role(self.identity.server).is_some_and(|role| !role.holds_state())
     }

@@ -14,8 +14,9 @@ use crate::paxos::planted_bugs::PlantedBug;
 use crate::paxos::value::SlotValue;
 
 impl PaxosEngine {
-    /// Proposes, issues the write and releases held outputs, until nothing more follows. Each iteration ends
-    /// a write or a window, both of which are bounded.
+    /// Ends the handling of an event: makes the proposals that are ready, issues the disk write, and sends
+    /// the messages whose writes are durable. Repeats that until no further message is released. The loop
+    /// ends, because the pending writes and the proposals in flight are both bounded.
     pub(super) fn finish_step(&mut self, step: &mut Step<'_>) -> StepResult {
         loop {
             self.fill_window(step)?;
@@ -42,7 +43,8 @@ impl PaxosEngine {
         Ok(())
     }
 
-    /// Releases the outputs whose writes are durable. Returns whether there were any.
+    /// Sends the promises, votes and other messages that were held back until their disk write was durable.
+    /// Returns whether there were any.
     fn release(&mut self, step: &mut Step<'_>) -> Result<bool, SafetyViolation> {
         let mut votes: BTreeMap<Ballot, Vec<Slot>> = BTreeMap::new();
         let mut any = false;
@@ -67,11 +69,12 @@ impl PaxosEngine {
         Ok(any)
     }
 
-    /// Applies the slots that have joined the chosen prefix, and continues the reads, touches and changes
-    /// that waited for them.
+    /// Applies the next chosen slots, as far as they have no gap. Then continues the reads, session
+    /// keep-alives and membership changes that waited for those slots.
     pub(super) fn deliver(&mut self, step: &mut Step<'_>) -> StepResult {
         let before = self.learner.chosen_upto();
-        // A pending membership may come into force here, which changes the peers too.
+        // A membership that was chosen earlier but isn't in force yet may take effect with these slots. That
+        // changes the set of peers, just as a newly chosen membership does.
         let mut membership_changed = self.configs.pending(before);
         while let Some((slot, value)) = self.learner.advance() {
             assert!(slot > before, "I8: no slot is applied twice");

@@ -13,12 +13,13 @@ use crate::paxos::message::{PaxosMessage, Promise, SlotReport};
 use crate::paxos::outbox::HeldOutput;
 use crate::paxos::planted_bugs::PlantedBug;
 
-/// About how many bytes of values go into one part of a promise.
+/// About how many bytes of values go into one message of a promise (phase 1b). A larger promise is split into
+/// several messages, its parts.
 const PART_BYTES: usize = 512 * 1024;
-/// A promise above this size may take much of an election timeout on a slow link, so it is announced by an
-/// empty first part.
+/// A promise above this size may take much of an election timeout on a slow link, so an empty first message
+/// tells the candidate to wait for the rest.
 const LONG_PROMISE_BYTES: usize = 64 * 1024;
-/// How many slots go into one part of a promise.
+/// The most slots that one message (part) of a promise reports on.
 const PART_ITEMS: usize = 4096;
 
 impl PaxosEngine {
@@ -45,24 +46,26 @@ impl PaxosEngine {
         self.addressing.send(step.actions, from, response);
 
         if candidate_at > chosen_upto && !self.is_eligible_candidate(from) && !self.is_leader() {
-            // The candidate was promoted to voter in a slot that this server has missed, and may be the only
-            // live server that has the slot.
+            // This server doesn't know the candidate as a voter, and the candidate's log is ahead. So the
+            // candidate may have been promoted in a slot that this server has missed. Fetch from the
+            // candidate, which may be the only live server that has the slot.
             self.fetch_chosen(step, from, candidate_at);
         }
     }
 
-    /// Whether this server has deleted its vote in `slot`. A witness deletes the votes that every full voter
-    /// knows durably. A candidate that prepares such a slot was removed without knowing it, or has lost its
-    /// disk. That candidate would mistake the missing vote for a free slot.
+    /// Whether this server has deleted its vote in `slot`. A witness (a voter without a log) deletes its
+    /// votes in the slots that every voter with a tree has stored as chosen. A candidate that prepares such a
+    /// slot was removed without knowing it, or has lost its disk. That candidate would mistake the missing
+    /// vote for a free slot.
     fn has_released(&self, slot: Slot) -> bool {
         slot <= self.learner.floor()
     }
 
     /// Whether `candidate` may lead, as far as this server knows. A removed candidate learns of its removal
-    /// by catching up to the chosen prefix in the rejection.
+    /// by catching up to the commit index that this server sends with its rejection.
     ///
-    /// A witness applies no log, so its memberships may be outdated, and it accepts any candidate. That is
-    /// safe, because only a pre-vote depends on the result.
+    /// A witness (a voter without a tree) applies no log, so its memberships may be outdated, and it accepts
+    /// any candidate. That is safe, because only a pre-vote depends on the result.
     fn is_eligible_candidate(&self, candidate: ServerId) -> bool {
         self.is_witness()
             || self.configs.open(self.learner.chosen_upto()).any(|config| config.may_lead(candidate))
@@ -82,8 +85,9 @@ impl PaxosEngine {
         }
 
         self.see(ballot);
-        // A prepare names a `released` ballot only after `TransferNow`, and the leader at that ballot gave up
-        // its lease before sending `TransferNow`.
+        // `released` is the ballot of a leader that is handing over to this candidate, so end the lease
+        // granted to that leader. That is safe, because the leader gave up its lease before it sent the
+        // candidate `TransferNow`.
         if !released.is_none() {
             self.grant.release(released);
         }
@@ -127,7 +131,7 @@ impl PaxosEngine {
         }
     }
 
-    /// Holds an output until the promise is durable.
+    /// Holds back a message until this server's latest promise is durable.
     pub(super) fn hold_promise(&mut self, held: HeldOutput) {
         if self.mutations.has(PlantedBug::PromiseNotDurable) {
             self.outbox.release_early(held);
@@ -147,7 +151,8 @@ impl PaxosEngine {
         self.await_leader(step);
     }
 
-    /// This server's promise for the slots from `from` on, in parts.
+    /// This server's promise (phase 1b) for `ballot`, with its votes and chosen values in the slots from
+    /// `from` on, split into messages of bounded size.
     pub(super) fn promise_parts(&mut self, ballot: Ballot, from: Slot) -> Vec<Promise> {
         assert!(ballot <= self.acceptor.promised(), "I9: a promise is made before it is reported");
         self.promises_sent += 1;
@@ -184,7 +189,8 @@ impl PaxosEngine {
     }
 }
 
-/// Splits the items of a promise so that no part exceeds a frame; one empty part if there are none.
+/// Splits the per-slot reports of a promise into groups that each fit into one message. Returns one empty
+/// group if there are no reports.
 fn into_parts(items: Vec<(Slot, SlotReport)>) -> Vec<Vec<(Slot, SlotReport)>> {
     let mut parts = vec![Vec::new()];
     let mut bytes = 0;
@@ -200,7 +206,8 @@ fn into_parts(items: Vec<(Slot, SlotReport)>) -> Vec<Vec<(Slot, SlotReport)>> {
     }
 
     if parts.len() > 1 || bytes > LONG_PROMISE_BYTES {
-        // An empty first part arrives at once, and tells the candidate to wait for the large parts.
+        // Begin a large promise with an empty message, which arrives at once and tells the candidate to wait
+        // for the large messages that follow.
         parts.insert(0, Vec::new());
     }
     parts

@@ -36,13 +36,15 @@ pub enum PromotionBlocker {
 }
 
 impl PaxosEngine {
-    /// Makes the automatic changes: growth from 1 to 3 to 5 voters, their spread over zones, and the
-    /// replacement of a voter that is long dead or whose address a new server has taken.
+    /// Starts the membership change that the leader makes by itself, if one is due: growing from 1 to 3 to 5
+    /// voters, moving votes to spread them over zones, or replacing a voter that is long dead or whose
+    /// address a new server has taken.
     pub(super) fn change_automatically(&mut self, step: &mut Step<'_>) {
         let Phase::Leader(leading) = &self.state else { return };
         let Some(health) = self.health_for_changes(leading, step.at()) else { return };
         if let Some(change) = automatic_change(self.configs.latest().1, &health) {
-            // A rejected change is tried again in the next round, and `not_promoted` reports it.
+            // Ignore a rejection: the change is tried again at the next heartbeat, and `not_promoted` reports
+            // the reason.
             let _ = self.begin_change(step.at(), None, &change);
         }
     }
@@ -98,7 +100,8 @@ impl PaxosEngine {
     /// The members' health as input for automatic changes; `None` if no automatic change is possible.
     fn health_for_changes(&self, leading: &PaxosLeaderState, now: MonotonicTime) -> Option<MembershipHealth> {
         let (_, latest) = self.configs.latest();
-        // Without a spare, the only possible change is a demotion, and only zones can call for a demotion.
+        // If every member votes, there is nobody to promote, so the only possible change is a demotion. That
+        // is made only to balance zones, so without zones nothing can change.
         let is_fixed = latest.members.iter().all(|member| member.role.votes() && member.zone.is_empty());
         if !self.options.auto_promote || is_fixed {
             return None;
@@ -112,9 +115,9 @@ impl PaxosEngine {
         let mut dead = latest.voters();
         dead.retain(|id| *id != self.identity.server && silent(*id) >= replace_after);
 
-        // Wait for the spare in the best zone if it was heard recently, since it may still catch up. After
-        // twice `replace_after` the wait ends: `catching_up` is then empty, and the best spare that has
-        // caught up gets the vote.
+        // To replace a dead voter, wait for the non-voter in the best zone if it was heard recently, since it
+        // may still catch up. After twice `replace_after` the wait ends: `catching_up` is then empty, and the
+        // best non-voter that has caught up gets the vote.
         let is_urgent = dead.iter().any(|id| silent(*id) >= replace_after * 2);
         let everyone = latest.members.iter().map(|member| member.id);
         let catching_up = everyone.filter(|id| !is_urgent && silent(*id) < replace_after).collect();

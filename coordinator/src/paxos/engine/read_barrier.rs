@@ -5,14 +5,14 @@
 //! the read*. A follower requests the index from the leader, and waits until it has applied that slot. Many
 //! reads share one round and one request.
 //!
-//! The round shows that a majority had promised no higher ballot when the read began, so that no successor
-//! had acknowledged a write. A follower's request shows the same for that follower. So if leader and follower
-//! are a majority, the leader responds without a round.
+//! An acknowledged round of heartbeats shows that a majority had promised no higher ballot when the read
+//! began, so that no successor had acknowledged a write. A follower's request shows the same for that
+//! follower. So if leader and follower are a majority, the leader responds without a round.
 //!
-//! The leader's lease does not replace the round. Brokers rely on a `sync` for a while, even after this
-//! server has stepped down, so the next leader must be able to bound the time of the last `sync`
-//! (`driver/sessions`). For that bound, the majority that confirms a read refuses other candidates for a
-//! whole lease afterwards, with or without a round.
+//! The leader's lease does not replace the round of heartbeats that confirms a read. Brokers rely on a `sync`
+//! for a while, even after this server has stepped down, so the next leader must be able to bound the time of
+//! the last `sync` (`driver/sessions`). For that bound, the majority that confirms a read refuses other
+//! candidates for a whole lease afterwards, with or without a round.
 
 use std::collections::BTreeMap;
 
@@ -29,7 +29,7 @@ const READS_LIMIT: usize = 65_536;
 /// How often a `ReadIndex` request is retried before its reads are rejected.
 const TRIES_LIMIT: u32 = 5;
 
-/// The origin of a read.
+/// Who waits for a read index: a client of this server, or a follower that has sent a `ReadIndex` request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum ReadOrigin {
     Local(ReadId),
@@ -40,7 +40,8 @@ enum ReadOrigin {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct LeaderReadBarriers {
     waiting: Vec<ReadOrigin>,
-    /// The round in flight, the read index when it began, and its readers.
+    /// The reads that wait for the heartbeat round in flight: the round's number, the read index when the
+    /// round began, and the readers.
     in_flight: Option<(u64, Slot, Vec<ReadOrigin>)>,
 }
 
@@ -76,7 +77,8 @@ struct ReadIndexRequest {
 }
 
 impl PaxosEngine {
-    /// Begins a read barrier for a client of this server.
+    /// Begins a read barrier (a `sync`) for a client of this server. The barrier completes once this server
+    /// has applied all writes that were acknowledged before now.
     pub(super) fn read(&mut self, step: &mut Step<'_>, id: ReadId) {
         if self.is_leader() {
             self.admit_reader(step, ReadOrigin::Local(id));
@@ -102,8 +104,9 @@ impl PaxosEngine {
 
         leading.announcements.wait(from, step.at(), &self.options);
         if is_confirmed && let Some(slot) = read_index {
-            // The leader counts itself towards the majority, so it extends its own lease grant, as in a
-            // heartbeat round.
+            // The leader and this follower are a majority, so the read is confirmed without heartbeats. The
+            // leader counts itself in that majority, so it must refuse other candidates for a whole lease
+            // from now, as after a round of heartbeats.
             if !leading.leader_lease.is_given_up() {
                 self.grant.extend(leading.proposer.ballot(), step.at(), &self.options);
             }
@@ -115,8 +118,9 @@ impl PaxosEngine {
         }
     }
 
-    /// The highest slot that any server can have applied, unless this leader has a successor. It is unknown
-    /// until the leader's `LeaderStart` is applied.
+    /// The read index: the slot that a linearizable read must wait for. It is the highest slot that any
+    /// server can have applied, provided that this server still leads. `None` until this leader's first own
+    /// entry (`LeaderStart`) is applied.
     fn read_index(&self) -> Option<Slot> {
         let Phase::Leader(leading) = &self.state else { return None };
         if !leading.started {
@@ -153,14 +157,16 @@ impl PaxosEngine {
         }
     }
 
-    /// The reads at this leader that wait for a round. A follower's request counts as one.
+    /// The number of reads (`sync`s) on this leader that wait for a majority to acknowledge a round of
+    /// heartbeats. A follower's `ReadIndex` request counts as one read.
     pub fn reads_waiting(&self) -> usize {
         let Phase::Leader(leading) = &self.state else { return 0 };
         let in_flight = leading.barriers.in_flight.as_ref().map_or(0, |(_, _, readers)| readers.len());
         leading.barriers.waiting.len() + in_flight
     }
 
-    /// Responds to readers whose round is confirmed, and begins a round for those that came meanwhile.
+    /// Sends the read index to the readers whose round of heartbeats a majority has acknowledged. Then begins
+    /// a new round for the reads that have arrived meanwhile.
     pub(super) fn advance_barriers(&mut self, step: &mut Step<'_>) {
         let Phase::Leader(leading) = &mut self.state else { return };
         let confirmed = leading.leader_lease.confirmed_round(self.configs.open(self.learner.chosen_upto()));
@@ -188,8 +194,8 @@ impl PaxosEngine {
     ///
     /// A new read never joins the request in flight, whose index may date from before the read began.
     ///
-    /// The leader counts the request as this server's confirmation of its leadership. That is safe, because a
-    /// server that promises a higher ballot stops following, and a server's own ballots only rise.
+    /// The leader counts a `ReadIndex` request as this server's confirmation of its leadership. That is safe,
+    /// because a server that promises a higher ballot stops following, and a server's own ballots only rise.
     fn request_read_index(&mut self, step: &mut Step<'_>) {
         let reads = &mut self.reads;
         if reads.in_flight.is_some() || reads.waiting.is_empty() {
@@ -208,12 +214,13 @@ impl PaxosEngine {
 
     pub(super) fn on_read_index_ok(&mut self, step: &mut Step<'_>, id: u64, slot: Slot) {
         let Some(request) = self.reads.in_flight.take_if(|request| request.id == id) else { return };
-        // The request took one round trip, and a second if the leader needed a heartbeat round.
+        // Sample the round-trip time. The `ReadIndex` request took one round trip, and a second if the leader
+        // had to confirm the read with a round of heartbeats.
         let trips = if self.is_majority_with(self.view.leader) { 1 } else { 2 };
         self.sample_round_trip(request.first_sent, step.at(), trips);
 
-        // The request may have replaced a heartbeat round, which would have extended the lease granted to the
-        // leader.
+        // The leader may have counted the `ReadIndex` request in place of a heartbeat acknowledgement. So
+        // extend the lease granted to the leader, as a heartbeat would have done.
         self.grant.extend(self.view.ballot, step.at(), &self.options);
 
         self.reads.indexed.entry(slot).or_default().extend(request.reads);
@@ -229,7 +236,7 @@ impl PaxosEngine {
         self.request_read_index(step);
     }
 
-    /// Releases the reads whose read index is applied.
+    /// Completes the reads whose read index is at most `upto`, the last applied slot.
     pub(super) fn release_reads(&mut self, step: &mut Step<'_>, upto: Slot) {
         while let Some(entry) = self.reads.indexed.first_entry()
             && *entry.key() <= upto

@@ -30,7 +30,9 @@ pub(super) struct PendingMembershipChange {
     /// The request; `None` for an automatic change.
     id: Option<MembershipChangeId>,
     config: Arc<EnsembleConfig>,
-    /// The slot of the latest no-op that makes the voters store their commit index; 0 before the first.
+    /// The slot of the latest no-op that the leader proposes to complete the change; 0 before the first. A
+    /// voter stores its commit index only with a vote, so the no-op makes the voters store that the new
+    /// membership is in force.
     flush_slot: Slot,
 }
 
@@ -143,14 +145,14 @@ impl PaxosEngine {
         begun || self.configs.pending(self.learner.chosen_upto())
     }
 
-    /// The members that respond to this leader, and keep pace or lag by at most alpha slots. Includes the
-    /// leader.
+    /// The members that respond to this leader, and either lag by at most `PaxosOptions::alpha` slots or
+    /// reach each commit index within an election timeout. Includes the leader.
     pub fn live_members(&self, now: MonotonicTime) -> BTreeSet<ServerId> {
         self.members_within(now, self.options.alpha)
     }
 
-    /// The members that respond to this leader, and keep pace or lag by at most `lag` slots. Includes the
-    /// leader.
+    /// The members that respond to this leader, and either lag by at most `lag` slots or reach each commit
+    /// index within an election timeout. Includes the leader.
     pub fn members_within(&self, now: MonotonicTime, lag: u64) -> BTreeSet<ServerId> {
         let Phase::Leader(leading) = &self.state else { return BTreeSet::new() };
         let (_, latest) = self.configs.latest();
@@ -184,8 +186,9 @@ impl PaxosEngine {
         let knows = |id: &ServerId| self.known_by(*id) >= self.configs.governs_from(slot);
         let mut counted: BTreeSet<ServerId> = latest.voters().into_iter().filter(knows).collect();
 
-        // A witness has no log, and helps whichever full voter runs for election. So a witness counts only if
-        // every responding full voter knows the new membership.
+        // A witness has no log and can't lead, but votes for whichever other voter runs for election. So a
+        // witness counts towards the new majority only if every responding voter with a log knows the new
+        // membership.
         let responding = self.members_within(now, u64::MAX);
         if responding.iter().filter(|id| latest.may_lead(**id)).all(knows) {
             counted.extend(responding.iter().filter(|id| latest.role(**id) == Some(EnsembleRole::Witness)));
@@ -193,8 +196,9 @@ impl PaxosEngine {
         has_live_majority(latest, &counted)
     }
 
-    /// Requests another no-op for a change that isn't durable yet, because a lagging voter may have stored
-    /// too low a commit index with the last no-op.
+    /// Has the leader propose another no-op while a membership change isn't durable yet. A voter stores its
+    /// commit index only with a vote, and a lagging voter may have stored too low an index with the last
+    /// no-op.
     pub(super) fn flush_change_again(&mut self) {
         if let Phase::Leader(leading) = &mut self.state
             && let Some(change) = &mut leading.change
@@ -205,7 +209,7 @@ impl PaxosEngine {
     }
 
     /// Completes a pending change if it has become durable, and hands over the leadership if this leader was
-    /// removed. Called when the chosen prefix grows here or on a member.
+    /// removed. Called when the commit index rises here or on a member.
     pub(super) fn advance_change(&mut self, step: &mut Step<'_>) {
         if self.configs.pending(self.learner.chosen_upto()) {
             return;
@@ -218,8 +222,9 @@ impl PaxosEngine {
             && change.config == *latest
         {
             if !is_durable {
-                // Even a removed leader keeps leading until the change is durable. That is safe, since only
-                // the new voters' votes count.
+                // The new membership isn't durable on its voters yet, so propose a no-op, with which they
+                // store it as in force. Even a leader that the change removes keeps leading until then. That
+                // is safe, since only the new voters' votes count.
                 change.flush_slot = change.flush_slot.max(self.configs.governs_from(slot).next());
                 return;
             }
@@ -238,7 +243,8 @@ impl PaxosEngine {
         }
     }
 
-    /// Sends the latest membership to a witness, which applies nothing and so can't learn it from the log.
+    /// Sends the latest membership to the member `to`, if that is a witness and its own latest membership is
+    /// from the older slot `config_slot`. A witness applies no log, so it can't learn memberships from there.
     pub(super) fn inform_witness(&mut self, step: &mut Step<'_>, to: ServerId, config_slot: Slot) {
         let (slot, latest) = self.configs.latest();
         if slot > config_slot && latest.role(to).is_some_and(|role| !role.holds_state()) {
@@ -248,8 +254,8 @@ impl PaxosEngine {
         }
     }
 
-    /// Whether the memberships known here are older than this server's admission, so that their members may
-    /// be gone.
+    /// Whether this server's log hasn't reached the membership that admitted it yet. The memberships that it
+    /// knows are then outdated, and their members may all be gone.
     fn is_before_entry(&self) -> bool {
         self.configs.latest().1.next_id <= self.identity.server
     }
@@ -262,8 +268,8 @@ impl PaxosEngine {
         self.configs.everyone(self.learner.chosen_upto())
     }
 
-    /// Reports the peers to the driver if they have changed: the members of all memberships that still
-    /// matter.
+    /// Emits `PaxosAction::Peers` if the set of servers to connect to has changed. That set has the members
+    /// of the latest membership, and of earlier memberships that still govern a slot.
     pub(super) fn report_peers(&mut self, step: &mut Step<'_>) {
         let (_, latest) = self.configs.latest();
         let mut peers = latest.as_ref().clone();

@@ -1,9 +1,9 @@
 //! Repairs disk corruption that is found while the server runs, from the state in memory.
 //!
-//! Every open vote, and every chosen value beyond the chosen prefix, is written again, and a new snapshot
-//! covers the prefix. Once these writes are durable, everything written before the corruption was found may
-//! be deleted. If the server crashes earlier, the next start finds the corruption, and the acceptor is
-//! uncertain as after any corrupt start.
+//! The votes and chosen values above the commit index are written again, and a new snapshot covers the slots
+//! up to that index. Once these writes are durable, everything written before the corruption was found may be
+//! deleted. If the server crashes earlier, the next start finds the corruption, and the acceptor assumes that
+//! it may have lost votes.
 
 use std::collections::VecDeque;
 
@@ -17,7 +17,7 @@ const PIECE_BYTES: usize = 1 << 20;
 /// A repair in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct LedgerRepair {
-    /// The prefix that a snapshot must cover.
+    /// The commit index when the repair began. A new snapshot must cover the slots up to here.
     covered: Slot,
     /// Slots whose votes and values are still to be written again.
     slots: VecDeque<Slot>,
@@ -29,7 +29,8 @@ pub(super) struct LedgerRepair {
 }
 
 impl PaxosEngine {
-    /// Starts a repair. The driver has found corruption, so everything written so far is suspect.
+    /// Starts to write this server's votes and chosen values again from memory, and to take a snapshot.
+    /// Corruption was found on disk, so everything written so far is suspect.
     pub(super) fn start_repair(&mut self, step: &mut Step<'_>) {
         let covered = self.learner.chosen_upto();
         let beyond = self.learner.beyond().map(|(slot, _)| slot);
@@ -59,7 +60,8 @@ impl PaxosEngine {
         }
     }
 
-    /// Continues a repair after a snapshot was stored, or has failed (`None`).
+    /// Continues the repair of a corrupt ledger after a snapshot has ended. `stored` is the snapshot's slot,
+    /// or `None` if the snapshot has failed.
     pub(super) fn repair_snapshot_done(&mut self, step: &mut Step<'_>, stored: Option<Slot>) {
         let Some(repair) = &mut self.repair else { return };
         repair.has_snapshot |= stored.is_some_and(|slot| slot >= repair.covered);
@@ -70,7 +72,9 @@ impl PaxosEngine {
         }
     }
 
-    /// Writes the next piece once the previous one is durable, and emits `Repaired` after the last.
+    /// Continues the repair of a corrupt ledger: once the previous write is durable, writes the next
+    /// `PIECE_BYTES` of votes and values again. Emits `Repaired` when all of them and the snapshot are
+    /// durable.
     pub(super) fn advance_repair(&mut self, step: &mut Step<'_>) {
         if !self.repair.as_ref().is_some_and(|repair| self.outbox.is_durable(repair.awaited)) {
             return;

@@ -14,14 +14,16 @@ use crate::paxos::learner::Learner;
 use crate::paxos::planted_bugs::{PlantedBug, PlantedBugs};
 use crate::paxos::value::SlotValue;
 
-/// Rebuilds acceptor and learner from the records, the commit hint and the snapshot.
+/// Rebuilds acceptor and learner from the stored votes and learned values, the stored commit index, and the
+/// snapshot.
 pub(super) fn recover(
     server: ServerId,
     recovered: &RecoveredPaxosState,
     mutations: PlantedBugs,
 ) -> (Acceptor, Learner) {
     // A vote that raises the promise also writes the promise separately, so `promised` covers every vote that
-    // was sent. Only the planted bug omits that write, and must take the promise from the votes.
+    // was sent. Only `PromiseInRecordOnly`, a deliberate bug for testing the simulator, omits that write, and
+    // must take the promise from the votes.
     let voted = recovered.records.iter().filter_map(|record| match record {
         LedgerRecord::Accepted { ballot, .. } => Some(*ballot),
         LedgerRecord::Learned { .. } => None,
@@ -30,8 +32,8 @@ pub(super) fn recover(
     let mut acceptor = Acceptor::new(recovered.promised.max(in_records.unwrap_or_default()), mutations);
     let mut learner = Learner::new(recovered.snapshot);
 
-    // Ignore the hint for slots whose records may be missing: a surviving vote there may have been superseded
-    // by a lost record.
+    // `hint` is the stored commit index, up to which votes count as chosen. Lower it below the slots whose
+    // records may be lost to corruption: a surviving vote there may have been superseded by a lost record.
     let hint =
         recovered.uncertain_above.map_or(recovered.chosen_upto, |above| recovered.chosen_upto.min(above));
     let mut chosen: BTreeMap<Slot, SlotValue> = BTreeMap::new();
@@ -40,8 +42,8 @@ pub(super) fn recover(
             LedgerRecord::Accepted { ballot, slot, value } => {
                 acceptor.recover(*ballot, *slot, value.clone());
                 if *slot <= hint {
-                    // Up to the hint, a slot's last vote is for the chosen value, unless a later `Learned`
-                    // record replaces it.
+                    // Up to the stored commit index (`hint`), a slot's last vote is for the chosen value,
+                    // unless a later `Learned` record replaces it.
                     chosen.insert(*slot, value.clone());
                 }
             }
@@ -54,8 +56,9 @@ pub(super) fn recover(
     if let Some(above) = recovered.uncertain_above {
         acceptor.recover_uncertain(above);
     }
-    // A witness has no snapshot, and may have deleted its votes up to the hint. Raising the log's floor to
-    // the hint makes the witness reject a prepare for those slots, instead of reporting no vote.
+    // A witness (a voter without a tree) has no snapshot, and may have deleted its votes up to the stored
+    // commit index `hint`. Starting its log after that slot makes the witness reject a prepare for those
+    // slots, instead of reporting no vote.
     if recovered.configs.latest().1.role(server).is_some_and(|role| !role.holds_state()) {
         learner.skip_to(hint);
     }

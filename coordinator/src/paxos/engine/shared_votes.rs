@@ -5,8 +5,8 @@
 //! chosen by the paper's definition. The follower applies the slot without waiting for the commit index.
 //!
 //! So a client may see a slot before the leader knows that the slot is chosen. Whatever the leader decides
-//! from its own chosen prefix must allow for the shared slots: the read index, the expiry of sessions, and
-//! the memberships whose majorities it relies on.
+//! from its own commit index must allow for the slots whose votes it has shared: the read index, the expiry
+//! of sessions, and the memberships whose majorities it relies on.
 //!
 //! Released versions ignore a vote for another server's ballot, and wait for the commit index.
 
@@ -26,19 +26,20 @@ use crate::paxos::quorum::VoteTally;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct SharedVotes {
     followers: BTreeMap<ServerId, WaitingFollower>,
-    /// The slots up to which votes were shared beyond the leader's chosen prefix, each with the time of
-    /// sharing; ascending.
+    /// The slots above the leader's commit index up to which the leader has sent its own votes to a follower,
+    /// each with the time of sending; ascending. A follower may already know these slots as chosen.
     ahead: VecDeque<(Slot, MonotonicTime)>,
 }
 
 /// A follower whose clients wait for a slot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 struct WaitingFollower {
-    /// The number of the follower's last forwarded entry, until that entry has a slot.
+    /// The position of the follower's last forwarded entry in the leader's count of queued entries; `None`
+    /// once that entry is proposed in a slot.
     queued_entry: Option<u64>,
     /// The highest slot that the follower's clients wait for, apart from the future slot of `queued_entry`.
     awaited: Slot,
-    /// The slot up to which the leader has shared its votes with this follower.
+    /// The slot up to which the leader has told this follower of its own durable votes.
     shared: Slot,
 }
 
@@ -49,12 +50,14 @@ impl SharedVotes {
         waiting.awaited = waiting.awaited.max(slot);
     }
 
-    /// The highest slot that any follower can have learned from a shared vote, or else `chosen_upto`.
+    /// The highest slot that any follower can know as chosen: the last slot for which the leader has sent a
+    /// follower its own vote, or the commit index `chosen_upto` if that is higher.
     pub fn learnable_upto(&self, chosen_upto: Slot) -> Slot {
         self.ahead.back().map_or(chosen_upto, |(slot, _)| chosen_upto.max(*slot))
     }
 
-    /// Records the slots that forwarded entries have got, and drops the state that the chosen prefix covers.
+    /// Notes the slots in which the followers' forwarded entries were proposed. Then drops the followers and
+    /// sent votes that concern only slots up to the commit index `chosen_upto`.
     fn update(&mut self, proposer: &Proposer, chosen_upto: Slot) {
         for waiting in self.followers.values_mut() {
             if let Some(entry) = waiting.queued_entry {
@@ -67,8 +70,8 @@ impl SharedVotes {
         self.ahead.retain(|(slot, _)| *slot > chosen_upto);
     }
 
-    /// The followers that wait for votes up to `limit`, each with the slot up to which votes must be sent.
-    /// Marks those votes as shared.
+    /// The followers that must now be told of the leader's own votes, each with the last slot to tell it of,
+    /// which is at most `limit`. Records those votes as sent.
     fn take_due(&mut self, limit: Slot, chosen_upto: Slot, now: MonotonicTime) -> Vec<(ServerId, Slot)> {
         let mut due = Vec::new();
         for (follower, waiting) in &mut self.followers {
@@ -89,13 +92,16 @@ impl SharedVotes {
 }
 
 impl PaxosEngine {
-    /// Whether this server and `other` are a majority of every membership with an open slot.
+    /// Whether this server and `other` are a majority of the voters in every membership that governs the
+    /// slots after the commit index.
     pub(super) fn is_majority_with(&self, other: ServerId) -> bool {
         let mut open = self.configs.open(self.learner.chosen_upto());
         open.all(|config| are_majority([self.identity.server, other], config))
     }
 
-    /// The leader has just queued entries of `follower`, whose clients wait for their slots.
+    /// Notes that the leader has just queued entries that `follower` has forwarded. If the two servers form a
+    /// majority, the leader will send the follower its own votes for those entries, so that the follower can
+    /// commit them sooner.
     pub(super) fn await_forwarded(&mut self, follower: ServerId) {
         let is_useful = self.is_majority_with(follower) || self.mutations.has(PlantedBug::AnyPairChooses);
         if is_useful && let Phase::Leader(leading) = &mut self.state {
@@ -111,13 +117,15 @@ impl PaxosEngine {
         let chosen_upto = self.learner.chosen_upto();
         leading.shared_votes.update(&leading.proposer, chosen_upto);
 
-        // A leader votes for each of its proposals, in the order of their slots.
+        // Find the slot up to which the leader's own votes are durable. A leader votes for each of its
+        // proposals in slot order, so that is the slot before its oldest vote that is still being written.
         let durable_upto = match self.outbox.oldest_vote() {
             Some(pending) => pending.minus(1),
             None => leading.proposer.last_proposed(),
         };
-        // Share only so far that the leader knows the membership of the follower's next open slot. Otherwise
-        // voters that the leader's lease and reads don't count could elect a successor.
+        // The follower may commit the slots whose votes it is sent. Stop early enough that the leader knows
+        // the membership of the slot after those, which it does up to `alpha` slots beyond its commit index.
+        // Otherwise voters that the leader's lease and reads don't count could elect a successor.
         let known_upto = chosen_upto.plus(self.options.alpha).minus(1);
 
         let ballot = leading.proposer.ballot();
@@ -143,11 +151,12 @@ impl PaxosEngine {
         }
     }
 
-    /// At the end of a step, applies the slots that this follower's and its leader's votes have chosen.
+    /// On a follower that forms a majority with its leader, applies the slots in which both have a durable
+    /// vote, without waiting for the leader's commit index.
     ///
-    /// Clients' writes are acknowledged as a result. That is safe, because both votes are durable and at the
-    /// same ballot, and the two servers are a majority of the slot's voters. So every later phase 1 finds the
-    /// value, even if the leader has been deposed by now.
+    /// Applying a slot acknowledges clients' writes. That is safe, because the leader's and this follower's
+    /// votes are durable and at the same ballot, and the two servers are a majority of the slot's voters. So
+    /// every later phase 1 finds the value, even if the leader has been deposed by now.
     pub(super) fn learn_from_shared_votes(&mut self, step: &mut Step<'_>) -> StepResult {
         let (ballot, upto) = self.leader_votes;
         if ballot != self.view.ballot || self.is_witness() {

@@ -80,8 +80,8 @@ impl PaxosEngine {
         step.act(PaxosAction::TakeSnapshot { slot, head: encode_history(&configs) });
     }
 
-    /// A snapshot is durable and verified. Releases the log that it covers, except a tail for servers that
-    /// lag a little.
+    /// A snapshot is durable and verified. Lets the log that it covers be deleted, except for the last slots,
+    /// which are kept for servers that lag a little.
     pub(super) fn snapshot_stored(&mut self, step: &mut Step<'_>, slot: Slot, bytes: u64) {
         let meta = SnapshotMeta { slot, bytes };
         if slot <= self.learner.chosen_upto() {
@@ -106,7 +106,8 @@ impl PaxosEngine {
     pub(super) fn on_snap_offer(&mut self, step: &mut Step<'_>, from: ServerId, slot: Slot) {
         let leads = self.is_leader();
         let busy = self.download.as_ref().is_some_and(|download| {
-            // The current download continues, unless its source has deleted the snapshot.
+            // Ignore the offer while a download runs. The exception is a newer snapshot from the same server,
+            // which offers that when it has deleted the snapshot being downloaded.
             download.source != from || download.slot >= slot || download.storing
         });
         if leads || busy || self.is_witness() || slot <= self.learner.chosen_upto() {
@@ -148,7 +149,7 @@ impl PaxosEngine {
         });
         let Some(download) = awaited else { return };
         if bytes.is_empty() {
-            // The sender has deleted the snapshot.
+            // An empty chunk means that the sender has deleted the snapshot, so abandon the download.
             self.download = None;
             return;
         }
@@ -167,7 +168,8 @@ impl PaxosEngine {
         }
     }
 
-    /// The download restarts after a pause, because a full disk would reject the same bytes as fast as they
+    /// Handles a downloaded snapshot that is corrupt or couldn't be stored. The download restarts from offset
+    /// 0, but only after the chunk timeout, because a full disk would reject the same bytes as fast as they
     /// come.
     pub(super) fn snapshot_broken(&mut self, step: &Step<'_>, slot: Slot) {
         if let Some(download) = self.download.as_mut().filter(|download| download.slot == slot) {
@@ -179,8 +181,8 @@ impl PaxosEngine {
 
     /// Installs a received snapshot, which is complete and durable.
     ///
-    /// Releasing the log up to `slot` is safe: the snapshot holds only chosen values, and reaches beyond this
-    /// server's chosen prefix. The promise and the votes for later slots are kept.
+    /// Deleting the log up to `slot` is safe: the snapshot holds only chosen values, and reaches beyond this
+    /// server's commit index. The promise and the votes for later slots are kept.
     pub(super) fn snapshot_received(
         &mut self,
         step: &mut Step<'_>,

@@ -1,8 +1,8 @@
 //! Leadership transfer, for a clean stop, a slow disk, the leader's removal, or at an operator's request.
 //!
 //! The leader stops using its lease at this ballot, proposes nothing new, waits until the target has all that
-//! was proposed, and sends it `TransferNow`. The target's prepare names the released ballot, so that
-//! acceptors need not wait for the old lease to end.
+//! was proposed, and sends it `TransferNow`. The target's prepare names the old leader's ballot as
+//! `released`, so that acceptors need not wait for the old lease to end.
 
 use super::{PaxosEngine, Phase, Step};
 use crate::paxos::ballot::{Ballot, ServerId};
@@ -42,7 +42,8 @@ impl PaxosEngine {
         self.advance_transfer(step);
     }
 
-    /// The full voter that has responded recently and applied the most.
+    /// The best target for a leadership transfer: of the voters with a tree that have responded recently, the
+    /// one that has applied the most slots.
     fn best_successor(&self, now: MonotonicTime) -> Option<ServerId> {
         let Phase::Leader(leading) = &self.state else { return None };
         let (_, config) = self.configs.latest();
@@ -96,14 +97,16 @@ impl PaxosEngine {
 
         let mut due = since.after(self.options.disk_stall);
         if let Some(slot) = self.outbox.oldest_vote() {
-            // The slot hasn't been chosen without the leader's vote, so the other disks are no faster.
+            // The leader's vote is still being written, but the slot isn't chosen by the other voters either.
+            // So their disks are no faster, and the leader stays.
             if slot > self.learner.chosen_upto() {
                 return;
             }
             leading.chosen_without.take_if(|(known, _)| *known != slot);
             let (_, chosen_at) = *leading.chosen_without.get_or_insert((slot, step.at()));
-            // Allow twice the others' write time: even an equally fast disk needs that long if the write
-            // waits behind another.
+            // Before handing over the leadership, give the leader's disk twice the time that the other voters
+            // took, on top of that time. Even an equally fast disk needs that long if the write waits behind
+            // another.
             due = due.max(chosen_at.after(chosen_at.since(since) * 2));
         }
 
