@@ -26,9 +26,9 @@ pub(crate) struct PeerContact {
 }
 
 impl PeerContact {
-    /// Fails if the caller proves that this sole voter is an old copy. `config` is the newest membership that
-    /// this server has voted for. A sole voter has voted for every id that its ensemble has assigned, so it
-    /// must know the caller's id.
+    /// Fails if this server is the only voter, and the connecting peer proves that this server runs on an old
+    /// copy of its data directory. `config` is the newest membership that this server has voted for. A sole
+    /// voter has voted for every id that its ensemble has assigned, so it must know the peer's id.
     pub fn check(&self, own: ServerIdentity, config: &EnsembleConfig) -> Result<(), UnusableMember> {
         let is_unknown_member = self.hello.ensemble == own.ensemble && self.hello.from >= config.next_id;
         if is_unknown_member && config.voters() == [own.server].into() {
@@ -56,8 +56,8 @@ impl PeerContacts {
         calls.push(call);
     }
 
-    /// The callers' addresses. A server on an old copy finds its ensemble through them if all names that it
-    /// knows are outdated.
+    /// The addresses of the peers that have connected. A server on an old copy of its data directory finds
+    /// its ensemble through them, if all peer addresses that it knows are outdated.
     pub fn addresses(&self) -> Vec<String> {
         self.0.lock().iter().map(|call| call.from.to_string()).collect()
     }

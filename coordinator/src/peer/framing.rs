@@ -39,9 +39,10 @@ impl FramedSocket {
         accepted: Addresses,
         credentials: Option<&Credentials>,
     ) -> io::Result<Self> {
-        // Use a remembered IP address only if TLS authenticates the peer. The ids in the `PeerWelcome` come
-        // too late: at an unrelated host, the first frame could stop a newly founded server, or lead to a
-        // grant of the secret.
+        // Fall back to an IP address from an earlier DNS lookup only if TLS authenticates the peer, since
+        // another host may have that address now. Checking the ids in the `PeerWelcome` would be too late:
+        // the first frame could already stop an unrelated, newly founded server, or lead to that host being
+        // sent the cluster secret.
         let check = PeerCheck::Certificate { has_tls: credentials.is_some() };
         let accepted = if check.allows_remembered() { accepted } else { Addresses::Current };
         let tcp = loggos_dial::dial(address, accepted, DIAL_DEADLINE).await?.socket;

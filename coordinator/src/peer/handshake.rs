@@ -1,8 +1,8 @@
 //! The first frames of a connection between servers, and the requests outside Paxos: from a server that is
 //! not a member yet, or on an operator's behalf. Pure.
 //!
-//! A connection begins with a [`PeerHello`]. On the agreement and bulk channels the response is a
-//! [`PeerWelcome`], and envelopes follow. The request channel carries one [`PeerRequest`] and one
+//! A connection begins with a [`PeerHello`]. On a connection for Paxos messages or for catch-up, the response
+//! is a [`PeerWelcome`], and envelopes follow. The request channel carries one [`PeerRequest`] and one
 //! [`PeerResponse`].
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -44,7 +44,7 @@ pub(crate) struct PeerWelcome {
     pub ensemble: EnsembleId,
     pub server: ServerId,
     pub incarnation: Incarnation,
-    /// The port of its bulk channel in this incarnation.
+    /// The port on which the server currently accepts connections for catch-up traffic (the bulk channel).
     pub bulk_port: u16,
 }
 
@@ -59,11 +59,13 @@ pub(crate) enum PeerRequest {
     Transfer(Option<ServerId>),
     /// A client's `reconfig`.
     Reconfig(ReconfigRequest),
-    /// Requests the server's announcement in the secret exchange. The request needs no authentication.
+    /// Requests the server's public security state, its `SecurityAnnouncement`. `needs_secret` says that the
+    /// sender lacks the cluster secret. The request needs no authentication.
     Announcement { needs_secret: bool },
-    /// Requests the sealed policy.
+    /// Requests the encrypted security policy; with `for_witness`, in the reduced form that a witness may
+    /// know.
     Policy { for_witness: bool },
-    /// Requests the clients that mode `required` would reject.
+    /// Requests the IP addresses of the clients that security mode `required` would reject.
     Unauthenticated,
     /// Requests a chunk of the imported tree of a server that has no ensemble yet. An empty chunk marks the
     /// end.
@@ -127,25 +129,28 @@ pub(crate) struct ServerInfo {
     pub config: EnsembleConfig,
     /// The leader, as far as the server knows.
     pub leader: ServerId,
-    /// The server's imported tree, until the server is a member. A version without imports can't decode a
-    /// description with this field, and so forms no ensemble with this server.
+    /// Identifies the imported tree with which this server would start a new ensemble; `None` once the server
+    /// is a member. A version that can't import trees can't decode a description with this field, and so
+    /// forms no ensemble with this server.
     pub seed: Option<SeedId>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum PeerResponse {
     ServerInfo(Box<ServerInfo>),
-    /// The change is in force, and durable on a majority of the new voters.
+    /// The request has succeeded. For a membership change, the change is in force, and durable on a majority
+    /// of the new voters.
     Done,
     /// The leader's peer address, to which the request must go; empty if none is known.
     Redirect(String),
     /// The request is rejected, with this message.
     Rejected(String),
-    /// A client's change is in force, with this config version.
+    /// A client's `reconfig` is in force, with this config version.
     Configured(i64),
-    /// A client's change has failed, with this ZooKeeper error code.
+    /// A client's `reconfig` has failed, with this ZooKeeper error code.
     Failed(i32),
-    /// The response to a request for raw data, such as an announcement, a policy or a chunk of a seed.
+    /// The response to a request for raw data, such as a server's security state, the security policy, or a
+    /// chunk of an imported tree.
     Data(Bytes),
 }
 

@@ -1,6 +1,7 @@
 //! Incoming peer connections, whose frames and requests go to the driver.
 //!
-//! Until the server belongs to an ensemble, it serves only requests for its description and its seed.
+//! Until the server belongs to an ensemble, it serves only requests for its description and its seed (an
+//! imported tree).
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -44,11 +45,13 @@ const HELLO_DEADLINE: Duration = Duration::from_secs(5);
 const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 /// The pause after a failed accept, such as for lack of descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
-/// The longest frame of a connection that may send only public requests.
+/// The longest frame from a peer that lacks a required server certificate, and so may send only the few
+/// requests that `is_public` allows.
 const UNAUTHENTICATED_FRAME_LIMIT: usize = 16 << 10;
-/// The interval at which the driver is told that a large frame is still arriving.
+/// The interval at which the Paxos engine is told that a large catch-up response is still arriving, so that
+/// it doesn't retry the request.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-/// The bytes of a seed in one response.
+/// The bytes of a seed (an imported tree) in one response.
 const SEED_CHUNK: usize = 256 << 10;
 /// The message for a server that lacks the secret.
 pub(crate) const NEEDS_SECRET: &str = "a server that joins a secured cluster, or has lost its disk, needs the cluster \
@@ -63,7 +66,8 @@ pub(crate) struct PendingRequest {
 /// How the peer ports handle incoming connections, depending on whether the server is a member yet.
 #[derive(Clone, Debug)]
 pub(crate) enum ListenerState {
-    /// A server without an ensemble, with its description and the bytes of its seed.
+    /// A server without an ensemble, with its description and the bytes of its seed (an imported tree), if it
+    /// has one.
     Joining { info: Box<ServerInfo>, seed: Bytes },
     /// A running member.
     Member {
@@ -74,7 +78,7 @@ pub(crate) enum ListenerState {
     },
 }
 
-/// The state that the listeners of the peer port and the bulk port share.
+/// The state that the listeners of the peer port and the bulk port (for catch-up traffic) share.
 #[derive(Debug)]
 pub(crate) struct PeerListenerContext {
     /// Changes when the server copies an imported tree, and when it becomes a member.
@@ -135,8 +139,8 @@ pub(crate) async fn accept(listener: TcpListener, shared: Arc<PeerListenerContex
         let shared = Arc::clone(&shared);
         connections.spawn(async move {
             match serve(stream, &shared).await {
-                // Not worth logging: while an ensemble forms, some servers have the secret, and so use TLS,
-                // before others.
+                // Don't log a TLS connection that this server can't accept for lack of the cluster secret.
+                // While an ensemble forms, some servers have the secret, and so use TLS, before others.
                 Err(End::Rejected(ClientProblem::Tls)) if shared.exchange.trust.mode() != Mode::Local => {}
                 Err(End::Rejected(reason)) => shared.log.report(peer, &reason),
                 Err(End::Broken(error)) => tracing::debug!(%error, "a peer's connection ended"),
@@ -162,15 +166,16 @@ async fn serve(tcp: TcpStream, shared: &PeerListenerContext) -> Result<(), End> 
     let hello = timeout(HELLO_DEADLINE, socket.frame()).await.map_err(late)??;
     let hello = PeerHello::decode(hello).map_err(io::Error::other)?;
 
-    // A *call* is a connection from a server that considers this server a member. A call can show a sole
-    // voter that it is an old copy or has lost its disk, and so stop that voter. Hence a call counts only if
-    // the peer may connect or join.
+    // Record a *call*: a connection from a server that considers this server a member. A call can show a sole
+    // voter that it runs on an old copy of its directory or has lost its disk, and so stop that voter. Hence
+    // a call counts only from a peer that is authorized to connect, or if anybody may join anyway.
     let is_call = hello.channel == PeerChannel::Agreement && !hello.from.is_none();
     if is_call && (is_allowed() || admits_strangers(trust)) {
         shared.calls.push(PeerContact { hello, from: caller });
     }
 
-    // A server that has just joined connects before it is given the secret. That deserves no warning.
+    // A server that has just joined connects before it is given the cluster secret. Close its connection
+    // without logging a warning.
     let awaits_secret = !is_allowed() && admits_strangers(trust) && !hello.from.is_none();
     let refused = || if awaits_secret { Ok(()) } else { Err(End::Rejected(ClientProblem::NoServer)) };
 
@@ -207,8 +212,8 @@ fn is_public(request: &PeerRequest, trust: &Trust) -> bool {
     }
 }
 
-/// Whether servers without the secret may join. An open ensemble that generated its own secret allows that,
-/// and gives them the secret once they are members.
+/// Whether servers without the secret may join. An ensemble in security mode `open` that generated its own
+/// secret allows that, and gives them the secret once they are members.
 fn admits_strangers(trust: &Trust) -> bool {
     trust.mode() == Mode::Open && trust.origin() != SecretOrigin::Supplied
 }
@@ -219,7 +224,8 @@ async fn receive(mut socket: FramedSocket, hello: PeerHello, shared: &PeerListen
         return Err(io::Error::new(io::ErrorKind::NotConnected, "no member of a coordinator yet"));
     };
 
-    // The welcome is sent to servers of other ensembles too, so that they learn of their mistake.
+    // Send this server's identity even to a server of another ensemble, before closing the connection, so
+    // that the other server learns that it has reached the wrong ensemble.
     let ensemble = identity.ensemble;
     let server = identity.server;
     let incarnation = identity.incarnation;
@@ -233,7 +239,8 @@ async fn receive(mut socket: FramedSocket, hello: PeerHello, shared: &PeerListen
     let mut on_part = || {
         if hello.channel == PeerChannel::Bulk && reported_at.elapsed() >= PROGRESS_INTERVAL {
             reported_at = Instant::now();
-            // The event may be dropped, since it is only a hint, which the next part repeats.
+            // Drop the event if the channel is full. It only says that a large frame is still arriving, and
+            // is sent again when more bytes arrive.
             drop(frames.try_send(PeerEvent::Receiving(hello.from)));
         }
     };
@@ -241,8 +248,8 @@ async fn receive(mut socket: FramedSocket, hello: PeerHello, shared: &PeerListen
     let mut envelope = next_envelope(&mut socket, &mut on_part).await?;
     let connection = Arc::new(());
     let connected = PeerEvent::Connected { peer: hello.from, connection: Arc::downgrade(&connection) };
-    // `Connected` is reported only after the first frame, which shows that the peer no longer drops messages
-    // for lack of a connection.
+    // Report `Connected` only after the peer's first frame. That frame shows that the peer considers the
+    // connection open, and so no longer drops its messages to this server.
     if hello.channel == PeerChannel::Agreement {
         let Ok(()) = frames.send(connected).await else { return Ok(()) };
     }

@@ -54,8 +54,8 @@ use handshake::{PeerChannel, PeerHello, PeerRequest, PeerResponse, PeerWelcome};
 use notice::{HistoryPosition, PeerAddress, PeerIntroduction, PeerNotice};
 use send_queue::{DialFailure, SendQueue};
 
-/// The deadline for each step of a dial: connecting, TLS and the welcome. After a timeout the peer is dialled
-/// again.
+/// The deadline for each step of a dial: connecting, TLS and the peer's `PeerWelcome`. After a timeout the
+/// peer is dialled again.
 const DIAL_DEADLINE: Duration = Duration::from_secs(2);
 /// A peer that reads nothing for this long is dialled again.
 const WRITE_DEADLINE: Duration = Duration::from_secs(5);
@@ -70,7 +70,8 @@ const RESPONSE_DEADLINE: Duration = Duration::from_secs(30);
 pub(crate) enum PeerEvent {
     /// A frame of our ensemble.
     Frame(Envelope),
-    /// A peer has a new agreement connection to this server. Its earlier messages may have been lost.
+    /// A peer has opened a new connection for Paxos messages to this server. Its earlier messages may have
+    /// been lost.
     Connected {
         peer: ServerId,
         /// Alive as long as the connection is open.
@@ -82,13 +83,14 @@ pub(crate) enum PeerEvent {
     },
     /// A connection to a peer was refused or reset, so its process is or was down.
     Unreachable(ServerId),
-    /// A part of a large frame has arrived on a peer's bulk channel.
+    /// A part of a large catch-up response has arrived from this peer, and more is to come.
     Receiving(ServerId),
-    /// A member's address now belongs to an ensemble that a recovery has created from this ensemble.
+    /// A member's address now belongs to an ensemble that `loggos coordinator recover` has created to replace
+    /// this ensemble.
     Superseded,
 }
 
-/// The two connections to one peer.
+/// The two outgoing connections to one peer: `agreement` for Paxos messages, and `bulk` for catch-up traffic.
 #[derive(Debug)]
 struct PeerLink {
     address: PeerAddress,
@@ -162,7 +164,8 @@ impl PeerLinks {
         self.found_at.retain(|id, _| self.links.contains_key(id));
     }
 
-    /// Closes all links, upon which the peers close their links back.
+    /// Closes all outgoing connections. Peers that no longer have this server as a member then close their
+    /// connections to it too.
     pub fn close_all(&mut self) {
         self.members.clear();
         self.links.clear();
@@ -175,7 +178,8 @@ impl PeerLinks {
     }
 
     fn link(&self, to: ServerId, address: PeerAddress) -> PeerLink {
-        // The membership's bulk port may be outdated; the peer's welcome has the current one.
+        // The port for catch-up traffic (the bulk port) in the membership may be outdated. Both connections
+        // share this cell, and update it from the peer's handshake response.
         let port = Arc::new(AtomicU16::new(address.bulk_port));
         let start = |channel| {
             let queue = Arc::new(SendQueue::new());
@@ -203,8 +207,8 @@ impl PeerLinks {
         PeerLink { address, agreement, bulk, tasks: [agreement_task, bulk_task] }
     }
 
-    /// Resumes the panic of a link's task. Otherwise the peer would silently never hear from this server
-    /// again.
+    /// If the task of an outgoing connection has panicked, panics here too. Otherwise the peer would silently
+    /// never hear from this server again.
     pub fn resume_panic(&mut self) {
         for task in self.links.values_mut().flat_map(|link| &mut link.tasks).filter(|task| task.is_finished())
         {
@@ -234,7 +238,8 @@ impl PeerLinks {
         }
     }
 
-    /// Links to a server at the address with which it has introduced itself, even if it is no member here.
+    /// Connects to `peer` at the address that it has announced on its own connection to this server, even if
+    /// this server doesn't know `peer` as a member.
     pub fn on_address(&mut self, peer: ServerId, address: PeerAddress) {
         let has_room =
             self.links.contains_key(&peer) || self.links.len() < self.members.len() + MEMBERS_LIMIT;
@@ -244,20 +249,21 @@ impl PeerLinks {
         }
     }
 
-    /// Links to a member that a poll has found at `address`, unless the member is connected, and so has
-    /// introduced itself with its current address.
+    /// Connects to the member `peer` at `address`, where it has responded to an `Info` request. Does nothing
+    /// if the member is connected to this server, because it has then announced its current address itself.
     pub fn on_found(&mut self, peer: ServerId, address: PeerAddress) {
         if self.members.contains_key(&peer) && !self.callers.contains_key(&peer) {
             self.on_address(peer, address);
         }
     }
 
-    /// The peer addresses of all linked servers.
+    /// The peer addresses of all servers to which this server keeps outgoing connections.
     pub fn addresses(&self) -> Vec<String> {
         self.links.values().map(|link| link.address.peer.clone()).collect()
     }
 
-    /// Sets the applied slot and fingerprint that this server sends in its introduction on new connections.
+    /// Sets the last applied slot and the tree's fingerprint at that slot, which this server sends first on
+    /// each new connection, so that peers can detect a diverged history.
     pub fn set_position(&self, position: Option<HistoryPosition>) {
         self.introduction.lock().position = position;
     }
@@ -271,14 +277,15 @@ impl PeerLinks {
         self.notify(peer, &PeerNotice::Introduction(introduction));
     }
 
-    /// Queues a notice for one server.
+    /// Queues a notice (a one-way message outside of Paxos) for one server.
     pub fn notify(&self, peer: ServerId, notice: &PeerNotice) {
         if let Some(link) = self.links.get(&peer) {
             link.bulk.send(&notice.to_envelope(self.identity));
         }
     }
 
-    /// Queues a notice for all members, on the bulk channel, where no proposals delay it.
+    /// Queues a notice (a one-way message outside of Paxos) for all members. It goes on the catch-up
+    /// connection, where no proposals delay it.
     pub fn broadcast(&self, notice: &PeerNotice) {
         let envelope = notice.to_envelope(self.identity);
         for link in self.members.keys().filter_map(|id| self.links.get(id)) {
@@ -286,7 +293,8 @@ impl PeerLinks {
         }
     }
 
-    /// Queues a notice for all members on each channel that is connected, so that one of them suffices.
+    /// Queues a notice (a one-way message outside of Paxos) for all members, on both connections to each, so
+    /// that the notice arrives if either connection works.
     pub fn broadcast_on_both_channels(&self, notice: &PeerNotice) {
         let envelope = notice.to_envelope(self.identity);
         for link in self.members.keys().filter_map(|id| self.links.get(id)) {
@@ -343,7 +351,7 @@ struct Dialler {
     bulk_port: Arc<AtomicU16>,
     hello: PeerHello,
     identity: ServerIdentity,
-    /// The first frame after each handshake.
+    /// This server's addresses and log position, which are sent as the first frame after each handshake.
     introduction: Arc<Mutex<PeerIntroduction>>,
     queue: Arc<SendQueue>,
     events: mpsc::Sender<PeerEvent>,
@@ -372,7 +380,8 @@ impl Dialler {
                     };
 
                     self.queue.on_disconnected();
-                    // With new credentials the link is replaced at once.
+                    // No error means that this server's TLS credentials have changed. Reconnect with the new
+                    // credentials at once, without a backoff.
                     let Some(error) = error else { continue };
                     tracing::debug!(peer = %self.to, address = self.address(), %error, "disconnected");
                     if error.kind() == io::ErrorKind::TimedOut {
@@ -428,7 +437,8 @@ impl Dialler {
     }
 
     async fn dial(&self, credentials: Option<&Credentials>) -> io::Result<Arc<Stream>> {
-        // A remembered IP address is acceptable, because the welcome shows which server responds.
+        // If DNS fails, an IP address from an earlier lookup may be used, because the peer's `PeerWelcome`
+        // shows which server has responded.
         let dialled = FramedSocket::dial(&self.address(), Addresses::Remembered, credentials).await;
         if credentials.is_some() && dialled.as_ref().is_err_and(is_handshake_failure) {
             self.call_without_tls().await?;
@@ -438,7 +448,7 @@ impl Dialler {
         socket.send(&self.hello.encode()).await?;
         let welcome = PeerWelcome::decode(socket.response(DIAL_DEADLINE).await?).map_err(io::Error::other)?;
         if welcome.ensemble.succeeds(self.hello.ensemble) {
-            // Sending fails only after the driver has ended.
+            // Ignore a failed send, which only means that the server's main loop has ended.
             drop(self.events.send(PeerEvent::Superseded).await);
         }
         if (welcome.ensemble, welcome.server) != (self.hello.ensemble, self.to) {
@@ -453,7 +463,7 @@ impl Dialler {
     }
 
     /// Sends a `PeerHello` without TLS, and reads nothing. A member that has lost its disk has lost the
-    /// secret too, and must still learn that it is [called](calls) as a member.
+    /// secret too, and must still learn that an ensemble [considers it a member](calls).
     async fn call_without_tls(&self) -> io::Result<()> {
         if self.hello.channel == PeerChannel::Agreement {
             let mut socket = FramedSocket::dial(&self.peer, Addresses::Current, None).await?;
@@ -462,7 +472,8 @@ impl Dialler {
         Ok(())
     }
 
-    /// Writes what did not fit into the socket, until the connection breaks. Returns the error.
+    /// Serves a new connection until it breaks, and returns the error. Sends this server's introduction, and
+    /// then writes the queued bytes that `SendQueue::flush` couldn't write without blocking.
     async fn pump(&self, stream: Arc<Stream>) -> io::Error {
         let introduction = PeerNotice::Introduction(self.introduction.lock().clone());
         self.queue.on_connected(Arc::clone(&stream), &introduction.to_envelope(self.identity));
@@ -522,7 +533,8 @@ pub(crate) async fn send_request(
         _ => outgoing(trust),
     };
 
-    // `Info` finds out which server has a name now, so it needs a fresh DNS lookup.
+    // An `Info` request is used to find out which server is at a host name now, so it needs a fresh DNS
+    // lookup. Other requests may fall back to the IP address of an earlier lookup.
     let accepted = if *request == PeerRequest::Info { Addresses::Current } else { Addresses::Remembered };
     let mut socket = FramedSocket::dial(address, accepted, credentials.as_deref()).await?;
     let local = socket.local_addr()?;

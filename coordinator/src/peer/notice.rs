@@ -22,9 +22,10 @@ pub(crate) enum PeerNotice {
     Introduction(PeerIntroduction),
     /// Tells the recipient's process with this `boot` number that it must not continue under its server id.
     Refusal { boot: u64, conflict: PeerConflict },
-    /// The periodic report of the leader at `ballot`.
+    /// The periodic report on the members' health, from the leader at `ballot`.
     Health { ballot: u64, health: EnsembleHealth },
-    /// The sender's periodic report of its problems with other members.
+    /// The sender's periodic report of the closed ports and slow DNS lookups that keep it from reaching other
+    /// members.
     Network { problems: Vec<NetworkProblem> },
 }
 
@@ -37,10 +38,11 @@ pub(crate) struct PeerIntroduction {
     /// A random number that identifies the process, drawn at each start.
     pub boot: u64,
     pub incarnation: u64,
-    /// The chosen prefix that was stored in the server's directory at startup; `None` if the directory can't
+    /// The commit index that was stored in the server's directory at startup; `None` if the directory can't
     /// show that, as on a witness or after corruption.
     pub stored_slot: Option<u64>,
-    /// The server's applied slot and fingerprint; `None` for a witness.
+    /// The server's last applied slot, with a checksum that identifies its history up to there; `None` for a
+    /// witness, which applies nothing.
     pub position: Option<HistoryPosition>,
 }
 
@@ -62,7 +64,8 @@ impl PeerIntroduction {
     }
 }
 
-/// A server's last applied slot, and the fingerprint of its tree after that slot.
+/// A server's last applied slot, and its fingerprint after that slot: a checksum of the tree's zxid, leader
+/// ballot and time, which differs if two histories have diverged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct HistoryPosition {
     pub slot: u64,

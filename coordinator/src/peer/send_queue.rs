@@ -20,8 +20,9 @@ use crate::paxos::traffic::ResendFilter;
 
 /// The most queued bytes. Further frames are dropped.
 const WAITING_MAX: usize = 32 << 20;
-/// After a connection has timed out, no overtaking copies are sent on the bulk channel for this long. That
-/// outlasts the write timeout of the next connection.
+/// Heartbeats that wait behind large messages are normally copied to the peer's second connection. After this
+/// connection has timed out, no such copies are sent for this long, so that they don't hide a connection that
+/// delivers nothing. The time outlasts the write timeout of the next connection.
 const DISTRUST: Duration = Duration::from_secs(10);
 
 /// Why the last attempt to connect failed.
@@ -31,7 +32,7 @@ pub(super) struct DialFailure {
     pub cause: String,
 }
 
-/// The channel's latest failures, which are kept across its connections.
+/// The latest failures to connect or send to the peer, which are kept across reconnects.
 #[derive(Debug, Default)]
 struct History {
     dial_failure: Option<DialFailure>,
@@ -45,7 +46,7 @@ pub(super) struct SendQueue {
     created: Instant,
     state: Mutex<LinkBuffer>,
     history: Mutex<History>,
-    /// Wakes the link's task.
+    /// Wakes the connection's task, to write the bytes that `flush` couldn't write without blocking.
     rest: Notify,
 }
 
@@ -53,10 +54,12 @@ pub(super) struct SendQueue {
 struct LinkBuffer {
     stream: Option<Arc<Stream>>,
     waiting: BytesMut,
-    /// Whether the link's task is writing. The caller must not write meanwhile, or frames would interleave.
+    /// Whether the connection's own task is writing to the socket. `flush` must not write meanwhile, or
+    /// frames would interleave.
     is_taken: bool,
     traffic: ResendFilter,
-    /// The last time that forwarded commands may have been lost.
+    /// The last time that client writes, forwarded to the leader through this queue, may have been lost to a
+    /// full queue or a broken connection.
     lost_commands_at: Option<Instant>,
 }
 
@@ -121,14 +124,16 @@ impl SendQueue {
         self.history.lock().timed_out_at = Some(Instant::now());
     }
 
-    /// Whether this channel is trusted to deliver its backlog. If the network drops only large packets,
-    /// heartbeats that overtake the backlog would keep a leader in office whose proposals never arrive.
+    /// Whether this connection hasn't timed out recently, so that its queued heartbeats may be copied to the
+    /// peer's second connection. If the network drops only large packets, such copies would keep a leader in
+    /// office whose proposals never arrive.
     fn delivers(&self) -> bool {
         self.history.lock().timed_out_at.is_none_or(|at| at.elapsed() >= DISTRUST)
     }
 
-    /// Queues a frame for the next [`SendQueue::flush`], or drops it. Returns its
-    /// [overtaking copy](ResendFilter::overtaking_copy), if it needs one.
+    /// Queues a frame for the next [`SendQueue::flush`], or drops it. Returns its [overtaking
+    /// copy](ResendFilter::overtaking_copy), which the caller sends on the peer's second connection, if the
+    /// frame is urgent and would wait behind large messages here.
     pub fn send(&self, envelope: &Envelope) -> Option<Envelope> {
         let now = MonotonicTime::ZERO.after(self.created.elapsed());
         let state = &mut *self.state.lock();
@@ -147,12 +152,13 @@ impl SendQueue {
         self.state.lock().traffic.on_responses_lost();
     }
 
-    /// For how long no forwarded command can have been lost.
+    /// For how long no client write that was forwarded to the leader through this queue can have been lost;
+    /// `Duration::MAX` if none was.
     pub fn lossless_for(&self) -> Duration {
         let state = self.state.lock();
         if state.is_taken {
-            // Report no loss while the link is backed up: resent commands would overflow the queue, and cause
-            // the next loss.
+            // Report no loss while the socket is backed up. A reported loss makes the clients' writes be
+            // forwarded again, which would overflow the queue and cause the next loss.
             return Duration::MAX;
         }
         state.lost_commands_at.map_or(Duration::MAX, |at| at.elapsed())
@@ -166,7 +172,7 @@ impl SendQueue {
             return;
         }
 
-        // An error is ignored here, because the link's task gets the same error again.
+        // An error is ignored here, because the connection's own task gets the same error again.
         if let Ok(written) = stream.try_write(&state.waiting) {
             state.waiting.advance(written);
         }

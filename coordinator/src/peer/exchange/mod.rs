@@ -1,6 +1,7 @@
-//! The secret exchange: the task that keeps a server's [`Trust`] in step with its ensemble. The task polls
-//! the other servers in rounds (see `rules`), and applies the policy that an operator writes to the tree.
-//! Once all servers have the secret and require TLS, only witnesses keep polling.
+//! The secret exchange: the task that keeps a server's [`Trust`] (its cluster secret and security policy) in
+//! step with its ensemble. The task polls the other servers in rounds (see `rules`), and applies the policy
+//! that an operator writes to the tree. Once all servers have the secret and require TLS, only witnesses keep
+//! polling.
 
 mod rules;
 #[cfg(test)]
@@ -21,13 +22,14 @@ use super::send_request;
 pub(crate) use rules::SecurityAnnouncement;
 use rules::{ExchangeAction, SecretGrant};
 
-/// The first pause between rounds. It doubles while nothing changes.
+/// The first pause between two polls of the other servers' security state. It doubles while nothing changes.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
 const PAUSE_MAX: Duration = Duration::from_secs(1);
-/// The interval between warnings about a round that fails.
+/// The interval between warnings while the polls of the other servers' security state keep failing.
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-/// The servers that the secret exchange polls.
+/// The servers that this server polls, in order to share the cluster secret and the security policy with
+/// them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct ServerList {
     pub addresses: Vec<String>,
@@ -39,17 +41,17 @@ pub(crate) struct ServerList {
 
 #[derive(Debug, Default)]
 struct Rounds {
-    /// The list of the next round.
+    /// The servers that the next round of the secret exchange polls.
     list: ServerList,
-    /// The checksum of the addresses that the current round polls. Secrets are accepted from no other
-    /// address.
+    /// The checksum of the peer addresses that this server currently polls. It is published, so that the
+    /// servers can check that they poll the same list. Secrets are accepted from no other address.
     polled: u32,
     grants: Vec<SecretGrant>,
-    /// Whether every listed server had a secret in the last round.
+    /// Whether every polled server had a cluster secret at the last poll.
     is_complete: bool,
-    /// The data of the tree's policy node.
+    /// The data of the tree's node that holds the encrypted security policy.
     record: Bytes,
-    /// Whether `record` is still to be applied.
+    /// Whether the security policy in `record` has changed, and is still to be applied to this server.
     is_record_new: bool,
     /// Why the last round of [`SecretExchange::run`] has failed.
     problem: Option<String>,
@@ -59,8 +61,8 @@ struct Rounds {
 #[derive(Debug)]
 pub(crate) struct SecretExchange {
     pub trust: Trust,
-    /// This process's key for the first version of the exchange; unset while the server takes no part in the
-    /// exchange.
+    /// This process's key for receiving the cluster secret from servers that know only the first, pre-HPKE
+    /// version of the exchange. Unset while this server takes no part in the exchange.
     key: OnceLock<LegacyExchangeKey>,
     is_witness: bool,
     state: Mutex<Rounds>,
@@ -85,7 +87,8 @@ impl SecretExchange {
         self.wake.notify_one();
     }
 
-    /// The policy node has changed.
+    /// Passes on the new data of the tree's node that holds the security policy, and wakes the exchange task
+    /// to apply it.
     pub fn set_record(&self, record: Bytes) {
         let mut state = self.state.lock();
         state.record = record;
@@ -93,13 +96,15 @@ impl SecretExchange {
         self.wake.notify_one();
     }
 
-    /// The number of listed servers; 0 while a member replays its log.
+    /// The number of servers that the exchange polls, including this server; 0 while a member is still
+    /// replaying its log, and so doesn't know the membership.
     pub fn listed(&self) -> usize {
         self.state.lock().list.addresses.len()
     }
 
-    /// This server's announcement, for another server that has requested it. Such a request also makes a
-    /// server in mode `local` join the exchange.
+    /// This server's public security state (its announcement), for a peer that polls it. `needs_secret` says
+    /// that the peer lacks the cluster secret. Such a request also makes a server in security mode `local`,
+    /// which otherwise has no secret, start to take part in the exchange.
     pub fn announce(&self, needs_secret: bool) -> Option<SecurityAnnouncement> {
         let is_first = self.key.get().is_none() && self.key.set(LegacyExchangeKey::generate()).is_ok();
         if is_first || needs_secret {
@@ -127,12 +132,12 @@ impl SecretExchange {
         })
     }
 
-    /// Why the last round has failed, if it has.
+    /// Why the last poll of the other servers for the cluster secret and the policy has failed, if it has.
     pub fn problem(&self) -> Option<String> {
         self.state.lock().problem.clone()
     }
 
-    /// Runs rounds for as long as it is polled.
+    /// Repeats `round`, with pauses, until the future is dropped.
     pub async fn run(&self) -> Infallible {
         let mut pause = PAUSE_MIN;
         let mut warned = None::<Instant>;
@@ -151,7 +156,9 @@ impl SecretExchange {
 
             let after = self.announcement();
             pause = if before == after { (pause * 2).min(PAUSE_MAX) } else { PAUSE_MIN };
-            // A witness has no tree, so it polls for the policy.
+            // Keep polling the peers until this server is a member, all servers have the secret, and peer TLS
+            // is required. A witness polls forever, because it has no tree from which to learn of a new
+            // security policy.
             let must_poll = |own: SecurityAnnouncement| {
                 own.is_witness
                     || !own.is_member
@@ -217,8 +224,9 @@ impl SecretExchange {
         Ok(())
     }
 
-    /// The sealed policy for another server. While the secret is being replaced, only the record in the tree
-    /// is addressed to that server.
+    /// The encrypted security policy, for a peer that has requested it. While the cluster secret is being
+    /// replaced, this is the tree's policy node, because only that copy has the new secret encrypted for the
+    /// peer.
     pub fn record(&self, for_witness: bool) -> Option<Bytes> {
         let policy = self.policy(for_witness)?;
         Some(if policy.secret.is_replacing() {
@@ -228,7 +236,8 @@ impl SecretExchange {
         })
     }
 
-    /// The policy in force, as a witness or a full server may know it.
+    /// The security policy in force. With `for_witness`, the reduced form that a witness (a voter without a
+    /// tree) may know, which lacks the full cluster secret.
     fn policy(&self, for_witness: bool) -> Option<Policy> {
         self.trust.policy().map(|policy| if for_witness { policy.for_witness() } else { policy })
     }
@@ -240,15 +249,18 @@ impl SecretExchange {
         };
         let Some(record) = record else { return Ok(()) };
 
-        // A record that can't be decrypted is forged, or is replayed from the log and older than the secret.
+        // Ignore a policy record that can't be decrypted. It is forged, or was replayed from the log and is
+        // older than the current cluster secret.
         //
-        // Every genuine write of the node raises the epoch, so a record of epoch 0 is a planted copy. Such a
-        // copy could undo `--secure`, which changes the mode within epoch 0.
+        // Also ignore a policy of epoch 0. Every real write of the policy node raises the epoch, so such a
+        // record is a copy that a client has put there. The copy could undo `--secure`, which changes the
+        // mode without raising the epoch.
         if let Some(policy) = self.open(&record).filter(|policy| policy.epoch > 0) {
             self.apply(Some(policy)).await?;
         }
 
-        // A record that has arrived meanwhile is left for the next round.
+        // If the policy node has changed again meanwhile, keep `is_record_new` set, so that the next round
+        // applies the newer data.
         let mut state = self.state.lock();
         state.is_record_new = state.record != record;
         Ok(())
@@ -279,7 +291,8 @@ impl SecretExchange {
     }
 }
 
-/// Encrypts a policy with the newest version of the exchange that its recipient knows.
+/// Encrypts the security policy, which includes the cluster secret, for the server `to`: with HPKE if that
+/// server has announced an HPKE key, and otherwise with the older scheme, using this process's key `own`.
 fn seal_grant(own: &LegacyExchangeKey, to: &SecurityAnnouncement, policy: &Policy) -> Option<SecretGrant> {
     let sealed = match &to.hpke_key {
         Some(key) => ExchangeKey::seal(key, &policy.encode()),
@@ -320,7 +333,8 @@ async fn poll(list: &ServerList, own: &SecurityAnnouncement) -> Vec<Option<Secur
     listed
 }
 
-/// Fetches a server's announcement, without TLS. An older version closes the connection instead.
+/// Fetches a server's announcement (its public security state), without TLS. A version that predates the
+/// secret exchange closes the connection instead.
 ///
 /// An announcement holds no secret in the clear: a *grant* in it is the policy, encrypted for one listed
 /// server.

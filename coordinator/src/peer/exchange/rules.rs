@@ -17,9 +17,11 @@ use serde::{Deserialize, Serialize};
 /// A server's public security state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SecurityAnnouncement {
-    /// The public key of this process for the first version of the exchange. It also identifies the process.
+    /// The public key of this process for receiving the cluster secret under the older, pre-HPKE scheme. It
+    /// also identifies the process.
     pub key: Vec<u8>,
-    /// The server's public key for the second version; `None` if it knows only the first.
+    /// The server's public key for receiving the cluster secret by HPKE; `None` if its version knows only the
+    /// older scheme.
     #[serde(default)]
     pub hpke_key: Option<Vec<u8>>,
     /// Whether the operator supplied the server's secret, in which case the server has never shared the
@@ -30,7 +32,8 @@ pub(crate) struct SecurityAnnouncement {
     pub secret_ids: Vec<String>,
     pub epoch: u64,
     pub is_required: bool,
-    /// Whether the server's mode is `local`. Such a server takes part only because another server of its
+    /// Whether the server's security mode is `local`: only its own machine can connect, so it needs no
+    /// cluster secret for itself. Such a server takes part in the exchange only because another server of its
     /// ensemble is exposed.
     pub is_local: bool,
     pub peer_tls: PeerTls,
@@ -41,7 +44,7 @@ pub(crate) struct SecurityAnnouncement {
     pub grants: Vec<SecretGrant>,
 }
 
-/// The policy with its secret, encrypted for one server.
+/// The security policy, including the cluster secret, encrypted for one server that lacks the secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct SecretGrant {
     pub recipient: Vec<u8>,
@@ -51,7 +54,8 @@ pub(crate) struct SecretGrant {
     pub is_hpke: bool,
 }
 
-/// A step in a round of the secret exchange. A failed step ends the round.
+/// An action that a server takes after it has polled its peers' security state, such as generating or sending
+/// the cluster secret. If an action fails, the remaining actions are skipped.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum ExchangeAction<'a> {
     Generate,
@@ -62,7 +66,7 @@ pub(super) enum ExchangeAction<'a> {
     Grant {
         to: &'a SecurityAnnouncement,
     },
-    /// Fetch the policy over TLS from the server at this position of the list.
+    /// Fetch the security policy over TLS from the server at this index in the list of polled servers.
     FetchPolicy(usize),
     Raise(PeerTls),
 }
@@ -77,7 +81,8 @@ impl SecurityAnnouncement {
     }
 }
 
-/// The steps that a server must take, given each listed address's announcement (`None` without a response).
+/// The steps that a server must take, given the announcement (public security state) of each server that it
+/// polls (`None` without a response).
 pub(super) fn decide<'a>(
     own: &SecurityAnnouncement,
     origin: SecretOrigin,
@@ -114,7 +119,8 @@ pub(super) fn decide<'a>(
     actions
 }
 
-/// Whether every address has responded, polls the same list, and meets the condition.
+/// Whether this server is among the `listed` servers, and each of them has responded, polls the same
+/// addresses as this server, and meets `condition`.
 fn all(
     own: &SecurityAnnouncement,
     listed: &[Option<SecurityAnnouncement>],
@@ -126,8 +132,10 @@ fn all(
             .all(|other| other.as_ref().is_some_and(|other| other.list == own.list && condition(other)))
 }
 
-/// Whether this server must generate the secret. A secured ensemble needs its secret before it forms. An open
-/// ensemble forms first, since it may include older versions.
+/// Whether this server must generate the cluster secret: no server has one, and this is the first listed
+/// server that is no witness. In security mode `required`, that happens before the ensemble forms, since the
+/// servers need the secret to talk. In mode `open` the ensemble forms first, since it may include older
+/// versions.
 fn must_generate(own: &SecurityAnnouncement, listed: &[Option<SecurityAnnouncement>]) -> bool {
     let first = listed.iter().flatten().find(|other| !other.is_witness);
     first.is_some_and(|first| first.key == own.key)
@@ -137,8 +145,9 @@ fn must_generate(own: &SecurityAnnouncement, listed: &[Option<SecurityAnnounceme
         })
 }
 
-/// Whether this server may send its secret to listed servers. A secured ensemble that has formed never does:
-/// a host that takes over a member's address would take over the cluster.
+/// Whether this server may send the cluster secret to the listed servers that lack it. In security mode
+/// `required`, that is allowed only until the ensemble has formed. Afterwards, a host that takes over a
+/// member's address would take over the cluster.
 fn may_grant(
     own: &SecurityAnnouncement,
     origin: SecretOrigin,
@@ -152,8 +161,8 @@ fn may_grant(
     }
 }
 
-/// Whether `other` has a policy that this server must adopt. At equal epochs, the ensemble's policy overrides
-/// a newcomer's flags, and among members the stricter mode wins.
+/// Whether `other` has a security policy that this server must adopt. The higher epoch wins. At equal epochs,
+/// the ensemble's policy overrides a newcomer's flags, and among members the stricter mode wins.
 fn has_newer_policy(own: &SecurityAnnouncement, other: &SecurityAnnouncement) -> bool {
     let wins_tie = other.is_required != own.is_required && (other.is_required || !own.is_member);
     let is_newer = other.epoch > own.epoch || (other.epoch == own.epoch && wins_tie);

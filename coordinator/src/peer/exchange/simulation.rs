@@ -64,7 +64,8 @@ impl Ensemble {
         self.restart(at);
     }
 
-    /// One server fetches one response, or ends its round.
+    /// Advances one random server: it polls the next peer, or acts on the responses once it has polled all.
+    /// `faults` sets the probability of lost responses and restarts.
     fn step(&mut self, faults: f64) {
         let at = self.rng.random_range(0..self.servers.len());
         if self.servers[at].is_old_version {
