@@ -1,4 +1,5 @@
-//! Raises the registry's counters beyond all values that lost entries may have issued. Pure.
+//! Raises the counters in the brokers' metadata (epochs, producer ids, broker ids) during
+//! `loggos coordinator recover`, beyond all values that the lost log entries may have issued. Pure.
 //!
 //! Logs and clients remember leader epochs and producer ids. A reused leader epoch would hide a log
 //! divergence, and a reused producer id would make new records look like duplicates.
@@ -15,7 +16,7 @@ const PRODUCER_ID_GAP: i64 = 1 << 32;
 /// Added to generated broker ids.
 const BROKER_ID_GAP: i32 = 1000;
 
-/// The chroots that hold a cluster's registry. The tree's root is the empty string.
+/// The chroots that hold the metadata of a broker cluster. The tree's root is the empty string.
 fn chroots(tree: &Tree) -> Vec<String> {
     let candidates = tree.paths().filter_map(|path| path.strip_suffix(CONTROLLER_EPOCH));
     candidates.filter(|root| tree.stat(&format!("{root}{TOPICS}")).is_some()).map(str::to_owned).collect()

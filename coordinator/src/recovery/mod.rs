@@ -52,14 +52,14 @@ pub enum RecoveryError {
 pub struct RecoveryPreview {
     pub ensemble: EnsembleId,
     pub server: u16,
-    /// The last slot that the survivor knows of.
+    /// The last log slot for which the surviving server has a vote or a chosen value.
     pub slot: u64,
     /// The zxid after that slot.
     pub zxid: i64,
     /// The timestamp of the survivor's last entry.
     pub time: Option<Timestamp>,
-    /// The number of slots with a vote that is not known to be chosen. Recovery keeps these votes, because
-    /// their writes may have been acknowledged.
+    /// The number of log slots with a vote that is not known to be chosen. Recovery keeps these votes,
+    /// because their writes may have been acknowledged.
     pub unconfirmed: usize,
     /// Whether corruption has destroyed votes.
     pub has_lost_votes: bool,
@@ -78,8 +78,8 @@ pub enum PeerState {
     Lost,
     /// A server of the same ensemble, without a leader.
     Running,
-    /// A server of the same ensemble that knows no leader, and has another id, so it doesn't have this
-    /// member's vote.
+    /// A server of the same ensemble that knows no leader, and has another id than the member that used to be
+    /// at this address. So it can't supply that member's vote for a quorum.
     WithoutVote,
     /// A server of the same ensemble that knows a leader.
     Serving,
@@ -93,7 +93,8 @@ pub struct Survivor {
     ledger: Ledger,
     tree: Tree,
     config: EnsembleConfig,
-    /// The membership that governs the survivor's first open slot. It differs from `config` during a change.
+    /// The membership that governs the first slot after the survivor's commit index. It differs from
+    /// `config`, the latest membership, while a membership change is taking effect.
     governing: EnsembleConfig,
     preview: RecoveryPreview,
 }
@@ -121,8 +122,8 @@ impl Survivor {
         let mut state = RestoredState::from_snapshot(memory.snapshot.as_ref(), identity, dir, alpha)?;
         let chosen_upto = state.applied.max(memory.chosen_upto);
 
-        // A slot's last record has the highest ballot or the chosen value. Gaps are no-ops, as for a new
-        // leader.
+        // Replay the last record of each slot, which has the vote with the highest ballot or the chosen
+        // value. A slot without a record counts as a no-op, just as a new leader would fill it.
         let records: BTreeMap<Slot, &LedgerRecord> =
             memory.records.iter().map(|record| (record.slot(), record)).collect();
         for record in records.values() {
